@@ -113,32 +113,7 @@ impl Config {
     /// The whole configuration as one TOML file, which reads back as the same configuration.
     #[must_use]
     pub fn to_toml(&self, show_defaults: bool) -> String {
-        let mut out = String::new();
-        for table in self.tables() {
-            let shown = |entry: &&Entry| show_defaults || !entry.is_default;
-            let entries: Vec<&Entry> = table.entries.iter().filter(shown).collect();
-            if entries.is_empty() && !table.is_named() {
-                continue;
-            }
-            if !table.path.is_empty() {
-                let path = table
-                    .path
-                    .iter()
-                    .map(|part| key_text(part))
-                    .collect::<Vec<_>>()
-                    .join(".");
-                let header = if table.repeated {
-                    format!("[[{path}]]")
-                } else {
-                    format!("[{path}]")
-                };
-                _ = writeln!(out, "\n{header}");
-            }
-            for entry in entries {
-                _ = writeln!(out, "{} = {}", entry.key, toml_text(&entry.value));
-            }
-        }
-        out
+        toml_of(self.tables(), show_defaults)
     }
 
     fn quorum_table(&self) -> Table {
@@ -436,6 +411,35 @@ impl Config {
         let name = |node| self.node_name(node).to_owned();
         Value::PerNode(vec![(name(NodeId::A), a), (name(NodeId::B), b)])
     }
+}
+
+pub(super) fn toml_of(tables: Vec<Table>, show_defaults: bool) -> String {
+    let mut out = String::new();
+    for table in tables {
+        let shown = |entry: &&Entry| show_defaults || !entry.is_default;
+        let entries: Vec<&Entry> = table.entries.iter().filter(shown).collect();
+        if entries.is_empty() && !table.is_named() {
+            continue;
+        }
+        if !table.path.is_empty() {
+            let path = table
+                .path
+                .iter()
+                .map(|part| key_text(part))
+                .collect::<Vec<_>>()
+                .join(".");
+            let header = if table.repeated {
+                format!("[[{path}]]")
+            } else {
+                format!("[{path}]")
+            };
+            _ = writeln!(out, "\n{header}");
+        }
+        for entry in entries {
+            _ = writeln!(out, "{} = {}", entry.key, toml_text(&entry.value));
+        }
+    }
+    out
 }
 
 impl Table {

@@ -1,6 +1,6 @@
 //! Compares two configurations key by key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use replicator::types::NodeId;
@@ -45,7 +45,6 @@ impl Config {
     /// How `new` differs from this configuration: added resources, removed ones, then keys by name.
     #[must_use]
     pub fn differences(&self, new: &Self) -> Vec<Difference> {
-        let (old_keys, new_keys) = (self.flat(), new.flat());
         let mut found: Vec<_> = new
             .resources
             .iter()
@@ -56,47 +55,45 @@ impl Config {
         let gone = gone.filter(|it| new.resource(&it.name).is_none());
         found.extend(gone.map(|it| Difference::Removed(it.name.clone())));
         let in_both = |name: &str| self.resource(name).is_some() && new.resource(name).is_some();
-        let keys: BTreeMap<_, ()> = old_keys
-            .keys()
-            .chain(new_keys.keys())
-            .map(|it| (it, ()))
-            .collect();
-        for (at, ()) in keys {
-            let (from, to) = (old_keys.get(at), new_keys.get(at));
-            if from == to || at.resource.as_deref().is_some_and(|name| !in_both(name)) {
-                continue;
-            }
-            found.push(Difference::Key {
-                resource: at.resource.clone(),
-                key: at.key.clone(),
-                from: from.cloned(),
-                to: to.cloned(),
-            });
-        }
+        let keys = changed_keys(&self.tables(), &new.tables()).into_iter();
+        found.extend(keys.filter(|it| it.resource().is_none_or(in_both)));
         found
     }
+}
 
-    /// Each key with its value, defaults included.
-    fn flat(&self) -> BTreeMap<At, String> {
-        let mut flat = BTreeMap::new();
-        let tables = self.tables();
-        let runs = tables.chunk_by(|one, next| one.path == next.path);
-        for (nr, table) in runs.flat_map(|run| run.iter().enumerate()) {
-            let (resource, prefix) = place_of(table, nr);
-            for entry in &table.entries {
-                let key = match prefix.is_empty() {
-                    true => entry.key.to_owned(),
-                    false => format!("{prefix}.{}", entry.key),
-                };
-                let at = At {
-                    resource: resource.clone(),
-                    key,
-                };
-                flat.insert(at, toml_text(&entry.value));
-            }
+/// The keys that differ, by name.
+pub(super) fn changed_keys(old: &[Table], new: &[Table]) -> Vec<Difference> {
+    let (old, new) = (flat(old), flat(new));
+    let keys = BTreeSet::from_iter(old.keys().chain(new.keys())).into_iter();
+    let changed = keys.filter(|at| old.get(at) != new.get(at));
+    let difference = |at: &At| Difference::Key {
+        resource: at.resource.clone(),
+        key: at.key.clone(),
+        from: old.get(at).cloned(),
+        to: new.get(at).cloned(),
+    };
+    changed.map(difference).collect()
+}
+
+/// Each key with its value, defaults included.
+fn flat(tables: &[Table]) -> BTreeMap<At, String> {
+    let mut flat = BTreeMap::new();
+    let runs = tables.chunk_by(|one, next| one.path == next.path);
+    for (nr, table) in runs.flat_map(|run| run.iter().enumerate()) {
+        let (resource, prefix) = place_of(table, nr);
+        for entry in &table.entries {
+            let key = match prefix.is_empty() {
+                true => entry.key.to_owned(),
+                false => format!("{prefix}.{}", entry.key),
+            };
+            let at = At {
+                resource: resource.clone(),
+                key,
+            };
+            flat.insert(at, toml_text(&entry.value));
         }
-        flat
     }
+    flat
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -12,7 +12,9 @@
 
 mod address;
 mod ahead;
+mod backup;
 pub mod canonical;
+mod configuration;
 mod diagnostic;
 mod difference;
 mod failback;
@@ -43,6 +45,8 @@ use replicator::admin::ErrorId;
 use toml::de::DeTable;
 
 pub use address::NodeAddress;
+pub use configuration::Configuration;
+pub(crate) use configuration::Extensions;
 pub use diagnostic::Diagnostic;
 use diagnostic::Findings;
 pub use difference::{Difference, UsedTwice, device_used_twice};
@@ -90,6 +94,10 @@ pub struct Checked {
 /// # Errors
 /// Every mistake at once, warnings among them, by file and place; at least one is an error.
 pub fn parse(files: &[SourceFile]) -> Result<Checked, Vec<Diagnostic>> {
+    parse_all(files).map(|(checked, _)| checked)
+}
+
+fn parse_all(files: &[SourceFile]) -> Result<(Checked, Extensions), Vec<Diagnostic>> {
     let mut found = Findings::default();
     let parsed = files.iter().enumerate();
     let parsed: Vec<_> = parsed
@@ -103,17 +111,18 @@ pub fn parse(files: &[SourceFile]) -> Result<Checked, Vec<Diagnostic>> {
     }
     let all_read = parsed.iter().all(Option::is_some);
     let config = if all_read {
-        rules::check(draft, &mut found)
+        let extensions = std::mem::take(&mut draft.extensions).check(&mut found);
+        rules::check(draft, &mut found).map(|config| (config, extensions))
     } else {
         None
     };
     let failed = found.has_errors();
     let diagnostics = found.into_diagnostics(files);
     match config {
-        Some(config) if !failed => Ok(Checked {
-            config,
-            warnings: diagnostics,
-        }),
+        Some((config, extensions)) if !failed => {
+            let warnings = diagnostics;
+            Ok((Checked { config, warnings }, extensions))
+        }
         _ => Err(diagnostics),
     }
 }

@@ -12,6 +12,7 @@ use toml::de::DeTable;
 
 use super::address::NodeAddress;
 use super::ahead::{self, DraftAhead};
+use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
 use super::failback::parse_failback;
 use super::guest::read_guest;
@@ -54,6 +55,7 @@ pub(super) struct Draft<'a> {
     pub(super) metrics: Option<Located<PerNode<'a>>>,
     pub(super) log: Option<LogConfig>,
     pub(super) resources: Vec<DraftResource<'a>>,
+    pub(super) extensions: DraftExtensions,
 }
 
 pub(super) struct DraftNode {
@@ -110,7 +112,7 @@ pub(super) struct DraftVolume<'a> {
 }
 
 /// Keys that belong in `twinblk.toml`: in other files, a hint says so.
-const CLUSTER_KEYS: [&str; 10] = [
+const CLUSTER_KEYS: [&str; 11] = [
     "config-version",
     "cluster",
     "node",
@@ -121,6 +123,7 @@ const CLUSTER_KEYS: [&str; 10] = [
     "nbd",
     "metrics",
     "log",
+    "backup",
 ];
 
 /// Reads one file into the draft.
@@ -134,10 +137,11 @@ pub(super) fn read_file<'a>(
     let mut root = Section::root(file, table);
     for (name, section) in root.named_sections(
         "resource",
-        &["volume", "guest", "service", "congestion"],
+        &["volume", "guest", "service", "congestion", "backup"],
         found,
     ) {
-        draft.resources.push(read_resource(name, section, found));
+        let resource = read_resource(name, section, &mut draft.extensions, found);
+        draft.resources.push(resource);
     }
     match kind {
         FileKind::Cluster => {
@@ -194,6 +198,7 @@ fn read_cluster<'a>(root: &mut Section<'a>, draft: &mut Draft<'a>, found: &mut F
     draft.log = root
         .section("log", "`[log]`".into(), found)
         .map(|s| read_log(s, found));
+    draft.extensions.read(None, root, found);
 }
 
 fn read_cluster_name(mut section: Section<'_>, found: &mut Findings) -> Option<String> {
@@ -541,6 +546,7 @@ fn read_log(mut section: Section<'_>, found: &mut Findings) -> LogConfig {
 fn read_resource<'a>(
     name: Located<String>,
     mut section: Section<'a>,
+    extensions: &mut DraftExtensions,
     found: &mut Findings,
 ) -> DraftResource<'a> {
     check_name(found, "resource", &name.value, name.span);
@@ -583,6 +589,7 @@ fn read_resource<'a>(
             "give each a resource of its own",
         );
     }
+    extensions.read(Some(&name.value), &mut section, found);
     section.finish(found);
     let volumes = volumes
         .into_iter()

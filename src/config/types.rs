@@ -469,7 +469,14 @@ impl Config {
     /// The resource called `name`.
     #[must_use]
     pub fn resource(&self, name: &str) -> Option<&ResourceConfig> {
-        self.resources.iter().find(|resource| resource.name == name)
+        match self
+            .resources
+            .binary_search_by(|it| it.name.as_str().cmp(name))
+        {
+            Ok(at) => self.resources.get(at),
+            // A caller may have changed the order.
+            Err(_) => self.resources.iter().find(|it| it.name == name),
+        }
     }
 
     /// Whether every address is a loopback address: all nodes are on one machine.

@@ -1,4 +1,8 @@
-//! What `twinadm backup` tells the daemons, so that they can report backups that fail or are overdue.
+//! What the daemons and `twinadm backup` tell each other: scheduled backups, and their results.
+
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,4 +24,72 @@ pub enum BackupEvent {
     },
     /// Backups were given up, or the resource was removed. Earlier events no longer count.
     Unscheduled,
+    /// A `[backup]` table applies to the resource from now on.
+    Planned,
+    /// The backup that the table asks for at this time is made.
+    Fulfilled { due_unix_seconds: u64 },
+    /// A verification has found these backups of a directory damaged.
+    Verified {
+        directory: String,
+        damaged: Vec<u32>,
+    },
+}
+
+/// How the `[backup]` tables have a resource backed up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the arguments of `twinadm backup`")]
+pub struct BackupPlan {
+    pub resource: String,
+    pub to: PathBuf,
+    /// Nothing is written unless a filesystem is mounted here.
+    pub mount_point: PathBuf,
+    pub keep_last: Option<NonZeroUsize>,
+    pub keep_daily: Option<NonZeroUsize>,
+    pub keep_weekly: Option<NonZeroUsize>,
+    pub keep_monthly: Option<NonZeroUsize>,
+    pub verify_every: Option<Duration>,
+    pub bytes_per_second_max: Option<NonZeroU64>,
+    pub snapshot_bytes: Option<u64>,
+    pub scratch_dir: Option<PathBuf>,
+    pub no_freeze: bool,
+    pub no_guest_state: bool,
+}
+
+impl BackupPlan {
+    /// The arguments of `twinadm` that make such a backup now.
+    #[must_use]
+    pub fn words(&self) -> Vec<String> {
+        let count = |it: Option<NonZeroUsize>| it.map(|it| it.to_string());
+        let options = [
+            ("--to", Some(self.to.display().to_string())),
+            ("--keep", count(self.keep_last)),
+            ("--keep-daily", count(self.keep_daily)),
+            ("--keep-weekly", count(self.keep_weekly)),
+            ("--keep-monthly", count(self.keep_monthly)),
+            (
+                "--max-rate",
+                self.bytes_per_second_max.map(|it| format!("{it}B/s")),
+            ),
+            (
+                "--snapshot-size",
+                self.snapshot_bytes.map(|it| format!("{it}B")),
+            ),
+            (
+                "--scratch-dir",
+                self.scratch_dir.as_ref().map(|it| it.display().to_string()),
+            ),
+        ];
+        let mut words = vec!["backup".to_owned(), self.resource.clone()];
+        words.extend(
+            options
+                .into_iter()
+                .filter_map(|(name, value)| Some([name.to_owned(), value?]))
+                .flatten(),
+        );
+        words.extend(self.no_freeze.then(|| "--no-freeze".to_owned()));
+        words.extend(self.no_guest_state.then(|| "--no-guest-state".to_owned()));
+        words
+    }
 }

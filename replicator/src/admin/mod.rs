@@ -49,7 +49,7 @@ mod why;
 
 pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
-pub use backup::BackupEvent;
+pub use backup::{BackupEvent, BackupPlan};
 pub use call::{Call, Command, Reply};
 pub use catalogue::{Code, ErrorId};
 pub use event::{Event, EventKind};

@@ -88,6 +88,7 @@ const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
 /// What was opened and checked before any thread is started.
 pub(crate) struct Prepared {
     pub(crate) unused_files: Vec<UnusedFile>,
+    pub(crate) extensions: crate::config::Extensions,
     pub(crate) store: VoterStore,
     pub(crate) sockets: Sockets,
     pub(crate) nbd_tcp: Option<NbdTcp>,
@@ -182,6 +183,7 @@ impl Running {
         prepared: Prepared,
     ) -> Result<Self, ErrorReport> {
         let Prepared {
+            extensions,
             unused_files,
             store,
             sockets,
@@ -205,6 +207,7 @@ impl Running {
             security,
         )
         .map_err(failed("eventfd"))?;
+        node.settings.set_extensions(extensions);
         let node = Arc::new(node);
         note_marks(&node, &store);
         node.board.update(|board| board.unused_files = unused_files);

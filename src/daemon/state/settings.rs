@@ -1,7 +1,7 @@
 //! Who this node is, and the configuration that it runs with.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::io::clock;
@@ -10,7 +10,7 @@ use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 use super::file_ledger::FileLedger;
 use super::operations::OperationClaims;
 use super::resources::Resources;
-use crate::config::{Config, ResourceConfig, ResyncConfig, TimingProfile};
+use crate::config::{Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile};
 use crate::controller::Timing;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
@@ -39,9 +39,10 @@ pub(crate) struct Settings {
     started: f64,
     node: NodeId,
     config: Config,
-    /// Of the cluster's keys only `[net] protocol` and `[resync]` can change while the daemon runs.
+    /// Of the cluster's keys only `[net] protocol`, `[resync]` and the extensions can change while the daemon runs.
     net_protocol: Mutex<ReplicationProtocol>,
     resync: Mutex<ResyncConfig>,
+    extensions: Mutex<Arc<Extensions>>,
     resources: Resources,
     adjusting: Mutex<()>,
     ledger: FileLedger,
@@ -59,6 +60,7 @@ impl Settings {
             net_protocol: Mutex::new(config.net.protocol),
             resync: Mutex::new(config.resync),
             resources: Resources::new(std::mem::take(&mut config.resources)),
+            extensions: Mutex::default(),
             adjusting: Mutex::new(()),
             config,
         }
@@ -154,6 +156,22 @@ impl Settings {
     /// then reaches that engine, too.
     pub(crate) fn resync(&self) -> MutexGuard<'_, ResyncConfig> {
         self.resync.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn extensions(&self) -> Arc<Extensions> {
+        Arc::clone(
+            &self
+                .extensions
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
+    }
+
+    pub(crate) fn set_extensions(&self, new: Extensions) {
+        *self
+            .extensions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
     }
 
     /// The protocol that a resource is configured with.

@@ -5,6 +5,7 @@
 //! what it waits for, such as `down` of the resource or a restart of the daemon. A file of `resources.d` that is wrong
 //! changes nothing, and does not hold up the others.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
 use crate::config::{
-    self, Config, Difference, ResourceConfig, ResyncConfig, ResyncSnapshot, Scope, Usable,
+    self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Scope,
+    Usable,
 };
 use crate::controller::{Configured, Input};
 use crate::daemon::commands::Outcome;
@@ -38,14 +40,33 @@ use crate::host::disk_users;
 /// stopped or migrated is released afterwards.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The part of the configuration that is adjusted.
+pub(crate) enum Selection {
+    All,
+    Only {
+        cluster: bool,
+        resources: BTreeSet<String>,
+    },
+}
+
+impl Selection {
+    /// `None` stands for the keys of the cluster.
+    fn has(&self, resource: Option<&str>) -> bool {
+        match (self, resource) {
+            (Self::All, _) => true,
+            (Self::Only { cluster, .. }, None) => *cluster,
+            (Self::Only { resources, .. }, Some(name)) => resources.contains(name),
+        }
+    }
+}
+
 /// How what runs can follow the files.
 struct Plan<'a> {
     /// What runs now.
     in_force: &'a Config,
     /// What the files say.
     new: &'a Config,
-    /// Only this resource is adjusted; `None`: everything.
-    only: Option<&'a str>,
+    selection: &'a Selection,
     /// All resources as they can be configured from now on.
     list: Vec<ResourceConfig>,
     /// Resources that get or lose volumes while they run: as they are, and as they will be.
@@ -60,7 +81,7 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     fn is_asked(&self, name: &str) -> bool {
-        self.only.is_none_or(|only| only == name)
+        self.selection.has(Some(name))
     }
 
     /// `old` with those paths of `new` that may change while the resource is up: the peer's, and those of `node` if
@@ -103,24 +124,58 @@ pub(crate) fn adjust(
     resource: Option<&str>,
     dry_run: bool,
 ) -> Outcome {
+    let selection = resource.map_or(Selection::All, |name| Selection::Only {
+        cluster: false,
+        resources: [name.to_owned()].into(),
+    });
+    adjust_selected(settings, board, quorum, shards, &selection, dry_run)
+}
+
+/// Like [`adjust`]. It reads the files once, however many resources are selected.
+pub(crate) fn adjust_selected(
+    settings: &Settings,
+    board: &Board,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    selection: &Selection,
+    dry_run: bool,
+) -> Outcome {
     let _alone = settings.lock_for_adjust();
     let files = read_usable(settings)?;
     let (in_force, new) = (config_in_force(settings), &files.checked.config);
     if !dry_run {
         publish_unused(board, &files);
     }
-    check_files(settings, &files, &in_force, resource)?;
-    let plan = plan(settings, board, &in_force, new, resource);
+    if selection.has(None) {
+        check_files(settings, &files, &in_force, None)?;
+    }
+    if let Selection::Only { resources, .. } = selection {
+        for name in resources {
+            check_files(settings, &files, &in_force, Some(name))?;
+        }
+    }
+    let plan = plan(settings, board, &in_force, new, selection);
     plan.check_devices(settings.node())?;
-    let changes = changes_of(settings, board, &plan);
+    let mut changes = changes_of(settings, board, &plan);
+    let old = settings.extensions();
+    let extensions = old.with(&Extensions::of(&files.files), |it| selection.has(it));
+    changes.extend(old.differences(&extensions).iter().map(|it| ConfigChange {
+        effect: ChangeEffect::Live,
+        ..change_of(it, &plan, settings, board)
+    }));
     if !dry_run {
+        settings.set_extensions(extensions);
         if settings.node().is_data() {
             Record::of(&files).write(settings.state_dir());
             note_versions(settings);
         }
         put_plan_in_force(settings, board, quorum, shards, plan, &changes)?;
     }
-    let Some(refused) = files.refused.first().filter(|_| resource.is_none()) else {
+    let Some(refused) = files
+        .refused
+        .first()
+        .filter(|_| matches!(selection, Selection::All))
+    else {
         return Ok(Response::Adjusted { changes, dry_run });
     };
     let done = if dry_run { "would be" } else { "were" };
@@ -176,12 +231,12 @@ fn plan<'a>(
     board: &'a Board,
     in_force: &'a Config,
     new: &'a Config,
-    only: Option<&'a str>,
+    selection: &'a Selection,
 ) -> Plan<'a> {
     let mut plan = Plan {
         in_force,
         new,
-        only,
+        selection,
         list: Vec::new(),
         reshaped: Vec::new(),
         busy: Vec::new(),
@@ -247,13 +302,9 @@ fn with_running_guest(board: &Board, old: &ResourceConfig, new: &ResourceConfig)
 /// What `adjust` reports about each difference that it was asked about.
 fn changes_of(settings: &Settings, board: &Board, plan: &Plan<'_>) -> Vec<ConfigChange> {
     let differences = plan.in_force.differences(plan.new);
-    let of_asked = |it: &&Difference| match it.resource() {
-        Some(name) => plan.is_asked(name),
-        None => plan.only.is_none(),
-    };
     differences
         .iter()
-        .filter(of_asked)
+        .filter(|it| plan.selection.has(it.resource()))
         .filter_map(|difference| change(difference, plan, settings, board))
         .collect()
 }
@@ -278,7 +329,7 @@ fn put_plan_in_force(
             Err(report) => refused.push((&new.name, report)),
         }
     }
-    if plan.only.is_none() {
+    if plan.selection.has(None) {
         settings.set_net_protocol(plan.new.net.protocol);
     }
     let without_guest = list.iter().filter(|it| it.guest.is_none());
@@ -290,7 +341,7 @@ fn put_plan_in_force(
             .filter_map(|id| board.resources.get(id));
         known.all(|it| it.guest.shown.is_none()).then_some(())
     });
-    if plan.only.is_none() {
+    if plan.selection.has(None) {
         put_resync_in_force(settings, shards, plan.new.resync);
     }
     log_adjusted(changes, refused)
@@ -698,7 +749,7 @@ meta = { a = "/dev/a.md", b = "/dev/b.md" }
             let plan = Plan {
                 in_force: &in_force,
                 new: &new,
-                only: None,
+                selection: &Selection::All,
                 list: Vec::new(),
                 reshaped: Vec::new(),
                 busy: vec!["web"],

@@ -4,7 +4,7 @@ use replicator::admin::{ConfigDigest, VersionInfo};
 use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
 
-use crate::config::Config;
+use crate::config::Configuration;
 use crate::config::canonical::Value;
 use crate::daemon::commands::node::adjust::config_in_force;
 use crate::daemon::state::settings::Settings;
@@ -22,10 +22,14 @@ pub(crate) fn version(settings: &Settings) -> VersionInfo {
 
 /// Digest of the configuration that this node runs with.
 pub(crate) fn config_digest(settings: &Settings) -> ConfigDigest {
-    digest_of(&config_in_force(settings), settings.node().is_data())
+    let config = Configuration {
+        base: config_in_force(settings),
+        extensions: (*settings.extensions()).clone(),
+    };
+    digest_of(&config, settings.node().is_data())
 }
 
-fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
+fn digest_of(config: &Configuration, is_data: bool) -> ConfigDigest {
     let tables = config.tables();
     let of = |wanted: &dyn Fn(&str) -> bool| {
         let mut context = Context::new(&SHA256);
@@ -54,7 +58,7 @@ fn digest_of(config: &Config, is_data: bool) -> ConfigDigest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{FileKind, SourceFile, parse};
+    use crate::config::{FileKind, SourceFile};
 
     fn digest(more: &str, is_data: bool) -> ConfigDigest {
         let file = SourceFile {
@@ -65,7 +69,7 @@ mod tests {
                  [node.b]\naddress = [\"127.0.0.1:2\"]\n{more}"
             ),
         };
-        digest_of(&parse(&[file]).unwrap().config, is_data)
+        digest_of(&Configuration::parse(&[file]).unwrap(), is_data)
     }
 
     #[test]

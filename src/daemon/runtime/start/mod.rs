@@ -60,6 +60,7 @@ pub(crate) struct NodeFiles {
 #[derive(Default)]
 struct ResourceFiles {
     in_use: Record,
+    extensions: config::Extensions,
     unused: Vec<UnusedFile>,
     /// The errors of the refused files.
     errors: Vec<Diagnostic>,
@@ -130,6 +131,7 @@ pub(crate) fn run(flags: &Flags) -> Result<End, Failure> {
     resources.in_use.write(&flags.state_dir);
     let prepared = Prepared {
         unused_files: resources.unused,
+        extensions: resources.extensions,
         store,
         sockets,
         nbd_tcp,
@@ -250,6 +252,7 @@ fn load_config(
     let resources = ResourceFiles {
         may_lose_served: usable.refused.iter().any(is_lost),
         in_use: Record::of(&usable),
+        extensions: config::Extensions::of(&usable.files),
         unused: resource_files::unused(&usable),
         errors,
     };

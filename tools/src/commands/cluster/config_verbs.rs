@@ -5,7 +5,9 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, Response, Verb, exit};
 use serde_json::{Map, Value as Json};
 use twinblk::config::canonical::{Table, Value};
-use twinblk::config::{Config, Diagnostic, Scope, load, load_file, size_text};
+use twinblk::config::{
+    Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
+};
 
 use crate::cli::{self, DumpFormat};
 use crate::client::ask_within;
@@ -84,14 +86,15 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
 pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failure> {
     // A dump may be kept in place of the files, so it is complete or fails.
     let loaded = load(&context.config_dir, Scope::All);
-    let config = loaded.map_err(|found| context.refuse(&found))?.config;
+    let loaded = loaded.and_then(|_| Configuration::parse(&read_sources(&context.config_dir)?));
+    let config = loaded.map_err(|found| context.refuse(&found))?;
     put_config(context, &config, arguments)
 }
 
 /// Prints `config` in the format that `arguments` ask for.
 pub(crate) fn put_config(
     context: &Context,
-    config: &Config,
+    config: &Configuration,
     arguments: &cli::Dump,
 ) -> Result<u8, Failure> {
     if arguments.format == DumpFormat::Json || context.output == Output::Json {

@@ -80,7 +80,9 @@ impl Reference {
                 self.resolved(&part["additionalProperties"]),
                 self.resolved(&part["items"]),
             );
-            if part["properties"].is_object() {
+            if path != *key && self.schema["properties"][key]["$ref"].is_string() {
+                within += &format!("\n### `[{path}]`\n\nEach key overrides that of `[{key}]`.\n");
+            } else if part["properties"].is_object() {
                 within += &self.table(&path, false, &part);
             } else if each["properties"].is_object() {
                 within += &self.table(&format!("{path}.NAME"), false, &each);
@@ -117,7 +119,9 @@ impl Reference {
     /// When a change of the key at `path` takes effect.
     fn applies(&self, path: &str) -> &'static str {
         let Some(own) = path.strip_prefix("resource.NAME.") else {
-            let is_live = path == "net.protocol" || path.starts_with("resync.");
+            let is_live = path == "net.protocol"
+                || path.starts_with("resync.")
+                || path.starts_with("backup.");
             return if is_live { "adjust" } else { "restart" };
         };
         match own {

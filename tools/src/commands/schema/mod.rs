@@ -36,7 +36,7 @@ fn of_status() -> Result<Value, ErrorReport> {
 
 #[cfg(test)]
 mod tests {
-    use twinblk::config::{Checked, FileKind, SourceFile, parse};
+    use twinblk::config::{Configuration, FileKind, SourceFile, parse};
 
     use super::*;
 
@@ -64,7 +64,7 @@ mod tests {
     const RESOURCE: &str = include_str!("../../../../docs/examples/resources.d/vm-web.toml");
     const SERVICE: &str = include_str!("../../../../docs/examples/service/files.toml");
 
-    fn example() -> Checked {
+    fn example() -> Configuration {
         let file = |kind, path: &str, text: &str| SourceFile {
             kind,
             path: path.to_owned(),
@@ -75,14 +75,14 @@ mod tests {
             file(FileKind::Resources, "b", RESOURCE),
             file(FileKind::Resources, "c", SERVICE),
         ];
-        parse(&files).expect("the examples are valid")
+        Configuration::parse(&files).expect("the examples are valid")
     }
 
     #[test]
     fn every_key_of_the_configuration_is_in_its_schema_with_its_default() {
         let root: Value = serde_json::from_str(CONFIG).unwrap();
         let mut keys = 0;
-        for table in example().config.tables() {
+        for table in example().tables() {
             let part = part(&root, &table.path);
             assert_eq!(part["additionalProperties"], false, "{:?}", table.path);
             for entry in &table.entries {
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn the_words_of_each_key_are_those_that_the_parser_accepts() {
         let root: Value = serde_json::from_str(CONFIG).unwrap();
-        let text = example().config.to_toml(true);
+        let text = example().to_toml(true);
         let lines: Vec<&str> = text.lines().collect();
         let (mut table, mut keys) = (Vec::new(), 0);
         for (nr, line) in lines.iter().enumerate() {
