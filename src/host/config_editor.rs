@@ -13,7 +13,8 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use replicator::admin::{ErrorId, ErrorReport};
 
-use crate::host::output_file::{replace_text, sync_directory_of};
+use crate::host::files;
+use crate::host::output_file::replace_text;
 
 /// An edit takes a few `fsync`s. A holder that needs longer is stopped, or its disk hangs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -137,12 +138,7 @@ impl ConfigEditor {
     /// # Errors
     /// If it may still be there.
     pub fn remove(&self, path: &Path) -> Result<(), EditError> {
-        match fs::remove_file(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            removed => removed
-                .and_then(|()| sync_directory_of(path))
-                .map_err(at(path)),
-        }
+        files::remove(path).map_err(at(path))
     }
 
     /// Keeps the present text of a file as `NAME.toml.replaced~`.
@@ -157,12 +153,7 @@ impl ConfigEditor {
 }
 
 fn ensure_directory(directory: &Path) -> Result<(), EditError> {
-    if directory.exists() {
-        return Ok(());
-    }
-    fs::create_dir_all(directory)
-        .and_then(|()| sync_directory_of(directory))
-        .map_err(at(directory))
+    files::create_dir_all(directory, 0o755).map_err(at(directory))
 }
 
 /// Compares only the inode: on btrfs and overlayfs, `stat` reports another device than `/proc/locks`.

@@ -15,6 +15,8 @@ pub mod ownership;
 pub mod preconditions;
 #[cfg(feature = "daemon")]
 pub(crate) mod readiness;
+#[cfg(feature = "daemon")]
+pub(crate) mod replica_fit;
 pub mod succession;
 #[cfg(feature = "daemon")]
 pub(crate) mod workloads;

@@ -38,6 +38,12 @@ pub enum Command {
         event: BackupEvent,
         stamp: Option<u64>,
     },
+    /// Between daemons: whether the files of the asking node would be taken, with these arguments of `apply`.
+    #[allow(missing_docs, reason = "explained above")]
+    CheckFiles {
+        resource: Option<String>,
+        force: bool,
+    },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
     /// List or change the records of operations.

@@ -768,6 +768,10 @@ catalogue! {
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
     /// A backup has met damage in earlier ones, or could not freeze the guest.
     BackupDegraded = "W0326", exit::DEGRADED, ["fix what the message names; twinadm backup verify DIR shows which backups are good"];
+    /// A replica would not attach with a changed resource file, so `apply` refuses that.
+    FileMisfit = "E0551", exit::REFUSED, ["correct the file, then: twinadm apply"];
+    /// A node refuses configuration files that were applied on another one.
+    FilesNotTaken = "W0327", exit::DEGRADED, ["correct the files, then: twinadm apply"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
     /// A command that paused a guest was interrupted, and the daemon has not resumed the guest yet.

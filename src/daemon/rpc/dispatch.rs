@@ -13,7 +13,7 @@ use replicator::types::NodeId;
 use super::control_socket::ControlHandler;
 use super::resource_verbs::{ResourceVerbs, misrouted};
 use crate::daemon::commands::Outcome;
-use crate::daemon::commands::apply::receive::{fetch_files, list_files};
+use crate::daemon::commands::apply::receive::{check_files, fetch_files, list_files};
 use crate::daemon::commands::apply::send::Apply;
 use crate::daemon::commands::backup;
 use crate::daemon::commands::checks::{asker_words, check_known, find_resource, holds_no_data};
@@ -428,6 +428,11 @@ impl Dispatcher {
             }
             Command::BackupEvent { .. } => {
                 backup::carry_out(&self.settings, command).map(Reply::Response)
+            }
+            Command::CheckFiles { resource, force } => {
+                let (settings, resource) = (&self.settings, resource.as_deref());
+                check_files(settings, &self.board, &self.peers, resource, force, asker)
+                    .map(Reply::Response)
             }
             Command::LibvirtHook(action) => {
                 answer_hook(&self.settings, &self.board, &self.history, &action)

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use replicator::admin::FileState;
+use replicator::admin::{ErrorReport, FileState};
 use replicator::types::NodeId;
 use ring::digest::SHA256;
 
@@ -90,6 +90,8 @@ pub(crate) struct FileLedger {
     state_dir: PathBuf,
     /// By the [`NodeId`] of the other node.
     nodes: Mutex<[FileStates; 3]>,
+    /// How the last delivery to each node failed.
+    refusals: Mutex<[Option<ErrorReport>; 3]>,
     sending: Mutex<()>,
     has_changed: AtomicBool,
 }
@@ -101,6 +103,7 @@ impl FileLedger {
         Self {
             state_dir: state_dir.to_owned(),
             nodes: Mutex::new(serde_json::from_str(&text).unwrap_or_default()),
+            refusals: Mutex::default(),
             sending: Mutex::default(),
             has_changed: AtomicBool::new(false),
         }
@@ -109,6 +112,26 @@ impl FileLedger {
     pub(crate) fn of(&self, other: NodeId) -> FileStates {
         let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         nodes[other.index()].clone()
+    }
+
+    /// Names of the applied files that `other` is not known to have.
+    pub(crate) fn owed(&self, other: NodeId) -> Vec<String> {
+        let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let owed = nodes[other.index()]
+            .iter()
+            .filter(|(_, it)| it.offer.is_some());
+        owed.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Why `other` has not taken them.
+    pub(crate) fn refusal(&self, other: NodeId) -> Option<ErrorReport> {
+        let refusal =
+            self.refusals.lock().unwrap_or_else(PoisonError::into_inner)[other.index()].clone();
+        refusal.filter(|_| !self.owed(other).is_empty())
+    }
+
+    pub(crate) fn note_refusal(&self, other: NodeId, refusal: Option<ErrorReport>) {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)[other.index()] = refusal;
     }
 
     /// Changes the record. If that cannot be made durable, it still counts in this process.

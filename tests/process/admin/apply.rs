@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use serde_json::json;
-use test_common::files::edit;
+use test_common::files::{edit, sparse_file};
 
 use super::adjust::write_resource;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -129,6 +129,18 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
     assert_eq!(text(&cluster, B, WEB).unwrap(), good);
     fs::write(path(&cluster, A, WEB), good).unwrap();
 
+    // An edit that is not applied there holds up neither other resources nor the cluster's keys.
+    let mail = text(&cluster, B, MAIL).unwrap();
+    edit(&path(&cluster, B, MAIL), |it| {
+        it.replacen('\n', "\npriority = 1\n", 1)
+    });
+    append(&cluster, A, CLUSTER, "[backup]\nkeep-daily = 7\n");
+    let told = cluster.adm(A, &["apply"]).ok();
+    assert_contains!(told, "kvm-b: ~ backup.keep-daily", "was edited there");
+    assert!(!told.contains("priority"), "{told}");
+    assert_contains!(cluster.adm(B, &["dump"]).ok(), "[backup]\nkeep-daily = 7");
+    fs::write(path(&cluster, B, MAIL), mail).unwrap();
+
     // The same edit on both hosts is no conflict; different ones are.
     for node in [A, B] {
         append(&cluster, node, WEB, "# Copied by hand.\n");
@@ -177,6 +189,90 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
         conflicts(&cluster) == json!([WEB])
     });
     assert_contains!(text(&cluster, B, WEB).unwrap(), "# Only b.");
+}
+
+#[test]
+fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
+    let mut cluster = with_own_directories();
+    cluster.bring_up();
+    let with_one_volume = text(&cluster, A, WEB).unwrap();
+    let pools = [A, B].map(|node| {
+        format!(
+            "--pool={}:{}",
+            NAMES[node],
+            cluster.state_dir(node).display()
+        )
+    });
+    cluster
+        .adm(
+            A,
+            &["volume", "add", RES, "--size", "4MiB", &pools[0], &pools[1]],
+        )
+        .ok();
+    let good = text(&cluster, A, WEB).unwrap();
+    for (name, len) in [
+        ("short.img", 1 << 20),
+        ("new-a.img", 64 << 20),
+        ("new-b.img", 64 << 20),
+    ] {
+        sparse_file(cluster.dir.join(name), len);
+    }
+    let apply = |cluster: &Cluster, text: &str, more: &[&str]| {
+        fs::write(path(cluster, A, WEB), text).unwrap();
+        cluster.adm(A, &[&["apply"], more].concat())
+    };
+    let new_disk = good.replace("kvm-b.img", "new-b.img");
+    let misspelt = good.replace("kvm-b.img", "kvm-b.imh");
+    let bad = [
+        (with_one_volume, "volume 0 of 64MiB, volume 1 of 4MiB"),
+        (good.replace("64MiB", "32MiB"), "other volumes"),
+        (good.replace("id = 1", "id = 2"), "other volumes"),
+        (misspelt.clone(), "would not attach on kvm-b"),
+        (
+            good.replace("kvm-a.img", "short.img"),
+            "has 1MiB, but needs 64MiB",
+        ),
+        (
+            good.replace("kvm-b.md", "other.md"),
+            "its metadata is not in",
+        ),
+        (
+            new_disk.replace("kvm-a.img", "new-a.img"),
+            "no replica would be left",
+        ),
+    ];
+    let refuse_all = |cluster: &Cluster, more: &[&str]| {
+        for (file, why) in &bad {
+            assert_contains!(apply(cluster, file, more).exits(4), "E0551", why);
+            assert_eq!(text(cluster, B, WEB).unwrap(), good);
+        }
+    };
+    refuse_all(&cluster, &["-n"]);
+    refuse_all(&cluster, &[RES]);
+    for node in [B, A] {
+        cluster.adm(node, &["down", RES]).ok();
+    }
+    refuse_all(&cluster, &["--force"]);
+    let renamed = good.replace("resource.vm-web", "resource.shop");
+    assert_contains!(
+        apply(&cluster, &renamed, &[]).exits(4),
+        "of another resource"
+    );
+
+    // A node that was away checks the file when it gets it.
+    cluster.kill(B);
+    apply(&cluster, &misspelt, &[]).ok();
+    cluster.start(B);
+    cluster.wait_problem(A, "W0327", "kvm-b refuses");
+    assert_eq!(text(&cluster, B, WEB).unwrap(), good);
+    apply(&cluster, &good, &[]).ok();
+    cluster.wait_no_problem(A, "W0327");
+
+    cluster.adm_on_both(&["up", RES]);
+    cluster.wait_both_up_to_date(cluster.wait_any_primary());
+    apply(&cluster, &new_disk, &[]).ok();
+    let target = format!("kvm-b:{}", cluster.dir.join("new-b.img").display());
+    cluster.adm(B, &["replace-disk", RES, &target]).ok();
 }
 
 #[test]

@@ -1,16 +1,19 @@
 //! The files that nodes share: `twinblk.toml` and `resources.d/*.toml`. Keys, hooks and `clusters.d` never travel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, FileOffer, FileState, Response, Verb};
 use replicator::types::NodeId;
 
+use super::replica_check;
 use crate::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
 use crate::daemon::commands::node::adjust::{is_away, load_usable};
 use crate::daemon::net::request::Asker;
+use crate::daemon::net::security::Security;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::preflight::prepare;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
 use crate::daemon::state::settings::Settings;
@@ -139,7 +142,13 @@ pub(super) fn resources_in(text: &str) -> Vec<String> {
     resources.map_or_else(Vec::new, |it| it.keys().cloned().collect())
 }
 
-/// Refuses files with which this node would be in another cluster, or lose a resource that is up, at its next start.
+/// Whether `apply` of `resource`, or of everything, concerns a file with this text.
+pub(super) fn is_asked(resource: Option<&str>, text: Option<&String>) -> bool {
+    resource
+        .is_none_or(|asked| text.is_some_and(|it| resources_in(it).iter().any(|it| it == asked)))
+}
+
+/// Refuses files with which this node would be in another cluster, or lose a resource, at its next start.
 /// A file that is wrong already, and is not `concerned`, is left out as a start would do it.
 pub(super) fn check(
     settings: &Settings,
@@ -149,7 +158,9 @@ pub(super) fn check(
 ) -> Result<(), ErrorReport> {
     let path_of = |name: &str| settings.config_dir().join(name).display().to_string();
     let mut refused = load_usable(settings).map_or_else(|_| Vec::new(), |it| it.refused);
-    refused.retain(|file| !(texts.keys()).any(|it| concerned(it) && path_of(it) == file.path));
+    let changed = texts.iter().filter(|(name, _)| concerned(name));
+    let changed = BTreeMap::from_iter(changed.map(|(name, text)| (path_of(name), text)));
+    refused.retain(|file| !changed.contains_key(&file.path));
     // `twinblk.toml` sorts last.
     let sources = texts.iter().rev().map(|(name, text)| SourceFile {
         kind: match name.as_str() {
@@ -184,7 +195,37 @@ pub(super) fn check(
         Err(ErrorReport::new(ErrorId::StillServed, what, why)
             .next("put its definition back, then run the command again")
             .next(format!("to end the resource: twinadm remove {}", it.name)))
-    })
+    })?;
+    if !settings.node().is_data() {
+        return Ok(());
+    }
+    if concerned(CLUSTER_FILE) {
+        check_keys(settings, &new).map_err(|report| ErrorReport {
+            what: format!(
+                "the files are not applied: {} would not start with them",
+                settings.name()
+            ),
+            why: format!("{}: {}", report.what, report.why),
+            ..report
+        })?;
+    }
+    let names = BTreeSet::from_iter(changed.values().flat_map(|it| resources_in(it)));
+    replica_check::check(
+        settings,
+        board,
+        new.resources.iter().filter(|it| names.contains(&it.name)),
+    )
+}
+
+/// Refuses changes that need keys or certificates which this node lacks.
+fn check_keys(settings: &Settings, new: &Config) -> Result<(), ErrorReport> {
+    if new.net.tls != settings.config().net.tls {
+        Security::open(new, settings.node(), settings.state_dir())?;
+    }
+    if new.nbd != settings.config().nbd {
+        prepare::check_nbd_tcp(new, settings.node())?;
+    }
+    Ok(())
 }
 
 /// Whether `new` changes something that an arbitrator has once for all of its clusters.

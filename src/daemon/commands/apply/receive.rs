@@ -1,29 +1,76 @@
 //! The side of the node that gets files. It takes all that are offered or none, and none from the arbitrator.
 
 use std::collections::BTreeSet;
-use std::{fs, io};
 
-use replicator::admin::{ErrorId, ErrorReport, FileChange, Response};
-use replicator::types::NodeId;
+use replicator::admin::{ErrorId, ErrorReport, FileChange, FileOffer, Response};
+use replicator::types::{NodeId, ResourceId};
 
 use super::files::{self, CLUSTER_FILE, Texts};
-use crate::daemon::commands::Outcome;
-use crate::daemon::commands::node::adjust::adjust;
+use crate::daemon::commands::node::adjust::{Selection, adjust_selected};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
+use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
 use crate::daemon::state::settings::Settings;
-use crate::host::files::sync_parent;
-use crate::host::output_file::replace_text;
+use crate::host::config_editor::{ConfigEditor, EditError};
 
 /// Describes this node's files to the node that asks.
 pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {
     let other = asker.relayed_by.unwrap_or_else(|| settings.node());
     let files = files::states(settings, &files::read(settings)?, other);
     Ok(Response::Files { files })
+}
+
+fn sender(asker: Asker) -> Result<NodeId, ErrorReport> {
+    asker.relayed_by.filter(|it| it.is_data()).ok_or_else(|| {
+        let (what, why) = ("no files are taken", "only a data node may send them");
+        ErrorReport::new(ErrorId::Permission, what, why).next("twinadm apply")
+    })
+}
+
+/// Refuses as [`fetch_files`] would if the asking node applied its present files. Changes nothing.
+pub(crate) fn check_files(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    resource: Option<&str>,
+    force: bool,
+    asker: Asker,
+) -> Outcome {
+    let sender = sender(asker)?;
+    let mut theirs = files::ask_for_states(settings, peers, sender)?;
+    let before = files::read(settings)?;
+    for name in before
+        .keys()
+        .filter(|it| force && files::is_shared(it, [settings.node(), sender]))
+    {
+        theirs.entry(name.clone()).or_default();
+    }
+    for (name, file) in &mut theirs {
+        if files::is_asked(resource, file.text.as_ref()) {
+            // As the sender will, so that a return to an older text counts as the newest version.
+            note_version(file, file.text.clone().as_deref());
+            let replaces = force.then(|| digest(before.get(name).map(String::as_str)));
+            file.offer = Some(FileOffer {
+                text: file.text.clone(),
+                replaces,
+            });
+        }
+    }
+    let (after, _) = merge(settings, sender, &before, &theirs)?;
+    files::check(settings, board, &after, |name| {
+        is_applied(&theirs, name, &after)
+    })?;
+    done(false, format!("{} would take the files", settings.name()))
+}
+
+/// Whether `texts` has the offered version of a file.
+fn is_applied(theirs: &FileStates, name: &str, texts: &Texts) -> bool {
+    let offer = theirs.get(name).and_then(|it| it.offer.as_ref());
+    offer.is_some_and(|it| it.text.as_ref() == texts.get(name))
 }
 
 /// Fetches the files that the asking node offers, writes them, and adjusts what they define.
@@ -35,19 +82,12 @@ pub(crate) fn fetch_files(
     peers: &PeerClient,
     asker: Asker,
 ) -> Outcome {
-    let Some(sender) = asker.relayed_by.filter(|it| it.is_data()) else {
-        let (what, why) = ("no files are taken", "only a data node may send them");
-        return Err(ErrorReport::new(ErrorId::Permission, what, why).next("twinadm apply"));
-    };
+    let sender = sender(asker)?;
     let theirs = files::ask_for_states(settings, peers, sender)?;
     let (before, after) = take(settings, board, sender, &theirs)?;
     let offered = |name: &String| theirs.get(name).is_some_and(|it| it.offer.is_some());
-    let is_applied = |(name, text): (&String, &String)| {
-        let offer = theirs.get(name).and_then(|it| it.offer.as_ref());
-        offer.is_some_and(|it| it.text.as_ref() == Some(text))
-    };
-    if after.iter().all(is_applied) {
-        return adjust(settings, board, quorum, shards, None, false);
+    if after.keys().all(|name| is_applied(&theirs, name, &after)) {
+        return adjust_selected(settings, board, quorum, shards, &Selection::All, false);
     }
     // The other files may have edits that nobody has applied yet.
     let defined = |texts: &Texts| -> Vec<String> {
@@ -55,31 +95,36 @@ pub(crate) fn fetch_files(
         texts.flat_map(|it| files::resources_in(it.1)).collect()
     };
     let mut resources = BTreeSet::from_iter(defined(&before));
-    resources.retain(|it| settings.resources().named(it).is_some());
+    resources.retain(|it| {
+        settings
+            .resources()
+            .with_id(ResourceId::of_name(it))
+            .is_some()
+    });
     resources.extend(defined(&after));
-    let mut all = Vec::new();
-    for name in resources.iter().filter(|_| settings.node().is_data()) {
-        let adjusted = adjust(settings, board, quorum, shards, Some(name), false)?;
-        if let Response::Adjusted { changes, .. } = adjusted {
-            all.extend(changes);
-        }
-    }
-    Ok(Response::Adjusted {
-        changes: all,
-        dry_run: false,
-    })
+    resources.retain(|_| settings.node().is_data());
+    let cluster = is_applied(&theirs, CLUSTER_FILE, &after);
+    adjust_selected(
+        settings,
+        board,
+        quorum,
+        shards,
+        &Selection::Only { cluster, resources },
+        false,
+    )
 }
 
-/// Writes what is offered. Returns this node's files before and after.
-fn take(
+/// Files to write, each with whether `--force` gives up an edit for it.
+type Writes = Vec<(FileChange, bool)>;
+
+/// The files that result from the offers.
+fn merge(
     settings: &Settings,
-    board: &Board,
     sender: NodeId,
+    before: &Texts,
     theirs: &FileStates,
-) -> Result<(Texts, Texts), ErrorReport> {
-    let alone = settings.lock_for_adjust();
-    let before = files::read(settings)?;
-    let ours = files::states(settings, &before, sender);
+) -> Result<(Texts, Writes), ErrorReport> {
+    let ours = files::states(settings, before, sender);
     let (mut after, mut writes, mut conflicts) = (before.clone(), Vec::new(), Vec::new());
     for (name, file) in theirs {
         let own = ours.get(name).cloned().unwrap_or_default();
@@ -104,18 +149,31 @@ fn take(
     if !conflicts.is_empty() {
         return Err(conflict(settings, sender, &conflicts));
     }
-    let is_written = |name: &str| writes.iter().any(|(it, _)| it.name == name);
+    Ok((after, writes))
+}
+
+/// Writes what is offered. Returns this node's files before and after.
+fn take(
+    settings: &Settings,
+    board: &Board,
+    sender: NodeId,
+    theirs: &FileStates,
+) -> Result<(Texts, Texts), ErrorReport> {
+    // First, so that no `adjust` waits for another process.
+    let editor =
+        ConfigEditor::lock(settings.config_dir()).map_err(|it| not_written(settings, it))?;
+    let alone = settings.lock_for_adjust();
+    let before = files::read(settings)?;
+    let (after, mut writes) = merge(settings, sender, &before, theirs)?;
     if !writes.is_empty() {
-        files::check(settings, board, &after, is_written)?;
+        files::check(settings, board, &after, |name| {
+            before.get(name) != after.get(name)
+        })?;
     }
     // After a crash in between, a resource that moves to another file is defined twice rather than not at all.
     writes.sort_by_key(|(it, _)| (it.to.is_none(), it.from.is_some()));
     for (change, is_forced) in &writes {
-        write(settings, change, *is_forced).map_err(|error| {
-            let what = format!("{} cannot be written on {}", change.name, settings.name());
-            ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
-                .next("let the daemon there write to its configuration directory, or copy the file by hand")
-        })?;
+        write(settings, &editor, change, *is_forced).map_err(|it| not_written(settings, it))?;
         let from = settings.node_name(sender);
         tracing::info!("apply: {} is now as on {from}", change.name);
     }
@@ -159,18 +217,37 @@ fn note_taken(
     }
 }
 
-fn write(settings: &Settings, change: &FileChange, is_forced: bool) -> io::Result<()> {
+fn write(
+    settings: &Settings,
+    editor: &ConfigEditor,
+    change: &FileChange,
+    is_forced: bool,
+) -> Result<(), EditError> {
     let path = settings.config_dir().join(&change.name);
-    if let Some(directory) = path.parent().filter(|it| !it.exists()) {
-        fs::create_dir(directory)?;
-        sync_parent(directory)?;
-    }
     if is_forced && change.from.is_some() {
-        fs::copy(&path, path.with_extension("toml.replaced~"))?;
+        editor.keep_copy(&path)?;
     }
     match &change.to {
-        Some(text) => replace_text(&path, text),
-        None => fs::remove_file(&path).and_then(|()| sync_parent(&path)),
+        Some(text) => editor.write(&path, text),
+        None => editor.remove(&path),
+    }
+}
+
+fn not_written(settings: &Settings, error: EditError) -> ErrorReport {
+    let what = format!("{error} on {}", settings.name());
+    match error {
+        EditError::Io { source, .. } => ErrorReport::new(
+            ErrorId::DirectoryUnusable,
+            what,
+            source.to_string(),
+        )
+        .next(
+            "let the daemon there write to its configuration directory, or copy the file by hand",
+        ),
+        locked => ErrorReport {
+            what,
+            ..locked.into()
+        },
     }
 }
 

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use replicator::admin::{
-    ApplyReport, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange, FileOffer, NodeApplied,
-    Response, Verb,
+    ApplyReport, Code, Command, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
+    FileOffer, NodeApplied, Problem, Response, Verb,
 };
 use replicator::types::NodeId;
 
 use super::files::{self, Texts};
 use super::receive::conflict;
+use crate::config::Extensions;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::net::request::Asker;
@@ -54,14 +55,14 @@ impl Apply<'_> {
         let _alone = settings.ledger().lock_for_sending();
         let texts = files::read(settings)?;
         let mut changes = self.adjust(resource, true)?;
-        let is_asked = |name: &str| {
-            let defined = || texts.get(name).map(|it| files::resources_in(it));
-            resource.is_none_or(|asked| defined().is_some_and(|it| it.iter().any(|it| it == asked)))
-        };
+        let is_asked = |name: &str| files::is_asked(resource, texts.get(name));
         files::check(settings, board, &texts, is_asked)?;
         let mut plans = Vec::new();
         for other in files::others(settings) {
             plans.extend(self.plan(other, &texts, &is_asked, dry_run, force)?);
+        }
+        for plan in &plans {
+            self.check_there(plan, resource, force)?;
         }
         if !dry_run {
             // In this order, so that what this node refuses never travels.
@@ -92,6 +93,37 @@ impl Apply<'_> {
     ) -> Result<Vec<ConfigChange>, ErrorReport> {
         let (quorum, shards) = (self.quorum, self.shards);
         adjust(self.settings, self.board, quorum, shards, resource, dry_run).map(changes_in)
+    }
+
+    /// Refuses files that the other node would refuse, before any node takes them.
+    fn check_there(
+        &self,
+        plan: &Plan,
+        resource: Option<&str>,
+        force: bool,
+    ) -> Result<(), ErrorReport> {
+        let newer = plan
+            .offers
+            .iter()
+            .find_map(|(_, it)| Extensions::first_in(it.text.as_ref()?));
+        let is_needed = plan.other.is_data() && !plan.offers.is_empty() || newer.is_some();
+        if plan.report.delivery != Delivery::Reached || !is_needed {
+            return Ok(());
+        }
+        let command = Command::CheckFiles {
+            resource: resource.map(str::to_owned),
+            force,
+        };
+        match (self.peers).send_command(Asker::DAEMON, plan.other, command, FETCH_TIMEOUT) {
+            Some(Response::Error(it)) if it.id == ErrorId::BadRequest.code() => {
+                newer.map_or(Ok(()), |table| Err(too_old(&plan.report.node, table)))
+            }
+            // The arbitrator's own reasons do not hold the data nodes up.
+            _ if !plan.other.is_data() => Ok(()),
+            Some(Response::Error(report)) => Err(report),
+            Some(_) => Ok(()),
+            None => Err(files::silent(self.settings, plan.other)),
+        }
     }
 
     /// What `adjust` would do on a node that has the files already.
@@ -204,6 +236,53 @@ impl Apply<'_> {
     }
 }
 
+fn too_old(node: &str, table: &str) -> ErrorReport {
+    let why = format!("{node} runs a version that cannot read a [{table}] table");
+    ErrorReport::new(
+        ErrorId::CannotReceiveFiles,
+        "the files are not applied",
+        why,
+    )
+    .next(format!(
+        "upgrade twinblk on {node}, or remove the table; then: twinadm apply"
+    ))
+}
+
+/// The nodes that refuse the files which they are owed.
+pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
+    let problem = |other| {
+        let ErrorReport {
+            id,
+            what,
+            why,
+            next,
+            ..
+        } = settings.ledger().refusal(other)?;
+        // These have problems of their own, or pass.
+        let known = [
+            ErrorId::NodeUnreachable,
+            ErrorId::DaemonGone,
+            ErrorId::FilesConflict,
+            ErrorId::BadRequest,
+        ];
+        if known.iter().any(|it| it.code() == id) {
+            return None;
+        }
+        let (own, other) = (settings.name(), settings.node_name(other));
+        let again = format!("after a correction of the files, on {own}: twinadm apply");
+        let problem = Problem::new(
+            Code::FilesNotTaken,
+            format!("{other} refuses the files that {own} has applied"),
+        );
+        Some(
+            problem
+                .why(format!("{what}: {why}"))
+                .steps(next.into_iter().chain([again])),
+        )
+    };
+    files::others(settings).filter_map(problem).collect()
+}
+
 fn changes_in(response: Response) -> Vec<ConfigChange> {
     match response {
         Response::Adjusted { changes, .. } => changes,
@@ -223,11 +302,23 @@ pub(crate) fn deliver(
     let mut fetched = Ok(Vec::new());
     if offered.values().any(|it| it.offer.is_some()) {
         fetched = match peers.ask_for(Asker::DAEMON, other, Verb::FetchFiles, FETCH_TIMEOUT) {
-            Some(Response::Error(report)) => Err(report),
+            Some(Response::Error(report)) => {
+                let mut texts = offered
+                    .values()
+                    .filter_map(|it| it.offer.as_ref()?.text.as_deref());
+                let is_unknown = report.id == ErrorId::UnknownKey.code();
+                let table = texts
+                    .find_map(Extensions::first_in)
+                    .filter(|it| is_unknown && report.why.contains(it));
+                Err(table.map_or(report, |it| too_old(settings.node_name(other), it)))
+            }
             Some(response) => Ok(changes_in(response)),
             None => Err(files::silent(settings, other)),
         };
     }
+    settings
+        .ledger()
+        .note_refusal(other, fetched.as_ref().err().cloned());
     let compared = files::ask_for_states(settings, peers, other)
         .and_then(|theirs| settle(settings, board, other, &theirs, fetched.is_ok()));
     fetched.and_then(|changes| compared.map(|()| changes))

@@ -23,9 +23,9 @@ use self::service::Service;
 use crate::config::{
     self, Config, Diagnostic, Earlier, RefusedFile, TimingProfile, Usable, WatchdogMode,
 };
-use crate::daemon::commands::backup;
 use crate::daemon::commands::node::reexec::restart_harms;
 use crate::daemon::commands::query::status::Reporter;
+use crate::daemon::commands::{apply, backup};
 use crate::daemon::hooks::findings::fence_hook_finding;
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::net::security::Security;
@@ -167,6 +167,7 @@ impl SelfCheck {
                 .and_then(|it| it.problem(self.settings.name())),
         );
         found.extend(of_watchdog(&self.settings, &self.reporter));
+        found.extend(apply::send::problems(&self.settings));
         found.extend(of_fence_hook(&self.settings));
         found.extend(backup::problems(&self.settings));
         self.loaded = Some(loaded);

@@ -1,0 +1,359 @@
+//! Reads this node's metadata and disks for [`replica_fit`], and explains its refusals. Changes nothing.
+
+use std::fs::{self, File};
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use replicator::admin::{Code, ErrorReport};
+use replicator::engine::KnownReplicas;
+use replicator::meta::{ReplicaState, Superblock};
+use replicator::types::{BlockCount, ByteLen, DiskState, NodeId, VolumeRow};
+
+use crate::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};
+use crate::host::{disk_identity, disk_users, system_error};
+use crate::policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
+
+/// How long the devices of one resource may take to answer.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Refuses definitions with which a replica of this node would not attach. Only changed ones cost any I/O.
+pub(super) fn check<'a>(
+    settings: &Settings,
+    board: &Board,
+    definitions: impl Iterator<Item = &'a ResourceConfig>,
+) -> Result<(), ErrorReport> {
+    let in_force: Arc<[_]> = settings.resources().all().into();
+    for new in definitions {
+        let old = settings.resources().with_id(new.id());
+        if old.as_ref().is_some_and(|old| has_same_storage(old, new)) {
+            continue;
+        }
+        let is_attached = board.read(|board| {
+            let disk = board.shard_state(new.id())?.engine.disk;
+            Some(!matches!(
+                disk,
+                DiskState::Diskless | DiskState::Failed | DiskState::Detaching
+            ))
+        });
+        let survey = Survey {
+            node: settings.node(),
+            old,
+            new: new.clone(),
+            known: board.marks(new.id()).known,
+            is_attached,
+            in_force: Arc::clone(&in_force),
+        };
+        let (done, verdict) = mpsc::channel();
+        spawn_named("apply-survey", STACK_LEN, move || {
+            drop(done.send(survey.judge()))
+        })
+        .map_err(|error| {
+            system_error::without_device("no thread can be started".to_owned(), &error)
+        })?;
+        match verdict.recv_timeout(SURVEY_TIMEOUT) {
+            Ok(verdict) => verdict.map_err(|it| refusal(settings, new, &it))?,
+            // The file may be the one that replaces the disk that hangs.
+            Err(_) if is_attached == Some(false) => {}
+            Err(_) => {
+                let what = format!(
+                    "the file of {} cannot be checked on {}",
+                    new.name,
+                    settings.name()
+                );
+                return Err(
+                    ErrorReport::new(Code::FileMisfit, what, "its disks do not answer")
+                        .next("run the command again")
+                        .next(detach_step(settings, new)),
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether both have the same volumes, sizes and paths.
+fn has_same_storage(old: &ResourceConfig, new: &ResourceConfig) -> bool {
+    let storage = |it: &VolumeConfig| (it.id, it.size, it.replicas.clone());
+    old.layout == new.layout
+        && old
+            .volumes
+            .iter()
+            .map(storage)
+            .eq(new.volumes.iter().map(storage))
+}
+
+struct Survey {
+    node: NodeId,
+    old: Option<Arc<ResourceConfig>>,
+    new: ResourceConfig,
+    known: KnownReplicas,
+    /// `None`: the resource is down.
+    is_attached: Option<bool>,
+    in_force: Arc<[Arc<ResourceConfig>]>,
+}
+
+impl Survey {
+    /// May block.
+    fn judge(&self) -> Result<(), Misfit> {
+        let (node, new) = (self.node, &self.new);
+        let is_own = |it: &Superblock| it.node == node && self.recorded_row(it).is_some();
+        let has_data = |it: &Superblock| it.state != ReplicaState::Blank;
+        let before = (self.old.as_ref())
+            .and_then(|it| superblock_in(&it.meta(node)))
+            .filter(is_own);
+        let found = superblock_in(&new.meta(node));
+        let is_taken = |found: &Superblock| {
+            let mut others = self.in_force.iter().filter(|it| it.name != new.name);
+            has_data(found) && others.any(|it| row_in(found, it).is_some())
+        };
+        let blocks = self.known.blocks.map(BlockCount);
+        let Some(blocks) = blocks.or(before.as_ref().filter(|it| has_data(it)).map(|it| it.size))
+        else {
+            // It has no data yet, unless it is another resource that was renamed.
+            return found
+                .filter(is_taken)
+                .map_or(Ok(()), |_| Err(Misfit::ForeignMetadata));
+        };
+        let is_expected = |it: &Superblock| {
+            let KnownReplicas { last, named, .. } = self.known;
+            is_own(it) && (last.is_none() || [last, named].contains(&Some(it.replica)))
+        };
+        let replica = self.replica(before.is_some());
+        let metadata = match &found {
+            _ if self
+                .old
+                .as_ref()
+                .is_some_and(|it| it.meta(node) == new.meta(node)) =>
+            {
+                Metadata::Own
+            }
+            Some(it) if is_expected(it) => Metadata::Own,
+            Some(it) if has_data(it) && (replica == Replica::Working || is_taken(it)) => {
+                Metadata::Foreign
+            }
+            _ => Metadata::Empty,
+        };
+        let superblock = found.filter(is_expected).or(before);
+        let (superblock, row) = (superblock.as_ref(), new.row());
+        let running = self.old.as_ref().filter(|_| self.is_attached == Some(true));
+        let recorded = superblock
+            .filter(|it| it.size >= blocks)
+            .and_then(|it| self.recorded_row(it));
+        let disks = row.disk_places().zip(&new.volumes);
+        replica_fit::judge(&Facts {
+            disks: disks
+                .map(|(place, volume)| self.disk(volume, place, superblock, blocks))
+                .collect(),
+            recorded: recorded.or(running.map(|it| it.row())),
+            configured: new.row(),
+            blocks,
+            replica,
+            metadata,
+            is_only_copy: self.known.only_copy,
+            changes_peer_paths: self.changes_peer_paths(),
+        })
+    }
+
+    fn recorded_row(&self, superblock: &Superblock) -> Option<VolumeRow> {
+        row_in(superblock, &self.new).or_else(|| row_in(superblock, self.old.as_ref()?))
+    }
+
+    fn replica(&self, has_metadata: bool) -> Replica {
+        let mut volumes = self.old.iter().flat_map(|it| &it.volumes);
+        let is_whole = has_metadata && volumes.all(|it| it.replica(self.node).disk.exists());
+        match self.is_attached {
+            Some(true) => Replica::Working,
+            _ if !is_whole => Replica::Lost,
+            Some(false) => Replica::Detached,
+            None => Replica::Working,
+        }
+    }
+
+    fn old_volume(&self, new: &VolumeConfig) -> Option<&VolumeConfig> {
+        self.old.as_ref()?.volumes.iter().find(|it| it.id == new.id)
+    }
+
+    fn changes_peer_paths(&self) -> bool {
+        let peer = self.node.peer();
+        let differs = |new| {
+            self.old_volume(new)
+                .is_some_and(|old| old.replica(peer) != new.replica(peer))
+        };
+        self.new.volumes.iter().any(differs)
+    }
+
+    fn disk(
+        &self,
+        volume: &VolumeConfig,
+        place: usize,
+        superblock: Option<&Superblock>,
+        blocks: BlockCount,
+    ) -> Disk {
+        let (path, row) = (&volume.replica(self.node).disk, self.new.row());
+        let Some(len) = len_of(path) else {
+            return Disk::Missing;
+        };
+        let joined = row.up_to(blocks).count();
+        let devices = superblock.map_or(&[][..], |it| &it.devices[..joined.min(it.devices.len())]);
+        let found = disk_identity::at(path);
+        let has_it = |old: &VolumeConfig| disk_users::is_same(&old.replica(self.node).disk, path);
+        let is_own = match devices.get(place) {
+            Some(known) if found.is_other_than(known) => false,
+            Some(known) if found.is_known() && found == *known => true,
+            _ => self.old_volume(volume).is_some_and(has_it),
+        };
+        if !is_own {
+            let is_held = |at: usize| {
+                row.disk_index(at).is_some() && found.is_known() && devices[at] == found
+            };
+            let mut others = self
+                .new
+                .volumes
+                .iter()
+                .filter(|it| it.id != volume.id && !found.is_known());
+            if (0..devices.len()).any(is_held)
+                || others.any(|it| self.old_volume(it).is_some_and(has_it))
+            {
+                return Disk::OfOtherVolume;
+            }
+            let others = neighbours(
+                self.in_force.iter().map(|it| &**it),
+                self.node,
+                &self.new.name,
+            );
+            if let Some(owner) = owner_among(&others, path, &found) {
+                return Disk::OfResource(owner.to_owned());
+            }
+        }
+        // An attach needs all segments but the last one whole, also those that wait to join.
+        let needs = row.mapped_blocks(place, blocks.max(BlockCount(row.last_start().0)));
+        let has = BlockCount::whole_blocks_in(len);
+        if has < needs {
+            return Disk::TooShort { has, needs };
+        }
+        if is_own || place >= joined {
+            return Disk::Own;
+        }
+        match content_of(path) {
+            Ok(Content::Known(what)) => Disk::Occupied(what),
+            Ok(Content::Nothing | Content::Unknown) => Disk::Empty,
+            Err(_) => Disk::Missing,
+        }
+    }
+}
+
+/// The volumes that metadata of `resource` were written for; `None` if they are another resource's.
+fn row_in(superblock: &Superblock, resource: &ResourceConfig) -> Option<VolumeRow> {
+    let configured = resource.row();
+    let mut rows = superblock
+        .row
+        .iter()
+        .cloned()
+        .chain(configured.beginnings());
+    rows.find(|it| it.identity(resource.id()) == superblock.resource)
+}
+
+fn len_of(path: &Path) -> Option<ByteLen> {
+    let kind = fs::metadata(path).ok()?.file_type();
+    // Opening a FIFO would wait for a writer.
+    let mut file = (kind.is_file() || kind.is_block_device())
+        .then(|| File::open(path))?
+        .ok()?;
+    file.seek(SeekFrom::End(0)).ok().map(ByteLen)
+}
+
+fn detach_step(settings: &Settings, resource: &ResourceConfig) -> String {
+    format!(
+        "to give this replica up for a new one, first, while it is up: twinadm detach {} --node {}",
+        resource.name,
+        settings.name()
+    )
+}
+
+fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorReport {
+    let (name, node, meta) = (&new.name, settings.name(), new.meta(settings.node()));
+    let size = |blocks: BlockCount| size_text(blocks.bytes().0);
+    let (why, step) = match misfit {
+        Misfit::Volumes(row, blocks) => {
+            let sizes = row
+                .ids()
+                .enumerate()
+                .map(|(place, id)| (id.0, row.size_of(place, *blocks)));
+            let sizes = sizes.filter(|it| it.1.0 > 0);
+            let mut has = Vec::from_iter(
+                sizes.map(|(id, blocks)| format!("volume {id} of {}", size(blocks))),
+            );
+            has.extend((!row.is_plain()).then(|| format!("layout = \"{}\"", layout_text(row))));
+            let step = "to change volumes, use `resize --extend`, `volume add` or `volume del`";
+            (
+                format!(
+                    "the file has other volumes than the replica, which has {}",
+                    has.join(", ")
+                ),
+                Some(step.to_owned()),
+            )
+        }
+        Misfit::Disk(at, disk) => {
+            let (fault, step) = match disk {
+                Disk::Occupied(what) => (
+                    format!("is another disk, and holds {what}"),
+                    Some(detach_step(settings, new)),
+                ),
+                Disk::OfOtherVolume => ("belongs to another of its volumes".to_owned(), None),
+                Disk::OfResource(owner) => (format!("belongs to {owner}"), None),
+                Disk::TooShort { has, needs } => (
+                    format!("has {}, but needs {}", size(*has), size(*needs)),
+                    Some("or enlarge the disk first".to_owned()),
+                ),
+                Disk::Missing | Disk::Own | Disk::Empty => (
+                    "is no readable file or block device".to_owned(),
+                    Some("or create the disk first".to_owned()),
+                ),
+            };
+            let volume = &new.volumes[*at];
+            let path = volume.replica(settings.node()).disk.display();
+            (
+                format!("{path}, the `disk` of volume {}, {fault}", volume.id.0),
+                step,
+            )
+        }
+        Misfit::NoMetadata if meta.is_internal() => (
+            format!(
+                "its metadata is not behind this `size` of {}",
+                meta.path.display()
+            ),
+            None,
+        ),
+        Misfit::NoMetadata => (
+            format!("its metadata is not in {meta}"),
+            Some(detach_step(settings, new)),
+        ),
+        Misfit::ForeignMetadata => (
+            format!("{meta} has the metadata of another resource or replica"),
+            None,
+        ),
+        Misfit::ReplacesOnlyCopy => (
+            "the file names other devices than those of the only up-to-date replica".to_owned(),
+            Some(format!("to replace them, first: twinadm wait-sync {name}")),
+        ),
+        Misfit::ReplacesBothCopies => (
+            "the file names other devices on both nodes, so no replica would be left".to_owned(),
+            Some(format!(
+                "replace one node's disk at a time: disk = {{ {node} = \"NEW\", {} = \"OLD\" }}",
+                settings.peer_name()
+            )),
+        ),
+    };
+    let what = format!("the files are not applied: {name} would not attach on {node}");
+    let report = ErrorReport::new(Code::FileMisfit, what, why).next(format!(
+        "correct its file before a daemon restarts; this shows the changes: twinadm adjust {name} --dry-run"
+    ));
+    step.into_iter().fold(report, ErrorReport::next)
+}
