@@ -231,6 +231,9 @@ pub struct OperationList {
     pub version: (u64, u64),
     /// The records of both data nodes.
     pub operations: Vec<Operation>,
+    /// Applied files that a node still has to get. These follow from the versions of the files, and are never merged.
+    #[serde(default)]
+    pub deliveries: Vec<Operation>,
     /// Operations of that node that are about to be admitted.
     pub starting: Vec<Operation>,
     /// The resources of which it is Primary, each with whether its peer is in sync.

@@ -48,6 +48,7 @@ pub(super) fn list(settings: &Settings, board: &Board) -> OperationList {
     store::reap(settings, board);
     let mut list = OperationList::default();
     settings.name().clone_into(&mut list.node);
+    list.deliveries = settings.deliveries();
     // Before the records: an operation enters those before it leaves this list.
     list.starting
         .clone_from(&settings.operations().starting.lock());

@@ -26,8 +26,9 @@ pub(crate) fn answer(
     let list = match request {
         OperationRequest::List => list(),
         OperationRequest::Refresh => {
-            let error = reconcile::pull(it).err();
+            let theirs = reconcile::pull(it);
             let mut list = list();
+            let error = theirs.map(|it| list.deliveries.extend(it.deliveries)).err();
             list.peer_error = error.map(|why| format!("{}: {why}", it.settings.peer_name()));
             list
         }

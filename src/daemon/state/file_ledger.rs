@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use replicator::admin::{ErrorReport, FileState};
+use replicator::admin::{ErrorReport, FileState, Operation, OperationKind, OperationState};
 use replicator::types::NodeId;
 use ring::digest::SHA256;
 
@@ -115,7 +116,7 @@ impl FileLedger {
     }
 
     /// Names of the applied files that `other` is not known to have.
-    pub(crate) fn owed(&self, other: NodeId) -> Vec<String> {
+    fn owed(&self, other: NodeId) -> Vec<String> {
         let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         let owed = nodes[other.index()]
             .iter()
@@ -128,6 +129,29 @@ impl FileLedger {
         let refusal =
             self.refusals.lock().unwrap_or_else(PoisonError::into_inner)[other.index()].clone();
         refusal.filter(|_| !self.owed(other).is_empty())
+    }
+
+    /// The delivery from `own` that `other` waits for, as `tasks` shows it. It has no command: it needs no operator.
+    pub(super) fn delivery(&self, own: &str, (other, name): (NodeId, &str)) -> Option<Operation> {
+        let files = match &self.owed(other)[..] {
+            [] => return None,
+            [file] => file.clone(),
+            all => format!("{} files", all.len()),
+        };
+        let mut task = Operation::new(OperationKind::Apply, "");
+        task.id = digest(Some(&format!("{own} {name}")))[..8].to_owned();
+        (task.node, task.subject) = (own.to_owned(), name.to_owned());
+        task.state = OperationState::Interrupted;
+        let written = std::fs::metadata(self.state_dir.join(NAME));
+        task.started_unix_millis =
+            written.map_or(0, |it| it.mtime().unsigned_abs().saturating_mul(1000));
+        task.step = Some(format!(
+            "deliver {files} to {name}; the daemon keeps trying"
+        ));
+        task.error = self
+            .refusal(other)
+            .map(|it| format!("{}: {}", it.what, it.why));
+        Some(task)
     }
 
     pub(crate) fn note_refusal(&self, other: NodeId, refusal: Option<ErrorReport>) {

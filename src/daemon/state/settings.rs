@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use replicator::admin::Operation;
 use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 
@@ -117,6 +118,15 @@ impl Settings {
 
     pub(crate) fn operations(&self) -> &OperationClaims {
         &self.operations
+    }
+
+    /// The applied files that other nodes still have to get, as tasks.
+    pub(crate) fn deliveries(&self) -> Vec<Operation> {
+        let delivery = |id| {
+            self.ledger
+                .delivery(self.name(), (id, &self.config.node(id)?.name))
+        };
+        NodeId::ALL.into_iter().filter_map(delivery).collect()
     }
 
     pub(crate) fn node_name(&self, node: NodeId) -> &str {

@@ -264,9 +264,13 @@ fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
     apply(&cluster, &misspelt, &[]).ok();
     cluster.start(B);
     cluster.wait_problem(A, "W0327", "kvm-b refuses");
+    for node in [A, B] {
+        assert_contains!(cluster.adm(node, &["tasks"]).ok(), "files to kvm-b", "imh");
+    }
     assert_eq!(text(&cluster, B, WEB).unwrap(), good);
     apply(&cluster, &good, &[]).ok();
     cluster.wait_no_problem(A, "W0327");
+    assert!(!cluster.adm(A, &["tasks"]).ok().contains("files to kvm-b"));
 
     cluster.adm_on_both(&["up", RES]);
     cluster.wait_both_up_to_date(cluster.wait_any_primary());

@@ -59,7 +59,7 @@ fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorRep
 }
 
 fn show(context: &Context, list: OperationList, resource: Option<&str>) -> Result<u8, Failure> {
-    let mut all = list.operations;
+    let mut all = [list.operations, list.deliveries].concat();
     if let Some(name) = resource {
         // A resource that is removed, or not created yet, is known only by its operations.
         if !all.iter().any(|it| it.resource == name) {
