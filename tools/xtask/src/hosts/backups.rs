@@ -1,4 +1,4 @@
-//! The story `backup`: the commands of docs/backup.md and docs/snapshots.md, on a thin and a thick resource, across
+//! The story `backup-lvm`: the commands of docs/backup.md and docs/snapshots.md, on a thin and a thick resource, across
 //! power cuts. The backups go to an SMB share of the arbitrator's machine.
 
 use super::error::{Error, Result};

@@ -164,17 +164,32 @@ fn wait_for_added_disk(lab: &Lab, host: Node) -> Result<()> {
 fn judge(lab: &Lab, host: Node) -> Result<()> {
     let first = verdict::acknowledged(&lab.journals()?)?;
     let second = [lab.reports(KvmA, ADDED)?, lab.reports(KvmB, ADDED)?].concat();
-    for (volume, mut records) in [Vec::from_iter(first), second].into_iter().enumerate() {
-        let script =
-            format!("python3 -c '{LIST_RECORDS}' $(twinadm sh-ll-dev vm-web/{volume}) {BLOCK_LEN}");
-        let found = lab.run(host, &script)?;
-        let found: BTreeSet<&str> = found.split_whitespace().collect();
-        let count = records.len();
-        records.retain(|&it| !found.contains(format!("{it}@{}", record_offset(it)).as_str()));
-        if !records.is_empty() {
-            return Err(Error::Violation(Violation::Missing { host, records }));
-        }
+    for (volume, records) in [Vec::from_iter(first), second].into_iter().enumerate() {
+        let (count, file) = (
+            records.len(),
+            format!("$(twinadm sh-ll-dev vm-web/{volume})"),
+        );
+        expect_records(lab, host, &file, records)?;
         println!("{host} has all {count} acknowledged writes of volume {volume}");
     }
     Ok(())
+}
+
+/// Checks that a raw image on `host` has these records.
+pub(super) fn expect_records(
+    lab: &Lab,
+    host: Node,
+    file: &str,
+    mut records: Vec<u16>,
+) -> Result<()> {
+    let found = lab.run(
+        host,
+        &format!("python3 -c '{LIST_RECORDS}' {file} {BLOCK_LEN}"),
+    )?;
+    let found: BTreeSet<&str> = found.split_whitespace().collect();
+    records.retain(|&it| !found.contains(format!("{it}@{}", record_offset(it)).as_str()));
+    match records.is_empty() {
+        true => Ok(()),
+        false => Err(Error::Violation(Violation::Missing { host, records })),
+    }
 }

@@ -93,6 +93,15 @@ impl Lab {
         Qemu::kill_all(&all.iter().collect::<Vec<_>>())
     }
 
+    /// Cuts their power, and gives them new disks.
+    pub(super) fn wipe(&self, nodes: &[Node]) -> Result<()> {
+        self.cut_power(nodes)?;
+        each(nodes, |node| {
+            image::remove(&self.machine(node).root_disk())?;
+            self.machine(node).create_disks(&self.image)
+        })
+    }
+
     pub(super) fn reboot(&self, node: Node) -> Result<()> {
         self.shut_down(node)?;
         self.power_on(&[node])

@@ -13,6 +13,7 @@ mod console;
 mod container;
 mod conversion;
 mod defaults;
+mod disaster;
 mod error;
 mod guest;
 mod image;

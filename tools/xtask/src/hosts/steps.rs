@@ -11,7 +11,8 @@ use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
-    backups, container, conversion, defaults, nfs, pacemaker, protection, recovery, services,
+    backups, container, conversion, defaults, disaster, nfs, pacemaker, protection, recovery,
+    services,
 };
 
 pub(super) struct Step {
@@ -97,6 +98,9 @@ pub(super) const STEPS: &[Step] = &[
     step("vhost-user", "bind the guest's disk over vhost-user", conversion::vhost_user),
     step("virsh-migrate", "migrate the guest with virsh, then move its volume", conversion::virsh_migrate),
     step("adopt", "`adopt` a guest's disk, protect it, `drill` a failover, and go back", conversion::adopt),
+    step("backup-guest", "back the guest on ext4 files up while it writes, also to an NFS share", disaster::back_up),
+    step("wipe", "wipe both hosts, and install only twinadm on one", disaster::wipe),
+    step("backup-boot", "`backup boot` the guest there, and find every record", disaster::boot),
     step("backup", "back a thin and a thick resource up, to an SMB share", backups::full),
     step("backup-cut", "write, cut the Primary's power, write, back up on the survivor", backups::incremental),
     step("restore", "restore the first backups", backups::restore),
@@ -145,6 +149,10 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ("nfs", "boot install cluster nfs nfs-move nfs-fence nfs-cut"),
     (
         "backup",
+        "boot defaults-guest install cluster defaults-protect backup-guest wipe backup-boot",
+    ),
+    (
+        "backup-lvm",
         "boot install cluster backup backup-cut restore backup-timer rollback-cut",
     ),
 ];
