@@ -1,0 +1,91 @@
+//! Crashes, boots and replaces hosts.
+
+use std::fs;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use testkit::Random;
+use testkit::cluster::NAMES;
+
+use super::{Lab, TIMEOUT, entries, file_name, holds_within, peer, system};
+use crate::error::Result;
+
+/// A host that does not serve alone by then is taken to lack a current replica.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) fn signal(id: u32, number: Signal) {
+    kill(Pid::from_raw(id.cast_signed()), number).ok();
+}
+
+/// Kills a child of this process with all its descendants.
+pub(super) fn kill_tree(id: u32) {
+    // A stopped process neither starts nor reaps children.
+    signal(id, Signal::SIGSTOP);
+    for thread in entries(format!("/proc/{id}/task").as_ref()).unwrap_or_default() {
+        let children = fs::read_to_string(thread.join("children")).unwrap_or_default();
+        children
+            .split_whitespace()
+            .filter_map(|it| it.parse().ok())
+            .for_each(kill_tree);
+    }
+    signal(id, Signal::SIGKILL);
+}
+
+impl Lab {
+    /// Kills the daemon and its workers. Its next start is in a new boot.
+    pub(crate) fn crash(&mut self, host: usize) {
+        self.note(format!("{} crashes", NAMES[host]));
+        self.cluster
+            .process_id(host)
+            .into_iter()
+            .for_each(kill_tree);
+        self.cluster.kill(host);
+        self.cluster.lose_caches(&[host], &mut Random::new(0));
+        drop(fs::remove_dir_all(self.cluster.run_dir(host)));
+    }
+
+    pub(crate) fn boot(&mut self, host: usize) -> Result<()> {
+        self.note(format!("the daemon of {} starts", NAMES[host]));
+        self.cluster.start(host)?;
+        let mut alive = Ok(());
+        holds_within(TIMEOUT, || {
+            alive = self.cluster.check();
+            alive.is_err() || self.status().answers(host)
+        });
+        Ok(alive?)
+    }
+
+    /// Returns whether `survivor` has come to serve everything alone.
+    pub(crate) fn await_takeover(&self, survivor: usize) -> bool {
+        holds_within(TAKEOVER_TIMEOUT, || self.status().serves_alone(survivor))
+    }
+
+    /// Replaces a host that has crashed, as docs/recovery.md says.
+    pub(crate) fn replace(&mut self, host: usize, keeps_disks: bool) -> Result<()> {
+        let config = self.cluster.config_dir(host);
+        // The keys stay, as if from a backup: one host has the only key of the CA.
+        let (state, keys) = (self.cluster.state_dir(host), self.cluster.dir.join("keys"));
+        fs::rename(state.join("keys"), &keys)?;
+        fs::remove_dir_all(&state)?;
+        fs::create_dir(&state)?;
+        fs::rename(keys, state.join("keys"))?;
+        fs::remove_dir_all(&config)?;
+        system("cp -a", &[&self.cluster.config_dir(peer(host)), &config])?;
+        for path in entries(&self.pool(host))? {
+            if !keeps_disks || file_name(&path).contains(".snap.") {
+                fs::remove_file(path)?;
+            }
+        }
+        self.provide_disks(host)?;
+        self.boot(host)?;
+        for name in self.configured(host)? {
+            // The crash may have interrupted a `replace-disk`.
+            if !keeps_disks || !self.attempt(host, &format!("up {name}"))? {
+                self.insist(host, &format!("create-md {name}"))?;
+                self.insist(host, &format!("up {name}"))?;
+            }
+        }
+        self.insist(host, &format!("voter readmit {}", NAMES[host]))
+    }
+}

@@ -1,0 +1,279 @@
+//! What each round does, as a function of the seed and its number. Pure.
+
+use testkit::Random;
+
+use crate::model::{Action, KINDS, Kind, Verb, World};
+
+/// One round in this many is a scenario that random pairs would seldom produce.
+const SCENARIO_EVERY: usize = 5;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Round {
+    /// One verb or two, disturbed.
+    Race(Vec<Kind>, Disturbance),
+    /// A file of a backup is damaged before the verb.
+    DamagedBackup(Kind),
+    /// A block of one replica is damaged before the verb.
+    DamagedBlock(Kind),
+    /// The verb must work while the other host is dead.
+    Alone(Kind),
+    /// A file that does not fit the replicas is applied.
+    WrongFile,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Disturbance {
+    /// When the second verb begins.
+    pub(crate) moment: Moment,
+    /// The first verb is stopped meanwhile, as by Ctrl-Z.
+    pub(crate) suspends: bool,
+    pub(crate) fault: Option<Fault>,
+    /// When the fault strikes, in the time of the second verb.
+    pub(crate) fault_moment: Moment,
+    /// The fault hits the host of the first verb, not its peer.
+    pub(crate) is_local: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Moment {
+    /// Of the time that the verb usually takes.
+    Percent(u64),
+    /// When a disk of the resource changes.
+    FirstWrite,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fault {
+    KillCommand,
+    InterruptCommand,
+    HangUp,
+    /// The daemon is killed, and started at once.
+    KillDaemon,
+    /// The daemon gets SIGTERM.
+    RestartDaemon,
+    /// The daemon is stopped until its peer serves alone.
+    StallDaemon,
+    /// All processes of the host die. It boots once its peer serves alone.
+    CrashHost,
+    CrashBoth,
+    LoseRootDisk,
+    ReplaceHost,
+}
+
+pub(crate) const FAULTS: [Fault; 10] = [
+    Fault::KillCommand,
+    Fault::InterruptCommand,
+    Fault::HangUp,
+    Fault::KillDaemon,
+    Fault::RestartDaemon,
+    Fault::StallDaemon,
+    Fault::CrashHost,
+    Fault::CrashBoth,
+    Fault::LoseRootDisk,
+    Fault::ReplaceHost,
+];
+
+/// The random choices of one round.
+pub(crate) struct Dice {
+    random: Random,
+    serial: u64,
+}
+
+impl Dice {
+    pub(crate) fn new(seed: u64, round: usize) -> Self {
+        Self {
+            random: Random::new(Random::first(Random::first(seed) ^ round as u64)),
+            serial: round as u64 * 1000,
+        }
+    }
+
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
+        self.random.index(limit)
+    }
+
+    pub(crate) fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == 0
+    }
+
+    pub(crate) fn pick<T>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut items = Vec::from_iter(items);
+        (!items.is_empty()).then(|| items.swap_remove(self.below(items.len())))
+    }
+
+    /// A new number for a stamp or a name. Its thousands are the round.
+    fn unique(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
+    fn moment(&mut self) -> Moment {
+        Moment::Percent(self.random.below(110).saturating_sub(15))
+    }
+
+    /// Every ordered pair of verbs has its turn before one has a second.
+    pub(crate) fn round(&mut self, seed: u64, round: usize) -> Round {
+        if round % SCENARIO_EVERY == 0 {
+            return self.scenario(round / SCENARIO_EVERY);
+        }
+        let (turn, pairs) = (round - round / SCENARIO_EVERY - 1, KINDS.len().pow(2));
+        let mut deck = Vec::from_iter(0..pairs);
+        let shuffle = Random::first(seed ^ ((turn / pairs) as u64) << 32);
+        deck.sort_by_cached_key(|&it| Random::first(shuffle ^ it as u64));
+        let pair = deck[turn % pairs];
+        let (first, second) = (KINDS[pair / KINDS.len()], KINDS[pair % KINDS.len()]);
+        let moment = match first {
+            // So that each pair is sure to overlap.
+            _ if (turn / pairs + pair) % 3 == 0 => Moment::Percent(0),
+            Kind::Rollback | Kind::Restore | Kind::Resize if self.one_in(2) => Moment::FirstWrite,
+            _ => self.moment(),
+        };
+        let disturbance = Disturbance {
+            moment,
+            suspends: self.one_in(3),
+            fault: self.pick(FAULTS).filter(|_| self.one_in(3)),
+            fault_moment: if self.one_in(2) {
+                Moment::Percent(0)
+            } else {
+                self.moment()
+            },
+            is_local: self.one_in(2),
+        };
+        Round::Race(vec![first, second], disturbance)
+    }
+
+    fn scenario(&mut self, number: usize) -> Round {
+        let half_written = |kind, fault, is_local| {
+            let disturbance = Disturbance {
+                moment: Moment::FirstWrite,
+                suspends: true,
+                fault,
+                fault_moment: Moment::Percent(0),
+                is_local,
+            };
+            Round::Race(vec![kind], disturbance)
+        };
+        let all = [
+            half_written(Kind::Restore, Some(Fault::LoseRootDisk), true),
+            Round::DamagedBackup(Kind::Prune),
+            Round::DamagedBlock(Kind::Backup),
+            Round::DamagedBlock(Kind::Restore),
+            Round::WrongFile,
+            half_written(Kind::Rollback, self.pick(FAULTS), self.one_in(2)),
+            Round::Alone(Kind::Restore),
+            Round::DamagedBackup(Kind::Backup),
+            Round::DamagedBlock(Kind::Rollback),
+            half_written(Kind::Restore, self.pick(FAULTS), self.one_in(2)),
+            Round::DamagedBlock(Kind::SnapshotCreate),
+            Round::DamagedBackup(Kind::Restore),
+            Round::Alone(Kind::Backup),
+        ];
+        all[number % all.len()].clone()
+    }
+
+    /// Writes to both ends of a volume and in between, and zeroes a block.
+    pub(crate) fn scribble(&mut self, volume: u64, len: usize) -> Verb {
+        let places = [0, self.below(len), self.below(len), len - 1];
+        let mut blocks = Vec::from(places.map(|it| (it, self.unique())));
+        blocks[self.below(places.len())].1 = 0;
+        Verb::Write { volume, blocks }
+    }
+
+    /// An action of this kind on the resource `subject`; `None` if the world has nothing for it to act on.
+    pub(crate) fn action(
+        &mut self,
+        kind: Kind,
+        world: &World,
+        subject: &str,
+        next_volume: u64,
+    ) -> Option<Action> {
+        let (host, unique) = (self.below(2), self.unique());
+        // Two verbs of a round compete for a new name half of the time.
+        let new = format!("r{}", unique.next_multiple_of(2));
+        let resource = world.resources.get(subject);
+        let volumes = || resource.into_iter().flat_map(|it| &it.volumes);
+        let volume = self.pick(volumes().map(|(&number, it)| (number, it.image.blocks())));
+        let snapshot = self.pick(resource.into_iter().flat_map(|it| it.whole_snapshots()));
+        let snapshot = snapshot.map(|(name, content)| (name.clone(), content.clone()));
+        let verb = match kind {
+            Kind::Write => Verb::Write {
+                volume: volume?.0,
+                blocks: vec![(self.below(volume?.1), unique)],
+            },
+            Kind::Resize => Verb::Resize {
+                volume: volume?.0,
+                blocks: volume?.1 + 1 + self.below(40),
+            },
+            Kind::VolumeAdd => Verb::VolumeAdd {
+                volume: next_volume,
+                blocks: 32 << self.below(2),
+                identity: unique,
+            },
+            Kind::VolumeDel => Verb::VolumeDel {
+                volume: *self.pick(volumes().skip(1))?.0,
+            },
+            Kind::SnapshotCreate => Verb::SnapshotCreate {
+                name: format!("s{unique}"),
+            },
+            Kind::SnapshotRemove => Verb::SnapshotRemove { name: snapshot?.0 },
+            Kind::Rollback => snapshot.map(|(name, content)| Verb::Rollback { name, content })?,
+            Kind::Clone => snapshot.map(|(name, content)| Verb::Clone { name, content, new })?,
+            Kind::Backup => Verb::Backup {
+                full: self.one_in(6),
+                keep: self.pick(1..4).filter(|_| self.one_in(3)),
+            },
+            Kind::Prune => Verb::Prune {
+                keep: self.pick(1..world.directories.get(subject)?.backups.len())?,
+            },
+            Kind::Restore => {
+                let backup = self.pick(&world.directories.get(subject)?.backups)?;
+                Verb::Restore {
+                    number: backup.number?,
+                    content: backup.content.clone(),
+                }
+            }
+            Kind::Apply => Verb::Apply {
+                priority: unique % 1_000_000,
+                force: false,
+            },
+            Kind::Move => Verb::Move { to: host },
+            Kind::Create => {
+                let blocks = 272 + usize::from(unique % 2 == 0);
+                return Some(Action {
+                    host,
+                    resource: new,
+                    verb: Verb::Create { blocks },
+                });
+            }
+            Kind::Remove => Verb::Remove,
+            Kind::ReplaceDisk => Verb::ReplaceDisk,
+        };
+        Some(Action {
+            host,
+            resource: subject.to_owned(),
+            verb,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::tally::LONG_RUN;
+
+    #[test]
+    fn a_long_run_starts_every_pair_at_the_same_instant() {
+        let pairs = (0..LONG_RUN).filter_map(|it| match Dice::new(7, it).round(7, it) {
+            Round::Race(
+                kinds,
+                Disturbance {
+                    moment: Moment::Percent(0),
+                    ..
+                },
+            ) => Some(kinds),
+            _ => None,
+        });
+        assert_eq!(BTreeSet::from_iter(pairs).len(), KINDS.len().pow(2));
+    }
+}

@@ -1,0 +1,117 @@
+//! Counts what a run has covered, so that it cannot pass by doing nothing.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use crate::model::{KINDS, Kind};
+use crate::schedule::{FAULTS, Fault};
+
+/// A run of this many rounds must cover everything.
+pub(crate) const LONG_RUN: usize = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Event {
+    Round,
+    SucceededInRace(Kind),
+    FailedInRace(Kind),
+    SucceededAlone(Kind),
+    /// The verb was repeated because the cluster had not recovered from it.
+    Resumed(Kind),
+    /// Both ran at the same time; the lesser comes first.
+    Overlap(Kind, Kind),
+    Fault(Fault),
+    AdviceFollowed,
+    /// A host that was away became Primary of a half-written resource, and refused clients.
+    LockLearned,
+}
+
+#[derive(Default)]
+pub(crate) struct Tally(BTreeMap<Event, usize>);
+
+fn overlaps() -> impl Iterator<Item = Event> {
+    (0..KINDS.len()).flat_map(|at| {
+        KINDS[at..]
+            .iter()
+            .map(move |&it| Event::Overlap(KINDS[at], it))
+    })
+}
+
+impl Tally {
+    pub(crate) fn note(&mut self, event: Event) {
+        *self.0.entry(event).or_default() += 1;
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        for (event, count) in other.0 {
+            *self.0.entry(event).or_default() += count;
+        }
+    }
+
+    fn count(&self, event: Event) -> usize {
+        self.0.get(&event).copied().unwrap_or(0)
+    }
+
+    /// What a long run has left out.
+    pub(crate) fn gaps(&self) -> Vec<String> {
+        let wanted = overlaps()
+            .chain(KINDS.iter().copied().map(Event::SucceededInRace))
+            .chain(FAULTS.map(Event::Fault))
+            .chain([Event::AdviceFollowed, Event::LockLearned]);
+        let missing =
+            wanted.filter(|&it| self.count(Event::Round) >= LONG_RUN && self.count(it) == 0);
+        missing.map(|it| format!("{it:?}")).collect()
+    }
+
+    pub(crate) fn progress(&self, rounds: usize, elapsed: Duration) -> String {
+        let (done, seconds) = (self.count(Event::Round), elapsed.as_secs_f64());
+        let (percent, rate) = (100 * done / rounds, done.max(1) as f64 / seconds);
+        let eta = (rounds - done) as f64 / rate;
+        format!(
+            "{percent:3}%  {done}/{rounds} rounds in {seconds:.0} s  {rate:.1}/s  eta {eta:.0} s"
+        )
+    }
+}
+
+impl fmt::Display for Tally {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "verb              race: ok  failed resumed   alone")?;
+        for &kind in KINDS {
+            write!(f, "{:18}", format!("{kind:?}"))?;
+            for event in [
+                Event::SucceededInRace,
+                Event::FailedInRace,
+                Event::Resumed,
+                Event::SucceededAlone,
+            ] {
+                write!(f, "{:8}", self.count(event(kind)))?;
+            }
+            writeln!(f)?;
+        }
+        let faults = FAULTS.map(|it| format!("{it:?} {}", self.count(Event::Fault(it))));
+        writeln!(f, "faults: {}", faults.join(", "))?;
+        writeln!(f, "advice followed: {}", self.count(Event::AdviceFollowed))?;
+        writeln!(
+            f,
+            "locks kept by a returned host: {}",
+            self.count(Event::LockLearned)
+        )?;
+        let met = overlaps().filter(|&it| self.count(it) > 0).count();
+        writeln!(f, "pairs that overlapped: {met} of {}", overlaps().count())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_run_names_the_pair_that_it_left_out() {
+        let mut tally = Tally([(Event::Round, LONG_RUN)].into());
+        overlaps().skip(1).for_each(|it| tally.note(it));
+        assert_eq!(
+            tally.gaps()[..2],
+            ["Overlap(Write, Write)", "SucceededInRace(Write)"]
+        );
+    }
+}
