@@ -30,6 +30,7 @@ const PACKAGES: &[Package] = &[
     qemu("qemu-utils", Probe::Program("qemu-io")),
     qemu("qemu-system-x86", Probe::Program("qemu-system-x86_64")),
     plain("libnbd-bin", Probe::Program("nbdinfo")),
+    plain("restic", Probe::Program("restic")),
     plain(
         "python3-libnbd",
         Probe::File("/usr/lib/python3/dist-packages/nbd.py"),
