@@ -26,21 +26,28 @@ mod map;
 mod next;
 mod packages;
 mod plan;
+mod release;
 mod report;
 mod run;
 mod share;
 mod shellcheck;
+mod synopsis;
 mod targets;
 mod unpacked;
+mod verbs;
 mod version;
 mod watchdog;
 mod zoo;
 
 use std::process::ExitCode;
 
+use synopsis::Request;
+
 /// A verb: the word after `cargo xtask`.
 struct Verb {
     name: &'static str,
+    /// Its arguments: see [`synopsis`].
+    synopsis: &'static str,
     summary: &'static str,
     run: fn(&[String]) -> Outcome,
 }
@@ -51,142 +58,187 @@ type Outcome = Result<bool, String>;
 const VERBS: &[Verb] = &[
     Verb {
         name: "demo",
+        synopsis: "[--fault FAULT] [--seed S] [--keep] [--json] [--corrupt] [-o FORMAT] [-- WORD...]",
         summary: "build everything, then run `twinadm demo` (arguments are handed on)",
         run: plan::demo,
     },
     Verb {
         name: "test",
+        synopsis: "",
         summary: "install what the tests drive (never beside guests), run every check and test; only reads the tree",
         run: plan::test,
     },
     Verb {
         name: "ci",
+        synopsis: "",
         summary: "the same, with a test that cannot run counted as a failure (CI=true)",
         run: plan::ci,
     },
     Verb {
         name: "tidy",
+        synopsis: "",
         summary: "the quick part: formatting and the rules of tests/architecture/",
         run: plan::tidy,
     },
     Verb {
         name: "fix",
+        synopsis: "",
         summary: "write what `tidy` asks for, where a machine can",
         run: plan::fix,
     },
     Verb {
         name: "sim",
+        synopsis: "[--seeds N] [--base S] [--minutes M] [--threads N] [--seed S] [--plan FILE] [--corpus FILE] \
+            [--report FILE] [--journal FILE] [--rows] [--row N] [--table FILE] [--hours N] [--marks] [-v] [--shrink] \
+            [--twice]",
         summary: "run the simulator, optimised: --seeds N (fresh seeds), --seed S or --plan FILE (replay one), --rows",
         run: plan::sim,
     },
     Verb {
         name: "pure",
+        synopsis: "[--built]",
         summary: "only the tests of the state machines: the engine and the controller",
         run: plan::pure,
     },
     Verb {
         name: "clippy",
+        synopsis: "[--rest]",
         summary: "clippy on everything, with warnings as errors",
         run: plan::clippy,
     },
     Verb {
         name: "zoo",
+        synopsis: "[NAME...] [--sample N] [--seeds N] [--minutes M] [--seed S] [-v] [--shrink] [--healthy PROGRAM WORD...]",
         summary: "plant the bugs of tests/zoo and find each; writes target/reports: --sample N, NAME --seed S",
         run: zoo::zoo,
     },
     Verb {
         name: "evidence",
+        synopsis: "[KIND...] [--minutes M] [--target NAME] [--parts FILE]",
         summary: "continue a test campaign; writes target/reports: sim twice load explore meet zoo fuzz chaos tiers, --minutes M, \
             --target NAME for fuzz; corpora: keep the best inputs that fuzzing found",
         run: evidence::evidence,
     },
     Verb {
         name: "explore",
+        synopsis: "[--small] [--report FILE] [--mutants WORD...] [--compare SCOPE] [--scope SCOPE] [--walks N] [--seed S]",
         summary: "explore the view register exhaustively, in a few minutes; --small: only what `test` explores",
         run: plan::explore,
     },
     Verb {
         name: "bench-peers",
-        summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports: --target NAME, --against DIR, --help",
+        synopsis: "[--target NAMES] [--case NAMES] [--client NAME] [--no-peers] [--programs DIR] [--against DIR] \
+            [--passes N] [--seconds N] [--dir DIR] [--files] [--seed S] [--keep] [--drbd-sockets DIR] [-- WORD...]",
+        summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports: --target NAME, --against DIR",
         run: plan::bench_peers,
     },
     Verb {
         name: "bench-drbd",
-        summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports: --programs DIR, --help",
+        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case NAMES] [-- WORD...]",
+        summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports: --programs DIR",
         run: drbd::bench::bench,
     },
     Verb {
         name: "bench-sizes",
-        summary: "the longest wait of a guest's write on sparse volumes of 1, 10 and 64 TiB: --sizes, --marks N, --help",
+        synopsis: "[--sizes SIZES] [--metadata KIND] [--marks N] [--seconds N] [--programs DIR] [--dir DIR] [-- WORD...]",
+        summary: "the longest wait of a guest's write on sparse volumes of 1, 10 and 64 TiB: --sizes, --marks N",
         run: plan::bench_sizes,
     },
     Verb {
         name: "bench-backup",
+        synopsis: "[DIR] [PROGRAMS]",
         summary: "a backup's speed beside qemu-img convert, what it writes, and its memory for 10 TiB: [DIR [PROGRAMS]]",
         run: plan::bench_backup,
     },
     Verb {
         name: "failover",
-        summary: "kill Primary and Secondary under load; writes target/reports: --trials N, --profile P, --soak M, --help",
+        synopsis: "[--trials N] [--soak MINUTES] [--profile TIMING] [--seed S] [--no-docs] [--keep] [-- WORD...]",
+        summary: "kill Primary and Secondary under load; writes target/reports: --trials N, --profile P, --soak M",
         run: plan::failover,
     },
     Verb {
         name: "lvm",
+        synopsis: "[snapshots|routes|backup] [--release]",
         summary: "the real programs on real logical volumes, in an emulated machine: snapshots, routes, backup, --release",
         run: lvm::lvm,
     },
     Verb {
         name: "drbd",
+        synopsis: "[--release]",
         summary: "from a real DRBD and back by the commands of docs/migrating.md, in an emulated machine: --release",
         run: drbd::drbd,
     },
     Verb {
         name: "database",
+        synopsis: "[--release]",
         summary: "SQLite on a volume whose host dies ten times, in an emulated machine: --release",
         run: database::database,
     },
     Verb {
         name: "map",
+        synopsis: "[--release]",
         summary: "a filesystem on a mapped volume through restarts and takeovers, and fio, in an emulated machine: --release",
         run: map::map,
     },
     Verb {
         name: "watchdog",
+        synopsis: "[--release]",
         summary: "a host that hangs under its guests is reset, and no other, in an emulated machine: --release",
         run: watchdog::watchdog,
     },
     Verb {
         name: "hosts",
-        summary: "the packages on three emulated Debian machines, through failures: STEP..., --suite S, --help",
+        synopsis: "[STEP...] [--suite SUITE] [--story STORY] [--packages DIR] [--from VERSION] [--released DIR] [--dir DIR] \
+            [--keep] [--on MACHINE SCRIPT]",
+        summary: "the packages on three emulated Debian machines, through failures: STEP..., --suite S",
         run: hosts::hosts,
     },
     Verb {
         name: "chaos",
-        summary: "kill real nodes and disturb their links at random under load: --trials N, --seed S, --minutes M, --help",
+        synopsis: "[--trials N] [--seed S] [--minutes M] [--jobs N] [--report FILE] [--keep] [-- WORD...]",
+        summary: "kill real nodes and disturb their links at random under load: --trials N, --seed S, --minutes M",
         run: plan::chaos,
     },
     Verb {
         name: "scenarios",
-        summary: "rows of tests/sim/rows.txt with real nodes in network namespaces: ROW..., --jobs N, --keep, --help",
+        synopsis: "[ROW...] [--jobs N] [--keep] [-- WORD...]",
+        summary: "rows of tests/sim/rows.txt with real nodes in network namespaces: ROW..., --jobs N, --keep",
         run: plan::scenarios,
     },
     Verb {
+        name: "verbs",
+        synopsis: "[--rounds N] [--seed S] [--jobs N] [--from ROUND] [--per-cluster N] [--keep-going] [--programs DIR] \
+            [--plant exclusion|reconciliation]",
+        summary: "random verbs and faults against real daemons, compared with a model: --rounds N, --seed S, --plant BUG",
+        run: verbs::verbs,
+    },
+    Verb {
+        name: "release",
+        synopsis: "[PART...] [--list]",
+        summary: "every long test that this commit has not passed yet, for hours; --list only prints the table",
+        run: release::release,
+    },
+    Verb {
         name: "deb",
+        synopsis: "[--debug]",
         summary: "make Debian packages in target/deb; --debug packs what `cargo build` made, and checks the units",
         run: deb::deb,
     },
     Verb {
         name: "console",
+        synopsis: "",
         summary: "lint and test the Cockpit page, as root also in a browser; screenshots go to target/reports/console",
         run: plan::console,
     },
     Verb {
         name: "nbd-conformance",
+        synopsis: "[--uri URI] [--refused-uri URI] [--stop-command COMMAND] [--only WORD] [--skip WORD] [--strict] [--quiet]",
         summary: "judge an NBD server by its specification: --uri URI, --strict; writes to the export",
         run: plan::nbd_conformance,
     },
     Verb {
         name: "packages",
+        synopsis: "",
         summary: "only install what the tests drive (Debian, as root, on a machine without guests)",
         run: plan::packages,
     },
@@ -206,7 +258,23 @@ fn main() -> ExitCode {
         eprintln!("xtask: no verb `{word}`\n{}", usage());
         return ExitCode::from(2);
     };
-    match (verb.run)(rest) {
+    let refuse = |why: String| {
+        eprintln!(
+            "xtask {word}: {why}\nusage: cargo xtask {word} {}",
+            verb.synopsis
+        );
+        ExitCode::from(2)
+    };
+    let arguments = match synopsis::parse(verb.synopsis, rest) {
+        Request::Run(arguments) => arguments,
+        Request::Unknown(argument) => return refuse(format!("unknown argument `{argument}`")),
+        Request::MissingValue(option) => return refuse(format!("{option} needs a value")),
+        Request::Help => {
+            print!("{}", help(verb));
+            return ExitCode::SUCCESS;
+        }
+    };
+    match (verb.run)(&arguments) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(why) => {
@@ -216,8 +284,22 @@ fn main() -> ExitCode {
     }
 }
 
+fn help(verb: &Verb) -> String {
+    if verb.name == "hosts" {
+        return hosts::usage();
+    }
+    let more = match verb.synopsis.contains("[-- ") {
+        true => "`-- --help` builds its program, which explains each option\n",
+        false => "",
+    };
+    format!(
+        "usage: cargo xtask {} {}\n\n{}\n{more}",
+        verb.name, verb.synopsis, verb.summary
+    )
+}
+
 fn usage() -> String {
-    let mut text = String::from("usage: cargo xtask VERB [ARGUMENT...]\n\n");
+    let mut text = String::from("usage: cargo xtask VERB [ARGUMENT... | --help]\n\n");
     for verb in VERBS {
         text.push_str(&format!("  {:<15} {}\n", verb.name, verb.summary));
     }

@@ -9,6 +9,7 @@ use crate::evidence::FIRST_LOAD_SEED;
 use crate::failures::Failures;
 use crate::report::Report;
 use crate::share::Share;
+use crate::synopsis::words;
 use crate::{
     beside, cockpit, deb, deny, kernel, next, packages as debian, run, shellcheck, targets,
 };
@@ -23,7 +24,7 @@ const CORPUS: &str = "tests/seeds.txt";
 const FRESH_SEEDS: &str = "1200";
 
 /// First of the new seeds. From here on every kind of fault is drawn, and every seventh run is a series of takeovers.
-const FRESH_FROM: u64 = 24_000_000_000_000;
+pub(crate) const FRESH_FROM: u64 = 24_000_000_000_000;
 
 /// How many of the new seeds are run again, twice each: both runs must have the same events.
 const TWICE_SEEDS: &str = "50";
@@ -227,7 +228,6 @@ fn run_tests(
 /// a second time would take longer than most of these checks. `cargo xtask sim` is built from the tree itself.
 fn proofs() -> Vec<beside::Step> {
     let base = FRESH_FROM + run::tree_number();
-    let words = |line: &str| line.split(' ').map(str::to_owned).collect();
     // What the tests leave out, if clippy compiled those.
     let clippy = match is_ci() {
         true => "clippy --rest",

@@ -23,6 +23,9 @@ const FLAGS: &str = "-Cpasses=sancov-module \
     -Cllvm-args=-sanitizer-coverage-trace-compares \
     -Ccodegen-units=1";
 
+/// Has one source file for each target.
+pub(super) const HOME: &str = "tests/fuzz/fuzz_targets";
+
 /// How many targets run at a time.
 const WORKERS: u64 = 2;
 
@@ -43,7 +46,7 @@ pub(super) struct Targets {
 
 impl Targets {
     pub(super) fn build() -> Result<Self, String> {
-        let home = run::root().join("tests/fuzz/fuzz_targets");
+        let home = run::root().join(HOME);
         let entries =
             std::fs::read_dir(&home).map_err(|error| format!("{}: {error}", home.display()))?;
         let files = entries.flatten().map(|entry| entry.path());

@@ -85,7 +85,7 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
     let commit = commit();
     let own = dir.join(format!("evidence-{commit}.txt"));
     // Uncommitted code has no name, so earlier parts may be about other code.
-    if commit.ends_with("-dirty") || commit == UNKNOWN_COMMIT {
+    if !is_committed(&commit) {
         std::fs::write(&own, "").map_err(|error| format!("{}: {error}", own.display()))?;
     }
     let mut parts = Log::open(arguments.parts.as_ref().unwrap_or(&own))?;
@@ -122,6 +122,16 @@ pub(crate) fn commit() -> String {
     ]);
     let name = run::output(git.current_dir(run::root()));
     name.map_or_else(|| UNKNOWN_COMMIT.to_owned(), |name| name.trim().to_owned())
+}
+
+/// Whether a result of [`commit`] names the code exactly.
+pub(crate) fn is_committed(commit: &str) -> bool {
+    !commit.ends_with("-dirty") && commit != UNKNOWN_COMMIT
+}
+
+pub(crate) fn fuzz_target_count() -> usize {
+    let files = crate::copy::files(&run::root().join(fuzz::HOME));
+    files.iter().filter(|it| it.ends_with(".rs")).count()
 }
 
 /// Runs a part of each kind that was asked for.

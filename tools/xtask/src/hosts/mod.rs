@@ -39,7 +39,9 @@ use crate::report::Report;
 use crate::{Outcome, run};
 use error::{Error, Result, at};
 use lab::Lab;
+pub(crate) use options::usage;
 use options::{Action, Options};
+pub(crate) use payload::RELEASES;
 use steps::Step;
 
 /// The programs that are needed here, and their Debian packages.
@@ -60,15 +62,15 @@ pub(crate) fn hosts(arguments: &[String]) -> Outcome {
     carry_out(options).map_err(|error| error.to_string())
 }
 
+pub(crate) fn stories() -> impl Iterator<Item = &'static str> {
+    steps::STORIES.iter().map(|it| it.0)
+}
+
 fn carry_out(options: Options) -> Result<bool> {
     let dir = options.dir.unwrap_or(run::target_dir().join("hosts"));
     let dir = std::path::absolute(dir.join(options.suite)).map_err(at(&dir))?;
     let lab = Lab::new(&dir, options.suite, options.packages);
     match options.action {
-        Action::Help => {
-            print!("{}", options::usage());
-            Ok(true)
-        }
         Action::Script(node, script) => {
             let reply = lab.attempt(node, &script)?;
             print!("{}", reply.output);

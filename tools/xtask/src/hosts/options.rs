@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::image::SUITES;
 use super::network::{NODES, Node};
-use super::payload::Packages;
+use super::payload::{Packages, RELEASES};
 use super::steps::{STEPS, STORIES, Step};
 
 pub(super) struct Options {
@@ -16,7 +16,6 @@ pub(super) struct Options {
 }
 
 pub(super) enum Action {
-    Help,
     Steps {
         steps: Vec<&'static Step>,
         /// Whether the machines stay up afterwards.
@@ -63,7 +62,6 @@ impl Options {
                 value.ok_or_else(|| UsageError::MissingValue(word.clone()))
             };
             match word.as_str() {
-                "--help" | "-h" => action = Some(Action::Help),
                 "--suite" => {
                     let name = value()?;
                     let known = SUITES.into_iter().find(|it| it == name);
@@ -77,6 +75,11 @@ impl Options {
                 "--dir" => dir = Some(value()?.into()),
                 "--packages" => packages.current = Some(value()?.into()),
                 "--released" => packages.released = Some(value()?.into()),
+                "--from" => {
+                    let name = value()?;
+                    let known = RELEASES.iter().position(|it| it.0 == name);
+                    packages.release = known.ok_or_else(|| unknown("release", name))?;
+                }
                 "--keep" => keep = true,
                 "--on" => {
                     let name = value()?;
@@ -92,6 +95,8 @@ impl Options {
             let all = story.1.split_whitespace().map(step);
             steps = all.collect::<Result<_, _>>()?;
         }
+        packages.needs_released =
+            packages.released.is_some() || steps.iter().any(|it| it.name == "install-released");
         Ok(Self {
             suite,
             dir,
@@ -101,7 +106,7 @@ impl Options {
     }
 }
 
-pub(super) fn usage() -> String {
+pub(crate) fn usage() -> String {
     let mut text = String::from(
         "usage: cargo xtask hosts [OPTION...] [STEP...]
 
@@ -111,7 +116,8 @@ After named steps, or Ctrl-C, they stay up until the step `stop`.
   --suite SUITE        bookworm (Debian 12, the default) or trixie (Debian 13)
   --story STORY        what a whole run does: see below; the first is the default
   --packages DIR       the packages to test (default: those that `cargo xtask deb` builds); read by `boot`
-  --released DIR       the packages to upgrade from (default: built from the released commit); read by `boot`
+  --from VERSION       the release to upgrade from (default: the latest)
+  --released DIR       its packages (default: built from its commit); read by `boot`
   --dir DIR            for images, disks and logs (default: target/hosts); short, since it holds Unix sockets
   --keep               leave the machines up after a whole run
   --on MACHINE SCRIPT  run a shell script on kvm-a, kvm-b or arb instead of steps

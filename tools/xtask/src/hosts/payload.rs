@@ -8,8 +8,9 @@ use super::error::{Error, Result, at, succeed};
 use super::{guest, image};
 use crate::{deb, run, version};
 
-/// The last release, from which the upgrade starts.
-const RELEASED_COMMIT: &str = "42b3211952ea";
+/// The versions from which an upgrade can start, and their commits; the latest first.
+pub(crate) const RELEASES: [(&str, &str); 2] =
+    [("0.2.0", "f4bc128ea7b2"), ("0.1.0", "42b3211952ea")];
 
 /// Mounts the disk in a machine, whose agent may answer before udev has made the link.
 pub(super) const MOUNT: &str = "udevadm wait --timeout 300 /dev/disk/by-id/virtio-payload
@@ -26,6 +27,10 @@ pub(super) const UEFI_GUEST: &str = "/mnt/uefi-guest.img";
 pub(super) struct Packages {
     pub(super) current: Option<PathBuf>,
     pub(super) released: Option<PathBuf>,
+    /// The index in [`RELEASES`] of the one to build.
+    pub(super) release: usize,
+    /// Whether a step may install the released packages.
+    pub(super) needs_released: bool,
 }
 
 pub(super) fn disk(dir: &Path) -> PathBuf {
@@ -35,10 +40,13 @@ pub(super) fn disk(dir: &Path) -> PathBuf {
 /// Makes the disk in `dir`.
 pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
     let current = packages.current.clone().map_or_else(build_current, Ok)?;
-    let released = packages.released.clone().map_or_else(build_released, Ok)?;
     let files = dir.join("payload");
     copy_packages(&current, &files.join("current"))?;
-    copy_packages(&released, &files.join("released"))?;
+    if packages.needs_released {
+        let build = || build_released(RELEASES[packages.release].1);
+        let released = packages.released.clone().map_or_else(build, Ok)?;
+        copy_packages(&released, &files.join("released"))?;
+    }
     guest::assemble(dir)?;
     let program = guest::program(dir);
     fs::copy(&program, files.join("guest.img")).map_err(at(&program))?;
@@ -73,23 +81,23 @@ fn build_current() -> Result<PathBuf> {
 }
 
 /// The released commit packs itself, with its own units and scripts.
-fn build_released() -> Result<PathBuf> {
-    let source = run::target_dir().join("released");
+fn build_released(commit: &str) -> Result<PathBuf> {
+    let source = run::target_dir().join(format!("released-{commit}"));
     let target = source.join("target");
-    image::cached(&source, RELEASED_COMMIT, || {
-        println!("building the packages of commit {RELEASED_COMMIT}");
+    image::cached(&source, commit, || {
+        println!("building the packages of commit {commit}");
         fs::create_dir_all(&source).map_err(at(&source))?;
         let archive = source.join("source.tar");
         let mut git = Command::new("git");
         git.current_dir(run::root()).args(["archive", "-o"]);
-        succeed(git.arg(&archive).arg(RELEASED_COMMIT)).map_err(|_| {
+        succeed(git.arg(&archive).arg(commit)).map_err(|_| {
             let what = "this clone lacks the released commit: `git fetch --unshallow`, or pass --released DIR";
             Error::Unexpected(what.to_owned())
         })?;
         let mut tar = Command::new("tar");
         succeed(tar.current_dir(&source).arg("-xf").arg(&archive))?;
         let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
-        cargo.env(version::COMMIT_VARIABLE, RELEASED_COMMIT);
+        cargo.env(version::COMMIT_VARIABLE, commit);
         succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
     })?;
     Ok(target.join("deb"))

@@ -1,0 +1,79 @@
+//! Checks the arguments of a verb against its synopsis, before anything is built.
+//!
+//! A synopsis consists of `[--flag]`, `[--flag VALUE...]` and `[OPERAND]`. The verb itself checks values and operands.
+
+/// What a command line asks for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Request {
+    Help,
+    Run(Vec<String>),
+    Unknown(String),
+    MissingValue(String),
+}
+
+pub(crate) fn parse(synopsis: &str, arguments: &[String]) -> Request {
+    let groups = || {
+        synopsis
+            .split('[')
+            .filter_map(|it| Some(it.split_once(']')?.0))
+    };
+    let mut accepted = Vec::new();
+    let mut rest = arguments.iter().cloned();
+    while let Some(word) = rest.next() {
+        let (name, attached) = match word.split_once('=') {
+            Some((name, value)) if name.starts_with("--") => (name, Some(value.to_owned())),
+            _ => (word.as_str(), None),
+        };
+        if matches!(name, "--help" | "-h") {
+            return Request::Help;
+        }
+        let group = groups().find(|it| match name.starts_with('-') {
+            true => it.split(' ').next() == Some(name),
+            false => !it.starts_with('-'),
+        });
+        let Some(group) = group.filter(|it| attached.is_none() || it.contains(' ')) else {
+            return Request::Unknown(word);
+        };
+        accepted.extend((name != "--").then(|| name.to_owned()));
+        let mut values = attached.into_iter().chain(&mut rest);
+        for placeholder in group.split(' ').skip(1) {
+            if placeholder.ends_with("...") {
+                accepted.extend(&mut values);
+            } else if let Some(value) = values.next() {
+                accepted.push(value);
+            } else {
+                return Request::MissingValue(name.to_owned());
+            }
+        }
+    }
+    Request::Run(accepted)
+}
+
+/// Splits a line at its blanks.
+pub(crate) fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_the_synopsis_names_is_passed_on() {
+        for (line, expected) in [
+            ("--keep --seed=3", Request::Run(words("--keep --seed 3"))),
+            ("--keep -- --help", Request::Run(words("--keep --help"))),
+            ("--keep --help", Request::Help),
+            ("--kep", Request::Unknown("--kep".into())),
+            ("--keep=no", Request::Unknown("--keep=no".into())),
+            ("--seed 3 4", Request::Unknown("4".into())),
+            ("--seed", Request::MissingValue("--seed".into())),
+        ] {
+            assert_eq!(
+                parse("[--keep] [--seed S] [-- WORD...]", &words(line)),
+                expected
+            );
+        }
+        assert_eq!(parse("[ROW...]", &words("3 4")), Request::Run(words("3 4")));
+    }
+}
