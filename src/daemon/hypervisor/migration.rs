@@ -76,6 +76,10 @@ impl LiveMigration {
             domain: domain.to_owned(),
             ..Virsh::of_host(uri)
         };
+        // A domain has one job at a time, and a backup can be repeated. If it stays, the migration reports that.
+        Libvirt::new(uri)
+            .end_backup(domain, crate::host::libvirt::BACKUP_PREFIX)
+            .ok();
         let (_asking, news) = keep_asking(virsh.clone())?;
         let words = ["migrate"].into_iter().chain(OPTIONS).chain([domain]);
         let words: Vec<&str> = words.chain(target.iter().map(String::as_str)).collect();

@@ -2,6 +2,7 @@
 //! can be killed when libvirt hangs. After a timeout libvirt may still carry the command out.
 
 mod agent;
+mod backup;
 mod disks;
 mod error;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use replicator::admin::text::quoted;
 
+pub use self::backup::BACKUP_PREFIX;
 pub use self::error::LibvirtError;
 pub(crate) use self::error::reply;
 use crate::config::NodeConfig;

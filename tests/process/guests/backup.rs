@@ -1,12 +1,18 @@
-//! A backup has the guest's definition, UEFI variables and TPM state, and a restore puts them back.
+//! Backups of guests under libvirt: their definition, UEFI variables and TPM state, and libvirt's pull mode.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::{Child, Stdio};
 
-use super::{DOMAIN, LIMIT, configure, libvirt_of};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use test_common::files::write_with_mode;
+
+use super::live_move::DIRECT;
+use super::{DOMAIN, Hosts, LIMIT, configure, libvirt_of};
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
-use crate::support::programs::{am_root, have, wait_until};
+use crate::support::programs::{am_root, have, program, run, wait_until};
 
 const UUID: &str = "5d1c7f0e-8b3a-4c52-9e61-2a7b4f90c3d8";
 const FIRMWARE: &str = "/usr/share/OVMF/OVMF_CODE_4M.fd";
@@ -118,4 +124,154 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
         cluster.adm(B, &["backup", "verify", path]).exits(1),
         "backup-000001.tpm"
     );
+}
+
+/// A boot sector has no agent. This `virsh` answers for one, and passes everything else on to the real libvirt.
+const VIRSH: &str = r#"#!/bin/sh
+here=$(dirname "$0")
+PATH=${PATH#*:}
+echo "$4" >> "$here/verbs"
+case "$4 $5" in
+  "domfsfreeze web") [ ! -e "$here/fails" ] || { echo "error: a hook has failed" >&2; exit 1; } ;;
+  "domfsthaw web") ;;
+  "dumpxml web") echo "<target name='org.qemu.guest_agent.0' state='connected'/>" ;;
+  *) exec virsh "$@" ;;
+esac
+"#;
+
+#[test]
+fn a_guest_without_snapshots_is_backed_up_while_it_writes_and_never_suffers() {
+    let Some(hosts) = Hosts::live(
+        &Setup::default().timing("relaxed").disk_len(8 << 20),
+        DIRECT,
+    ) else {
+        return;
+    };
+    let cluster = &hosts.cluster;
+    require!(cluster.adm(A, &["snapshot", "create", RES, "s"]).code != Some(0));
+    let (bin, dir, scratch) = (
+        cluster.dir.join("bin"),
+        cluster.dir.join("backups"),
+        cluster.dir.join("it's <small>"),
+    );
+    fs::create_dir(&bin).unwrap();
+    write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
+    let backup = |node, more: &[&str]| {
+        let mut command = cluster.adm_command(
+            node,
+            &[&["backup", RES, "--to", dir.to_str().unwrap()], more].concat(),
+        );
+        command.env(
+            "PATH",
+            format!("{}:{}", bin.display(), std::env::var("PATH").unwrap()),
+        );
+        command
+    };
+    let image = |number: u32| dir.join(format!("backup-{number:06}.vol0.qcow2"));
+    let holds = |number, read: &str| {
+        program(
+            "qemu-io",
+            &["-r", "-c", read, image(number).to_str().unwrap()],
+        )
+        .ok()
+    };
+    let guest_does = |request: &str| {
+        let command =
+            format!("qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"{request}\"");
+        hosts
+            .libvirt(A)
+            .virsh(&["qemu-monitor-command", "--hmp", DOMAIN, &command])
+            .ok()
+    };
+    let has_job = || hosts.libvirt(A).virsh(&["backup-dumpxml", DOMAIN]).code == Some(0);
+    let begin = |number, more: &[&str]| {
+        let child = backup(A, more).stderr(Stdio::piped()).spawn().unwrap();
+        wait_until("it copies", LIMIT, || image(number).exists());
+        child
+    };
+    let end = |child: Child, signal: Option<Signal>| {
+        kill(Pid::from_raw(child.id().cast_signed()), signal).unwrap();
+        String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap()
+    };
+
+    // These scattered clusters keep the reader from getting ahead.
+    for mib in 1..8 {
+        guest_does(&format!("write -P 7 {mib}M 128k"));
+    }
+    assert_contains!(run(&mut backup(B, &[])).exits(4), "on its Primary");
+    assert_contains!(
+        run(&mut backup(B, &["--scheduled", "0"])).exits(0),
+        "its Primary backs it up"
+    );
+    let slow = begin(1, &["--max-rate", "400KiB/s"]);
+    guest_does("write -P 8 7M 64k");
+    guest_does("write -z -u 6M 128k");
+    assert_contains!(end(slow, None), "complete: full, filesystem-consistent");
+    holds(1, "read -P 7 6M 128k");
+    holds(1, "read -P 7 7M 128k");
+    assert_contains!(
+        fs::read_to_string(bin.join("verbs")).unwrap(),
+        "domfsfreeze\nbackup-begin\ndomfsthaw\n"
+    );
+    assert!(!has_job());
+
+    fs::write(bin.join("fails"), "").unwrap();
+    assert_contains!(
+        run(&mut backup(A, &[])).exits(1),
+        "a hook has failed",
+        "--no-freeze"
+    );
+    assert_contains!(
+        run(&mut backup(A, &["--scheduled", "0"])).exits(0),
+        "W0326",
+        "incremental, crash-consistent"
+    );
+    holds(2, "read -P 0 6M 128k");
+    holds(2, "read -P 8 7M 64k");
+
+    let endless = ["--no-freeze", "--max-rate", "1KiB/s"];
+    end(begin(3, &endless), Some(Signal::SIGKILL));
+    wait_until("the daemon ends the job", LIMIT, || !has_job());
+
+    // Another program fills the scratch space.
+    fs::create_dir(&scratch).unwrap();
+    let (qemu, scratch) = (
+        hosts.guest(A).unwrap()["pid"].to_string(),
+        scratch.to_str().unwrap(),
+    );
+    program(
+        "nsenter",
+        &[
+            "-m", "-t", &qemu, "mount", "-t", "tmpfs", "-o", "size=24m", "none", scratch,
+        ],
+    )
+    .ok();
+    let cramped = [&endless[..], &["--scratch-dir", scratch]].concat();
+    let slow = begin(4, &cramped);
+    fs::write(
+        format!("/proc/{qemu}/root{scratch}/filler"),
+        vec![1; 24 << 20],
+    )
+    .unwrap_err();
+    guest_does("write -P 9 1M 5M");
+    wait_until("the backup gives up", LIMIT, || !has_job());
+    assert_contains!(
+        end(slow, Some(Signal::SIGTERM)),
+        "No space left",
+        "--scratch-dir"
+    );
+    assert_contains!(run(&mut backup(A, &cramped)).exits(4), "--scratch-dir");
+    assert_eq!(cluster.attach(A).read(5 << 20, 512).unwrap(), [9; 512]);
+
+    let slow = begin(3, &endless);
+    let moved = cluster.adm(A, &["move", RES, "kvm-b"]);
+    assert_contains!(end(slow, Some(Signal::SIGTERM)), "has moved");
+    moved.ok();
+    hosts.wait_guest(B, "running");
+    hosts.wait_boots(B, 1);
+    assert_contains!(
+        run(&mut backup(B, &["--no-freeze", "--keep", "1"])).exits(0),
+        "complete: incremental"
+    );
+    holds(3, "read -P 9 1M 5M");
 }

@@ -187,7 +187,11 @@ impl Pair {
     /// Runs the lines of the manual that begin like this, and returns what they print.
     #[track_caller]
     fn run_page(&self, node: usize, start: &str, more: &str) -> String {
-        let lines: Vec<_> = PAGE.lines().filter(|it| it.starts_with(start)).collect();
+        // This resource has no guest to boot.
+        let lines: Vec<_> = PAGE
+            .lines()
+            .filter(|it| it.starts_with(start) && !it.contains(" boot "))
+            .collect();
         assert!(!lines.is_empty(), "{start}");
         let run = |line| self.run_line(node, &format!("{line} {more}")).ok();
         lines.into_iter().map(run).collect()

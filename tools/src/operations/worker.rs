@@ -71,6 +71,7 @@ fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
     match &operation.kind {
         kind if kind.replaces_content() => snapshot::finish(context, &operation.resource),
         OperationKind::Protect | OperationKind::Release => protect::recover(context, operation),
+        replicator::admin::OperationKind::Backup => super::backup::recover(context, operation),
         kind => Err(unknown(kind.word())),
     }
 }

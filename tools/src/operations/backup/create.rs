@@ -11,7 +11,7 @@ use super::directory::{Directory, Manifest, Part};
 use super::error::{Result, damage_of, refused};
 use super::host::{self, Duty};
 use super::retention::{Policy, Retention};
-use super::source::can_snapshot;
+use super::source::{Freeze, Options, can_snapshot};
 use super::trigger::{NotDue, Trigger};
 use super::verifier::{self, Verifier};
 use super::writer::BackupWriter;
@@ -258,7 +258,7 @@ impl<'a> Backup<'a> {
             let (dir, verifier) = dir.zip(verifier.as_mut()).expect("this is no dry run");
             match step {
                 Step::Verify => self.verify(dir, verifier)?,
-                Step::Write { .. } => written = Some(self.write(dir)?),
+                Step::Write { .. } => written = Some(self.write(task, dir)?),
                 Step::Drop(_) => self.drop_old(dir, verifier, written.as_ref())?,
             }
             Ok(())
@@ -281,20 +281,29 @@ impl<'a> Backup<'a> {
         Ok(())
     }
 
-    fn write(self, dir: &Directory) -> Result<Manifest> {
+    fn write(self, task: &Task, dir: &Directory) -> Result<Manifest> {
         let Self {
             context,
             arguments,
             status,
             ..
         } = self;
-        let is_unattended = self.trigger != Trigger::Operator;
+        let options = Options {
+            task,
+            freeze: match self.trigger {
+                _ if arguments.no_freeze => Freeze::Never,
+                Trigger::Operator => Freeze::Required,
+                Trigger::Timer { .. } | Trigger::Schedule { .. } => Freeze::IfPossible,
+            },
+            snapshot_size: arguments.snapshot_size,
+            scratch_dir: self.flags.scratch_dir.as_deref(),
+        };
         let previous = newest(dir, status)?;
         let previous = previous.as_ref().filter(|_| !arguments.full);
         let manifest = BackupWriter {
             context,
             arguments,
-            is_unattended,
+            options,
             status,
             dir,
             previous,
@@ -334,6 +343,7 @@ impl<'a> Backup<'a> {
         for number in &retention.dropped {
             self.context.tell(&format!("backup {number} is dropped"));
         }
+        self.note_damage(dir);
         if let Some(manifest) = new {
             applied = applied.map_err(|it| {
                 it.next("the new backup is kept; the next one tries again to drop old ones")
@@ -346,6 +356,22 @@ impl<'a> Backup<'a> {
             }
         }
         Ok(applied?)
+    }
+
+    /// Tells the daemons which backups have failed their last verification. An operator may use another directory than
+    /// the schedule, and sees the warning.
+    fn note_damage(self, dir: &Directory) {
+        if self.trigger != Trigger::Operator
+            && let Ok(mut damaged) = dir.numbers(Part::Damaged)
+        {
+            damaged.retain(|it| dir.has(*it, Part::Manifest));
+            let directory = dir.path.display().to_string();
+            schedule::note(
+                self.context,
+                self.status,
+                &BackupEvent::Verified { directory, damaged },
+            );
+        }
     }
 
     fn note_success(self, unix_seconds: u64) {

@@ -22,6 +22,7 @@ mod host;
 mod inspect;
 mod manifest;
 mod meter;
+mod pull;
 mod qcow2;
 mod restore;
 mod retention;
@@ -40,6 +41,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorReport, Request, Response, Verb};
 
 pub(crate) use self::create::create;
+pub(crate) use self::pull::recover;
 pub(crate) use self::restore::restore;
 pub(crate) use self::retention::prune;
 pub(crate) use self::schedule::unschedule;

@@ -1,4 +1,4 @@
-//! Holds the volumes still while a backup reads them: by a snapshot, or else by keeping all clients out.
+//! Holds the volumes still while a backup reads them: by a snapshot, by QEMU, or else by keeping all clients out.
 
 use std::path::{Path, PathBuf};
 
@@ -6,7 +6,7 @@ use replicator::admin::{
     Code, Consistency, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, NewSnapshot,
     ResourceStatus, Response, SnapshotHosts, SnapshotInfo, SnapshotKind, Status, Verb,
 };
-use replicator::types::DiskState;
+use replicator::types::{DiskState, Role};
 use twinblk::host::files::try_reflink;
 use twinblk::host::lvm::{self, thin::ThinVolume};
 
@@ -14,12 +14,13 @@ use super::content::Export;
 use super::digests::checksum;
 use super::directory::Directory;
 use super::error::{Result, refused};
+use super::pull::{self, Pull};
 use super::request;
-use crate::cli;
 use crate::client::nbd::Nbd;
 use crate::context::Context;
 use crate::context::clock::unix_millis;
 use crate::operations::snapshot::{self, Reservation};
+use crate::operations::task::Task;
 
 /// A volume at the instant of the backup.
 pub(super) struct Volume {
@@ -56,7 +57,26 @@ pub(super) struct Source {
     hold: Hold,
 }
 
+/// Whether the guest's agent freezes its filesystems.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Freeze {
+    Never,
+    Required,
+    /// Nobody could repeat the command, so a failure gives a crash-consistent backup.
+    IfPossible,
+}
+
+/// How the volumes may be held.
+#[derive(Clone, Copy)]
+pub(super) struct Options<'a> {
+    pub(super) task: &'a Task,
+    pub(super) freeze: Freeze,
+    pub(super) snapshot_size: Option<u64>,
+    pub(super) scratch_dir: Option<&'a Path>,
+}
+
 enum Hold {
+    Qemu(Box<pull::Hold>),
     Snapshot {
         name: String,
         id: String,
@@ -76,6 +96,18 @@ pub(super) fn can_snapshot(resource: &ResourceStatus) -> bool {
     })
 }
 
+/// The resource's guest, if libvirt runs that.
+pub(super) fn domain<'a>(context: &Context, resource: &'a ResourceStatus) -> Option<&'a str> {
+    let guest = resource.guest.as_ref().filter(|it| !it.service)?;
+    let usable = context.load_usable().ok();
+    let table = usable
+        .as_ref()
+        .and_then(|it| it.checked.config.resource(&resource.name)?.guest.as_ref());
+    table
+        .is_none_or(|it| it.qemu.is_none())
+        .then_some(&guest.domain)
+}
+
 fn disks(resource: &ResourceStatus) -> impl Iterator<Item = &Path> {
     let attached = resource
         .volumes
@@ -88,6 +120,7 @@ fn disks(resource: &ResourceStatus) -> impl Iterator<Item = &Path> {
 pub(super) struct Snapshots<'a> {
     context: &'a Context,
     resource: &'a str,
+    directory: &'a Path,
     prefix: String,
 }
 
@@ -96,11 +129,12 @@ fn is_thin(copy: &SnapshotInfo) -> bool {
 }
 
 impl<'a> Snapshots<'a> {
-    pub(super) fn new(context: &'a Context, resource: &'a str, dir: &Directory) -> Self {
+    pub(super) fn new(context: &'a Context, resource: &'a str, dir: &'a Directory) -> Self {
         let place = checksum(dir.path.as_os_str().as_encoded_bytes());
         Self {
             context,
             resource,
+            directory: &dir.path,
             prefix: format!("backup-{}-", &place[..8]),
         }
     }
@@ -131,31 +165,80 @@ impl<'a> Snapshots<'a> {
         &self,
         base: Option<&str>,
         status: &Status,
-        arguments: &cli::BackupCreate,
-        is_unattended: bool,
+        options: Options<'_>,
     ) -> Result<Source> {
         let base = self.prune(base)?;
-        let attempt =
-            |freeze| match self.snapshot(base.as_ref(), status, arguments.snapshot_size, freeze) {
-                Err(report) if report.id == ErrorId::SnapshotUnsupported.code() => {
-                    self.unused(&report.why)
-                }
-                taken => taken,
-            };
-        match attempt(!arguments.no_freeze) {
-            Err(report) if is_unattended && report.what.ends_with("cannot be frozen") => {
-                let what = format!("this backup of {} is only crash-consistent", self.resource);
-                let warning = ErrorReport::new(
-                    Code::BackupDegraded,
-                    what,
-                    format!("{}: {}", report.what, report.why),
-                );
-                self.context
-                    .tell_warning(&warning.next("check the agent in the guest"));
-                attempt(false)
+        let snapshot = |freeze| self.snapshot(base.as_ref(), status, options.snapshot_size, freeze);
+        let report = match snapshot(options.freeze != Freeze::Never) {
+            Err(report) if report.what.ends_with("cannot be frozen") => {
+                return self
+                    .without_freeze(report, options.freeze)
+                    .and_then(|_| snapshot(false));
             }
-            taken => taken,
+            Err(report) => report,
+            taken => return taken,
+        };
+        let resource = &status.resources[0];
+        let pid = resource
+            .guest
+            .as_ref()
+            .and_then(|it| it.pid)
+            .filter(|_| resource.role == Some(Role::Primary));
+        let is_unsupported = report.id == ErrorId::SnapshotUnsupported.code();
+        match domain(self.context, resource).zip(pid) {
+            Some(guest) if is_unsupported || report.id == ErrorId::NoRoom.code() => {
+                self.context.tell(&format!(
+                    "reading through QEMU, since {}: {}",
+                    report.what, report.why
+                ));
+                self.pull(status, guest, options)
+            }
+            _ if is_unsupported => self.unused(&report.why, resource.role),
+            _ => Err(report),
         }
+    }
+
+    fn without_freeze(&self, failure: ErrorReport, freeze: Freeze) -> Result<Consistency> {
+        if freeze == Freeze::Required {
+            return Err(failure);
+        }
+        let what = format!("this backup of {} is only crash-consistent", self.resource);
+        let warning = ErrorReport::new(
+            Code::BackupDegraded,
+            what,
+            format!("{}: {}", failure.what, failure.why),
+        );
+        self.context
+            .tell_warning(&warning.next("check the agent in the guest"));
+        Ok(Consistency::Crash)
+    }
+
+    fn pull(&self, status: &Status, guest: (&str, i32), options: Options<'_>) -> Result<Source> {
+        let mut pull = Pull::prepare(
+            self.context,
+            options.task,
+            status,
+            guest,
+            self.directory,
+            options.scratch_dir,
+        )?;
+        let consistency = match options.freeze {
+            Freeze::Never => Consistency::Crash,
+            freeze => pull
+                .freeze()
+                .or_else(|it| self.without_freeze(it, freeze))?,
+        };
+        let exports = pull.begin(consistency)?;
+        let volumes = exports
+            .volumes
+            .into_iter()
+            .map(|(volume, it)| Volume::exported(volume, it));
+        Ok(Source {
+            volumes: volumes.collect(),
+            unix_millis: exports.unix_millis,
+            consistency: exports.consistency,
+            hold: Hold::Qemu(Box::new(exports.hold)),
+        })
     }
 
     fn snapshot(
@@ -215,21 +298,22 @@ impl<'a> Snapshots<'a> {
         })
     }
 
-    fn unused(&self, no_snapshot: &str) -> Result<Source> {
+    fn unused(&self, no_snapshot: &str, role: Option<Role>) -> Result<Source> {
         let name = self.resource;
         let refusal = |why: &str| {
             refused(
                 name,
                 format!("this host has no snapshot of it ({no_snapshot}), and {why}"),
             )
-            .next(format!(
-                "stop whatever uses {name}, and run the command on its Primary"
-            ))
-            .next("for backups while it runs, keep its disks on LVM, XFS or btrfs")
         };
-        let reservation = Reservation::take(self.context, name);
-        let reservation =
-            reservation.map_err(|it| refusal(&format!("cannot keep it unused: {}", it.why)))?;
+        if role != Some(Role::Primary) {
+            return Err(refusal("does not serve it").next("run the command on its Primary"));
+        }
+        let reservation = Reservation::take(self.context, name).map_err(|it| {
+            refusal(&format!("cannot keep it unused: {}", it.why)).next(format!(
+                "stop whatever uses {name} for the backup; or keep its disks on LVM, XFS or btrfs"
+            ))
+        })?;
         if reservation.is_half_written() {
             return Err(refused(name, "a restore or rollback of it is not finished"));
         }
@@ -259,7 +343,7 @@ impl<'a> Snapshots<'a> {
     ) -> Result<Option<GuestStateReport>> {
         match &source.hold {
             Hold::Snapshot { name, .. } => snapshot::guest_state(self.context, self.resource, name),
-            Hold::Unused { .. } => {
+            Hold::Qemu(_) | Hold::Unused { .. } => {
                 let (resource, domain) = (self.resource.to_owned(), domain.to_owned());
                 let step = GuestStateStep::Fetch { domain };
                 match request(self.context, None, Verb::GuestState { resource, step }) {
@@ -275,6 +359,7 @@ impl<'a> Snapshots<'a> {
     pub(super) fn check(&self, source: Source) -> Result<Option<String>> {
         let changed = |why| refused(self.resource, why);
         match source.hold {
+            Hold::Qemu(hold) => hold.release(self.context, self.resource).map(|()| None),
             Hold::Snapshot { name, id } => {
                 let listing = snapshot::list(self.context, self.resource)?;
                 let id = listing.local(&name).map(|_| Some(id));

@@ -65,3 +65,36 @@ impl Trigger {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::NotDue::{Fresh, LeftTo};
+    use super::*;
+
+    #[test]
+    fn a_primary_waits_for_its_secondary_but_not_for_ever() {
+        let timer = |is_alarmed| Trigger::Timer {
+            age_seconds: 10,
+            is_alarmed,
+        };
+        let schedule = |steps_in| Trigger::Schedule { due: 95, steps_in };
+        for (trigger, newest, secondary, expected) in [
+            (Trigger::Operator, 100, Some("b"), None),
+            (timer(false), 91, None, Some(Fresh(9))),
+            (timer(false), 90, None, None),
+            (timer(false), 71, Some("b"), Some(LeftTo("b"))),
+            (timer(false), 70, Some("b"), None),
+            (timer(true), 90, Some("b"), None),
+            (schedule(false), 95, None, Some(Fresh(5))),
+            (schedule(false), 94, Some("b"), Some(LeftTo("b"))),
+            (schedule(true), 94, Some("b"), None),
+            (schedule(true), 9999, None, None),
+        ] {
+            assert_eq!(
+                trigger.not_due(100, Some(newest), secondary),
+                expected,
+                "{trigger:?} {newest}"
+            );
+        }
+    }
+}

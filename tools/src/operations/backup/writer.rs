@@ -10,7 +10,7 @@ use super::copy::{self, Content};
 use super::directory::{Directory, Manifest, Part, SCHEMA, VolumeRecord};
 use super::error::{Result, damage_of, refused};
 use super::meter::Meter;
-use super::source::{Access, Snapshots, Volume};
+use super::source::{Access, Options, Snapshots, Volume, domain};
 use super::thin::Delta;
 use super::{guest, inspect, verifier};
 use crate::cli;
@@ -20,8 +20,7 @@ use crate::operations::snapshot::omissions;
 pub(super) struct BackupWriter<'a> {
     pub(super) context: &'a Context,
     pub(super) arguments: &'a cli::BackupCreate,
-    /// Nobody could repeat the command, so a failed freeze gives a crash-consistent backup.
-    pub(super) is_unattended: bool,
+    pub(super) options: Options<'a>,
     pub(super) status: &'a Status,
     pub(super) dir: &'a Directory,
     /// The newest backup with a valid manifest; `None` with `--full`.
@@ -75,8 +74,9 @@ impl BackupWriter<'_> {
     ) -> Result<Manifest> {
         let draft = self.dir.begin()?;
         let base = self.previous.and_then(|it| it.snapshot.as_deref());
-        let mut source = snapshots.take(base, self.status, self.arguments, self.is_unattended)?;
-        let (guest, state) = match self.domain() {
+        let mut source = snapshots.take(base, self.status, self.options)?;
+        let domain = domain(self.context, &self.status.resources[0]);
+        let (guest, state) = match domain.filter(|_| !self.arguments.no_guest_state) {
             None => (None, None),
             Some(domain) => {
                 let lacking = || {
@@ -88,12 +88,12 @@ impl BackupWriter<'_> {
                     )
                 };
                 let state = snapshots
-                    .guest_state(&source, &domain)
+                    .guest_state(&source, domain)
                     .and_then(|it| it.ok_or_else(lacking));
                 let state = state
                     .map_err(|it| it.next("to back up only the disks, add --no-guest-state"))?;
                 (
-                    Some(guest::save(self.dir, draft.number, &domain, &state)?),
+                    Some(guest::save(self.dir, draft.number, domain, &state)?),
                     Some(state),
                 )
             }
@@ -156,19 +156,6 @@ impl BackupWriter<'_> {
         let records = copied.collect::<Result<_>>()?;
         meter.finish();
         Ok(records)
-    }
-
-    /// The libvirt domain whose state belongs into the backup.
-    fn domain(&self) -> Option<String> {
-        let name = &self.arguments.resource;
-        let guest = self.status.resources[0].guest.as_ref();
-        let guest = guest.filter(|it| !it.service && !self.arguments.no_guest_state)?;
-        let usable = self.context.load_usable().ok();
-        let table = usable
-            .as_ref()
-            .and_then(|it| it.checked.config.resource(name)?.guest.as_ref());
-        let lacks_libvirt = table.is_some_and(|it| it.qemu.is_some());
-        (!lacks_libvirt).then(|| guest.domain.clone())
     }
 
     fn open(&self, volume: u16, access: Access, has_backing: bool) -> Result<Box<dyn Content>> {

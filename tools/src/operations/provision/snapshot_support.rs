@@ -26,7 +26,7 @@ pub(super) fn warning(node: &str, space: &Space, bytes: u64) -> Option<String> {
         None => "an LVM thin pool (--pool VG/POOL), XFS or Btrfs can, but this host has none with enough room".to_owned(),
     };
     Some(format!(
-        "{place} cannot take snapshots, which a backup of a running guest needs, too: {why}; {better}"
+        "{place} cannot take snapshots, so there is no rollback, and only the Primary can back it up: {why}; {better}"
     ))
 }
 

@@ -1,6 +1,6 @@
 //! `--keep` and `backup prune`: policy → plan → pruner → merge.
 //!
-//! Invariant: no backup is dropped before those that stay are verified, and those read the same at every moment.
+//! Invariant (B1): no backup is dropped before those that stay are verified, and those read the same at every moment.
 
 mod merge;
 mod plan;
