@@ -20,6 +20,8 @@ pub mod disk_owner;
 pub mod disk_users;
 #[cfg(feature = "identity")]
 pub mod files;
+#[cfg(feature = "identity")]
+pub mod image;
 pub mod input_file;
 #[cfg(feature = "identity")]
 pub mod libvirt;

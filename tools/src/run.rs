@@ -64,6 +64,7 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
 fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
     match command {
         cli::Command::Verb(verb) => run_verb(context, verb),
+        cli::Command::Restore(it, flags) => crate::operations::backup::restore(context, it, flags),
         cli::Command::VolumeAdd(it, flags) if flags.attach => protect::attach_volume(context, it),
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
         cli::Command::Tasks(it) => tasks::tasks(context, it),
@@ -135,7 +136,9 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
             admin::Verb::ResumeIo { resource }
         }),
         Verb::Backup(arguments) => crate::operations::backup::backup(context, arguments),
-        Verb::Restore(arguments) => crate::operations::backup::restore(context, arguments),
+        Verb::Restore(arguments) => {
+            crate::operations::backup::restore(context, arguments, &cli::RestoreFlags::default())
+        }
         Verb::Resync(arguments) => orders::resync(context, arguments),
         Verb::Verify(arguments) => verify::verify(context, arguments),
         Verb::Invalidate(it) => give(context, from_ref(&it.resource), |resource, _| {

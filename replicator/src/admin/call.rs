@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupEvent;
+use super::content::{ContentQuery, ContentReport};
 use super::libvirt_hook::LibvirtAction;
 use super::operation::{OperationList, OperationRequest};
 use super::readiness::{GuestDescription, ReadinessReport, ReadinessStep};
@@ -44,6 +45,12 @@ pub enum Command {
         resource: Option<String>,
         force: bool,
     },
+    /// Asks what a replica or snapshot holds.
+    #[allow(missing_docs, reason = "explained above")]
+    Content {
+        resource: String,
+        query: ContentQuery,
+    },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
     /// List or change the records of operations.
@@ -70,6 +77,8 @@ pub enum Reply {
         /// In the order of the question; `None` for a file that cannot be read.
         files: Vec<Option<(u64, u32)>>,
     },
+    /// The answer to [`Command::Content`].
+    Content(ContentReport),
     /// A guest, for the other host.
     GuestDescription(GuestDescription),
     /// An answer that version 0.2.0 knows. All others are final.

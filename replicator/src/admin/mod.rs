@@ -19,6 +19,7 @@ mod apply;
 mod backup;
 mod call;
 mod catalogue;
+mod content;
 mod event;
 mod guest_check;
 mod guest_state;
@@ -52,6 +53,7 @@ pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApp
 pub use backup::{BackupEvent, BackupPlan};
 pub use call::{Call, Command, Reply};
 pub use catalogue::{Code, ErrorId};
+pub use content::{ContentQuery, ContentReport, Generations, PoolSpace};
 pub use event::{Event, EventKind};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{GuestStateReport, GuestStateStatus, GuestStateStep};
@@ -78,9 +80,9 @@ pub use request::{
     RoomReport, Verb, VersionInfo, VolumeUse, drill_time_is_sane,
 };
 pub use snapshot::{
-    Consistency, ContentOrigin, NewSnapshot, Replacement, SNAPSHOT_NAME_LEN_MAX, SnapshotHosts,
-    SnapshotInfo, SnapshotKind, SnapshotReport, SnapshotState, SnapshotStep, SnapshotVolume,
-    StorageOrder, StorageStep, is_snapshot_name,
+    Consistency, ContentOrigin, NOT_FROZEN, NewSnapshot, Replacement, SNAPSHOT_NAME_LEN_MAX,
+    SnapshotHosts, SnapshotInfo, SnapshotKind, SnapshotReport, SnapshotState, SnapshotStep,
+    SnapshotVolume, StorageOrder, StorageStep, is_snapshot_name,
 };
 pub use status::{
     AilingStore, ArbitratorStatus, ByteSpan, CertificateStatus, ClusterStatus, FailoverStatus,

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 /// Longest name of a snapshot. It becomes part of the name of a logical volume.
 pub const SNAPSHOT_NAME_LEN_MAX: usize = 48;
 
+/// How the `what` of a refused snapshot ends if one without a freeze could succeed.
+pub const NOT_FROZEN: &str = "cannot be frozen";
+
 /// Whether `name` can be part of the names of files and logical volumes. LVM reserves several words with `_`.
 #[must_use]
 pub fn is_snapshot_name(name: &str) -> bool {
@@ -37,8 +40,7 @@ pub enum SnapshotStep {
     /// To the Primary: keep the guest off and all other processes out, until this connection is closed. One progress
     /// line says that this holds.
     Reserve,
-    /// From the process that has reserved it: record a replacement on both nodes. If it `resumes` one, the peer may be
-    /// away.
+    /// From the process that has reserved it: a replacement begins. Unless it `resumes` one, the peer may refuse.
     Begin {
         origin: ContentOrigin,
         resumes: bool,

@@ -48,6 +48,7 @@ use crate::daemon::commands::role::manual_placement::{begin_choice, end_choice, 
 use crate::daemon::commands::role::move_resource::{
     Mover, as_passed_on, as_promotion, node_that_moves, recheck_guest,
 };
+use crate::daemon::commands::snapshot::{Subject, content};
 use crate::daemon::commands::volume::delete::report_volume_use;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::net::request::{Answers, Asker};
@@ -433,6 +434,16 @@ impl Dispatcher {
                 let (settings, resource) = (&self.settings, resource.as_deref());
                 check_files(settings, &self.board, &self.peers, resource, force, asker)
                     .map(Reply::Response)
+            }
+            Command::Content { resource, query } => {
+                let subject = Subject {
+                    settings: &self.settings,
+                    board: &self.board,
+                    shards: &self.shards,
+                    peers: &self.peers,
+                    resource: &*find_resource(&self.settings, &resource)?,
+                };
+                content::answer(subject, query, asker).map(Reply::Content)
             }
             Command::LibvirtHook(action) => {
                 answer_hook(&self.settings, &self.board, &self.history, &action)

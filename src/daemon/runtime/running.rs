@@ -50,7 +50,7 @@ use crate::daemon::monitors::resync::{self, ResyncMonitor};
 use crate::daemon::monitors::scheduler::{self, Monitor};
 use crate::daemon::monitors::snapshots::SnapshotMonitor;
 use crate::daemon::monitors::snapshots::health::SnapshotHealth;
-use crate::daemon::monitors::snapshots::recovery::SnapshotRecovery;
+use crate::daemon::monitors::snapshots::peer::SnapshotPeer;
 use crate::daemon::monitors::start_order::StartOrderMonitor;
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
@@ -496,7 +496,7 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.shards,
         )),
         Box::new(SnapshotHealth::new(&node.settings, &node.board)),
-        Box::new(SnapshotRecovery::new(
+        Box::new(SnapshotPeer::new(
             &node.settings,
             &node.board,
             &node.shards,

@@ -18,6 +18,7 @@ use super::is_running;
 use crate::support::cgroups::{Cgroups, Hierarchy};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{Ran, have, have_own_hosts, program, run, wait_until};
+use crate::support::reflinks::Reflinks;
 
 const LIMIT: Duration = Duration::from_secs(90);
 const SYSTEMD: &str = "/lib/systemd/systemd";
@@ -40,6 +41,7 @@ exec unshare --mount --cgroup sh -ec '
 struct Hosts {
     managers: Vec<Child>,
     _cgroups: Cgroups,
+    _reflinks: Reflinks,
     cluster: Cluster,
 }
 
@@ -49,6 +51,7 @@ impl Hosts {
             return None;
         }
         let mut cluster = Cluster::new(&Setup::default().timing("default").own_hosts());
+        let reflinks = Reflinks::under(&cluster)?;
         let cgroups = Cgroups::make(&cluster, Hierarchy::Unified)?;
         let managers = [A, B].map(|node| {
             let units = units_of(&cluster, node);
@@ -77,6 +80,7 @@ impl Hosts {
         Some(Self {
             managers: managers.into(),
             _cgroups: cgroups,
+            _reflinks: reflinks,
             cluster,
         })
     }
@@ -248,6 +252,23 @@ fn a_service_follows_its_volume_and_is_never_on_both_hosts() {
     hosts.wait_served(B);
     let moved = "-second@kvm-a -first@kvm-a +first@kvm-b +second@kvm-b";
     assert_eq!(hosts.take_log(), moved);
+
+    // A restore stops it only once that is confirmed, and then starts it again.
+    hosts.cluster.wait_both_up_to_date(B);
+    let backups = hosts.cluster.dir.join("backups").display().to_string();
+    hosts
+        .cluster
+        .adm(B, &["backup", RES, "--to", &backups])
+        .ok();
+    let restore = ["restore", &backups, "--into", RES, "--yes-lose=vm-web"];
+    assert_contains!(
+        hosts.cluster.adm(B, &restore[..4]).exits(4),
+        "its service is stopped"
+    );
+    assert_eq!(hosts.take_log(), "");
+    hosts.cluster.adm(B, &restore).ok();
+    hosts.wait_served(B);
+    assert_eq!(hosts.take_log(), moved.replace("kvm-a", "kvm-b"));
 
     // The daemon hangs: its guardian fences the service, and systemd restarts nothing.
     hosts.cluster.wait_both_up_to_date(B);

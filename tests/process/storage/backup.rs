@@ -322,8 +322,8 @@ fn a_chain_of_backups_goes_on_after_a_failover_and_restores_both_replicas() {
 
     let latest = pair.content.clone();
     assert_contains!(
-        pair.restore(B, &dir, &["--at", "4"]).exits(4),
-        "twinadm volume add vm-web/1"
+        pair.restore(B, &dir, &["--at", "4", "-n"]).stdout,
+        "volume 1 is left out"
     );
     pair.restore(B, &dir, &["--at", "2001-01-01"]).exits(7);
     pair.restore(A, &dir, &[]).exits(4);

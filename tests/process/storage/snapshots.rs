@@ -1,6 +1,9 @@
 //! `twinadm snapshot` on reflinks. `cargo xtask lvm snapshots` has logical volumes.
 
+mod content;
+
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
@@ -35,6 +38,10 @@ struct Lab {
 
 impl Lab {
     fn new(setup: Setup) -> Option<Self> {
+        Self::with(setup, |_| ())
+    }
+
+    fn with(setup: Setup, prepare: impl FnOnce(&Cluster)) -> Option<Self> {
         let mut cluster = Cluster::new(&setup.disk_len(2 << 20));
         let [a, b] = [A, B].map(|node| log_disk(&cluster, node));
         for disk in [&a, &b] {
@@ -48,6 +55,7 @@ impl Lab {
                      disk = {{ kvm-a = \"{a}\", kvm-b = \"{b}\" }}\n"
                 )
         });
+        prepare(&cluster);
         let reflinks = Reflinks::under(&cluster)?;
         cluster.bring_up();
         Some(Self { reflinks, cluster })
@@ -264,6 +272,7 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     lab.cluster.adm(A, &["resume-io", RES]).ok();
 
     // Before any snapshot is removed: XFS frees its blocks in the background.
+    lab.snapshot(A, "create", "newer").ok();
     let filler = lab.reflinks.dir.join("filler");
     let free = nix::sys::statvfs::statvfs(&lab.reflinks.dir).unwrap();
     let len = free.blocks_available() * free.fragment_size() - (64 << 10);
@@ -275,7 +284,13 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
         lab.snapshot(A, "rollback", "good").exits(4),
         "hardly any space"
     );
+    // Each block that it writes is shared with the newer snapshot.
+    file.set_len(len - (1 << 20)).unwrap();
+    let refused = lab.snapshot(A, "rollback", "good").stderr;
+    assert_contains!(refused, "that may take");
     file.set_len(0).unwrap();
+    lab.cluster
+        .follow(A, &refused, "twinadm snapshot remove vm-web newer");
 
     // The storage of the peer hangs, and takes its copy when the guest has written again.
     let stalled = lab.stall_storage(B);
@@ -328,11 +343,11 @@ fn bad_input_is_refused_and_earlier_snapshots_stay() {
     lab.cluster
         .adm(A, &["resize", "vm-web/1", "--size", "2MiB"])
         .ok();
-    assert_contains!(
-        lab.snapshot(A, "rollback", "good").exits(4),
-        "resized",
-        "snapshot clone"
-    );
+    lab.attach(A, RES)[1].write(3 << 19, &[5; 4096]).unwrap();
+    lab.snapshot(A, "rollback", "good").ok();
+    let mut grown = content(1);
+    grown[1].resize(2 << 20, 0);
+    assert!(lab.served(A, RES) == grown);
     lab.cluster.demote(A);
     assert_contains!(lab.snapshot(A, "create", "x").stderr, "twinadm primary");
     let removal = lab.cluster.adm(A, &["remove", RES, "--yes"]).exits(4);
@@ -456,11 +471,32 @@ fn a_kill_at_any_step_of_create_leaves_no_torn_snapshot_and_the_guest_writing() 
     }
 }
 
-/// Each step of a rollback begins with a connection, to the control socket or to a volume. strace stops it there.
+/// Continues a process that strace stops at each connection, until it has sent `count` requests that change something.
+/// Returns whether it is stopped.
+fn advance(trace: impl BufRead, pid: Pid, count: usize) -> bool {
+    const CHANGES: [&str; 6] = [
+        ":reserve",
+        "{incomplete:",
+        "step:{begin",
+        ":sync",
+        "restore-guest",
+        "step:end",
+    ];
+    let mut sent = 0;
+    for line in trace.lines() {
+        let line = line.unwrap().replace(['\\', '"'], "");
+        sent += usize::from(CHANGES.iter().any(|it| line.contains(it)));
+        match line.contains("stopped by") {
+            true if sent >= count => return true,
+            true => kill(pid, Signal::SIGCONT).unwrap(),
+            false => {}
+        }
+    }
+    false
+}
+
 #[test]
 fn a_kill_at_any_step_of_rollback_ends_in_the_old_or_the_new_state_on_both() {
-    /// The connections before this one only read.
-    const FIRST: usize = 12;
     let Some(mut lab) = Lab::new(Setup::default().timing("default")).filter(|_| have(&["strace"]))
     else {
         return;
@@ -468,49 +504,40 @@ fn a_kill_at_any_step_of_rollback_ends_in_the_old_or_the_new_state_on_both() {
     lab.fill(A, 1);
     lab.snapshot(A, "create", "old").ok();
     let (mut primary, mut ends) = (A, Vec::new());
-    let rounds =
-        (FIRST..40).flat_map(|step| victims(step + 1).into_iter().map(move |it| (step, it)));
+    let rounds = (1..40).flat_map(|step| victims(step).into_iter().map(move |it| (step, it)));
     for (stamp, (step, victim)) in (2..).zip(rounds) {
         lab.fill(primary, stamp);
-        let trace = lab.cluster.dir.join(format!("trace-{stamp}"));
-        let stop = format!("inject=connect:signal=STOP:when={step}");
         let strace = [
             "strace",
-            "-f",
-            "-o",
-            trace.to_str().unwrap(),
-            "-e",
-            "trace=connect",
-            "-e",
-            &stop,
+            "-D",
+            "-s200",
+            "-o/dev/stdout",
+            "-etrace=connect,write,sendto",
+            "-einject=connect:signal=STOP",
         ];
         let words = ["snapshot", "rollback", RES, "old", "--yes-lose=vm-web"];
         let plain = lab.cluster.adm_command(primary, &words);
         let mut command = command_behind(&strace.map(str::to_owned), plain.get_program());
         let mut strace = command
             .args(plain.get_args())
+            .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let stopped = wait_for("it stops or ends", 2 * PATIENCE, || {
-            let text = fs::read_to_string(&trace).ok()?;
-            let line = text
-                .lines()
-                .find(|it| it.contains("stopped by") || it.contains("+++ exited"))?;
-            let pid = line.split(' ').next()?.parse().ok()?;
-            Some(line.contains("stopped by").then_some(Pid::from_raw(pid)))
-        });
-        let Some(pid) = stopped else {
+        let pid = Pid::from_raw(strace.id().cast_signed());
+        let mut trace = BufReader::new(strace.stdout.take().unwrap());
+        if !advance(&mut trace, pid, step) {
             assert!(strace.wait().unwrap().success());
             break;
-        };
+        }
         let is_torn = ![content(1), content(stamp)].contains(&lab.on_disk(primary));
         if is_torn {
             assert!(lab.has_problem(A, "W0311") && lab.has_problem(B, "W0311"));
-            assert_contains!(
-                lab.snapshot(primary, "remove", "old").exits(4),
-                "being rolled back"
+            let removal = lab.cluster.adm(
+                primary,
+                &["snapshot", "remove", RES, "old", "--timeout=100ms"],
             );
+            assert_contains!(removal.stderr, "E0546", "the rollback of vm-web");
         }
         let dead = lab.kill_host(victim, primary);
         kill(pid, Signal::SIGKILL).unwrap();

@@ -7,6 +7,7 @@ use clap::builder::Resettable;
 use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
 
 use super::backup::{BackupCreate, BackupFlags, BackupPrune};
+use super::restore::RestoreFlags;
 use super::volumes::VolumeAddFlags;
 use super::{EXIT_CODES, Globals, OneResource, Tasks, Verb, VolumeAdd, Worker};
 
@@ -15,6 +16,7 @@ type Extension = fn(clap::Command) -> clap::Command;
 
 /// The additions to version 0.2.0, each with the words of the verb that it extends; none for the top level.
 const EXTENSIONS: &[(&[&str], Extension)] = &[
+    (&["restore"], RestoreFlags::augment_args),
     (&["volume", "add"], VolumeAddFlags::augment_args),
     (&["backup"], BackupFlags::augment_args),
     (&["backup", "prune"], BackupPrune::extend),
@@ -40,6 +42,7 @@ pub(crate) struct CommandLine {
 pub(crate) enum Command {
     /// A verb that is as in version 0.2.0.
     Verb(Verb),
+    Restore(super::Restore, RestoreFlags),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
     BackupCreate(BackupCreate, BackupFlags),
     BackupPrune(BackupPrune),
@@ -63,6 +66,7 @@ impl FromArgMatches for Command {
             own = inner;
         }
         Ok(match words[..] {
+            ["restore"] => Self::Restore(read(own)?, read(own)?),
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["backup"] => Self::BackupCreate(read(own)?, read(own)?),
             ["backup", "prune"] => Self::BackupPrune(read(own)?),

@@ -31,6 +31,7 @@ pub use self::migrating::{
 pub use self::replacing::{
     KeepReplica, KeepStep, NodeDisk, ReplaceDisk, UndoResync, VoterVerb, WhichVoter,
 };
+pub(crate) use self::restore::RestoreFlags;
 pub use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
 pub use self::serving::{
     ConfirmFenced, Forceable, Move, NodeVerb, OnOff, Primary, Switch, WhichNode,
@@ -58,6 +59,7 @@ mod looking;
 mod metadata;
 mod migrating;
 mod replacing;
+mod restore;
 mod selecting;
 mod serving;
 mod snapshot;

@@ -69,9 +69,9 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
 
 fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
     match &operation.kind {
-        kind if kind.replaces_content() => snapshot::finish(context, &operation.resource),
         OperationKind::Protect | OperationKind::Release => protect::recover(context, operation),
         replicator::admin::OperationKind::Backup => super::backup::recover(context, operation),
+        kind if kind.replaces_content() => snapshot::recover(context, operation),
         kind => Err(unknown(kind.word())),
     }
 }

@@ -18,7 +18,7 @@ use crate::controller::Order;
 use crate::daemon::commands::checks::{asker_words, find_resource};
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::role::change_role::client_names;
-use crate::daemon::commands::snapshot::replace;
+use crate::daemon::commands::snapshot::generations;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, backup, done};
 use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::{Answers, Asker};
@@ -78,7 +78,7 @@ impl RemovePart<'_> {
             GuestState::discard_copies(self.settings, name);
             backup::forget(self.settings, name);
             forget_departure(self.settings, name);
-            replace::forget(self.settings, self.board, name);
+            generations::forget(self.settings, name);
         }
         operations::forget(self.settings, self.board, name);
         let resource = name.to_owned();

@@ -24,7 +24,7 @@ use crate::daemon::commands::progress::{Voice, WORTH_TELLING};
 use crate::daemon::commands::resync::control::resyncs_take_turns;
 use crate::daemon::commands::role::change_role::{clients_leave, tools_leave};
 use crate::daemon::commands::role::majority::check_majority;
-use crate::daemon::commands::snapshot::replace;
+use crate::daemon::commands::snapshot::compat;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations;
@@ -470,7 +470,7 @@ fn add(
     shards.send(ShardCommand::Add(Box::new(setup)));
     drop(resync);
     // Before a disk is attached, and so before any client can be served.
-    replace::enforce(settings, board, shards, &resource.name);
+    compat::import_file(settings, board, shards, resource);
     operations::enforce(settings, board, shards, &resource.name);
     // An `adjust` at the same moment may have sent its change before this engine existed.
     let now = terms_of(settings, resource);

@@ -18,23 +18,26 @@ use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 
 use super::local::STAGE_TIMEOUT;
-use super::{STORAGE_TIMEOUT, Subject, freeze, random_id, up_to_date};
+use super::{STORAGE_TIMEOUT, Subject, freeze, generations, random_id, up_to_date};
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::resource::suspend_io::{
     pass, resume_io, suspend_io, withdraw_suspension,
 };
 use crate::daemon::commands::resync::verify::newest;
-use crate::daemon::commands::{Outcome, done};
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations;
 use crate::daemon::state::passage::Way;
+use crate::daemon::state::replicas::differs;
+use crate::host::libvirt::AGENT_TIMEOUT;
 
 /// `timeout`: for each step that the guest waits for.
 pub(super) fn create(
     it: Subject<'_>,
     new: &NewSnapshot,
-    timeout: Duration,
+    timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
     if it.update(|known| core::mem::replace(&mut known.is_taking, true)) {
@@ -44,12 +47,12 @@ pub(super) fn create(
     let mut creation = Creation {
         it,
         new,
-        timeout,
-        voice: Voice::new(answers),
+        timeout: timeout.unwrap_or(ORDER_TIMEOUT),
+        freeze_timeout: timeout.unwrap_or(AGENT_TIMEOUT),
         prepared: Vec::new(),
     };
     let outcome = random_id().and_then(|id| {
-        let created = creation.run(&id);
+        let created = creation.run(&id, &mut Voice::new(answers));
         created.inspect_err(|_| creation.undo(&id))
     });
     it.update(|known| (known.is_taking, known.guest_state) = (false, None));
@@ -60,13 +63,13 @@ struct Creation<'a> {
     it: Subject<'a>,
     new: &'a NewSnapshot,
     timeout: Duration,
-    voice: Voice<'a>,
+    freeze_timeout: Duration,
     /// The nodes that have a record of it.
     prepared: Vec<NodeId>,
 }
 
 impl Creation<'_> {
-    fn run(&mut self, id: &str) -> Outcome {
+    fn run(&mut self, id: &str, voice: &mut Voice<'_>) -> Outcome {
         let it = self.it;
         let before = self.check()?;
         let volumes = it.sizes().into_iter();
@@ -84,25 +87,23 @@ impl Creation<'_> {
             state: SnapshotState::Incomplete,
             volumes: volumes.collect(),
         };
+        let last_removal = generations::current(it).newest();
         self.prepare(&info, &before)?;
-        info.has_guest_state = self.keep_guest_state(&before);
+        info.has_guest_state = self.keep_guest_state(&before, voice);
 
         // A guest must not be migrated while it is frozen.
         let passing = pass(it.board, it.resource, Way::Suspending, false)
             .ok_or_else(|| refusal(it, ErrorId::OrderUnderWay, "it is changing hosts"))?;
         let began = clock::now();
-        info.unix_millis = clock::unix_millis();
+        info.unix_millis = clock::unix_millis().max(last_removal);
         let take = || self.take(&info, &before);
         let consistency = match self.new.freeze {
-            true => freeze::while_frozen(it, self.timeout, take)?,
+            true => freeze::while_frozen(it, self.freeze_timeout, voice, take)?,
             false => take().map(|()| Consistency::Crash)?,
         };
         let pause = clock::now().since(began).as_millis();
         drop(passing);
         info.consistency = consistency;
-        if let Some(problem) = it.read(|known| known.frozen.clone()) {
-            self.voice.tell(problem.what);
-        }
 
         for node in &self.prepared {
             it.ask(*node, SnapshotStep::Commit(info.clone()), STORAGE_TIMEOUT)?;
@@ -120,7 +121,7 @@ impl Creation<'_> {
             return Err(refusal(it, ErrorId::NoPrimary, why).next(next));
         };
         it.check_no_overlay(format!("no snapshot of {name} is taken"))?;
-        if it.records().replacement()?.is_some() {
+        if operations::incomplete(it.board, name).is_some() {
             let why = "its content is being replaced";
             return Err(
                 refusal(it, ErrorId::SnapshotFailed, why).next(format!("twinadm status {name}"))
@@ -135,6 +136,11 @@ impl Creation<'_> {
     fn prepare(&mut self, info: &SnapshotInfo, engine: &Snapshot) -> Result<(), ErrorReport> {
         let (it, hosts) = (self.it, &self.new.hosts);
         let mut left_out = None;
+        // The guest reads the Primary's replica, as long as that is up to date.
+        let is_peer_suspect = up_to_date(engine)[0]
+            && it
+                .board
+                .read(|board| board.resources.get(&it.resource.id()).is_some_and(differs));
         let nodes = [it.settings.node(), it.settings.peer()].into_iter();
         for (node, is_up_to_date) in nodes.zip(up_to_date(engine)) {
             let name = it.settings.node_name(node);
@@ -143,6 +149,7 @@ impl Creation<'_> {
             }
             let step = SnapshotStep::Prepare(info.clone(), self.new.room);
             let prepared = match is_up_to_date {
+                true if is_peer_suspect && node != it.settings.node() => Err(replicas_differ(it)),
                 true => it.ask(node, step, STORAGE_TIMEOUT + STAGE_TIMEOUT),
                 false => {
                     let why = format!("{name} is away, or its replica is not in sync");
@@ -166,7 +173,7 @@ impl Creation<'_> {
     }
 
     /// Reads the guest's state for the hosts to fetch. Returns whether there is one.
-    fn keep_guest_state(&mut self, engine: &Snapshot) -> bool {
+    fn keep_guest_state(&self, engine: &Snapshot, voice: &mut Voice<'_>) -> bool {
         let it = self.it;
         let Some(guest) = it.domain() else {
             return false;
@@ -176,7 +183,7 @@ impl Creation<'_> {
             guest.domain
         );
         if it.resource.forward && !it.board.read(|board| has_guest(board, it.resource.id())) {
-            self.voice.tell(format!(
+            voice.tell(format!(
                 "{lacks}: it does not run on the Primary, so those may be outdated"
             ));
             return false;
@@ -185,7 +192,7 @@ impl Creation<'_> {
         let parts = match local.settle().and_then(|()| local.capture()) {
             Ok(parts) => parts,
             Err(error) => {
-                self.voice.tell(format!("{lacks}: {error}"));
+                voice.tell(format!("{lacks}: {error}"));
                 return false;
             }
         };
@@ -196,7 +203,7 @@ impl Creation<'_> {
             nvram: parts.nvram,
             tpm: parts.tpm,
             is_unused: false,
-            nbd_socket: it.report().map(|it| it.nbd_socket).unwrap_or_default(),
+            nbd_socket: it.report().nbd_socket,
             vhost_socket: vhost_socket.display().to_string(),
         };
         it.update(|known| known.guest_state = Some((self.new.name.clone(), Box::new(state))));
@@ -258,6 +265,17 @@ impl Creation<'_> {
             self.it.ask(*node, step, self.timeout).ok();
         }
     }
+}
+
+fn replicas_differ(it: Subject<'_>) -> ErrorReport {
+    let (name, node) = (&it.resource.name, it.settings.name());
+    let why = format!(
+        "a verify has found that the replica of {} is not what the guest reads",
+        it.settings.peer_name()
+    );
+    refusal(it, ErrorId::ReplicasDiffer, why)
+        .next(format!("if the copy of {node} is the good one: twinadm verify {name} --repair --keep {node} --wait"))
+        .next(format!("a backup can be taken on {node} meanwhile"))
 }
 
 fn suspended_by_other(it: Subject<'_>) -> ErrorReport {

@@ -6,19 +6,22 @@
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use replicator::admin::text::quoted;
 use replicator::admin::{
     ContentOrigin, ErrorId, ErrorReport, Job, Response, SnapshotInfo, SnapshotKind, SnapshotState,
     SnapshotStep, StorageOrder, StorageStep,
 };
 
+use super::content::attached_disk;
 use super::records::{self, Records};
-use super::{Subject, step_done};
+use super::{Subject, compat, step_done};
 use crate::config::duration_text;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::worker;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::settings::Settings;
+use crate::host::files;
 
 /// Time to reflink files with millions of extents.
 pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -34,6 +37,15 @@ pub(crate) fn inspect(
         return Ok(all);
     }
     run(settings, resource, StorageStep::Inspect, all, None, timeout)
+}
+
+/// Like [`inspect`], and has `status` report at once what is invalid.
+pub(super) fn list(it: Subject<'_>, timeout: Duration) -> Result<Vec<SnapshotInfo>, ErrorReport> {
+    let all = inspect(it.settings, &it.resource.name, timeout)?;
+    if all.iter().any(|it| it.state == SnapshotState::Invalid) {
+        it.update(|_| ());
+    }
+    Ok(all)
 }
 
 pub(super) fn prepare(
@@ -57,14 +69,7 @@ pub(super) fn prepare(
     };
     check_free()?;
     for volume in &mut info.volumes {
-        let mut configured = it.resource.volumes.iter();
-        let own = configured
-            .find(|it| it.id.0 == volume.volume)
-            .ok_or_else(|| {
-                let what = format!("{resource} has no volume {} on {node}", volume.volume);
-                ErrorReport::new(ErrorId::NoSuchPart, what, "the files of the nodes differ")
-            })?;
-        volume.disk = own.replica(it.settings.node()).disk.display().to_string();
+        volume.disk = attached_disk(it, volume.volume)?.0.display().to_string();
     }
     info.state = SnapshotState::Incomplete;
     let step = StorageStep::Plan;
@@ -93,6 +98,10 @@ pub(super) fn take(
 ) -> Outcome {
     let (own, step) = (vec![prepared(it, info)?], StorageStep::Take);
     run(it.settings, &it.resource.name, step, own, room, timeout)?;
+    // A disk may have been exchanged since the snapshot was prepared.
+    for volume in &info.volumes {
+        attached_disk(it, volume.volume)?;
+    }
     step_done()
 }
 
@@ -135,7 +144,7 @@ fn prepared(it: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, ErrorR
 
 pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Duration) -> Outcome {
     let (records, resource) = (it.records(), &it.resource.name);
-    let origin = records.replacement()?.map(|it| it.origin);
+    let origin = compat::replacement(it).map(|it| it.origin);
     if matches!(origin, Some(ContentOrigin::Snapshot { name: needed }) if needed == name)
         && inspect(it.settings, resource, timeout)?
             .iter()
@@ -155,6 +164,9 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
     // A full state directory must not keep anybody from freeing space, and `inspect` notices missing storage.
     records.set_snapshot(&info).ok();
     drop(lock);
+    if info.volumes.is_empty() {
+        remove_unrecorded(it, name)?;
+    }
     let (id, step) = (info.id.clone(), StorageStep::Remove);
     let removed = run(it.settings, resource, step, vec![info], None, timeout).and_then(|_| {
         let _lock = records::lock();
@@ -165,6 +177,32 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
     });
     it.update(|_| ());
     removed.and_then(|()| done(true, format!("the snapshot {name} is removed")))
+}
+
+/// Removes the reflinks of a snapshot whose record is damaged. A logical volume is ours only by the id in that record.
+fn remove_unrecorded(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
+    let (node, suffix) = (it.settings.name(), format!(".snap.{name}"));
+    let refusal = |why: String| {
+        ErrorReport::new(
+            ErrorId::SnapshotFailed,
+            format!("the snapshot {name} is not removed on {node}"),
+            why,
+        )
+    };
+    for volume in &it.resource.volumes {
+        let disk = &volume.replica(it.settings.node()).disk;
+        let copy = files::with_suffix(disk, &suffix);
+        if let Some(file) = disk.canonicalize().ok().filter(|it| it.is_file()) {
+            files::remove(&files::with_suffix(&file, &suffix))
+                .map_err(|it| refusal(it.to_string()))?;
+        } else if copy.exists() {
+            let next = format!("on {node}: lvremove {}", quoted(&copy.to_string_lossy()));
+            return Err(refusal("its record is damaged".to_owned())
+                .next(next)
+                .next("then run the command again"));
+        }
+    }
+    Ok(())
 }
 
 /// The guest's state in a snapshot. Its secrets do not cross a network in clear text.

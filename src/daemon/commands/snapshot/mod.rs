@@ -6,25 +6,34 @@
 //! | `freeze.rs` | freezes the guest's filesystems, and makes sure that they are thawed |
 //! | `local.rs` | this host's copies; its `twinadm` runs LVM |
 //! | `records.rs` | the files in the state directory |
-//! | `replace.rs` | keeps guests away from a resource that may be half written |
+//! | `content.rs` | extents and digests of this host's replica and snapshots |
+//! | `generations.rs` | tells a volume from earlier ones with its number |
+//! | `reserve.rs` | gives the resource to one process |
+//! | `replace.rs` | the daemon's steps of a rollback or restore |
+//! | `compat.rs` | the locks of version 0.2.0 |
 
+pub(crate) mod compat;
+pub(crate) mod content;
 mod create;
-pub(crate) mod freeze;
+mod freeze;
+pub(crate) mod generations;
 pub(crate) mod local;
 pub(crate) mod records;
-pub(crate) mod replace;
+mod replace;
+mod reserve;
 
 use std::time::Duration;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, Response, SnapshotReport, SnapshotStep, Verb, is_snapshot_name,
+    Command, ContentQuery, ContentReport, ErrorId, ErrorReport, Reply, Response, SnapshotReport,
+    SnapshotStep, Verb, is_snapshot_name,
 };
 use replicator::engine::Snapshot;
-use replicator::types::{DiskState, NodeId, ReplicationState, Role};
+use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Role};
 
 use self::records::Records;
 use super::progress::Nobody;
-use super::{ORDER_TIMEOUT, Outcome, done};
+use super::{Outcome, done};
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
@@ -58,65 +67,77 @@ pub(crate) fn snapshot(
     check(it, &step, asker)?;
     let patience = timeout.unwrap_or(STORAGE_TIMEOUT);
     match step {
-        SnapshotStep::Show => Ok(Response::Snapshots(Box::new(it.report()?))),
+        SnapshotStep::Show => Ok(Response::Snapshots(Box::new(it.report()))),
         SnapshotStep::List => Ok(Response::Snapshots(Box::new(SnapshotReport {
-            snapshots: local::inspect(it.settings, &it.resource.name, patience)?,
-            ..it.report()?
+            snapshots: local::list(it, patience)?,
+            ..it.report()
         }))),
-        SnapshotStep::Create(new) => {
-            create::create(it, &new, timeout.unwrap_or(ORDER_TIMEOUT), answers)
-        }
+        SnapshotStep::Create(new) => create::create(it, &new, timeout, answers),
         SnapshotStep::Prepare(info, room) => local::prepare(it, info, room, patience),
         SnapshotStep::Take(info, room) => local::take(it, &info, room, patience),
         SnapshotStep::Commit(info) => local::commit(it, info),
         SnapshotStep::Remove { name, id } => local::remove(it, &name, id.as_deref(), patience),
         SnapshotStep::GuestState { name } => local::guest_state(it, &name, asker),
-        SnapshotStep::Reserve => replace::reserve(it, asker, answers),
+        SnapshotStep::Reserve => reserve::reserve(it, asker, answers),
         SnapshotStep::Begin {
             origin,
             resumes,
             has_guest_files,
         } => {
             replace::check_guest(it, has_guest_files)?;
-            replace::begin(it, origin, resumes)
+            replace::begin(it, &origin, resumes, asker)
         }
-        SnapshotStep::Record(replacement) => replace::record_for_peer(it, &replacement),
+        SnapshotStep::Record(replacement) => compat::record_for_primary(it, &replacement),
         SnapshotStep::Sync => replace::sync(it),
         SnapshotStep::RestoreGuest { file } => replace::restore_guest(it, file.as_deref()),
         SnapshotStep::End => replace::end(it),
-        SnapshotStep::Follow => replace::follow_primary(it),
+        SnapshotStep::Follow => compat::follow_primary(it),
     }
 }
 
 /// Checks who asks, and the names that become parts of paths.
 fn check(it: Subject<'_>, step: &SnapshotStep, asker: Asker) -> Result<(), ErrorReport> {
     use SnapshotStep as Step;
-    let refused = |id, why: &str| {
-        let what = format!("{} refuses a step of a snapshot", it.settings.name());
-        Err(ErrorReport::new(id, what, why))
-    };
-    if asker.relayed_by.is_some_and(|node| !node.is_data()) {
-        return refused(ErrorId::NotFromElsewhere, "only data nodes may ask for it");
-    }
+    check_asker(it, asker)?;
     let is_writer = asker.pid.is_some() && it.read(|known| known.writer) == asker.pid;
-    let is_valid = match step {
-        Step::Create(new) => is_snapshot_name(&new.name),
-        Step::Remove { name, .. } | Step::GuestState { name } => is_snapshot_name(name),
+    match step {
+        Step::Create(new) => check_name(it, &new.name),
+        Step::Remove { name, .. } | Step::GuestState { name } => check_name(it, name),
         Step::Prepare(info, _) | Step::Take(info, _) | Step::Commit(info) => {
-            is_snapshot_name(&info.name) && is_snapshot_name(&info.id)
+            check_name(it, &info.name).and(check_name(it, &info.id))
         }
         Step::Begin { .. } | Step::Sync | Step::RestoreGuest { .. } | Step::End if !is_writer => {
-            return refused(
+            refuse(
+                it,
                 ErrorId::NotReplaced,
                 "the resource is not reserved for this process any more",
-            );
+            )
         }
-        _ => true,
-    };
-    match is_valid {
-        true => Ok(()),
-        false => refused(ErrorId::BadValue, "that is not the name of a snapshot"),
+        _ => Ok(()),
     }
+}
+
+fn check_asker(it: Subject<'_>, asker: Asker) -> Result<(), ErrorReport> {
+    match it.settings.node().is_data() && asker.relayed_by.is_none_or(NodeId::is_data) {
+        true => Ok(()),
+        false => refuse(
+            it,
+            ErrorId::NotFromElsewhere,
+            "only data nodes may ask for it",
+        ),
+    }
+}
+
+fn check_name(it: Subject<'_>, name: &str) -> Result<(), ErrorReport> {
+    match is_snapshot_name(name) {
+        true => Ok(()),
+        false => refuse(it, ErrorId::BadValue, "that is not the name of a snapshot"),
+    }
+}
+
+fn refuse(it: Subject<'_>, id: ErrorId, why: &str) -> Result<(), ErrorReport> {
+    let what = format!("{} refuses a step of a snapshot", it.settings.name());
+    Err(ErrorReport::new(id, what, why))
 }
 
 impl<'a> Subject<'a> {
@@ -173,19 +194,44 @@ impl<'a> Subject<'a> {
         (self.board).engine(self.resource, |it| up_to_date(it) == [true, true])
     }
 
-    fn report(self) -> Result<SnapshotReport, ErrorReport> {
+    pub(crate) fn is_connected(self) -> bool {
+        (self.board).engine(self.resource, |it| {
+            it.connection == ConnectionState::Connected
+        })
+    }
+
+    fn query_peer(
+        self,
+        query: ContentQuery,
+        timeout: Duration,
+    ) -> Result<ContentReport, ErrorReport> {
+        let resource = self.resource.name.clone();
+        match self
+            .peers
+            .ask_peer(Command::Content { resource, query }, timeout)?
+        {
+            Reply::Content(report) => Ok(report),
+            _ => Err(ErrorReport::new(
+                ErrorId::BadRequest,
+                "the peer's answer is not understood",
+                "",
+            )),
+        }
+    }
+
+    fn report(self) -> SnapshotReport {
         let (settings, name) = (self.settings, &self.resource.name);
-        let replacement = self.records().replacement()?;
+        let replacement = compat::replacement(self);
         let socket = (settings.config()).nbd_socket(settings.node(), settings.run_dir(), name);
         let socket = std::path::absolute(&socket).unwrap_or(socket);
-        Ok(SnapshotReport {
+        SnapshotReport {
             snapshots: Vec::new(),
             replacement,
             writer: self.read(|known| known.writer),
             is_in_sync: self.is_in_sync(),
             nbd_socket: socket.display().to_string(),
             sizes: self.sizes(),
-        })
+        }
     }
 
     /// Number and bytes of the volumes that are served.

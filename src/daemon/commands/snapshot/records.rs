@@ -5,8 +5,7 @@
 //! |---|---|
 //! | `NAME.snapshot` | a [`SnapshotInfo`] |
 //! | `NAME.guest` | the guest's state in that snapshot |
-//! | `replacement` | a [`Replacement`] |
-//! | `frozen` | the domain whose filesystems may be frozen |
+//! | `generations` | the [`Generations`] of its volumes, once one was removed |
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -14,15 +13,19 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStateReport, Replacement, SnapshotInfo};
+use replicator::admin::{
+    Consistency, ErrorId, ErrorReport, Generations, GuestStateReport, Replacement, SnapshotInfo,
+    SnapshotState,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::daemon::os::state_file;
 use crate::daemon::state::settings::Settings;
 
+const GENERATIONS: &str = "generations";
+/// Only version 0.2.0 writes it.
 const REPLACEMENT: &str = "replacement";
-const FROZEN: &str = "frozen";
 
 /// Held while a record is read in order to change it. Nobody waits for another process or node meanwhile.
 pub(super) fn lock() -> MutexGuard<'static, ()> {
@@ -58,8 +61,29 @@ impl Records {
         Ok(all)
     }
 
+    /// A damaged record reads as an invalid snapshot without volumes, so that it affects no other.
     pub(super) fn snapshot(&self, name: &str) -> Result<Option<SnapshotInfo>, ErrorReport> {
-        self.read(&format!("{name}.snapshot"))
+        let path = self.dir.join(format!("{name}.snapshot"));
+        let text = match state_file::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Some(String::new()),
+            text => unless_missing(text).map_err(failed(&path))?,
+        };
+        let damaged = || SnapshotInfo {
+            name: name.to_owned(),
+            id: String::new(),
+            unix_millis: 0,
+            consistency: Consistency::Crash,
+            has_guest_state: false,
+            state: SnapshotState::Invalid,
+            volumes: Vec::new(),
+        };
+        let is_whole = |it: &SnapshotInfo| it.name == name && !it.volumes.is_empty();
+        Ok(text.map(|it| {
+            serde_json::from_str(&it)
+                .ok()
+                .filter(is_whole)
+                .unwrap_or_else(damaged)
+        }))
     }
 
     pub(super) fn set_snapshot(&self, info: &SnapshotInfo) -> Result<(), ErrorReport> {
@@ -83,20 +107,21 @@ impl Records {
         self.write(&format!("{name}.guest"), state)
     }
 
-    pub(crate) fn replacement(&self) -> Result<Option<Replacement>, ErrorReport> {
+    /// A damaged file is replaced by what the peer knows.
+    pub(crate) fn generations(&self) -> Generations {
+        self.read(GENERATIONS).ok().flatten().unwrap_or_default()
+    }
+
+    pub(super) fn set_generations(&self, it: Option<&Generations>) -> Result<(), ErrorReport> {
+        self.write(GENERATIONS, it)
+    }
+
+    pub(super) fn released_replacement(&self) -> Result<Option<Replacement>, ErrorReport> {
         self.read(REPLACEMENT)
     }
 
-    pub(super) fn set_replacement(&self, it: Option<&Replacement>) -> Result<(), ErrorReport> {
-        self.write(REPLACEMENT, it)
-    }
-
-    pub(super) fn frozen(&self) -> Result<Option<String>, ErrorReport> {
-        self.read(FROZEN)
-    }
-
-    pub(super) fn set_frozen(&self, domain: Option<&str>) -> Result<(), ErrorReport> {
-        self.write(FROZEN, domain.as_ref())
+    pub(super) fn remove_released_replacement(&self) -> Result<(), ErrorReport> {
+        self.write(REPLACEMENT, None::<&()>)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ErrorReport> {

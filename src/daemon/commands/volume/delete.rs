@@ -25,6 +25,7 @@ use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::node::adjust::{adjust, read_files};
 use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::resync::verify::until_in_sync;
+use crate::daemon::commands::snapshot::{Subject, generations};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::{Kept, PeerClient};
@@ -138,6 +139,14 @@ impl DeleteVolume<'_> {
                 }
             }
         }
+        let subject = Subject {
+            settings: self.settings,
+            board: self.board,
+            shards: self.shards,
+            peers: self.peers,
+            resource,
+        };
+        generations::note_removal(subject, volume)?;
         let was_named = await_records(self.settings, self.board, self.peers, &leaving, asker)?;
         // `adjust` takes it again.
         drop(claim);

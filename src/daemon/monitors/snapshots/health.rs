@@ -16,7 +16,7 @@ use crate::daemon::state::settings::Settings;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A snapshot that is incomplete for longer is not being taken any more.
-const TAKING_MAX: Duration = Duration::from_secs(600);
+const TAKING_MAX: Duration = Duration::from_secs(900);
 
 pub(crate) struct SnapshotHealth {
     settings: Arc<Settings>,
@@ -141,7 +141,10 @@ fn problem(node: &str, resource: &str, info: &SnapshotInfo) -> Option<Problem> {
             problem(what).why(why).steps(steps)
         }
         SnapshotState::Invalid => problem("is invalid".to_owned())
-            .why("it has overflowed, or its storage is missing or not active")
+            .why(match info.volumes.is_empty() {
+                true => "its record is damaged",
+                false => "it has overflowed, or its storage is missing or not active",
+            })
             .steps([remove]),
         SnapshotState::Incomplete => problem("is incomplete".to_owned())
             .why("the command that took or removed it was interrupted")

@@ -11,7 +11,7 @@
 //! and partly new, and is only removed.
 
 pub(crate) mod health;
-pub(crate) mod recovery;
+pub(crate) mod peer;
 
 use std::io::Read;
 use std::process::Child;

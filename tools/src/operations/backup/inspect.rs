@@ -6,10 +6,10 @@ use replicator::admin::text::{quoted, size};
 use replicator::admin::{Code, ErrorId, ErrorReport, exit};
 use serde_json::json;
 
-use super::directory::{Directory, Manifest, Part};
+use super::directory::{Directory, Part};
 use super::error::Result;
-use super::meter::{Meter, metered};
-use super::verifier::{Verifier, check_restorable};
+use super::meter::metered;
+use super::verifier::Verifier;
 use crate::context::{Context, Failure, Output};
 
 /// The complete backups, oldest first; at least one.
@@ -141,14 +141,4 @@ pub(super) fn warn_of_damage(
         quoted(&dir.path.to_string_lossy())
     );
     context.tell_warning(&ErrorReport::new(Code::BackupDegraded, what, why).next(next));
-}
-
-/// Reads everything that a restore would.
-pub(super) fn check(
-    dir: &Directory,
-    manifest: &Manifest,
-    _: Option<&Manifest>,
-    meter: &mut Meter<'_>,
-) -> Result<()> {
-    check_restorable(dir, manifest, &mut |bytes| meter.advance(bytes))
 }

@@ -1,137 +1,275 @@
 //! `restore`: verifies a backup, then replaces the content of a resource with it.
 
 use std::io::{self, Write};
+use std::ops::Range;
 use std::{fs, path};
 
-use replicator::admin::text::{quoted, size_word};
+use replicator::admin::text::quoted;
 use replicator::admin::{
-    ContentOrigin, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, ResourceStatus,
-    Response, Verb, exit, unix_seconds,
+    ContentOrigin, ErrorId, ErrorReport, Generations, GuestStateReport, GuestStateStep,
+    OperationKind, Response, Verb, exit,
 };
-use replicator::types::DiskState;
-use twinblk::config::size_text;
+use twinblk::host::image::coalesce;
 
 use super::chain::{Chain, Stored};
-use super::directory::{Directory, Manifest};
+use super::directory::Directory;
 use super::error::{Result, writing};
-use super::meter::Meter;
+use super::manifest::Manifest;
+use super::meter::metered;
 use super::qcow2::{CLUSTER, index};
+use super::verifier::check_restorable;
 use super::{files, guest, inspect, request};
-use crate::cli;
-use crate::client::orders::{self, put_plan};
+use crate::cli::{self, RestoreFlags};
 use crate::context::{Context, Failure};
-use crate::operations::snapshot::{self, Reservation, Source};
+use crate::operations::snapshot::replace::{Facts, Plan, Refusal, Replacement, Target, plan};
+use crate::operations::snapshot::{ReadChunk, SavedVolume, Source};
+use crate::operations::task::{self, Executed, Intent};
+
+/// The backup that is restored.
+struct Backup {
+    dir: Directory,
+    manifest: Manifest,
+}
 
 pub(crate) fn restore(
     context: &Context,
     arguments: &cli::Restore,
+    flags: &RestoreFlags,
 ) -> std::result::Result<u8, Failure> {
-    let context = &super::here(context, "restore")?;
-    let name = arguments.into.as_str();
+    let (context, name) = (&super::here(context, "restore")?, arguments.into.as_str());
     let dir = Directory::open_shared(&arguments.dir)?;
     let manifest = choose(&dir, arguments.at.as_deref())?;
-    let number = manifest.number;
-    let resource = match orders::snapshot(context, Some(name)) {
-        Ok(mut status) => status.resources.pop(),
-        Err(report) if report.id == ErrorId::NoSuchResource.code() => None,
-        Err(report) => return Err(report.into()),
-    };
-    check_fits(&manifest, name, resource.as_ref())?;
-    let open = |record| Chain::open(&dir, number, record);
-    let sizes = manifest.volumes.iter().map(|it| Ok(open(it)?.data_bytes()));
-    let total = sizes.sum::<Result<u64>>()?;
-    // The definition of another resource's guest names that resource's disks.
-    let is_wanted = !arguments.no_guest_state && manifest.resource == name;
-    let record = manifest.guest.as_ref().filter(|_| is_wanted);
-
-    let backup = format!(
-        "backup {number} of {} from {}",
-        manifest.resource, manifest.time
+    // The command that resumes it must mean this backup, also when there are newer ones.
+    let (path, number) = (dir.path.display().to_string(), manifest.number.to_string());
+    let mut words =
+        Vec::from(["restore", &path, "--into", name, "--at", &number].map(str::to_owned));
+    words.extend(
+        arguments
+            .no_guest_state
+            .then(|| "--no-guest-state".to_owned()),
     );
-    let mut what = format!("overwrite {name} on both hosts with {backup}");
-    if let Some(record) = record {
-        what += &format!(
-            ", with the UEFI variables and TPM state of {}",
-            record.domain
-        );
-    }
-    if !manifest.omissions.is_empty() {
-        what += &format!(
-            "; that backup is partial: {}",
-            manifest.omissions.join("; ")
-        );
-    }
-    if context.dry_run {
-        return put_plan(context, &[what]);
-    }
-    let reservation = Reservation::take(context, name)?;
-    snapshot::confirm(context, name, arguments.yes_lose.as_deref(), &what)?;
-    context.tell(&format!("verifying {backup}"));
-    let mut meter = Meter::new(context, total, None);
-    inspect::check(&dir, &manifest, None, &mut meter)?;
-    meter.finish();
+    words.extend(
+        flags
+            .volumes
+            .iter()
+            .map(|(from, to)| format!("--volume={from}:{to}")),
+    );
+    let command = words
+        .iter()
+        .fold("twinadm".to_owned(), |line, it| line + " " + &quoted(it));
+    let backup = Backup { dir, manifest };
+    task::run(
+        context,
+        Intent::new(OperationKind::Restore, name)
+            .subject(path)
+            .command(words),
+        |task| {
+            let target = match Target::survey(context, task, name) {
+                Err(report) if report.id == ErrorId::NoSuchResource.code() => {
+                    return Err(backup
+                        .plan(name, None, flags)
+                        .err()
+                        .unwrap_or(report)
+                        .into());
+                }
+                target => &target?,
+            };
+            let plan = backup.plan(name, Some(target), flags)?;
+            let replacement = Replacement {
+                target,
+                plan,
+                source: &backup,
+                origin: ContentOrigin::External { command },
+            };
+            // The definition of another resource's guest names that resource's disks.
+            let with_guest = !arguments.no_guest_state
+                && flags.volumes.is_empty()
+                && backup.manifest.resource == name;
+            backup.restore(&replacement, with_guest, arguments.yes_lose.as_deref())
+        },
+    )
+}
 
-    let state = record.map(|it| guest::load(&dir, number, it)).transpose()?;
-    let define = || match record.zip(state.as_ref()) {
-        Some((record, state)) => define_guest(context, name, &record.domain, state)
-            .map_err(|report| report.next("to restore only the disks, add --no-guest-state")),
-        None => Ok(()),
-    };
-    // A bound guest is started when the replacement ends, so it must be defined by then.
-    let bound = resource.and_then(|it| it.guest).map(|it| it.domain);
-    if bound.as_ref() == record.map(|it| &it.domain) {
-        define()?;
-    }
-    let mut sources = Vec::new();
-    for record in &manifest.volumes {
-        let (volume, size) = (record.volume, record.size_bytes);
-        let mut reader = Reader::new(open(record)?)?;
-        let read = move |offset, buffer: &mut [u8]| {
-            let read = reader.read(offset, buffer);
-            read.map_err(|it| io::Error::other(format!("{}: {}", it.what, it.why)))
+impl Backup {
+    fn plan(&self, name: &str, target: Option<&Target<'_>>, flags: &RestoreFlags) -> Result<Plan> {
+        let mut facts = Facts {
+            saved: self.volumes(),
+            addable_from: Some(0),
+            ..Facts::default()
         };
-        let read = Box::new(read);
-        sources.push(Source { volume, size, read });
+        if let Some(target) = target {
+            facts = target.facts(self)?;
+            let config = target
+                .context
+                .load_usable()
+                .ok()
+                .map(|it| it.checked.config);
+            // The row also has the numbers of removed inner volumes.
+            let row = config
+                .as_ref()
+                .and_then(|it| it.resource(name))
+                .map(|it| it.row());
+            let used = row
+                .iter()
+                .flat_map(|it| it.ids())
+                .map(|it| it.0)
+                .chain(facts.present.keys().copied());
+            facts.addable_from = target
+                .status()
+                .waiting_volume()
+                .or_else(|| used.max()?.checked_add(1));
+        }
+        // Volumes of different resources have only their numbers in common.
+        if self.manifest.resource != name {
+            facts.generations = Generations::default();
+        }
+        facts.chosen.clone_from(&flags.volumes);
+        plan(&facts).map_err(|refusal| {
+            let report = refusal.report(
+                ErrorId::BackupDoesNotFit,
+                &format!("backup {}", self.manifest.number),
+                name,
+                target,
+            );
+            match refusal {
+                Refusal::NoRoom(pairs) if pairs[0].target > 0 && facts.chosen.is_empty() => {
+                    report.next("or restore only some volumes, as with --volume 0")
+                }
+                _ => report,
+            }
+        })
     }
-    let path = dir.path.to_string_lossy();
-    let mut command = format!(
-        "twinadm restore {} --into {name} --at {number}",
-        quoted(&path)
-    );
-    if arguments.no_guest_state {
-        command += " --no-guest-state";
+
+    fn restore(
+        &self,
+        replacement: &Replacement<'_>,
+        with_guest: bool,
+        consent: Option<&str>,
+    ) -> std::result::Result<u8, Failure> {
+        let (Self { dir, manifest }, target) = (self, replacement.target);
+        let (context, name, number) = (target.context, target.name, manifest.number);
+        let record = manifest.guest.as_ref().filter(|_| with_guest);
+        let title = format!(
+            "backup {number} of {} from {}",
+            manifest.resource, manifest.time
+        );
+        let mut loss = format!("overwrite {name} on both hosts with {title}");
+        if let Some(record) = record {
+            loss += &format!(
+                ", with the UEFI variables and TPM state of {}",
+                record.domain
+            );
+        }
+        if !manifest.omissions.is_empty() {
+            loss += &format!(
+                "; that backup is partial: {}",
+                manifest.omissions.join("; ")
+            );
+        }
+        let summary = replacement.summary(loss);
+        let pairs = &replacement.plan.pairs;
+        let total = pairs
+            .iter()
+            .map(|it| Ok(self.chain(it.index)?.data_bytes()))
+            .sum::<Result<u64>>()?;
+        let or_disks =
+            |report: ErrorReport| report.next("to restore only the disks, add --no-guest-state");
+        let state = record
+            .map(|it| guest::load(dir, number, it))
+            .transpose()
+            .map_err(or_disks)?;
+        let define = || match record.zip(state.as_ref()) {
+            Some((record, state)) => {
+                define_guest(context, name, &record.domain, state).map_err(or_disks)
+            }
+            None => Ok(()),
+        };
+        let bound = target.status().guest.as_ref().map(|it| &it.domain);
+        if !context.dry_run {
+            target.confirm(consent, &summary)?;
+            // Damage to a part that is left out does not matter.
+            let volumes = pairs
+                .iter()
+                .map(|it| manifest.volumes[it.index].clone())
+                .collect();
+            let needed = Manifest {
+                volumes,
+                guest: None,
+                ..manifest.clone()
+            };
+            metered(
+                context,
+                &format!("verifying {title}"),
+                total,
+                None,
+                |advance| check_restorable(dir, &needed, advance),
+            )?;
+            // A bound guest is started when the replacement ends, so it must be defined by then.
+            if bound == record.map(|it| &it.domain) {
+                define()?;
+            }
+            context.tell(&format!("restoring {name}"));
+        }
+        let result = format!("{name} has the content of {title}");
+        if let Executed::DryRun(code) = replacement.run(state.as_ref(), &summary, &result)? {
+            return Ok(code);
+        }
+        for volume in &replacement.plan.removed {
+            context.tell(&format!(
+                "to put the saved volume {volume} into a volume N, restore with --volume {volume}:N"
+            ));
+        }
+        if bound.is_none() {
+            define()?;
+        }
+        Ok(exit::OK)
     }
-    context.tell(&format!("restoring {name}"));
-    let origin = ContentOrigin::External { command };
-    let written = reservation.replace(&origin, &mut sources, state.as_ref())?;
-    let written = size_word(written);
-    context.tell_result(&format!(
-        "{name} has the content of {backup}; {written} differed"
-    ));
-    if bound.is_none() {
-        define()?;
+
+    fn chain(&self, index: usize) -> Result<Chain> {
+        Chain::open(
+            &self.dir,
+            self.manifest.number,
+            &self.manifest.volumes[index],
+        )
     }
-    Ok(exit::OK)
+}
+
+impl Source for Backup {
+    fn volumes(&self) -> Vec<SavedVolume> {
+        let unix_millis = self.manifest.unix_seconds().saturating_mul(1000);
+        let volumes = self.manifest.volumes.iter();
+        volumes
+            .map(|it| SavedVolume {
+                volume: it.volume,
+                size: it.size_bytes,
+                generation: it.generation.unwrap_or(unix_millis),
+            })
+            .collect()
+    }
+
+    fn extents(&self, index: usize) -> Result<Vec<Range<u64>>> {
+        let (mut chain, mut result) = (self.chain(index)?, Ok(()));
+        let extents = coalesce(std::iter::from_fn(|| {
+            let start = chain
+                .next_stored()
+                .map_err(|it| result = Err(it))
+                .ok()??
+                .cluster
+                * CLUSTER;
+            Some(start..start + CLUSTER)
+        }));
+        result.map(|()| extents)
+    }
+
+    fn open(&self, index: usize) -> Result<ReadChunk<'_>> {
+        let mut reader = Reader::new(self.chain(index)?)?;
+        Ok(Box::new(move |offset, buffer| reader.read(offset, buffer)))
+    }
 }
 
 /// Whether a backup of this time was taken at or before `at`, which may end after any part of the time.
 fn is_by(time: &str, at: &str) -> bool {
     time.get(..at.len()).unwrap_or(time) <= at
-}
-
-/// Parses `--at`: a number, or a time in UTC that has at least its date.
-pub(crate) fn restore_point(text: &str) -> std::result::Result<String, String> {
-    let rest = "0000-00-00T00:00:00Z"
-        .get(text.len()..)
-        .filter(|_| text.len() >= 10);
-    let is_time = rest.is_some_and(|rest| unix_seconds(&format!("{text}{rest}")).is_some());
-    match is_time || text.parse::<u32>().is_ok() {
-        true => Ok(text.to_owned()),
-        false => Err(
-            "write a backup's number, or a time in UTC such as 2026-03-14 or 2026-03-14T09:30"
-                .to_owned(),
-        ),
-    }
 }
 
 /// A damaged manifest is an error: it may be that of the backup that is meant.
@@ -153,35 +291,6 @@ fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
     let what = format!("{path} has no such backup");
     Err(ErrorReport::new(ErrorId::NoSuchBackup, what, why)
         .next(format!("twinadm backup list {}", quoted(&path))))
-}
-
-/// Refuses a resource that lacks room for a volume, with the commands that make it.
-fn check_fits(manifest: &Manifest, name: &str, resource: Option<&ResourceStatus>) -> Result<()> {
-    let mut commands = Vec::new();
-    for record in &manifest.volumes {
-        let (volume, size) = (record.volume, size_text(record.size_bytes));
-        let mut volumes = resource.iter().flat_map(|it| &it.volumes);
-        commands.push(match volumes.find(|it| it.volume == volume) {
-            // It is in the files, but not part of the resource.
-            Some(it) if volume > 0 && it.disk == Some(DiskState::Attaching) => {
-                format!("twinadm volume add {name}/{volume}")
-            }
-            Some(it) if it.size_bytes.is_none_or(|it| it >= record.size_bytes) => continue,
-            Some(_) => format!("twinadm resize {name}/{volume} --size {size} --extend"),
-            None if volume == 0 => format!("twinadm create {name} --size {size}"),
-            None => format!("twinadm volume add {name}/{volume} --size {size}"),
-        });
-    }
-    if commands.is_empty() {
-        return Ok(());
-    }
-    let what = format!("backup {} does not fit into {name}", manifest.number);
-    let why = match resource {
-        Some(_) => "a volume is missing, or smaller than in the backup",
-        None => "there is no such resource",
-    };
-    let report = ErrorReport::new(ErrorId::BackupDoesNotFit, what, why);
-    Err(commands.into_iter().fold(report, ErrorReport::next))
 }
 
 /// See [`GuestStateStep::Define`].
@@ -263,20 +372,9 @@ mod tests {
             "2026-03-14T09:29",
             "2026-03-13",
         ];
-        assert!(ats.iter().all(|it| restore_point(it).is_ok()));
         assert_eq!(
             ats.map(|at| is_by(time, at)),
             [true, true, true, false, false]
         );
-        for text in [
-            "",
-            "yesterday",
-            "2026-03",
-            "2026-02-30",
-            "2026-03-14 09:30",
-            "-1",
-        ] {
-            assert!(restore_point(text).is_err(), "{text}");
-        }
     }
 }

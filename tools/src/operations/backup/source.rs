@@ -170,7 +170,7 @@ impl<'a> Snapshots<'a> {
         let base = self.prune(base)?;
         let snapshot = |freeze| self.snapshot(base.as_ref(), status, options.snapshot_size, freeze);
         let report = match snapshot(options.freeze != Freeze::Never) {
-            Err(report) if report.what.ends_with("cannot be frozen") => {
+            Err(report) if snapshot::is_freeze_failure(&report) => {
                 return self
                     .without_freeze(report, options.freeze)
                     .and_then(|_| snapshot(false));

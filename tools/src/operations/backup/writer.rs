@@ -15,7 +15,7 @@ use super::thin::Delta;
 use super::{guest, inspect, verifier};
 use crate::cli;
 use crate::context::{Context, interrupt};
-use crate::operations::snapshot::omissions;
+use crate::operations::snapshot::{generations, omissions};
 
 pub(super) struct BackupWriter<'a> {
     pub(super) context: &'a Context,
@@ -72,6 +72,7 @@ impl BackupWriter<'_> {
         snapshots: &Snapshots<'_>,
         extensible: &[VolumeRecord],
     ) -> Result<Manifest> {
+        let generations = generations(self.context, &self.arguments.resource)?;
         let draft = self.dir.begin()?;
         let base = self.previous.and_then(|it| it.snapshot.as_deref());
         let mut source = snapshots.take(base, self.status, self.options)?;
@@ -104,7 +105,7 @@ impl BackupWriter<'_> {
                         size,
                         access,
                     }| {
-            let generation = 0;
+            let generation = generations.of(volume);
             let backing = extensible
                 .iter()
                 .find(|it| it.is_continued_by(volume, generation, size));

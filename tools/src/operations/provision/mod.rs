@@ -47,9 +47,7 @@ pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
 pub(crate) use mirrored::put_done;
-pub(crate) use new_resource::{
-    NewResource, check_resource, check_thin_resource, ensure_resource, ensure_thin_resource,
-};
+pub(crate) use new_resource::{NewResource, check_thin_resource, ensure_thin_resource};
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
 pub(crate) use part::{run_part, said_of};
 

@@ -27,14 +27,10 @@ pub(crate) struct NewResource {
 }
 
 /// Checks that the resource can be made or completed, and returns the steps that are left. Changes nothing.
+/// A copy fills only `data_bytes` of each volume.
 ///
 /// # Errors
 /// If a node is away, the name or a path is taken, or a pool is too small.
-pub(crate) fn check_resource(context: &Context, new: &NewResource) -> Result<Vec<String>, Failure> {
-    check_thin_resource(context, new, &new.sizes)
-}
-
-/// Like [`check_resource`], for volumes of which a copy fills only `data_bytes`.
 pub(crate) fn check_thin_resource(
     context: &Context,
     new: &NewResource,
@@ -47,11 +43,6 @@ pub(crate) fn check_thin_resource(
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the same call continues.
-pub(crate) fn ensure_resource(context: &Context, new: &NewResource) -> Result<(), Failure> {
-    ensure_thin_resource(context, new, &new.sizes)
-}
-
-/// Like [`ensure_resource`], for volumes of which a copy fills only `data_bytes`.
 pub(crate) fn ensure_thin_resource(
     context: &Context,
     new: &NewResource,

@@ -1,116 +1,60 @@
 //! Named snapshots of a resource (docs/snapshots.md).
 //!
-//! ```text
-//! verbs → requests to the daemons (here) → each daemon's own twinadm: storage → LVM, reflinks
-//!       └ replace: writes new content through NBD, for rollback, clone and restore
-//! ```
+//! | file | job |
+//! |---|---|
+//! | here | requests to the daemons |
+//! | `verbs.rs`, `rollback.rs`, `clone.rs` | the operations |
+//! | `create.rs`, `scrub.rs` | take a snapshot that honours checksums |
+//! | `replace/` | writes a `source.rs` into a resource, for rollback, clone and restore |
+//! | `storage.rs` | the worker's job on LVM and reflinks |
 
+mod clone;
+mod compare;
+mod create;
+mod listing;
+mod nodes;
 mod omissions;
-mod replace;
+pub(crate) mod replace;
+mod reservation;
+mod rollback;
+mod scrub;
+mod source;
 mod storage;
 mod verbs;
 
 use std::time::Duration;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, GuestStateReport, NewSnapshot, Request, Response, SnapshotInfo,
-    SnapshotStep, Verb,
+    Call, Command, ContentQuery, ContentReport, ErrorId, ErrorReport, Generations,
+    GuestStateReport, Reply, Request, Response, SnapshotReport, SnapshotStep, Verb, exit,
 };
-use replicator::types::Role;
 
+pub(crate) use self::create::{create, is_freeze_failure};
+pub(crate) use self::listing::Listing;
+use self::nodes::Nodes;
 pub(crate) use self::omissions::{omissions, warn_of_omissions};
-pub(crate) use self::replace::{Reservation, Source, confirm};
+pub(crate) use self::reservation::Reservation;
+pub(crate) use self::rollback::recover;
+pub(crate) use self::source::{ReadChunk, SavedVolume, Source};
 pub(crate) use self::storage::run as run_storage;
-pub(crate) use self::verbs::{finish, snapshot};
-use crate::client::orders::{self, unexpected};
-use crate::client::{CONNECT_PATIENCE, Conversation};
+pub(crate) use self::verbs::snapshot;
+use crate::client::orders::unexpected;
+use crate::client::{self, CONNECT_PATIENCE, Conversation};
 use crate::context::Context;
+use crate::operations::task::Executed;
 
-/// How long the daemon may be silent. It has shorter timeouts for each of its steps.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long the daemon may be silent: longer than all its steps of a snapshot, with 120 s each for freeze and thaw.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1000);
 
-/// The snapshots of a resource on both hosts.
-#[derive(Clone, Debug)]
-pub(crate) struct Listing {
-    /// The node whose daemon answers here.
-    pub(crate) here: String,
-    /// Each copy with its node, oldest first.
-    pub(crate) copies: Vec<(String, SnapshotInfo)>,
-    /// The nodes that do not answer, or are too old.
-    pub(crate) away: Vec<String>,
-}
-
-impl Listing {
-    /// This host's copy, if it is usable.
-    pub(crate) fn local(&self, name: &str) -> Option<&SnapshotInfo> {
-        let own = self.named(name).find(|(node, _)| *node == self.here);
-        own.map(|(_, info)| info).filter(|it| it.state.is_usable())
-    }
-
-    fn named(&self, name: &str) -> impl Iterator<Item = &(String, SnapshotInfo)> {
-        let name = name.to_owned();
-        self.copies.iter().filter(move |(_, it)| it.name == name)
-    }
-}
-
-/// The data nodes of a resource.
-struct Nodes {
-    /// The one whose daemon answers here comes first.
-    names: Vec<String>,
-    primary: Option<String>,
-}
-
-impl Nodes {
-    fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
-        let here = Context {
-            node: None,
-            ..context.clone()
-        };
-        let status = orders::snapshot(&here, Some(resource))?;
-        let known = status.resources.first().ok_or_else(unexpected)?;
-        let peers = known.peers.iter();
-        let mut roles = vec![(&status.node, known.role == Some(Role::Primary))];
-        roles.extend(peers.map(|it| (&it.node, it.role == Role::Primary)));
-        let primary = roles.iter().find(|(_, is_primary)| *is_primary);
-        let primary = primary.map(|(node, _)| (*node).clone());
-        // A resource that is down shows no peer.
-        let usable = context.load_usable().ok();
-        let config = usable.as_ref().map(|it| &it.checked.config);
-        let own = config
-            .and_then(|it| it.node_id(&status.node))
-            .filter(|it| it.is_data());
-        let configured = config.zip(own).map(|(it, own)| it.node_name(own.peer()));
-        let peer = known
-            .peers
-            .first()
-            .map(|it| it.node.as_str())
-            .or(configured);
-        let names = [status.node.as_str()].into_iter().chain(peer);
-        Ok(Self {
-            names: names.map(str::to_owned).collect(),
-            primary,
-        })
-    }
-}
-
-/// Has the Primary take a snapshot, and returns its copies.
-pub(crate) fn create(
-    context: &Context,
-    resource: &str,
-    new: NewSnapshot,
-) -> Result<Listing, ErrorReport> {
-    let (primary, name) = (Nodes::of(context, resource)?.primary, new.name.clone());
-    let step = SnapshotStep::Create(new);
-    if let Response::Done { message, .. } = ask(context, primary.as_deref(), resource, step)? {
-        context.tell(&format!("{resource}: {message}"));
-    }
-    let mut listing = list(context, resource)?;
-    listing.copies.retain(|(_, it)| it.name == name);
-    Ok(listing)
-}
+/// Time to read some chunks, or the mappings of a thin pool.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
-    let nodes = Nodes::of(context, resource)?.names;
+    list_on(context, resource, &Nodes::of(context, resource)?)
+}
+
+fn list_on(context: &Context, resource: &str, nodes: &Nodes) -> Result<Listing, ErrorReport> {
+    let nodes = nodes.names.clone();
     let mut listing = Listing {
         here: nodes[0].clone(),
         copies: Vec::new(),
@@ -200,6 +144,55 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
         ErrorReport::new(ErrorId::SnapshotExists, what, why),
         ErrorReport::next,
     ))
+}
+
+/// Tells the resource's volumes from earlier ones with their numbers. An older daemon knows of none.
+pub(crate) fn generations(context: &Context, resource: &str) -> Result<Generations, ErrorReport> {
+    match query(context, None, resource, ContentQuery::Generations(None)) {
+        Err(report) if report.id == ErrorId::BadRequest.code() => Ok(Generations::default()),
+        answer => Ok(answer?.generations),
+    }
+}
+
+fn show(context: &Context, resource: &str) -> Result<SnapshotReport, ErrorReport> {
+    match ask(context, None, resource, SnapshotStep::Show)? {
+        Response::Snapshots(report) => Ok(*report),
+        _ => Err(unexpected()),
+    }
+}
+
+fn query(
+    context: &Context,
+    node: Option<&str>,
+    resource: &str,
+    query: ContentQuery,
+) -> Result<ContentReport, ErrorReport> {
+    let resource = resource.to_owned();
+    match client::call(
+        context,
+        &Call::new(Command::Content { resource, query }, node),
+        QUERY_TIMEOUT,
+    )? {
+        Reply::Content(report) => Ok(report),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Has `node`, or the daemon here, carry out a verb.
+fn command(context: &Context, node: Option<&str>, verb: Verb) -> Result<(), ErrorReport> {
+    client::call(
+        context,
+        &Call::new(Command::Verb(verb), node),
+        QUERY_TIMEOUT,
+    )
+    .map(drop)
+}
+
+fn exit_code(executed: Executed) -> u8 {
+    match executed {
+        Executed::DryRun(code) => code,
+        Executed::Done => exit::OK,
+    }
 }
 
 fn is_away(report: &ErrorReport) -> bool {

@@ -91,7 +91,7 @@ try lvremove -q -y vg-b/other
 chapter volumes that have grown since, and one in two segments
 try a snapshot create vm two --timeout 60s
 try a resize vm/1 --size 12MiB --extend
-refused resized a snapshot rollback vm two --yes-lose=vm
+try a snapshot rollback vm two --yes-lose=vm
 refused 'remove its snapshots' a resize vm/0 --size 20MiB --extend
 try a snapshot remove vm two
 try a resize vm/0 --size 20MiB --extend

@@ -1,0 +1,161 @@
+//! Tells `twinadm` what this host's replica or snapshot holds, so that it can compare copies without moving their data.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use replicator::admin::{ContentQuery, ContentReport, ErrorId, ErrorReport, PoolSpace};
+use replicator::io::DiskNumber;
+use replicator::types::DiskState;
+
+use super::{Subject, check_asker, check_name, generations, reserve};
+use crate::daemon::net::request::Asker;
+use crate::daemon::state::replicas::is_target;
+use crate::host::files::free_bytes;
+use crate::host::image::{RawImage, digest};
+use crate::host::lvm::Volume;
+
+pub(crate) fn answer(
+    it: Subject<'_>,
+    query: ContentQuery,
+    asker: Asker,
+) -> Result<ContentReport, ErrorReport> {
+    check_asker(it, asker)?;
+    let mut report = ContentReport::default();
+    match query {
+        ContentQuery::Extents { snapshot, volume } => {
+            report.extents = open(it, snapshot, volume)?.extents()
+        }
+        ContentQuery::Digests {
+            snapshot,
+            volume,
+            offsets,
+        } => {
+            let mut image = open(it, snapshot, volume)?;
+            let offsets = offsets.into_iter().take(ContentQuery::DIGESTS_MAX);
+            report.digests = offsets
+                .map(|at| image.read_chunk(at).ok().map(digest))
+                .collect();
+        }
+        ContentQuery::Space { volume } => {
+            let (path, size) = attached_disk(it, volume)?;
+            report.space = space(&path, size)?;
+        }
+        ContentQuery::Generations(Some(theirs)) => {
+            report.generations = generations::merge(it, &theirs)?
+        }
+        ContentQuery::Generations(None) => report.generations = generations::current(it),
+        ContentQuery::CheckUnused => reserve::check_unused(it)?,
+        _ => {
+            return Err(ErrorReport::new(
+                ErrorId::BadRequest,
+                "the query is not known",
+                "",
+            ));
+        }
+    }
+    Ok(report)
+}
+
+fn open(it: Subject<'_>, snapshot: Option<String>, volume: u16) -> Result<RawImage, ErrorReport> {
+    let found = match snapshot {
+        Some(name) => {
+            check_name(it, &name)?;
+            let copy = it
+                .records()
+                .snapshot(&name)?
+                .filter(|it| it.state.is_usable());
+            let own = copy
+                .into_iter()
+                .flat_map(|it| it.volumes)
+                .find(|it| it.volume == volume);
+            own.map(|it| (PathBuf::from(it.path), it.size_bytes))
+        }
+        None => {
+            let is_current = it.board.engine(it.resource, |it| {
+                it.disk == DiskState::UpToDate && !is_target(it)
+            });
+            is_current.then(|| attached_disk(it, volume)).transpose()?
+        }
+    };
+    let (path, size) = found.ok_or_else(|| {
+        let what = format!(
+            "{} cannot read {}/{volume}",
+            it.settings.name(),
+            it.resource.name
+        );
+        ErrorReport::new(
+            ErrorId::NotUpToDate,
+            what,
+            "its copy is missing or incomplete",
+        )
+    })?;
+    RawImage::open(&path, size).map_err(unreadable(&path))
+}
+
+/// Path and size of a volume. Refuses unless the path still leads to the disk that the shard has open.
+pub(super) fn attached_disk(it: Subject<'_>, volume: u16) -> Result<(PathBuf, u64), ErrorReport> {
+    let (name, node) = (&it.resource.name, it.settings.name());
+    let place = it.resource.volumes.iter().position(|it| it.id.0 == volume);
+    let Some((place, (_, size))) = place.zip(it.sizes().into_iter().find(|it| it.0 == volume))
+    else {
+        let what = format!("{name} has no volume {volume} on {node}");
+        return Err(ErrorReport::new(
+            ErrorId::NoSuchPart,
+            what,
+            "the files of the nodes differ",
+        ));
+    };
+    let path = &it.resource.volumes[place].replica(it.settings.node()).disk;
+    let open = it.board.read(|board| {
+        board
+            .shard_state(it.resource.id())?
+            .devices
+            .as_ref()?
+            .disks
+            .get(place)
+            .copied()
+    });
+    let why = match fs::metadata(path) {
+        Err(error) => error.to_string(),
+        Ok(found) if Some(DiskNumber::of(&found)) != open => {
+            "it is not the disk that the daemon has open".to_owned()
+        }
+        Ok(found) if found.is_file() && found.len() < size => "it was truncated".to_owned(),
+        Ok(_) => return Ok((path.clone(), size)),
+    };
+    let what = format!("{} on {node} does not hold {name}/{volume}", path.display());
+    Err(ErrorReport::new(ErrorId::SnapshotFailed, what, why)
+        .next(format!("on {node}: twinadm status {name}")))
+}
+
+fn space(disk: &Path, size: u64) -> Result<Option<PoolSpace>, ErrorReport> {
+    let mut space = PoolSpace::default();
+    let found = fs::metadata(disk).map_err(unreadable(disk))?;
+    if found.is_file() {
+        let file = fs::canonicalize(disk).map_err(unreadable(disk))?;
+        let is_inside = |dir: &&Path| fs::metadata(dir).is_ok_and(|it| it.dev() == found.dev());
+        let mount = file.ancestors().take_while(is_inside).last();
+        space.pool = mount.unwrap_or(&file).display().to_string();
+        space.free_bytes = free_bytes(&file).map_err(unreadable(disk))?;
+        space.unallocated_bytes = found
+            .len()
+            .saturating_sub(found.blocks().saturating_mul(512));
+    } else if let Some(volume) = Volume::of(disk)
+        && let Some(pool) = volume.thin_pool()?
+    {
+        space.pool = format!("{}/{pool}", volume.group);
+        space.free_bytes = Volume::new(volume.group, pool).free_in_thin_pool()?;
+        space.unallocated_bytes = size;
+    } else {
+        return Ok(None);
+    }
+    Ok(Some(space))
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
+    move |error| {
+        let what = format!("{} cannot be read", path.display());
+        ErrorReport::new(ErrorId::SnapshotFailed, what, error.to_string())
+    }
+}

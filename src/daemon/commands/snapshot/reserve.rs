@@ -1,0 +1,179 @@
+//! Gives a resource to one `twinadm` process, and keeps its guest and all other clients away meanwhile.
+
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Response};
+use replicator::io::clock;
+use replicator::types::Role;
+
+use super::{Subject, step_done};
+use crate::daemon::commands::guest::stop::{ask_guest, has_guest, stop_guest};
+use crate::daemon::commands::progress::{Nobody, Voice};
+use crate::daemon::commands::resource::idle_clients::{forget_idle_clients, idle_clients};
+use crate::daemon::commands::role::change_role::client_names;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome};
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::{incomplete, store};
+use crate::daemon::shard::api::ShardCommand;
+use crate::daemon::state::board::BoardState;
+use crate::guests::Stop;
+
+/// How long to wait for a guest or a client that has just ended to be seen as gone.
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Reserves the resource for the asking process, until that closes its connection.
+pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
+    let (board, id, name) = (it.board, it.resource.id(), &it.resource.name);
+    let is_primary = board.engine(it.resource, |it| it.role == Role::Primary);
+    let Some(pid) = asker.pid.filter(|_| is_primary) else {
+        let next = match board.engine(it.resource, |it| it.peer_role == Role::Primary) {
+            true => format!("run the command on {}", it.settings.peer_name()),
+            false => {
+                format!("run the command on the Primary; if there is none: twinadm primary {name}")
+            }
+        };
+        let why = "this host is not its Primary";
+        return Err(refusal(it, ErrorId::NoPrimary, why).next(next));
+    };
+    // A snapshot goes on when its command is killed.
+    if it.read(|known| known.is_taking) {
+        return Err(refusal(
+            it,
+            ErrorId::OrderUnderWay,
+            "a snapshot of it is being taken",
+        )
+        .next("run the command again"));
+    }
+    // Unlike a guest, a service cannot be left off by its operator.
+    let service = (it.resource.service().is_some() && is_replacing(it, asker))
+        .then(|| {
+            stop_guest(
+                it.settings,
+                board,
+                it.resource,
+                Stop::Asked,
+                &mut Voice::new(&mut Nobody),
+            )
+        })
+        .transpose()
+        .map_err(|report| {
+            refusal(
+                it,
+                ErrorId::NotReplaced,
+                format!("its service has not stopped: {}", report.why),
+            )
+            .next("systemctl list-jobs; journalctl -u twinblkd")
+        })?;
+    check_unused(it)?;
+    // A backup must not keep a guest from starting after a failover.
+    let is_starting = board.read(|board| {
+        board
+            .resources
+            .get(&id)
+            .is_some_and(|it| it.guest.is_wanted())
+    });
+    if is_starting && !is_replacing(it, asker) && incomplete(board, name).is_none() {
+        return Err(refusal(it, ErrorId::NotReplaced, "its guest is starting")
+            .next("run the command again"));
+    }
+    let guest = ask_guest(board, it.resource, Stop::KeptOff);
+    if !guest.is_off_within(ORDER_TIMEOUT) {
+        let why = "its guest is starting, or the hypervisor does not answer";
+        return Err(refusal(it, ErrorId::NotReplaced, why));
+    }
+    let claimed = board.wait(LEAVE_TIMEOUT, |board| {
+        let writer = &mut board.resource(id).snapshots.writer;
+        writer.is_none().then(|| *writer = Some(pid))
+    });
+    if claimed.is_none() {
+        let why = "another process has reserved it, for a rollback, a restore or a backup";
+        return Err(refusal(it, ErrorId::NotReplaced, why).next(format!("twinadm status {name}")));
+    }
+    let is_reserved = reserve_shard(it, pid);
+    let message = format!("{name} is reserved for process {pid}");
+    if is_reserved && answers.send(&Response::Progress { message }).is_ok() {
+        while !answers.is_gone() {
+            board.wait(POLL_INTERVAL, |_| None::<()>);
+        }
+    }
+    it.shards.send(ShardCommand::Free { resource: id, pid });
+    drop((guest, service));
+    it.update(|known| known.writer = None);
+    match is_reserved {
+        true => step_done(),
+        false => Err(refusal(
+            it,
+            ErrorId::ClientsAttached,
+            "clients are attached to it, or it is mapped",
+        )
+        .next(format!("stop them: twinadm status {name} counts them"))),
+    }
+}
+
+fn reserve_shard(it: Subject<'_>, pid: i32) -> bool {
+    let deadline = clock::now().plus(LEAVE_TIMEOUT);
+    while clock::now() < deadline {
+        let (resource, (answer, answered)) = (it.resource.id(), sync_channel(1));
+        it.shards.send(ShardCommand::Reserve {
+            resource,
+            pid,
+            answer,
+        });
+        match answered.recv_timeout(LEAVE_TIMEOUT) {
+            Ok(false) => it.board.wait(POLL_INTERVAL, |_| None::<()>),
+            answer => return answer.is_ok(),
+        };
+    }
+    false
+}
+
+/// Refuses if a process of this host has the resource, although it may have no connection now.
+pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
+    let (id, node) = (it.resource.id(), it.settings.name());
+    let is_off = |board: &mut BoardState| (!has_guest(board, id)).then_some(());
+    if let Some(guest) = &it.resource.guest
+        && it.board.wait(LEAVE_TIMEOUT, is_off).is_none()
+    {
+        let (why, next) = match guest.service {
+            Some(_) => (
+                format!("its service runs on {node}"),
+                "see /usr/share/doc/twinblk/services.md",
+            ),
+            None => (
+                format!("its guest {} runs on {node}", guest.domain),
+                "shut the guest down, then run the command again",
+            ),
+        };
+        return Err(refusal(it, ErrorId::NotReplaced, why).next(next));
+    }
+    it.check_no_overlay(format!("{} is not available on {node}", it.resource.name))?;
+    let idle = idle_clients(it.settings, it.board, it.resource);
+    if idle.is_empty() {
+        return Ok(());
+    }
+    let why = format!(
+        "{} has it on {node}, and will connect again",
+        client_names(&idle)
+    );
+    Err(refusal(it, ErrorId::ClientsAttached, why)
+        .next("stop that process, then run the command again")
+        .next(forget_idle_clients(it.settings, it.resource)))
+}
+
+/// Whether the asker runs a recorded rollback or restore of the resource.
+pub(super) fn is_replacing(it: Subject<'_>, asker: Asker) -> bool {
+    store::records(it.board).iter().any(|record| {
+        let is_own = record.node == it.settings.name() && record.pid == asker.pid;
+        is_own
+            && record.is_running()
+            && record.kind.replaces_content()
+            && record.resource == it.resource.name
+    })
+}
+
+pub(super) fn refusal(it: Subject<'_>, id: ErrorId, why: impl Into<String>) -> ErrorReport {
+    let what = format!("{} is not available for this command", it.resource.name);
+    ErrorReport::new(id, what, why)
+}

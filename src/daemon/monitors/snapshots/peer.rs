@@ -1,0 +1,120 @@
+//! Brings a peer up to date that has been away: about removed volumes and, if it runs version 0.2.0, about locks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::{ConnectionState, ResourceId, Role};
+
+use crate::daemon::commands::snapshot::{Subject, compat, generations};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::operations::{self, is_peer_older};
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::shard::api::Shards;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct SnapshotPeer {
+    settings: Arc<Settings>,
+    board: Board,
+    shards: Arc<Shards>,
+    peers: Arc<PeerClient>,
+    /// The [`news`] of the last pass.
+    seen: Option<(u64, bool)>,
+    /// The resources that the peer must hear of, each with whether it was connected then.
+    watched: BTreeMap<ResourceId, bool>,
+    has_work: bool,
+}
+
+impl SnapshotPeer {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        shards: &Arc<Shards>,
+        peers: &Arc<PeerClient>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            shards: Arc::clone(shards),
+            peers: Arc::clone(peers),
+            seen: None,
+            watched: BTreeMap::new(),
+            has_work: false,
+        }
+    }
+}
+
+impl Monitor for SnapshotPeer {
+    fn name(&self) -> &'static str {
+        "snapshot-peer"
+    }
+
+    fn interval(&self) -> Duration {
+        match self.has_work {
+            true => RETRY_INTERVAL,
+            false => IDLE,
+        }
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        let is_connected = |id| {
+            board
+                .shard_state(id)
+                .is_some_and(|it| it.engine.connection == ConnectionState::Connected)
+        };
+        self.seen != Some(news(board))
+            || self
+                .watched
+                .iter()
+                .any(|(id, was)| is_connected(*id) != *was)
+    }
+
+    fn run(&mut self) {
+        self.seen = Some(self.board.read(news));
+        self.watched.clear();
+        self.has_work = false;
+        for resource in self.settings.resources().all() {
+            let it = Subject {
+                settings: &self.settings,
+                board: &self.board,
+                shards: &self.shards,
+                peers: &self.peers,
+                resource: &resource,
+            };
+            let has_removals = it.records().generations().newest() > 0;
+            let has_lock = is_peer_older(it.board)
+                && operations::incomplete(it.board, &resource.name).is_some();
+            let is_connected = it.is_connected();
+            if has_removals || has_lock {
+                self.watched.insert(resource.id(), is_connected);
+            }
+            if has_removals && is_connected {
+                let may_pass = |it: ErrorReport| it.id == ErrorId::NodeUnreachable.code();
+                self.has_work |= generations::exchange(it).is_err_and(may_pass);
+            }
+            if has_lock && is_connected {
+                self.has_work |= share_lock(it);
+            }
+        }
+    }
+}
+
+/// Returns whether that has to be repeated.
+fn share_lock(it: Subject<'_>) -> bool {
+    if it.board.engine(it.resource, |it| it.role == Role::Primary) {
+        return compat::send_record(it).is_err();
+    }
+    compat::follow_primary(it).ok();
+    true
+}
+
+/// The count of changes to the records, and whether a lock concerns an older peer.
+fn news(board: &BoardState) -> (u64, bool) {
+    let known = &board.operations;
+    let has_lock = known.is_peer_older && known.records.iter().any(|it| !it.incomplete.is_empty());
+    (board.snapshot_changes, has_lock)
+}

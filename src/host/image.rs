@@ -1,0 +1,149 @@
+//! Reads the disk or snapshot of a volume in chunks, past the page cache, and finds its holes.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::unistd::{Whence, lseek};
+
+use super::lvm::thin::ThinVolume;
+
+/// The unit in which copies of a volume are read and compared.
+pub const CHUNK_LEN: usize = 1 << 20;
+
+/// Of a buffer for direct I/O.
+const ALIGNMENT: usize = 4096;
+
+/// Most ranges of a list, so that it fits an answer of the daemon.
+const EXTENTS_MAX: usize = 1 << 16;
+
+/// A file or device with the raw data of a volume.
+#[derive(Debug)]
+pub struct RawImage {
+    path: PathBuf,
+    file: File,
+    size: u64,
+    buffer: Vec<u8>,
+}
+
+impl RawImage {
+    /// Opens the first `size` bytes for reading.
+    pub fn open(path: &Path, size: u64) -> io::Result<Self> {
+        let direct = File::options()
+            .read(true)
+            .custom_flags(OFlag::O_DIRECT.bits())
+            .open(path);
+        let file = match direct {
+            Err(error) if error.kind() == ErrorKind::InvalidInput => File::open(path),
+            opened => opened,
+        }?;
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            size,
+            buffer: vec![0; CHUNK_LEN + ALIGNMENT],
+        })
+    }
+
+    /// The chunk at `offset`, up to the end of the volume.
+    pub fn read_chunk(&mut self, offset: u64) -> io::Result<&[u8]> {
+        let start = self.buffer.as_ptr().align_offset(ALIGNMENT);
+        let chunk = &mut self.buffer[start..][..chunk_len(offset, self.size)];
+        self.file.read_exact_at(chunk, offset)?;
+        Ok(chunk)
+    }
+
+    /// Ascending ranges, outside of which everything reads as zeroes.
+    #[must_use]
+    pub fn extents(&self) -> Vec<Range<u64>> {
+        let known = match ThinVolume::of(&self.path) {
+            Some(thin) => thin.data_ranges(self.size).ok().map(coalesce),
+            None => self.file_extents(),
+        };
+        known.unwrap_or_else(|| coalesce(Some(0..self.size)))
+    }
+
+    fn file_extents(&self) -> Option<Vec<Range<u64>>> {
+        // The lost end of a truncated file is no hole.
+        self.file
+            .metadata()
+            .ok()
+            .filter(|it| it.len() >= self.size)?;
+        let seek = |from: u64, whence| {
+            lseek(&self.file, from.cast_signed(), whence).map(i64::cast_unsigned)
+        };
+        let mut next = 0;
+        Some(coalesce(std::iter::from_fn(|| {
+            let start = match seek(next, Whence::SeekData) {
+                Err(Errno::ENXIO) => return None,
+                found => found.unwrap_or(next),
+            };
+            next = seek(start, Whence::SeekHole)
+                .unwrap_or(self.size)
+                .max(start + 1)
+                .min(self.size);
+            (start < next).then_some(start..next)
+        })))
+    }
+}
+
+/// Length of the chunk at `offset` of a volume of `size` bytes.
+#[must_use]
+pub fn chunk_len(offset: u64, size: u64) -> usize {
+    usize::try_from(size.saturating_sub(offset)).map_or(CHUNK_LEN, |it| it.min(CHUNK_LEN))
+}
+
+/// The digest by which hosts compare a chunk.
+#[must_use]
+pub fn digest(chunk: &[u8]) -> String {
+    blake3::hash(chunk).to_hex().to_string()
+}
+
+/// Joins ranges with ascending starts that touch. Beyond a bound, it also closes the shortest gaps.
+pub fn coalesce(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let absorbs = |last: &mut Range<u64>, next: &Range<u64>, gap: u64| {
+        let is_near = next.start <= last.end.saturating_add(gap);
+        if is_near {
+            last.end = last.end.max(next.end);
+        }
+        is_near
+    };
+    let (mut all, mut gap) = (Vec::new(), 0);
+    for range in ranges {
+        if !all
+            .last_mut()
+            .is_some_and(|last| absorbs(last, &range, gap))
+        {
+            all.push(range);
+        }
+        while all.len() > EXTENTS_MAX {
+            gap = gap.saturating_mul(2).max(ALIGNMENT as u64);
+            all.dedup_by(|next, last| absorbs(last, next, gap));
+        }
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_loses_short_gaps_but_no_data() {
+        let ranges = || {
+            (0..200_000_u64)
+                .map(|nr| ((nr / 4) << 30) + ((nr % 4) << 16))
+                .map(|at| at..at + 512)
+        };
+        let joined = coalesce(ranges());
+        assert_eq!(joined.len(), 50_000);
+        for range in ranges() {
+            assert!(joined[joined.partition_point(|it| it.end < range.end)].start <= range.start);
+        }
+        assert_eq!(coalesce([0..9, 2..3, 9..10, 11..12]), [0..10, 11..12]);
+    }
+}

@@ -1,0 +1,352 @@
+//! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
+
+use replicator::admin::{ContentOrigin, ErrorId, ErrorReport, OperationKind, SnapshotInfo, Verb};
+use toml_edit::{DocumentMut, Item, Value};
+
+use super::compare::bytes;
+use super::replace::{self, Replacement, Target};
+use super::source::unreadable;
+use super::{Listing, Nodes, Source, command, list_on, scrub, show};
+use crate::cli::selector::Selector;
+use crate::cli::{self, Pool, SnapshotName};
+use crate::client::wait::{Goal, wait};
+use crate::context::{Context, Failure};
+use crate::operations::config::apply::apply_resource;
+use crate::operations::config::edit::{ConfigFile, Table};
+use crate::operations::provision::{NewResource, check_thin_resource, ensure_thin_resource};
+use crate::operations::task::{self, Intent, Task};
+
+/// Key in the operation's record: the id of the snapshot for which the resource is being created.
+const CREATED_FOR: &str = "clone";
+
+/// Keys of a resource or volume that say where its data lie, or who uses them. `prefer` could move it during the copy.
+const NOT_INHERITED: [&str; 10] = [
+    "volume", "layout", "guest", "service", "backup", "prefer", "id", "size", "disk", "meta",
+];
+
+/// How far an earlier run has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    LacksVolumes,
+    Blank,
+    HalfWritten,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Step(Action, String);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Create,
+    Configure,
+    Copy,
+}
+
+impl task::Step for Step {
+    fn describe(&self) -> String {
+        self.1.clone()
+    }
+}
+
+fn plan(stage: Stage, has_options: bool) -> Vec<Action> {
+    let create = (stage == Stage::LacksVolumes).then_some(Action::Create);
+    let configure = (stage <= Stage::Blank && has_options).then_some(Action::Configure);
+    create
+        .into_iter()
+        .chain(configure)
+        .chain([Action::Copy])
+        .collect()
+}
+
+struct Cloning<'a> {
+    context: &'a Context,
+    task: &'a Task,
+    resource: &'a str,
+    new: &'a str,
+    info: &'a SnapshotInfo,
+    nodes: &'a Nodes,
+    origin: ContentOrigin,
+}
+
+pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result<u8, Failure> {
+    let (SnapshotName { resource, name }, new) = (&arguments.snapshot, &arguments.new);
+    task::run(
+        context,
+        Intent::new(OperationKind::Clone, resource).subject(name),
+        |_| {
+            let nodes = &Nodes::of(context, resource)?;
+            let listing = list_on(context, resource, nodes)?;
+            let info = listing.usable(resource, name)?;
+            let command = format!("twinadm snapshot clone {resource} {name} {new}");
+            let pools = arguments.pools.iter().map(|it| match &it.node {
+                Some(node) => format!("--pool={node}:{}", it.place),
+                None => format!("--pool={}", it.place),
+            });
+            let words = command.split(' ').skip(1).map(str::to_owned).chain(pools);
+            task::run(
+                context,
+                Intent::new(OperationKind::Restore, new).command(words),
+                |task| {
+                    let origin = ContentOrigin::External { command };
+                    Cloning {
+                        context,
+                        task,
+                        resource,
+                        new,
+                        info,
+                        nodes,
+                        origin,
+                    }
+                    .run(&arguments.pools, &listing)
+                },
+            )
+        },
+    )
+}
+
+impl Cloning<'_> {
+    fn run(&self, pools: &[Pool], listing: &Listing) -> Result<u8, Failure> {
+        let Self {
+            context,
+            task,
+            resource,
+            new,
+            info,
+            ..
+        } = *self;
+        let stage = self.stage()?;
+        let beside = listing.named(&info.name).filter_map(|(node, it)| {
+            let (node, place) = (Some(node.clone()), it.volumes.first()?.pool.clone());
+            Some(Pool { node, place })
+        });
+        let wanted = NewResource {
+            name: new.to_owned(),
+            sizes: info.volumes.iter().map(|it| it.size_bytes).collect(),
+            pools: if pools.is_empty() {
+                beside.collect()
+            } else {
+                pools.to_vec()
+            },
+            prefer: None,
+        };
+        let data = (0..info.volumes.len()).map(|index| info.extents(index).map(|it| bytes(&it)));
+        let data = data.collect::<Result<Vec<_>, _>>()?;
+        let mut options = self.options()?;
+        options.retain(|it| {
+            it.1 != "resync-snapshot" || !wanted.pools.iter().any(|it| it.place.starts_with('/'))
+        });
+        let mut steps = Vec::new();
+        for action in plan(stage, !options.is_empty()) {
+            let text = match action {
+                Action::Create => check_thin_resource(context, &wanted, &data)?.join("\n"),
+                Action::Configure => {
+                    let keys: Vec<_> = options.iter().map(|it| it.1.as_str()).collect();
+                    format!("{new}: set {} as for {resource}", keys.join(", "))
+                }
+                Action::Copy => format!(
+                    "{new}: copy the snapshot {} of {resource} into it",
+                    info.name
+                ),
+            };
+            steps.push(Step(action, text));
+        }
+        if self.nodes.has_checksums() && !context.dry_run {
+            scrub::check_copies(context, resource, info, listing)?;
+        }
+        let executed = task.execute(&steps, |step| match step.0 {
+            Action::Create => {
+                task.set_data(CREATED_FOR, &info.id)?;
+                ensure_thin_resource(context, &wanted, &data)?;
+                self.wait(Goal::InSync)
+            }
+            Action::Configure => self.configure(&options),
+            Action::Copy => self.copy(),
+        })?;
+        Ok(super::exit_code(executed))
+    }
+
+    fn stage(&self) -> Result<Stage, ErrorReport> {
+        let status = match Nodes::of(self.context, self.new) {
+            Err(report) if report.id == ErrorId::NoSuchResource.code() => {
+                return Ok(Stage::LacksVolumes);
+            }
+            known => known?.status,
+        };
+        let is_own = self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
+        let has_volumes =
+            status.volumes.len() == self.info.volumes.len() && status.waiting_volume().is_none();
+        match show(self.context, self.new)?.replacement {
+            Some(lock) if is_own || lock.origin == self.origin => Ok(Stage::HalfWritten),
+            None if is_own && has_volumes && status.view_primary.is_some() => Ok(Stage::Blank),
+            None if is_own => Ok(Stage::LacksVolumes),
+            _ => Err(self.exists()),
+        }
+    }
+
+    /// The keys that the file of the source sets, each with its table in the clone.
+    fn options(&self) -> Result<Vec<(Table<'_>, String, Value)>, ErrorReport> {
+        let file = ConfigFile::of_resource(&self.context.config_dir, self.resource)?;
+        let document = std::fs::read_to_string(file.path())
+            .and_then(|it| it.parse::<DocumentMut>().map_err(std::io::Error::other))
+            .map_err(|it| unreadable(&file.path().to_string_lossy(), &it))?;
+        let own = document
+            .get("resource")
+            .and_then(|it| it.get(self.resource));
+        let mut volumes = (0_usize..).map_while(|nr| own?.get("volume")?.get(nr));
+        let first = volumes.find(|it| it.get("id").and_then(Item::as_integer).unwrap_or(0) == 0);
+        let mut options = Vec::new();
+        for (table, item) in [
+            (Table::Resource(self.new), own),
+            (Table::Volume(self.new, 0), first),
+        ] {
+            let keys = item
+                .and_then(Item::as_table_like)
+                .into_iter()
+                .flat_map(|it| it.iter());
+            for (key, item) in keys.filter(|it| !NOT_INHERITED.contains(&it.0)) {
+                options.extend(
+                    item.clone()
+                        .into_value()
+                        .map(|it| (table, key.to_owned(), it.decorated(" ", ""))),
+                );
+            }
+        }
+        Ok(options)
+    }
+
+    /// Some options take effect only when a resource comes up.
+    fn configure(&self, options: &[(Table<'_>, String, Value)]) -> Result<(), Failure> {
+        let (context, force, resource) = (self.context, false, || self.new.to_owned());
+        let mut file = ConfigFile::of_resource(&context.config_dir, self.new)?;
+        for (table, key, value) in options {
+            file.set(*table, key, value.clone())?;
+        }
+        file.check()?;
+        if let Some(primary) = Nodes::of(context, self.new)?.primary {
+            command(
+                context,
+                Some(&primary),
+                Verb::Secondary {
+                    resource: resource(),
+                    force,
+                },
+            )?;
+        }
+        let on_both = |verb: Verb| {
+            self.nodes
+                .names
+                .iter()
+                .try_for_each(|it| command(context, Some(it), verb.clone()))
+        };
+        on_both(Verb::Down {
+            resource: resource(),
+            force,
+        })?;
+        file.save()?;
+        apply_resource(context, self.new)?;
+        on_both(Verb::Up {
+            resource: resource(),
+        })?;
+        self.wait(Goal::Connected)?;
+        command(
+            context,
+            None,
+            Verb::Primary {
+                resource: resource(),
+                force,
+                yes_lose: None,
+            },
+        )?;
+        self.wait(Goal::InSync)
+    }
+
+    fn copy(&self) -> Result<(), Failure> {
+        let Self {
+            context,
+            task,
+            new,
+            info,
+            ..
+        } = *self;
+        let target = &Target::survey(context, task, new)?;
+        let reservation = target.reservation()?;
+        // It was not locked since the interruption, so somebody may have used it.
+        if (task.previous().is_some() || reservation.origin().is_some())
+            && !reservation.is_half_written()
+        {
+            for (volume, _) in reservation.volumes() {
+                if !reservation
+                    .open(*volume)?
+                    .is_blank()
+                    .map_err(|it| reservation.failed(it))?
+                {
+                    task.clear_data(CREATED_FOR)?;
+                    return Err(self.exists().into());
+                }
+            }
+        }
+        let mut facts = target.facts(info)?;
+        // The new resource has no gaps in its numbers.
+        facts.chosen = info.volumes.iter().map(|it| it.volume).zip(0..).collect();
+        let name = format!("the snapshot {}", info.name);
+        let plan = replace::plan(&facts)
+            .map_err(|it| it.report(ErrorId::NotReplaced, &name, new, Some(target)))?;
+        let replacement = Replacement {
+            target,
+            plan,
+            source: info,
+            origin: self.origin.clone(),
+        };
+        replacement.run(
+            None,
+            "",
+            &format!("{new}: it has the content of {}", info.name),
+        )?;
+        context.tell(&format!(
+            "to print the disk for its guest: twinadm guest xml {new}"
+        ));
+        Ok(())
+    }
+
+    fn wait(&self, goal: Goal) -> Result<(), Failure> {
+        let selector = Selector {
+            resource: Some(self.new.to_owned()),
+            volume: None,
+            peer: None,
+        };
+        wait(self.context, &cli::Selected { selector }, goal).map(drop)
+    }
+
+    fn exists(&self) -> ErrorReport {
+        ErrorReport::new(
+            ErrorId::ResourceExists,
+            format!("{} exists already", self.new),
+            "a clone overwrites nothing",
+        )
+        .next("give the new resource another name")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operations::task::crash::after_every_step;
+
+    /// `nbd-allow` is such an option.
+    #[test]
+    fn a_clone_has_its_options_before_it_has_data_wherever_it_is_interrupted() {
+        let apply = |(stage, is_configured): &mut (Stage, bool), action: &Action| match action {
+            Action::Create => *stage = Stage::Blank,
+            Action::Configure => *is_configured = *stage == Stage::Blank,
+            Action::Copy => *stage = Stage::HalfWritten,
+        };
+        let invariant = |it: &(Stage, bool)| assert_ne!(*it, (Stage::HalfWritten, false));
+        let end = after_every_step(
+            &(Stage::LacksVolumes, false),
+            |it| plan(it.0, true),
+            apply,
+            invariant,
+        );
+        assert_eq!(end, (Stage::HalfWritten, true));
+    }
+}

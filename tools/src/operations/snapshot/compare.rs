@@ -1,0 +1,127 @@
+//! Compares the chunks of a volume with the other host's copy, by digests. Holes cost nothing.
+
+use std::ops::Range;
+use std::sync::mpsc::sync_channel;
+use std::thread;
+
+use replicator::admin::{ContentQuery, ErrorReport};
+use twinblk::host::image::{CHUNK_LEN, coalesce};
+
+use super::query;
+use crate::context::Context;
+
+const CHUNK: u64 = CHUNK_LEN as u64;
+
+/// The chunks of a volume in which any of its copies may have data.
+pub(super) struct Chunks(Vec<Range<u64>>);
+
+impl Chunks {
+    pub(super) fn covering(mut extents: Vec<Range<u64>>, size: u64) -> Self {
+        extents.retain(|it| it.start < it.end.min(size));
+        extents.sort_unstable_by_key(|it| it.start);
+        let outward = |it: Range<u64>| {
+            it.start / CHUNK * CHUNK..it.end.min(size).next_multiple_of(CHUNK).min(size)
+        };
+        Self(coalesce(extents.into_iter().map(outward)))
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        bytes(&self.0)
+    }
+
+    pub(super) fn offsets(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().flat_map(|it| it.clone().step_by(CHUNK_LEN))
+    }
+}
+
+pub(super) fn bytes(extents: &[Range<u64>]) -> u64 {
+    extents
+        .iter()
+        .map(|it| it.end.saturating_sub(it.start))
+        .fold(0, u64::saturating_add)
+}
+
+/// A volume in the replica or in a snapshot of one node.
+#[derive(Clone, Copy)]
+pub(super) struct NodeVolume<'a> {
+    pub(super) context: &'a Context,
+    pub(super) node: &'a str,
+    pub(super) resource: &'a str,
+    pub(super) snapshot: Option<&'a str>,
+    pub(super) volume: u16,
+}
+
+/// What a node says about a chunk.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Remote {
+    Digest(String),
+    Unreadable,
+    /// The node is away, too old, or has no current copy.
+    Unknown,
+}
+
+impl NodeVolume<'_> {
+    pub(super) fn extents(self) -> Result<Vec<Range<u64>>, ErrorReport> {
+        let (snapshot, volume) = (self.snapshot.map(str::to_owned), self.volume);
+        let asked = ContentQuery::Extents { snapshot, volume };
+        Ok(query(self.context, Some(self.node), self.resource, asked)?.extents)
+    }
+
+    fn digests(self, offsets: Vec<u64>) -> Option<Vec<Option<String>>> {
+        let (snapshot, volume, count) =
+            (self.snapshot.map(str::to_owned), self.volume, offsets.len());
+        let asked = ContentQuery::Digests {
+            snapshot,
+            volume,
+            offsets,
+        };
+        let report = query(self.context, Some(self.node), self.resource, asked).ok()?;
+        Some(report.digests).filter(|it| it.len() == count)
+    }
+}
+
+/// Visits the chunks in order. `other` reads ahead meanwhile, so it has read each chunk before its visit.
+pub(super) fn each_chunk<E>(
+    chunks: &Chunks,
+    other: Option<NodeVolume<'_>>,
+    mut visit: impl FnMut(u64, Remote) -> Result<(), E>,
+) -> Result<(), E> {
+    thread::scope(|scope| {
+        let (sender, batches) = sync_channel(1);
+        scope.spawn(move || {
+            let mut offsets = chunks.offsets().peekable();
+            while offsets.peek().is_some() {
+                let batch = offsets.by_ref().take(ContentQuery::DIGESTS_MAX).collect();
+                sender.send(other?.digests(batch)?).ok()?;
+            }
+            Some(())
+        });
+        let mut digests = batches
+            .into_iter()
+            .flatten()
+            .map(|it| it.map_or(Remote::Unreadable, Remote::Digest));
+        chunks
+            .offsets()
+            .try_for_each(|offset| visit(offset, digests.next().unwrap_or(Remote::Unknown)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn exactly_the_chunks_with_data_are_visited_once(
+            runs in prop::collection::vec((0..40 * CHUNK, 1..3 * CHUNK), 0..12),
+            size in 1..40 * CHUNK,
+        ) {
+            let extents: Vec<_> = runs.iter().map(|&(start, len)| start..start + len).collect();
+            let has_data = |at: &u64| extents.iter().any(|it| it.start < size.min(at + CHUNK) && *at < it.end);
+            let expected: Vec<_> = (0..size).step_by(CHUNK_LEN).filter(has_data).collect();
+            prop_assert_eq!(Vec::from_iter(Chunks::covering(extents, size).offsets()), expected);
+        }
+    }
+}

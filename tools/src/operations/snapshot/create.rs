@@ -1,0 +1,91 @@
+//! Has the Primary take a snapshot that holds what the guest would have read.
+
+use replicator::admin::{
+    ErrorId, ErrorReport, NOT_FROZEN, NewSnapshot, Response, SnapshotHosts, SnapshotStep,
+};
+
+use super::scrub::{self, Verdict};
+use super::{Listing, Nodes, ask, list, remove, remove_on};
+use crate::context::Context;
+
+/// Takes a snapshot, and returns its copies.
+pub(crate) fn create(
+    context: &Context,
+    resource: &str,
+    new: NewSnapshot,
+) -> Result<Listing, ErrorReport> {
+    let nodes = Nodes::of(context, resource)?;
+    if !nodes.has_checksums() {
+        return take(context, resource, &nodes, new);
+    }
+    // The second copy serves only to check the first.
+    let is_extra = matches!(new.hosts, SnapshotHosts::Only(_));
+    let both = NewSnapshot {
+        hosts: if is_extra {
+            SnapshotHosts::UpToDate
+        } else {
+            new.hosts.clone()
+        },
+        ..new.clone()
+    };
+    for is_repaired in [false, true] {
+        if is_repaired {
+            scrub::repair_replicas(context, resource, &nodes)?;
+        }
+        let mut listing = take(context, resource, &nodes, both.clone())?;
+        let Some(own) = listing.local(&new.name) else {
+            if !is_extra {
+                return Ok(listing);
+            }
+            // The narrower request says why this host has no copy.
+            remove(context, resource, &new.name)?;
+            take(context, resource, &nodes, new.clone())?;
+            remove(context, resource, &new.name)?;
+            continue;
+        };
+        let is_good =
+            scrub::compare_copies(context, resource, own, &listing).and_then(
+                |verdict| match verdict {
+                    Verdict::Equal => Ok(true),
+                    Verdict::Differs { .. } => Ok(false),
+                    Verdict::Unknown if nodes.is_mirrored() => Ok(is_repaired),
+                    Verdict::Unknown => {
+                        scrub::check_live_volumes(context, resource, own).map(|()| true)
+                    }
+                },
+            );
+        if matches!(is_good, Ok(true)) {
+            for (node, _) in listing
+                .copies
+                .extract_if(.., |it| is_extra && it.0 != listing.here)
+            {
+                remove_on(context, resource, &new.name, &node)
+                    .unwrap_or_else(|it| context.tell_warning(&it));
+            }
+            return Ok(listing);
+        }
+        is_good.and(remove(context, resource, &new.name))?;
+    }
+    Err(scrub::not_repaired(resource))
+}
+
+fn take(
+    context: &Context,
+    resource: &str,
+    nodes: &Nodes,
+    new: NewSnapshot,
+) -> Result<Listing, ErrorReport> {
+    let (name, step) = (new.name.clone(), SnapshotStep::Create(new));
+    if let Response::Done { message, .. } = ask(context, nodes.primary.as_deref(), resource, step)?
+    {
+        context.tell(&format!("{resource}: {message}"));
+    }
+    let mut listing = list(context, resource)?;
+    listing.copies.retain(|(_, it)| it.name == name);
+    Ok(listing)
+}
+
+/// Whether a snapshot without a freeze could succeed.
+pub(crate) fn is_freeze_failure(report: &ErrorReport) -> bool {
+    report.id == ErrorId::SnapshotFailed.code() && report.what.ends_with(NOT_FROZEN)
+}

@@ -1,0 +1,69 @@
+//! The data nodes of a resource, and the state of their replicas as this host knows it.
+
+use replicator::admin::{ErrorReport, PeerVolumeStatus, ResourceStatus};
+use replicator::types::{DiskState, Role};
+
+use crate::client::orders::{self, unexpected};
+use crate::context::Context;
+
+pub(crate) struct Nodes {
+    /// The one whose daemon answers here comes first.
+    pub(super) names: Vec<String>,
+    pub(super) primary: Option<String>,
+    pub(super) status: ResourceStatus,
+}
+
+impl Nodes {
+    pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
+        let here = Context {
+            node: None,
+            ..context.clone()
+        };
+        let status = orders::snapshot(&here, Some(resource))?;
+        let known = status.resources.first().ok_or_else(unexpected)?;
+        let peers = known.peers.iter();
+        let mut roles = vec![(&status.node, known.role == Some(Role::Primary))];
+        roles.extend(peers.map(|it| (&it.node, it.role == Role::Primary)));
+        let primary = roles.iter().find(|(_, is_primary)| *is_primary);
+        let primary = primary.map(|(node, _)| (*node).clone());
+        // A resource that is down shows no peer.
+        let usable = context.load_usable().ok();
+        let config = usable.as_ref().map(|it| &it.checked.config);
+        let own = config
+            .and_then(|it| it.node_id(&status.node))
+            .filter(|it| it.is_data());
+        let configured = config.zip(own).map(|(it, own)| it.node_name(own.peer()));
+        let peer = known
+            .peers
+            .first()
+            .map(|it| it.node.as_str())
+            .or(configured);
+        let names = [status.node.as_str()].into_iter().chain(peer);
+        Ok(Self {
+            names: names.map(str::to_owned).collect(),
+            primary,
+            status: known.clone(),
+        })
+    }
+
+    pub(super) fn has_checksums(&self) -> bool {
+        self.status.volumes.iter().any(|it| it.integrity)
+    }
+
+    /// Whether both replicas are up to date, and not known to differ.
+    pub(super) fn is_mirrored(&self) -> bool {
+        let own = self.status.volumes.first().and_then(|it| it.disk);
+        [own, self.peer().map(|it| it.disk)] == [Some(DiskState::UpToDate); 2]
+            && !self.has_differences()
+    }
+
+    pub(super) fn has_differences(&self) -> bool {
+        self.peer()
+            .and_then(|it| it.last_verify.as_ref())
+            .is_some_and(|it| it.unrepaired_bytes() > 0)
+    }
+
+    fn peer(&self) -> Option<&PeerVolumeStatus> {
+        self.status.peers.first()?.volumes.first()
+    }
+}

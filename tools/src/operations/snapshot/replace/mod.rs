@@ -1,0 +1,284 @@
+//! Replaces the content of a resource through its NBD export, so that both replicas get it.
+//!
+//! ```text
+//! target (survey) → plan → space → lock → marker → copy → the guest's state → first sector → unlock
+//! ```
+//!
+//! Invariant: the content is the old one or the new one, unless a volume begins with the marker; and while a replica may
+//! have the marker, an operation locks it.
+
+mod copy;
+mod plan;
+mod space;
+mod target;
+
+use std::{fs, io};
+
+use replicator::admin::text::size;
+use replicator::admin::{ContentOrigin, ErrorId, ErrorReport, GuestStateReport, SnapshotStep};
+use replicator::types::DiskState;
+use twinblk::config::size_text;
+use twinblk::host::files;
+use twinblk::host::image::chunk_len;
+
+use self::copy::{BLOCK_LEN, Tally, VolumeCopy};
+use self::plan::Step;
+pub(crate) use self::plan::{Facts, Pair, Plan, Refusal, plan};
+pub(crate) use self::target::Target;
+use super::reservation::{SECTOR_LEN, marker};
+use super::{Source, scrub};
+use crate::client::nbd::Nbd;
+use crate::context::Failure;
+use crate::operations::task::{self, Executed};
+
+/// A plan, and what it takes to carry it out.
+pub(crate) struct Replacement<'a> {
+    pub(crate) target: &'a Target<'a>,
+    pub(crate) plan: Plan,
+    pub(crate) source: &'a dyn Source,
+    pub(crate) origin: ContentOrigin,
+}
+
+/// A step with its line.
+struct Described(Step, String);
+
+impl task::Step for Described {
+    fn describe(&self) -> String {
+        self.1.clone()
+    }
+}
+
+impl Replacement<'_> {
+    /// `loss`, and what else the operator accepts.
+    pub(crate) fn summary(&self, loss: String) -> String {
+        let service = self
+            .target
+            .has_service()
+            .then(|| "its service is stopped meanwhile".to_owned());
+        Vec::from_iter([loss].into_iter().chain(service).chain(self.left_out())).join("; ")
+    }
+
+    fn left_out(&self) -> impl Iterator<Item = String> {
+        let name = self.target.name;
+        let removed = self.plan.removed.iter().map(move |it| {
+            format!("the saved volume {it} is left out, since {name} no longer has that volume")
+        });
+        removed.chain(
+            self.plan
+                .untouched
+                .iter()
+                .map(move |it| format!("{name}/{it} keeps its present data")),
+        )
+    }
+
+    /// Carries the plan out and prints `result`; for `-n`, prints the plan under its `summary`.
+    pub(crate) fn run(
+        &self,
+        guest: Option<&GuestStateReport>,
+        summary: &str,
+        result: &str,
+    ) -> Result<Executed, Failure> {
+        let Target {
+            context,
+            task,
+            name,
+            ..
+        } = *self.target;
+        if !context.dry_run {
+            space::check(self, self.target.reservation()?)?;
+        }
+        let describe = |step| {
+            let text = match &step {
+                Step::Lock(_) => summary.to_owned(),
+                Step::Write(it) => format!(
+                    "{name}/{}: write what differs from the saved volume {}",
+                    it.target, it.saved.volume
+                ),
+                _ => String::new(),
+            };
+            Described(step, text)
+        };
+        let steps: Vec<_> = self.plan.steps().into_iter().map(describe).collect();
+        let mut tally = Tally::default();
+        let executed = task.execute(&steps, |it| {
+            Ok(self
+                .carry_out(&it.0, guest, &mut tally)
+                .map_err(|it| self.advise(it))?)
+        })?;
+        if executed == Executed::Done {
+            self.conclude(tally, result);
+        }
+        Ok(executed)
+    }
+
+    fn carry_out(
+        &self,
+        step: &Step,
+        guest: Option<&GuestStateReport>,
+        tally: &mut Tally,
+    ) -> Result<(), ErrorReport> {
+        let reservation = self.target.reservation()?;
+        match *step {
+            Step::Lock(ref volumes) => self.lock(volumes, guest),
+            Step::Mark(pair) => mark(reservation.open_for_writing(pair.target)?)
+                .map_err(|it| reservation.failed(it)),
+            Step::Write(pair) => VolumeCopy {
+                replacement: self,
+                reservation,
+                pair,
+            }
+            .write(tally),
+            Step::RestoreGuest => self.restore_guest(guest),
+            Step::Unmark(pair) => {
+                let mut chunk = vec![0; chunk_len(0, pair.saved.size)];
+                self.source.open(pair.index)?(0, &mut chunk)?;
+                chunk.resize(BLOCK_LEN, 0);
+                let mut nbd = reservation.open_for_writing(pair.target)?;
+                nbd.write_at(0, &chunk)
+                    .and_then(|()| nbd.drain())
+                    .map_err(|it| reservation.failed(it))
+            }
+            Step::Unlock => unlock(self.target),
+        }
+    }
+
+    fn lock(&self, volumes: &[u16], guest: Option<&GuestStateReport>) -> Result<(), ErrorReport> {
+        let reservation = self.target.reservation()?;
+        let resumes = reservation.is_half_written();
+        let begin = SnapshotStep::Begin {
+            origin: self.origin.clone(),
+            resumes,
+            has_guest_files: guest.is_some_and(|it| it.nvram.is_some() || it.tpm.is_some()),
+        };
+        let locked = self
+            .target
+            .task
+            .set_incomplete(volumes)
+            .and_then(|()| reservation.ask(begin));
+        if locked.is_err() && !resumes {
+            // Failing that, the daemon finds no marker, and unlocks it.
+            unlock(self.target).ok();
+        }
+        locked
+    }
+
+    /// The state is too long for a request, so the daemon gets it in a file.
+    fn restore_guest(&self, state: Option<&GuestStateReport>) -> Result<(), ErrorReport> {
+        let reservation = self.target.reservation()?;
+        let path = self
+            .target
+            .context
+            .run_dir
+            .join(format!("{}.guest-state", self.target.name));
+        let write = |state| -> io::Result<_> {
+            files::replace_private(&path, serde_json::to_vec(state)?)?;
+            Ok(std::path::absolute(&path)?.display().to_string())
+        };
+        let file = state
+            .map(write)
+            .transpose()
+            .map_err(|error| reservation.failed(format!("{}: {error}", path.display())));
+        let restored = file.and_then(|file| reservation.ask(SnapshotStep::RestoreGuest { file }));
+        fs::remove_file(&path).ok();
+        restored
+    }
+
+    fn advise(&self, report: ErrorReport) -> ErrorReport {
+        let next = match &self.origin {
+            _ if self.target.task.incomplete().is_empty() => return report,
+            ContentOrigin::Snapshot { .. } => {
+                "the Primary finishes the rollback automatically".to_owned()
+            }
+            ContentOrigin::External { command } => format!("to finish, on the Primary: {command}"),
+        };
+        report.next(format!(
+            "{} may be half written, and is locked then; {next}",
+            self.target.name
+        ))
+    }
+
+    fn conclude(&self, tally: Tally, result: &str) {
+        let Target {
+            context,
+            name,
+            ref nodes,
+            ..
+        } = *self.target;
+        let mut parts = vec![
+            result.to_owned(),
+            format!("{} differed", size(tally.differing)),
+        ];
+        if tally.diverged > 0 {
+            parts.push(format!(
+                "{} were rewritten, since the replicas differed there",
+                size(tally.diverged)
+            ));
+        }
+        parts.extend(self.left_out());
+        if tally.is_peer_unchecked {
+            let here = &nodes.names[0];
+            parts.push(format!("the other replica was not compared; once it is in sync: twinadm verify {name} --repair --keep {here}"));
+        } else if nodes.has_differences() && scrub::start_verify(context, name).is_ok() {
+            parts.push("a verify has begun, which ends W0140 if nothing differs".to_owned());
+        }
+        context.tell_result(&parts.join("; "));
+    }
+}
+
+/// Writes the marker's whole block, since the daemon cannot write a part of a block that is unreadable.
+fn mark(mut nbd: Nbd) -> io::Result<()> {
+    let mut block = [0; BLOCK_LEN];
+    nbd.try_read_at(0, &mut block)?.ok();
+    block[..SECTOR_LEN].copy_from_slice(&marker());
+    nbd.write_at(0, &block)?;
+    nbd.drain()
+}
+
+/// Admits guests again to a resource that has no marker.
+pub(super) fn unlock(target: &Target<'_>) -> Result<(), ErrorReport> {
+    let reservation = target.reservation()?;
+    reservation.ask(SnapshotStep::Sync)?;
+    target.task.set_incomplete(&[])?;
+    reservation.ask(SnapshotStep::End)
+}
+
+impl Refusal {
+    /// `source` names the snapshot or backup; `target` is `None` if there is no resource `name`.
+    pub(crate) fn report(
+        &self,
+        id: ErrorId,
+        source: &str,
+        name: &str,
+        target: Option<&Target<'_>>,
+    ) -> ErrorReport {
+        let report =
+            |why: &str| ErrorReport::new(id, format!("{source} does not fit into {name}"), why);
+        let make_room = |pair: &Pair| {
+            let (volume, size) = (pair.target, size_text(pair.saved.size));
+            match target
+                .iter()
+                .flat_map(|it| &it.status().volumes)
+                .find(|it| it.volume == volume)
+            {
+                // It is in the files, but not part of the resource.
+                Some(it) if it.disk == Some(DiskState::Attaching) => {
+                    format!("twinadm volume add {name}/{volume}")
+                }
+                Some(_) => format!("twinadm resize {name}/{volume} --size {size} --extend"),
+                None if volume == 0 => format!("twinadm create {name} --size {size}"),
+                None => format!("twinadm volume add {name}/{volume} --size {size}"),
+            }
+        };
+        match self {
+            Self::NotSaved(volume) => report(&format!("it has no volume {volume}")).next("choose one of its volumes"),
+            Self::TargetTwice(volume) => report(&format!("{name}/{volume} is chosen twice")).next("name each volume once"),
+            Self::StaysIncomplete(volume) => report(&format!("{name}/{volume} is half written, and would stay so"))
+                .next("first finish the command that was interrupted: twinadm tasks")
+                .next("or use a snapshot or backup with that volume; restore's --volume FROM:TO puts any other into it"),
+            Self::NoRoom(pairs) => {
+                let why = target.map_or("there is no such resource", |_| "a volume is missing, or smaller than the saved one");
+                pairs.iter().map(make_room).fold(report(why), ErrorReport::next)
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The sole use of a resource, and the marker by which its data say that they are half written.
+
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::{ContentOrigin, ErrorId, ErrorReport, SnapshotReport, SnapshotStep};
+
+use super::{ask, begin, show};
+use crate::client::Conversation;
+use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
+use crate::context::Context;
+use crate::context::clock::{Deadline, pause};
+
+/// A disk writes this much atomically.
+pub(super) const SECTOR_LEN: usize = 512;
+
+/// How long to wait for the daemon to end a reservation.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The first sector of the first volume that is being replaced. No firmware boots from it.
+pub(super) fn marker() -> [u8; SECTOR_LEN] {
+    const TEXT: &[u8] = b"twinblk: this volume is half written by a rollback or a restore\n";
+    std::array::from_fn(|at| TEXT[at % TEXT.len()])
+}
+
+/// While this value lives, the resource's guest stays off, and no other process can use it.
+pub(crate) struct Reservation {
+    context: Context,
+    resource: String,
+    report: SnapshotReport,
+    is_half_written: bool,
+    connection: Option<Conversation>,
+}
+
+impl Reservation {
+    /// Refuses unless this host is Primary, and nothing uses the resource. A rollback or restore stops its service.
+    pub(crate) fn take(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
+        let mut connection = begin(context, None, resource, SnapshotStep::Reserve)?;
+        connection.next_answer()?;
+        let mut reservation = Self {
+            context: context.clone(),
+            resource: resource.to_owned(),
+            report: show(context, resource)?,
+            is_half_written: false,
+            connection: Some(connection),
+        };
+        reservation.is_half_written = reservation.has_marker()?;
+        Ok(reservation)
+    }
+
+    fn has_marker(&self) -> Result<bool, ErrorReport> {
+        for (volume, _) in self.volumes() {
+            let mut sector = [0; SECTOR_LEN];
+            let read = self
+                .open(*volume)?
+                .try_read_at(0, &mut sector)
+                .map_err(|it| self.failed(it))?;
+            // A restore must be able to overwrite a bad sector, so then the record decides.
+            if read.map_or(self.origin().is_some(), |()| sector == marker()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Number and bytes of each volume.
+    pub(crate) fn volumes(&self) -> &[(u16, u64)] {
+        &self.report.sizes
+    }
+
+    pub(crate) fn open(&self, volume: u16) -> Result<Nbd, ErrorReport> {
+        let export = format!("{}/{volume}", self.resource);
+        Nbd::connect(Path::new(&self.report.nbd_socket), &export, REPLY_TIMEOUT)
+            .map_err(|it| self.failed(it))
+    }
+
+    /// Opens a volume once all earlier writes are durable on both replicas. The sync comes second, since it also proves
+    /// that the daemon behind this connection still knows the reservation.
+    pub(super) fn open_for_writing(&self, volume: u16) -> Result<Nbd, ErrorReport> {
+        let nbd = self.open(volume)?;
+        self.ask(SnapshotStep::Sync).map(|()| nbd)
+    }
+
+    /// Whether a replacement was interrupted.
+    pub(crate) fn is_half_written(&self) -> bool {
+        self.is_half_written
+    }
+
+    /// Where the operation that has locked the resource takes its content from.
+    pub(super) fn origin(&self) -> Option<&ContentOrigin> {
+        self.report.replacement.as_ref().map(|it| &it.origin)
+    }
+
+    pub(super) fn ask(&self, step: SnapshotStep) -> Result<(), ErrorReport> {
+        ask(&self.context, None, &self.resource, step).map(drop)
+    }
+
+    pub(super) fn failed(&self, why: impl ToString) -> ErrorReport {
+        let what = format!("the content of {} cannot be read or written", self.resource);
+        ErrorReport::new(ErrorId::SnapshotFailed, what, why.to_string())
+    }
+}
+
+impl Drop for Reservation {
+    /// Waits for the end of the reservation, since the next command may start the guest.
+    fn drop(&mut self) {
+        self.connection = None;
+        let deadline = Deadline::after(Some(RELEASE_TIMEOUT));
+        let is_own = |it: SnapshotReport| it.writer.is_some() && it.writer == self.report.writer;
+        while !deadline.is_over() && show(&self.context, &self.resource).is_ok_and(is_own) {
+            pause(Duration::from_millis(20));
+        }
+    }
+}

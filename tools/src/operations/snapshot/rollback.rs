@@ -1,0 +1,187 @@
+//! `snapshot rollback`, and the Primary's recovery of an interrupted rollback or restore.
+
+use std::collections::BTreeSet;
+
+use super::storage::FULL_PERCENT;
+use replicator::admin::{
+    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, SnapshotKind,
+    SnapshotState, exit, rfc3339_seconds,
+};
+
+use super::replace::{Replacement, Target, plan, unlock};
+use super::{Listing, guest_state, list, scrub, show};
+use crate::cli::{self, SnapshotName};
+use crate::context::{Context, Failure};
+use crate::operations::task::{self, Intent};
+
+pub(super) fn rollback(
+    context: &Context,
+    arguments: &cli::SnapshotRollback,
+) -> Result<u8, Failure> {
+    let SnapshotName { resource, name } = &arguments.snapshot;
+    let intent = Intent::new(OperationKind::Rollback, resource)
+        .subject(name)
+        .command(["snapshot", "rollback", resource, name]);
+    task::run(context, intent, |task| {
+        let target = Target::survey(context, task, resource)?;
+        roll_back(&target, name, arguments.yes_lose.as_deref())
+    })
+}
+
+fn roll_back(target: &Target<'_>, name: &str, consent: Option<&str>) -> Result<u8, Failure> {
+    let (context, resource) = (target.context, target.name);
+    let listing = target
+        .listing
+        .clone()
+        .map_or_else(|| list(context, resource), Ok)?;
+    let info = listing.usable(resource, name)?;
+    // A resource that is half written needs any way forward that there is.
+    let is_locked = show(context, resource)?.replacement.is_some();
+    if !is_locked {
+        check_rollback(resource, info, &listing)?;
+    }
+    let plan = plan(&target.facts(info)?).map_err(|it| {
+        it.report(
+            ErrorId::NotReplaced,
+            &format!("the snapshot {name}"),
+            resource,
+            Some(target),
+        )
+    })?;
+    let origin = ContentOrigin::Snapshot {
+        name: name.to_owned(),
+    };
+    let replacement = Replacement {
+        target,
+        plan,
+        source: info,
+        origin,
+    };
+    let loss = replacement.summary(loss_of(resource, info, &listing));
+    let mut guest = None;
+    if !context.dry_run {
+        target.confirm(consent, &loss)?;
+        // The question may have been open for long.
+        if consent.is_none() && !is_locked {
+            check_rollback(resource, info, &list(context, resource)?)?;
+        }
+        if target.nodes.has_checksums() {
+            scrub::check_copies(context, resource, info, &listing)?;
+        }
+        guest = guest_state(context, resource, name)?;
+    }
+    let mut result = format!("{resource}: rolled back to {name}");
+    if guest
+        .as_ref()
+        .is_some_and(|it| it.nvram.is_some() || it.tpm.is_some())
+    {
+        result += ", with the guest's UEFI variables and TPM state";
+    }
+    let summary = format!("{resource}: roll back to {name}; {loss}");
+    replacement
+        .run(guest.as_ref(), &summary, &result)
+        .map(super::exit_code)
+}
+
+/// Unlocks the resource if nothing is half written, and otherwise finishes the operation if it is a rollback.
+pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
+    finish(context, &operation.resource, Intent::recovery(operation))
+}
+
+/// [`recover`], as a daemon of version 0.2.0 asks for it.
+pub(super) fn recover_resource(context: &Context, resource: &str) -> Result<u8, Failure> {
+    let unfinished = task::unfinished(context).unwrap_or_default();
+    match unfinished
+        .iter()
+        .rfind(|it| it.resource == resource && !it.incomplete.is_empty())
+    {
+        Some(operation) => recover(context, operation),
+        None if show(context, resource)?.replacement.is_none() => Ok(exit::OK),
+        None => finish(
+            context,
+            resource,
+            Intent::new(OperationKind::Rollback, resource),
+        ),
+    }
+}
+
+fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failure> {
+    task::run(context, intent, |task| {
+        let target = Target::survey(context, task, resource)?;
+        let reservation = target.reservation()?;
+        match reservation.origin() {
+            Some(_) if !reservation.is_half_written() => unlock(&target)?,
+            Some(ContentOrigin::Snapshot { name }) => {
+                return roll_back(&target, name, Some(resource));
+            }
+            // Only an operator can provide a backup again.
+            Some(ContentOrigin::External { .. }) | None => {}
+        }
+        Ok(exit::OK)
+    })
+}
+
+/// What a rollback gives up, for people.
+fn loss_of(resource: &str, info: &SnapshotInfo, listing: &Listing) -> String {
+    let since = rfc3339_seconds(info.unix_millis);
+    let mut loss = format!("everything written to {resource} since {since} is lost, on both hosts");
+    let others = listing.copies.iter().map(|(_, it)| it);
+    let at_risk: BTreeSet<_> = others
+        .filter(|it| it.id != info.id && it.state.is_usable())
+        .filter(|it| it.volumes.iter().any(|it| it.kind == SnapshotKind::Thick))
+        .map(|it| it.name.as_str())
+        .collect();
+    if !at_risk.is_empty() {
+        let names = Vec::from_iter(at_risk).join(", ");
+        loss += &format!(
+            "; the writes may overflow the thick snapshots {names}, unless you extend them first"
+        );
+    }
+    if listing.lacks_guest_state(info) {
+        loss += "; UEFI variables and TPM state are not rolled back, since only the other host's copy has them";
+    }
+    loss
+}
+
+/// Refuses unless either host could finish the rollback.
+fn check_rollback(
+    resource: &str,
+    info: &SnapshotInfo,
+    listing: &Listing,
+) -> Result<(), ErrorReport> {
+    let name = &info.name;
+    let refused = |why: String| {
+        let what = format!("{resource} is not rolled back to {name}");
+        ErrorReport::new(ErrorId::NotReplaced, what, why)
+    };
+    if let Some(node) = listing.away.first() {
+        return Err(
+            refused(format!("{node} is away, or its daemon is too old")).next(format!(
+                "bring {node} back, then: twinadm wait-sync {resource}"
+            )),
+        );
+    }
+    // The marker and a resync take space from a thick snapshot, and all writes may take some from a pool.
+    for (node, copy) in listing.named(name).filter(|(_, it)| it.state.is_usable()) {
+        let full = copy.volumes.iter().find(|it| match it.kind {
+            SnapshotKind::Reflink => copy.state == SnapshotState::Filling,
+            _ => it.used_percent >= Some(FULL_PERCENT),
+        });
+        if let Some(full) = full {
+            let why = format!(
+                "{} on {node} has hardly any space left, and could fail halfway",
+                full.path
+            );
+            return Err(refused(why).next(format!(
+                "on {node}: extend it, its thin pool or its filesystem"
+            )));
+        }
+    }
+    if listing.twin(info).is_some() {
+        return Ok(());
+    }
+    let why = "the other host has no usable copy of it, and could not finish the rollback";
+    let clone =
+        format!("to get its data as a new resource: twinadm snapshot clone {resource} {name} NEW");
+    Err(refused(why.to_owned()).next(clone))
+}

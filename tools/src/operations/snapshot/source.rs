@@ -1,0 +1,70 @@
+//! Where the new content of a resource comes from: a snapshot, or a backup.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use replicator::admin::{ErrorId, ErrorReport, SnapshotInfo, SnapshotVolume};
+use twinblk::host::image::RawImage;
+
+/// A volume as a snapshot or a backup has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SavedVolume {
+    pub(crate) volume: u16,
+    pub(crate) size: u64,
+    /// With a greater [generation](replicator::admin::Generations), its number means another volume.
+    pub(crate) generation: u64,
+}
+
+/// Fills a buffer with the chunk at an offset. Offsets ascend.
+pub(crate) type ReadChunk<'a> = Box<dyn FnMut(u64, &mut [u8]) -> Result<(), ErrorReport> + 'a>;
+
+/// Saved volumes. `index` counts in [`Source::volumes`]; only one is open at a time.
+pub(crate) trait Source {
+    fn volumes(&self) -> Vec<SavedVolume>;
+
+    /// Ascending byte ranges, outside of which the volume is zero.
+    fn extents(&self, index: usize) -> Result<Vec<Range<u64>>, ErrorReport>;
+
+    fn open(&self, index: usize) -> Result<ReadChunk<'_>, ErrorReport>;
+}
+
+impl Source for SnapshotInfo {
+    fn volumes(&self) -> Vec<SavedVolume> {
+        let saved = |it: &SnapshotVolume| SavedVolume {
+            volume: it.volume,
+            size: it.size_bytes,
+            generation: self.unix_millis,
+        };
+        self.volumes.iter().map(saved).collect()
+    }
+
+    fn extents(&self, index: usize) -> Result<Vec<Range<u64>>, ErrorReport> {
+        Ok(open_copy(&self.volumes[index])?.extents())
+    }
+
+    fn open(&self, index: usize) -> Result<ReadChunk<'_>, ErrorReport> {
+        let own = &self.volumes[index];
+        let mut image = open_copy(own)?;
+        Ok(Box::new(move |offset, buffer| {
+            let chunk = image
+                .read_chunk(offset)
+                .map_err(|it| unreadable(&own.path, &it))?;
+            buffer.copy_from_slice(chunk);
+            Ok(())
+        }))
+    }
+}
+
+pub(super) fn open_copy(volume: &SnapshotVolume) -> Result<RawImage, ErrorReport> {
+    RawImage::open(Path::new(&volume.path), volume.size_bytes)
+        .map_err(|it| unreadable(&volume.path, &it))
+}
+
+pub(super) fn unreadable(what: &str, error: &io::Error) -> ErrorReport {
+    ErrorReport::new(
+        ErrorId::SnapshotFailed,
+        format!("{what} cannot be read"),
+        error.to_string(),
+    )
+}
