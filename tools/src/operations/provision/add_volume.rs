@@ -9,7 +9,7 @@ use replicator::types::{NodeId, VolumeId};
 use twinblk::config::size_text;
 
 use super::lines_of;
-use super::mirrored::{Mirrored, put_done};
+use super::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use super::new_volumes::read;
 use super::pool::{self, Place};
 use super::volume_plan::{self, AddStep};
@@ -19,9 +19,6 @@ use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table, per_node};
 use crate::operations::task::{self, Executed, Intent, Task};
-
-/// In the record: the number of the volume, which may have joined.
-const JOINING: &str = "joining";
 
 /// Adds a volume to a resource that is served.
 ///
@@ -59,8 +56,8 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Resul
             .or(interrupted_volume(task, &mirrored, size)?);
         let addition = Addition::of(&mirrored, &arguments, size)?;
         let executed = task.execute(&addition.plan(context)?, |(step, _)| {
-            if *step == AddStep::Join {
-                task.set_data(JOINING, &addition.volume.0)?;
+            if *step == AddStep::WriteFiles {
+                task.set_data(VOLUME_KEY, &addition.volume.0)?;
             }
             Ok(addition.carry_out(context, *step)?)
         })?;
@@ -83,7 +80,7 @@ fn interrupted_volume(
     size: u64,
 ) -> Result<Option<u16>, ErrorReport> {
     Ok(task
-        .data(JOINING)?
+        .data(VOLUME_KEY)?
         .filter(|it| mirrored.size_of(VolumeId(*it)) == size))
 }
 

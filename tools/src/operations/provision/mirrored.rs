@@ -29,6 +29,9 @@ use crate::operations::config::edit::{ConfigFile, Table};
 /// How long the Secondary may take to hear of the Primary's view, which every beacon repeats.
 const AGREE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// In the record: the number of the volume, from the first change of the files on. A failure then leaves work to resume.
+pub(crate) const VOLUME_KEY: &str = "volume";
+
 /// The resource as its files and both daemons have it.
 pub(crate) struct Mirrored {
     pub(crate) config: Config,

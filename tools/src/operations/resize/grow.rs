@@ -11,7 +11,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
-use crate::operations::provision::mirrored::{Mirrored, put_done};
+use crate::operations::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use crate::operations::provision::volume_plan::{self, GrowStep};
 use crate::operations::task::{self, Executed, Intent};
 
@@ -39,6 +39,9 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
         let growth = Growth::new(&mirrored, selector.volume, size)?;
         let mut is_told = false;
         let executed = task.execute(&growth.plan(context)?, |(step, _)| {
+            if *step == GrowStep::WriteFiles {
+                task.set_data(VOLUME_KEY, &growth.volume.0)?;
+            }
             is_told |= growth.carry_out(context, *step)? && *step == GrowStep::RefreshGuest;
             Ok(())
         })?;

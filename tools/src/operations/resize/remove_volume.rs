@@ -11,7 +11,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
-use crate::operations::provision::mirrored::{Mirrored, put_done};
+use crate::operations::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use crate::operations::provision::volume_plan::{self, DeleteStep};
 use crate::operations::task::{self, Executed, Intent, Task};
 
@@ -96,6 +96,9 @@ fn remove_by_tombstone(
     }
     apply::check_resource(context, name)?;
     let executed = task.execute(&steps, |(step, _)| {
+        if *step == DeleteStep::WriteTombstone {
+            task.set_data(VOLUME_KEY, &number)?;
+        }
         Ok(carry_out(context, &mirrored, volume, *step)?)
     })?;
     if let Executed::DryRun(code) = executed {
