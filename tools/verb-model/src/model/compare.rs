@@ -134,6 +134,9 @@ impl World {
 impl Resource {
     fn confirm(&mut self, name: &str, seen: &SeenResource) -> Compared {
         same_content(&format!("{name} as served"), &seen.served, &self.volumes)?;
+        if std::mem::take(&mut self.is_new_clone) {
+            self.priority = seen.files[0].priority;
+        }
         let file = SeenFile {
             blocks: self
                 .volumes

@@ -35,7 +35,9 @@ pub(crate) struct Volume {
 pub(crate) struct Resource {
     pub(crate) volumes: Content,
     pub(crate) snapshots: BTreeMap<String, Snapshot>,
-    pub(crate) priority: Option<u64>,
+    priority: Option<u64>,
+    /// A new clone has the priority in the file of its source, which may be an edit that was never applied.
+    is_new_clone: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,7 +160,10 @@ impl World {
             Verb::Rollback { content, .. } | Verb::Restore { content, .. } => {
                 resource?.put_back(content)
             }
-            Verb::Clone { content, new, .. } => world.create(new, content.values().cloned())?,
+            Verb::Clone { content, new, .. } => {
+                world.create(new, content.values().cloned())?;
+                world.resources.get_mut(new)?.is_new_clone = true;
+            }
             Verb::Backup { full, keep } => {
                 let directory = world.directories.entry(subject.clone()).or_default();
                 directory.backups.push(Backup {
