@@ -133,7 +133,7 @@ PATH=${PATH#*:}
 echo "$4" >> "$here/verbs"
 case "$4 $5" in
   "domfsfreeze web") [ ! -e "$here/fails" ] || { echo "error: a hook has failed" >&2; exit 1; } ;;
-  "domfsthaw web") ;;
+  "domfsthaw web") [ ! -e "$here/hangs" ] ;;
   "dumpxml web") echo "<target name='org.qemu.guest_agent.0' state='connected'/>" ;;
   *) exec virsh "$@" ;;
 esac
@@ -263,7 +263,18 @@ fn a_guest_without_snapshots_is_backed_up_while_it_writes_and_never_suffers() {
     assert_contains!(run(&mut backup(A, &cramped)).exits(4), "--scratch-dir");
     assert_eq!(cluster.attach(A).read(5 << 20, 512).unwrap(), [9; 512]);
 
-    let slow = begin(3, &endless);
+    // The agent confirms the thaw late. Then the guest can move, which ends the backup.
+    fs::rename(bin.join("fails"), bin.join("hangs")).unwrap();
+    let slow = begin(3, &endless[1..]);
+    let owes_thaw = || {
+        cluster
+            .adm(A, &["tasks", "-o", "json"])
+            .stdout
+            .contains("\"thaw\"")
+    };
+    assert!(owes_thaw());
+    fs::remove_file(bin.join("hangs")).unwrap();
+    wait_until("the guest is thawed", LIMIT, || !owes_thaw());
     let moved = cluster.adm(A, &["move", RES, "kvm-b"]);
     assert_contains!(end(slow, Some(Signal::SIGTERM)), "has moved");
     moved.ok();

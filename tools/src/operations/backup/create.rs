@@ -15,7 +15,7 @@ use super::source::{Freeze, Options, can_snapshot};
 use super::trigger::{NotDue, Trigger};
 use super::verifier::{self, Verifier};
 use super::writer::BackupWriter;
-use super::{inspect, schedule};
+use super::{inspect, pull, schedule};
 use crate::cli;
 use crate::client::orders;
 use crate::context::clock::unix_millis;
@@ -254,7 +254,11 @@ impl<'a> Backup<'a> {
 
     fn execute(self, task: &Task, dir: Option<&Directory>) -> Outcome {
         let (mut verifier, mut written) = (dir.map(Verifier::new), None);
-        let executed = task.execute(&self.plan(dir)?, |step| {
+        let may_be_frozen = pull::undo_inherited(self.context, task, &self.status.node)?;
+        let mut steps = self.plan(dir)?;
+        // Only the writing repeats the thaw, so that must not wait for hours. Dropping verifies by itself.
+        steps.retain(|it| !may_be_frozen || !matches!(it, Step::Verify));
+        let executed = task.execute(&steps, |step| {
             let (dir, verifier) = dir.zip(verifier.as_mut()).expect("this is no dry run");
             match step {
                 Step::Verify => self.verify(dir, verifier)?,

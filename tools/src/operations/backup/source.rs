@@ -214,7 +214,7 @@ impl<'a> Snapshots<'a> {
     }
 
     fn pull(&self, status: &Status, guest: (&str, i32), options: Options<'_>) -> Result<Source> {
-        let mut pull = Pull::prepare(
+        let pull = Pull::prepare(
             self.context,
             options.task,
             status,

@@ -4,11 +4,13 @@
 //! this process dies.
 
 use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use replicator::admin::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
 use twinblk::host::libvirt::{AGENT_TIMEOUT, BACKUP_PREFIX, Libvirt};
+use twinblk::host::system_error;
 
 use super::super::digests::checksum;
 use super::super::error::Result;
@@ -16,7 +18,7 @@ use crate::context::clock::pause;
 use crate::context::{Context, Failure};
 use crate::operations::task::{self, Intent, Task};
 
-const THAW_INTERVAL: Duration = Duration::from_secs(5);
+const THAW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Dropping it ends the job.
 pub(super) struct Job {
@@ -24,8 +26,33 @@ pub(super) struct Job {
     pub(super) domain: String,
     /// Begins the names of its files.
     pub(super) name: String,
+    debt: Arc<Mutex<Debt>>,
+}
+
+/// What has to be undone.
+struct Debt {
     task: Task,
+    domain: String,
     may_be_frozen: bool,
+    may_have_job: bool,
+}
+
+impl Debt {
+    fn record(&self) -> Result<()> {
+        let actions = [
+            self.may_be_frozen.then_some(UndoAction::Thaw),
+            self.may_have_job.then_some(UndoAction::Recover),
+        ];
+        let undo = actions
+            .into_iter()
+            .flatten()
+            .map(|it| Undo::new(it, &self.domain));
+        self.task.set_undo(&Vec::from_iter(undo))
+    }
+}
+
+fn locked(debt: &Mutex<Debt>) -> MutexGuard<'_, Debt> {
+    debt.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// `directory` is that of the backups, whose lock keeps the name unique.
@@ -49,39 +76,32 @@ impl Job {
         directory: &Path,
     ) -> Result<Self> {
         let mut inherited = task.previous().into_iter().flat_map(|it| &it.undo);
-        let mut job = Self {
+        let debt = Debt {
+            task: task.clone(),
+            domain: domain.to_owned(),
+            may_be_frozen: inherited.any(|it| it.action == UndoAction::Thaw),
+            may_have_job: false,
+        };
+        let job = Self {
             libvirt: libvirt_of(context, node),
             domain: domain.to_owned(),
             name: name_for(&directory.to_string_lossy()),
-            task: task.clone(),
-            may_be_frozen: inherited.any(|it| it.action == UndoAction::Thaw),
+            debt: Arc::new(Mutex::new(debt)),
         };
-        job.thaw();
         job.libvirt.end_backup(domain, &job.name)?;
+        job.thaw();
         Ok(job)
     }
 
-    fn record(&self, may_run: bool) -> Result<()> {
-        let actions = [
-            self.may_be_frozen.then_some(UndoAction::Thaw),
-            may_run.then_some(UndoAction::Recover),
-        ];
-        self.task.set_undo(&Vec::from_iter(
-            actions
-                .into_iter()
-                .flatten()
-                .map(|it| Undo::new(it, &self.domain)),
-        ))
-    }
-
     /// Does nothing for a guest without an agent.
-    pub(super) fn freeze(&mut self, timeout: Option<Duration>) -> Result<Consistency> {
+    pub(super) fn freeze(&self, timeout: Option<Duration>) -> Result<Consistency> {
         if !self.libvirt.has_agent(&self.domain)? {
             return Ok(Consistency::Crash);
         }
-        let was_frozen = std::mem::replace(&mut self.may_be_frozen, true);
-        self.record(false)
-            .inspect_err(|_| self.may_be_frozen = was_frozen)?;
+        let mut debt = locked(&self.debt);
+        let was_frozen = std::mem::replace(&mut debt.may_be_frozen, true);
+        debt.record()
+            .inspect_err(|_| debt.may_be_frozen = was_frozen)?;
         let Err(error) = self
             .libvirt
             .freeze(&self.domain, timeout.unwrap_or(AGENT_TIMEOUT))
@@ -89,7 +109,7 @@ impl Job {
             return Ok(Consistency::Filesystem);
         };
         // A thaw could spoil the snapshot of whoever has frozen it.
-        self.may_be_frozen = was_frozen || !error.is_refused_by_agent();
+        debt.may_be_frozen = was_frozen || !error.is_refused_by_agent();
         let what = format!("the filesystems of {} cannot be frozen", self.domain);
         Err(
             ErrorReport::new(ErrorId::SnapshotFailed, what, error.to_string()).next(
@@ -99,46 +119,70 @@ impl Job {
     }
 
     /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
-    fn thaw(&mut self) -> bool {
-        self.may_be_frozen = self.may_be_frozen && self.libvirt.thaw(&self.domain).is_err();
-        !self.may_be_frozen
+    fn thaw(&self) -> bool {
+        let mut debt = locked(&self.debt);
+        debt.may_be_frozen = debt.may_be_frozen && self.libvirt.thaw(&self.domain).is_err();
+        !debt.may_be_frozen
     }
 
     /// Begins the job that this file describes.
     pub(super) fn begin(&self, xml: &Path) -> Result<()> {
-        self.record(true)?;
+        let mut debt = locked(&self.debt);
+        debt.may_have_job = true;
+        debt.record()?;
         Ok(self
             .libvirt
-            .begin_backup(&self.domain, xml, self.task.lock_handle())?)
+            .begin_backup(&self.domain, xml, debt.task.lock_handle())?)
     }
 
     /// Returns what is left of `consistency`.
-    pub(super) fn end_freeze(&mut self, consistency: Consistency) -> Result<Consistency> {
-        let consistency = if self.thaw() {
-            consistency
-        } else {
-            Consistency::Crash
-        };
-        if !self.thaw() {
-            // The daemon takes over only when this process ends.
-            let (libvirt, domain) = (self.libvirt.clone(), self.domain.clone());
-            let retry = move || {
-                while libvirt.thaw(&domain).is_err() {
-                    pause(THAW_INTERVAL);
-                }
-            };
-            thread::Builder::new().spawn(retry).ok();
+    pub(super) fn end_freeze(&self, consistency: Consistency) -> Result<Consistency> {
+        if self.thaw() {
+            return locked(&self.debt).record().map(|()| consistency);
         }
-        self.record(true).map(|()| consistency)
+        // The daemon takes over only when this process ends.
+        let (libvirt, domain, debt) = (
+            self.libvirt.clone(),
+            self.domain.clone(),
+            Arc::clone(&self.debt),
+        );
+        let retry = move || {
+            while libvirt.thaw(&domain).is_err() {
+                pause(THAW_INTERVAL);
+            }
+            let mut debt = locked(&debt);
+            debt.may_be_frozen = false;
+            debt.record().ok();
+        };
+        thread::Builder::new()
+            .spawn(retry)
+            .map_err(|error| system_error::without_device("cannot start a thread", &error))?;
+        Ok(Consistency::Crash)
     }
 }
 
 impl Drop for Job {
     fn drop(&mut self) {
+        // First, since nothing watches its scratch files any more, and the agent may hang.
+        let is_ended = self.libvirt.end_backup(&self.domain, &self.name).is_ok();
         self.thaw();
-        let may_run = self.libvirt.end_backup(&self.domain, &self.name).is_err();
-        self.record(may_run).ok();
+        let mut debt = locked(&self.debt);
+        debt.may_have_job = !is_ended;
+        debt.record().ok();
     }
+}
+
+/// The daemon stops undoing what an interrupted backup has left once `task` resumes that, so this comes first. Returns
+/// whether the guest may still be frozen.
+pub(crate) fn undo_inherited(context: &Context, task: &Task, node: &str) -> Result<bool> {
+    let left = task
+        .previous()
+        .filter(|it| it.node == node && !context.dry_run);
+    let Some((previous, undo)) = left.and_then(|it| Some((it, it.undo.first()?))) else {
+        return Ok(false);
+    };
+    let job = Job::new(context, task, node, &undo.target, previous.subject.as_ref())?;
+    Ok(locked(&job.debt).may_be_frozen)
 }
 
 /// Ends the job of a backup that was killed.

@@ -24,7 +24,7 @@ use twinblk::host::system_error;
 
 use self::disks::Disks;
 use self::job::Job;
-pub(crate) use self::job::recover;
+pub(crate) use self::job::{recover, undo_inherited};
 use self::scratch::Scratch;
 use super::error::{Result, refused};
 use super::{files, request};
@@ -181,7 +181,7 @@ impl<'a> Pull<'a> {
     }
 
     /// The guest is thawed by [`Self::begin`], or when this value is dropped.
-    pub(super) fn freeze(&mut self) -> Result<Consistency> {
+    pub(super) fn freeze(&self) -> Result<Consistency> {
         self.job.freeze(self.context.timeout)
     }
 
