@@ -1,10 +1,11 @@
 //! Snapshots of a replica's logical volumes from before a resync: the way back if its source is lost.
 //!
 //! ```text
-//! engine: may a resync begin? → daemon → its own twinadm: keep-replica → LVM       (docs/design.md#snapshots)
+//! engine: may a resync begin? → daemon → worker → host::snapshot::resync   (docs/design.md#snapshots)
 //! an operator whose source is gone: undo-resync → down → LVM → metadata → up
 //! ```
 
+mod plan;
 mod undo;
 
 use std::path::PathBuf;
@@ -29,7 +30,7 @@ pub(crate) fn keep_replica(context: &Context, arguments: &cli::KeepReplica) -> R
     Ok(exit::OK)
 }
 
-pub(crate) fn answer(arguments: &cli::KeepReplica) -> Response {
+fn answer(arguments: &cli::KeepReplica) -> Response {
     match keep(arguments) {
         Ok(word) => Response::Done {
             changed: true,

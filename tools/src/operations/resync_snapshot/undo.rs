@@ -8,21 +8,24 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk::config::Config;
 use twinblk::host::lvm::Volume;
 use twinblk::host::snapshot::resync::{SUFFIX, merge, volumes_of};
 
 use super::disks;
+use super::plan::{Step, plan};
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
-use crate::client::orders::{give, put_plan, snapshot};
+use crate::client::orders::{give, snapshot};
 use crate::context::clock;
+use crate::context::progress::CopyProgress;
 use crate::context::{Context, Failure};
 use crate::operations::replica::create_md::check_no_writer;
 use crate::operations::replica::metadata::{Undo, goes_back};
+use crate::operations::task::{self, Executed, Intent, Task};
 
 /// Time between two checks of the merges.
 const MERGE_POLL: Duration = Duration::from_secs(1);
@@ -32,121 +35,173 @@ const MERGE_POLL: Duration = Duration::from_secs(1);
 /// # Errors
 /// If there is no snapshot to go back to, the source is there, its loss was not confirmed, or a step fails.
 pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Result<u8, Failure> {
-    let name = &arguments.resource;
-    let config = context.load_config()?.config;
-    let here = local::node_name(context, "undo-resync")?;
-    let disks = disks(&config, &here, name)?;
     let there = Context {
-        node: Some(here.clone()),
+        node: Some(local::node_name(context, "undo-resync")?),
         ..context.clone()
     };
-    let status = snapshot(&there, Some(name))?;
-    let known = status.resources.first();
-    let known = known.ok_or_else(|| local::no_such_resource(name))?;
-    let since = way_back(known, &here)?;
-    check_disks(known, &disks)?;
-    let volumes = volumes_of(&disks).map_err(ErrorReport::from)?;
-    let began = goes_back(&config, name, &here)?;
-    for volume in &volumes {
-        if !merge::is_possible(volume, began).map_err(ErrorReport::from)? {
-            return Err(no_way_back(name, "LVM has no complete snapshot of it any more").into());
-        }
-    }
-    let word = format!("{name}@{since}");
-    let steps = [
-        format!("{name}: down on {here}"),
-        format!("{name}: every disk of it as it was at {since} (lvconvert --merge)"),
-        format!("{name}: up, as a complete but old copy"),
-    ];
-    if context.dry_run {
-        return put_plan(context, &steps);
-    }
-    if arguments.yes_lose.as_deref() != Some(word.as_str()) {
-        return Err(would_lose(known, &here, &since, &word).into());
-    }
-    let selectors = [Selector {
-        resource: Some(name.clone()),
-        volume: None,
-        peer: None,
-    }];
-    let code = give(&there, &selectors, |resource, _| Verb::Down {
-        resource,
-        force: false,
-    })?;
-    if code != exit::OK {
-        return Ok(code);
-    }
-    let went = disks
-        .iter()
-        .try_for_each(|disk| check_no_writer(disk, None));
-    went.and_then(|()| go_back(context, &config, name, &here, &volumes))
-        .map_err(|report| {
-            left_down(
-                report,
-                name,
-                volumes
-                    .iter()
-                    .any(|it| !matches!(merge::remaining(it), Ok(None))),
-            )
-        })?;
-    let code = give(&there, &selectors, |resource, _| Verb::Up { resource })?;
-    if code == exit::OK {
-        context.tell_result(&format!(
-            "{name} on {here} is as it was at {since}. To serve it from here: twinadm primary {name} --force"
-        ));
-    }
-    Ok(code)
-}
-
-/// Everything that happens between `down` and `up`.
-fn go_back(
-    context: &Context,
-    config: &Config,
-    name: &str,
-    here: &str,
-    volumes: &[Volume],
-) -> Result<(), ErrorReport> {
-    let undo = Undo::open(config, name, here)?;
-    let began = undo.look()?;
-    let went = volumes
-        .iter()
-        .try_for_each(|volume| merge::prepare(volume, began))
-        .map_err(ErrorReport::from)
-        .and_then(|()| undo.begin())
-        // All merges begin before the first one is waited for: no volume stays deactivated, and no merge is
-        // postponed.
-        .and_then(|()| Ok(volumes.iter().try_for_each(merge::begin)?))
-        .and_then(|()| wait_for_merges(context, name, volumes))
-        .and_then(|()| undo.end());
-    if went.is_err() {
-        // The replica cannot come up without its volumes. Only the first error is reported.
-        volumes.iter().for_each(|it| drop(it.activate()));
-    }
-    went?;
-    Ok(volumes.iter().try_for_each(merge::end)?)
-}
-
-/// Waits until LVM has copied everything back, however long that takes. All merges have begun, so the replica could
-/// be resynced meanwhile.
-fn wait_for_merges(context: &Context, name: &str, volumes: &[Volume]) -> Result<(), ErrorReport> {
-    let mut is_told = false;
-    loop {
-        let back = volumes.iter().map(merge::remaining);
-        if back
-            .collect::<Result<Vec<_>, _>>()?
-            .iter()
-            .all(Option::is_none)
+    let intent = Intent::new(OperationKind::UndoResync, &arguments.resource);
+    task::run(context, intent, |task| {
+        let mut replica = Replica::survey(&there, arguments, task)?;
+        let steps = plan(replica.since.is_none()).into_iter();
+        let steps: Vec<_> = steps.map(|it| (it, replica.describe(it))).collect();
+        if let Executed::DryRun(code) =
+            task.execute(&steps, |(step, _)| replica.carry_out(*step))?
         {
+            return Ok(code);
+        }
+        let Replica {
+            name, here, since, ..
+        } = replica;
+        let then = since.map_or("before the resync".to_owned(), |it| format!("at {it}"));
+        context.tell_result(&format!(
+            "{name} on {here} is as it was {then}. To serve it from here: twinadm primary {name} --force"
+        ));
+        Ok(exit::OK)
+    })
+}
+
+/// This node's replica.
+struct Replica<'a> {
+    context: &'a Context,
+    config: Config,
+    name: &'a str,
+    here: String,
+    disks: Vec<PathBuf>,
+    volumes: Vec<Volume>,
+    /// Time of the snapshots; `None` if an interrupted command has merged them.
+    since: Option<String>,
+    metadata: Option<Undo>,
+}
+
+impl<'a> Replica<'a> {
+    fn survey(
+        context: &'a Context,
+        arguments: &'a cli::UndoResync,
+        task: &Task,
+    ) -> Result<Self, Failure> {
+        let name = &arguments.resource;
+        let config = context.load_config()?.config;
+        let here = local::node_name(context, "undo-resync")?;
+        let disks = disks(&config, &here, name)?;
+        let status = snapshot(context, Some(name))?;
+        let known = status.resources.first();
+        let known = known.ok_or_else(|| local::no_such_resource(name))?;
+        let is_restored = task.previous().is_some() && Undo::has_ended(&config, name, &here)?;
+        let since = (!is_restored).then(|| way_back(known, &here)).transpose()?;
+        check_disks(known, &disks)?;
+        let volumes = volumes_of(&disks).map_err(ErrorReport::from)?;
+        if let Some(since) = &since {
+            let began = goes_back(&config, name, &here)?;
+            for volume in &volumes {
+                if !merge::is_possible(volume, began).map_err(ErrorReport::from)? {
+                    return Err(
+                        no_way_back(name, "LVM has no complete snapshot of it any more").into(),
+                    );
+                }
+            }
+            let word = format!("{name}@{since}");
+            if !context.dry_run && arguments.yes_lose.as_ref() != Some(&word) {
+                return Err(would_lose(known, &here, since, &word).into());
+            }
+        }
+        Ok(Self {
+            context,
+            config,
+            name,
+            here,
+            disks,
+            volumes,
+            since,
+            metadata: None,
+        })
+    }
+
+    fn describe(&self, step: Step) -> String {
+        let Self { name, here, .. } = self;
+        match (step, &self.since) {
+            (Step::Down, _) => format!("{name}: down on {here}"),
+            (Step::BeginMerges, Some(since)) => {
+                format!("{name}: every disk of it as it was at {since} (lvconvert --merge)")
+            }
+            (Step::Up, _) => format!("{name}: up, as a complete but old copy"),
+            _ => String::new(),
+        }
+    }
+
+    fn carry_out(&mut self, step: Step) -> Result<(), Failure> {
+        let metadata = || self.metadata.as_ref().expect("the plan prepares first");
+        let result = match step {
+            Step::Down => {
+                return self.command(|resource| Verb::Down {
+                    resource,
+                    force: false,
+                });
+            }
+            Step::Prepare => self.prepare(),
+            Step::MarkInconsistent => metadata().begin(),
+            Step::BeginMerges => self.volumes.iter().try_for_each(|it| Ok(merge::begin(it)?)),
+            Step::AwaitMerges => self.await_merges(),
+            Step::MarkOutdated => metadata().end(),
+            Step::Release => {
+                let _locked = self.metadata.take();
+                self.volumes.iter().try_for_each(|it| Ok(merge::end(it)?))
+            }
+            Step::Up => return self.command(|resource| Verb::Up { resource }),
+        };
+        result.map_err(|report| {
+            // The replica cannot come up without its volumes. Only the first error is reported.
+            if self.metadata.is_some() {
+                self.volumes.iter().for_each(|it| drop(it.activate()));
+            }
+            let may_be_merging = |it| !matches!(merge::remaining(it), Ok(None));
+            left_down(report, self.name, self.volumes.iter().any(may_be_merging)).into()
+        })
+    }
+
+    fn command(&self, verb: fn(String) -> Verb) -> Result<(), Failure> {
+        let selector = Selector {
+            resource: Some(self.name.to_owned()),
+            volume: None,
+            peer: None,
+        };
+        match give(self.context, &[selector], |resource, _| verb(resource))? {
+            exit::OK => Ok(()),
+            code => Err(Failure::Told(code)),
+        }
+    }
+
+    fn prepare(&mut self) -> Result<(), ErrorReport> {
+        self.disks
+            .iter()
+            .try_for_each(|it| check_no_writer(it, None))?;
+        let metadata = Undo::open(&self.config, self.name, &self.here)?;
+        let began = self.metadata.insert(metadata).look()?;
+        self.volumes
+            .iter()
+            .try_for_each(|it| Ok(merge::prepare(it, began)?))
+    }
+
+    /// Waits however long LVM takes. All merges have begun, so the replica could be resynced meanwhile.
+    fn await_merges(&self) -> Result<(), ErrorReport> {
+        let remaining = || -> Result<_, ErrorReport> {
+            let each: Result<Vec<_>, _> = self.volumes.iter().map(merge::remaining).collect();
+            Ok(each?.into_iter().flatten().reduce(u64::saturating_add))
+        };
+        let Some(total) = remaining()?.map(|it| it.max(1)) else {
             return Ok(());
+        };
+        self.context.tell(&format!(
+            "LVM copies the overwritten data back, which may take hours. If the other host returns meanwhile, \
+             stop this command (Ctrl-C), then: twinadm up {}",
+            self.name
+        ));
+        let mut progress = CopyProgress::new(self.context);
+        while let Some(left) = remaining()? {
+            progress.show(total.saturating_sub(left.max(1)), total);
+            clock::pause(MERGE_POLL);
         }
-        if !is_told {
-            context.tell(&format!(
-                "LVM copies the overwritten data back, which may take hours. If the other host returns meanwhile, \
-                 stop this command (Ctrl-C), then: twinadm up {name}"
-            ));
-            is_told = true;
-        }
-        clock::pause(MERGE_POLL);
+        progress.show(total, total);
+        Ok(())
     }
 }
 

@@ -59,6 +59,18 @@ impl Undo {
         Self::of(wanted(config, resource, node)?)
     }
 
+    /// Whether [`Self::end`] was recorded, with no resync since.
+    pub(crate) fn has_ended(
+        config: &Config,
+        resource: &str,
+        node: &str,
+    ) -> Result<bool, ErrorReport> {
+        let seen = Area::open(&wanted(config, resource, node)?.place)?
+            .look()?
+            .inspection;
+        Ok(seen.contents.as_ref().map(stand) == Some(Stand::WentBack))
+    }
+
     fn of(wanted: Wanted) -> Result<Self, ErrorReport> {
         let path = &wanted.place.path;
         let lock = lock_area(&wanted.place, true)?.ok_or_else(|| area::missing(path))?;
