@@ -3,6 +3,7 @@
 mod assume_clean;
 mod backup;
 mod bad_disks;
+mod btrfs;
 mod devices;
 pub(crate) mod foreign_disks;
 mod hung_filesystems;

@@ -9,7 +9,7 @@ use test_common::files::sparse_file;
 use crate::support::cluster::{A, B, Cluster, NAMES};
 use crate::support::programs::{am_root, have, program};
 
-/// A small XFS on a loop device. It must be dropped before its cluster.
+/// A small filesystem on a loop device. It must be dropped before its cluster.
 pub(crate) struct Reflinks {
     pub(crate) dir: PathBuf,
 }
@@ -18,14 +18,19 @@ impl Reflinks {
     /// Replaces the blank `*.img` files of both nodes by links to files of the same size in `xfs/NODE/`. `None` if the
     /// calling test must return.
     pub(crate) fn under(cluster: &Cluster) -> Option<Self> {
-        if !have(&["mkfs.xfs"]) || !am_root() {
+        Self::made_by("mkfs.xfs", &["-m", "reflink=1"], cluster)
+    }
+
+    /// Like [`Self::under`], with any filesystem.
+    pub(crate) fn made_by(mkfs: &str, options: &[&str], cluster: &Cluster) -> Option<Self> {
+        if !have(&[mkfs]) || !am_root() {
             return None;
         }
         let [image, dir] = ["xfs.raw", "xfs"].map(|it| cluster.dir.join(it));
         sparse_file(&image, 320 << 20);
         fs::create_dir(&dir).unwrap();
         let [image_name, dir_name] = [&image, &dir].map(|it| it.to_str().unwrap());
-        program("mkfs.xfs", &["-q", "-m", "reflink=1", image_name]).ok();
+        program(mkfs, &[options, &["-q", image_name]].concat()).ok();
         program("mount", &["-o", "loop", image_name, dir_name]).ok();
         let reflinks = Self { dir };
         let entries: Vec<_> = fs::read_dir(&cluster.dir).unwrap().flatten().collect();
