@@ -5,6 +5,7 @@
 
 mod edit;
 mod inventory;
+pub mod isolated;
 #[cfg(feature = "daemon")]
 pub(crate) mod needs;
 mod state_files;

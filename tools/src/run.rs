@@ -73,6 +73,9 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
             crate::operations::backup::create(context, it, flags)
         }
         cli::Command::BackupPrune(it) => crate::operations::backup::prune(context, it),
+        cli::Command::Backup(cli::BackupCommand::Boot(it)) => {
+            crate::operations::backup::boot(context, it)
+        }
         cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
             crate::operations::backup::unschedule(context, &it.resource)
         }

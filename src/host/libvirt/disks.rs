@@ -47,6 +47,21 @@ impl Libvirt {
         Ok(())
     }
 
+    /// Bytes done and in total of the block job on a disk; `None` if it has no job.
+    pub fn block_job(
+        &self,
+        domain: &str,
+        target: &str,
+    ) -> Result<Option<(u64, u64)>, LibvirtError> {
+        let reply = self.ask(&["blockjob", "--raw"], &[domain, target])?;
+        let number = |key| {
+            reply
+                .lines()
+                .find_map(|it| it.trim().strip_prefix(key)?.parse().ok())
+        };
+        Ok(number("cur=").zip(number("end=")))
+    }
+
     /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to no
     /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
     /// paused if the command `before_resume` fails.

@@ -21,6 +21,7 @@ use crate::support::libvirt::Libvirt;
 use crate::support::programs::{am_root, have, have_own_hosts, poll, run, wait_for, wait_until};
 
 mod backup;
+mod backup_boot;
 mod disk_adoption;
 mod fence_hook;
 mod freezing;

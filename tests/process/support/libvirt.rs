@@ -1,7 +1,7 @@
 //! A separate libvirt for one node. It is started in its own mount namespace, so that it shares nothing with the
 //! other node's or with the machine's own.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -35,6 +35,7 @@ id libvirt-qemu > /dev/null 2>&1 || echo 'libvirt-qemu:x:64055:64055::/:/bin/fal
 getent group libvirt-qemu > /dev/null || echo 'libvirt-qemu:x:64055:' >> "$0/group"
 getent group kvm > /dev/null || echo 'kvm:x:64056:' >> "$0/group"
 for file in passwd group; do mount --bind "$0/$file" "/etc/$file"; done
+if [ -e "$0/no-kvm" ] && [ -e /dev/kvm ]; then mount --bind "$0/no-kvm" /dev/kvm; fi
 exec libvirtd -f "$0/libvirtd.conf" -p "$0/libvirtd.pid"
 "#;
 
@@ -62,15 +63,23 @@ impl Libvirt {
         }
         if !known.is_empty() {
             drop(known);
-            return Self::start_in(host, dir, number);
+            return Self::start_in(host, dir, number, "root");
         }
-        let first = Self::start_in(host, dir, number);
+        let first = Self::start_in(host, dir, number, "root");
         let files = fs::read_dir(cache).unwrap().flatten();
         known.extend(files.map(|it| (it.file_name(), fs::read(it.path()).unwrap())));
         first
     }
 
-    fn start_in(host: &[String], dir: &Path, number: u8) -> Self {
+    /// Like [`Self::start`], but QEMU runs as its own user, as on a real host. It has no KVM: if only root may use that,
+    /// libvirt probes QEMU again for each command.
+    pub(crate) fn start_unprivileged(dir: &Path, number: u8) -> Self {
+        fs::create_dir_all(dir).unwrap();
+        test_common::files::write_with_mode(&dir.join("no-kvm"), "", 0o600);
+        Self::start_in(&[], dir, number, "libvirt-qemu")
+    }
+
+    fn start_in(host: &[String], dir: &Path, number: u8, user: &str) -> Self {
         fs::create_dir_all(dir.join("etc/libvirt")).unwrap();
         let sockets = dir.display();
         let conf = format!(
@@ -82,7 +91,8 @@ impl Libvirt {
         // Without the filter, libvirt asks each new QEMU for hundreds of its processor's features, one by one.
         let qemu = "capability_filters = [\"cpu-unavailable-features\"]\n\
                     security_driver = \"none\"\ncgroup_controllers = []\nnamespaces = []\n\
-                    stdio_handler = \"file\"\nuser = \"root\"\ngroup = \"root\"\nremember_owner = 0\n";
+                    stdio_handler = \"file\"\nremember_owner = 0\n";
+        let qemu = format!("{qemu}user = \"{user}\"\ngroup = \"{user}\"\n");
         fs::write(dir.join("etc/libvirt/qemu.conf"), qemu).unwrap();
         let log = File::create(dir.join("out")).unwrap();
         let daemon = command_behind(host, "unshare")
@@ -109,6 +119,15 @@ impl Libvirt {
 
     pub(crate) fn socket(&self) -> PathBuf {
         self.dir.join("libvirt-sock")
+    }
+
+    /// A command that sees this libvirt's directories in their usual places.
+    pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        let mut command = Command::new("nsenter");
+        command
+            .args(["--mount", "--target", &self.daemon.id().to_string()])
+            .arg(program);
+        command
     }
 
     pub(crate) fn virsh(&self, words: &[&str]) -> Ran {

@@ -188,7 +188,7 @@ fn rate(text: &str) -> Result<NonZeroU64, String> {
 }
 
 /// Parses `--at`: a number, or a time in UTC that has at least its date.
-fn restore_point(text: &str) -> Result<String, String> {
+pub(super) fn restore_point(text: &str) -> Result<String, String> {
     let rest = "0000-00-00T00:00:00Z"
         .get(text.len()..)
         .filter(|_| text.len() >= 10);

@@ -54,6 +54,8 @@ pub(crate) enum Command {
 /// Further verbs of `backup`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BackupCommand {
+    /// Start the guest of a backup as a new domain, on a throw-away overlay; needs libvirt, but no daemon
+    Boot(super::BackupBoot),
     /// Expect no more backups of a resource, which ends W0315; disable its timer first
     Unschedule(OneResource),
 }
@@ -70,6 +72,7 @@ impl FromArgMatches for Command {
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["backup"] => Self::BackupCreate(read(own)?, read(own)?),
             ["backup", "prune"] => Self::BackupPrune(read(own)?),
+            ["backup", "boot"] => Self::Backup(BackupCommand::Boot(read(own)?)),
             ["backup", "unschedule"] => Self::Backup(BackupCommand::Unschedule(read(own)?)),
             ["tasks"] => Self::Tasks(read(own)?),
             ["worker"] => Self::Worker(read(own)?),

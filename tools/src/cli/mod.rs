@@ -10,6 +10,7 @@ use clap::Parser;
 pub use self::backup::{Backup, BackupCreate, BackupVerb, Restore};
 pub(crate) use self::backup::{BackupFlags, BackupPrune, KeepPeriods};
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
+pub(crate) use self::boot::BackupBoot;
 pub(crate) use self::command::{BackupCommand, Command, CommandLine};
 pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
 pub use self::drill::{Drill, DrillIsolate};
@@ -46,6 +47,7 @@ pub use self::volumes::{Resize, Unmap, VolumeAdd, VolumeDel, VolumeVerb};
 
 mod backup;
 mod bench;
+mod boot;
 mod command;
 mod configuring;
 mod drill;

@@ -7,6 +7,7 @@
 //!
 //! What has changed is decided by the digests in the directory, so the hosts and the engine keep no state for it.
 
+mod boot;
 mod chain;
 mod content;
 mod copy;
@@ -40,6 +41,7 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorReport, Request, Response, Verb};
 
+pub(crate) use self::boot::boot;
 pub(crate) use self::create::create;
 pub(crate) use self::pull::recover;
 pub(crate) use self::restore::restore;

@@ -273,7 +273,7 @@ fn is_by(time: &str, at: &str) -> bool {
 }
 
 /// A damaged manifest is an error: it may be that of the backup that is meant.
-fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
+pub(super) fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
     let wanted = at.and_then(|it| it.parse().ok());
     for number in inspect::numbers(dir)?.into_iter().rev() {
         if wanted.is_none_or(|it: u32| it == number) {

@@ -1,0 +1,104 @@
+//! Why `backup boot` does not go on, and what to do then.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::guests::definition::UnsupportedState;
+
+use super::instance::Instance;
+use crate::operations::backup::error::printable;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("backup {0} has only disks, and no definition of a guest")]
+    NoGuest(u32),
+    #[error(transparent)]
+    Definition(UnsupportedState),
+    #[error("no disk of its definition is a volume of the backup")]
+    NoDisk,
+    #[error("a volume is encrypted or not in raw format, so it cannot have an overlay")]
+    EncodedDisk,
+    #[error("another domain has that name, or has left its UEFI variables under it")]
+    NameTaken,
+    #[error("its directory exists, but was not created by this command")]
+    ForeignDirectory,
+    #[error("the path of its directory is too long for a socket, or not UTF-8")]
+    UnfitPath,
+    #[error("another command is working on it")]
+    Busy,
+    #[error("it exists already, on backup {number} of {time}")]
+    OtherBackup { number: u32, time: String },
+    #[error("it exists already, with another --network")]
+    OtherNetwork,
+    #[error("its overlays need backup {number} of {time}, which is not in that directory")]
+    BackupGone { number: u32, time: String },
+    #[error("the original guest runs, with the same addresses on the same network")]
+    OriginalRuns,
+    #[error("no backup was booted under that name")]
+    NotBooted,
+    #[error(
+        "it was started with --network or --copy, so its disks may hold the only copy of new data"
+    )]
+    Unconfirmed,
+    #[error(
+        "QEMU has stopped copying {0}: the backup is unreadable, the disk is full, or the job was cancelled"
+    )]
+    PullFailed(String),
+}
+
+impl Refusal {
+    pub(super) fn about(self, instance: &Instance<'_>) -> ErrorReport {
+        let command = instance.command();
+        let discard = format!("to remove it with its writes: {command} --discard");
+        let (id, next) = match self {
+            Self::NoGuest(_) | Self::Definition(_) | Self::NoDisk => (
+                ErrorId::BackupRefused,
+                format!(
+                    "choose another backup with --at, or restore the disks: twinadm restore {} --into RES",
+                    quoted(&instance.arguments.dir.to_string_lossy())
+                ),
+            ),
+            Self::EncodedDisk => (ErrorId::BackupRefused, "add --copy".to_owned()),
+            Self::NameTaken | Self::ForeignDirectory => {
+                (ErrorId::BackupRefused, "choose another --name".to_owned())
+            }
+            Self::UnfitPath => (
+                ErrorId::BackupRefused,
+                "choose a shorter --name or --work-dir".to_owned(),
+            ),
+            Self::Busy => (ErrorId::BackupBusy, "wait until that has ended".to_owned()),
+            Self::OtherBackup { .. } | Self::OtherNetwork => (
+                ErrorId::BackupRefused,
+                format!("choose another --name; or, {discard}"),
+            ),
+            Self::BackupGone { .. } => (
+                ErrorId::NoSuchBackup,
+                format!("name a directory that has it; or, {discard}"),
+            ),
+            Self::OriginalRuns => (
+                ErrorId::BackupRefused,
+                "shut the original down, or name an isolated network with --network=NETWORK"
+                    .to_owned(),
+            ),
+            Self::NotBooted => (
+                ErrorId::NoSuchGuest,
+                "give the --name and --work-dir with which it was booted".to_owned(),
+            ),
+            Self::Unconfirmed => (ErrorId::WouldLose, format!("{discard} --yes")),
+            Self::PullFailed(_) => (
+                ErrorId::LibvirtFailed,
+                format!("correct that, then: {command} --copy"),
+            ),
+        };
+        let verb = match self {
+            Self::PullFailed(_) => "copied",
+            _ if instance.arguments.discard => "removed",
+            _ => "started",
+        };
+        ErrorReport::new(
+            id,
+            format!("{} is not {verb}", instance.name),
+            printable(&self.to_string()),
+        )
+        .next(next)
+    }
+}

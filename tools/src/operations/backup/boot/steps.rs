@@ -1,0 +1,192 @@
+//! Carries out the steps of `backup boot`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use replicator::admin::ErrorReport;
+use twinblk::host::files;
+use twinblk::host::libvirt::LibvirtError;
+
+use super::disks;
+use super::instance::{create_traversable, unusable};
+use super::plan::{Domain, Step};
+use super::refusal::Refusal;
+use super::survey::{Backup, Survey, domain_state};
+use crate::client::orders::unexpected;
+use crate::context::Context;
+use crate::context::clock::pause;
+use crate::context::progress::CopyProgress;
+use crate::operations::backup::chain::Chain;
+use crate::operations::backup::error::Result;
+use crate::operations::backup::meter::Meter;
+use crate::operations::backup::verifier::check_restorable;
+
+const PULL_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Without these options libvirt refuses to undefine a domain that has such things.
+const UNDEFINE: [&str; 5] = [
+    "undefine",
+    "--keep-nvram",
+    "--managed-save",
+    "--snapshots-metadata",
+    "--checkpoints-metadata",
+];
+
+pub(super) fn carry_out(context: &Context, survey: &mut Survey<'_>, step: Step) -> Result<()> {
+    let (libvirt, uuid) = (&survey.libvirt, survey.record.uuid.as_str());
+    match step {
+        Step::Verify => metered(context, survey, "verifying", |backup, meter| {
+            check_restorable(&backup.dir, &backup.manifest, &mut |it| meter.advance(it))
+        }),
+        Step::CreateOverlays | Step::CreateCopies => {
+            survey.instance.create(&survey.record)?;
+            create_files(context, survey)
+                .inspect_err(|_| drop(survey.instance.remove(&survey.record)))?;
+            survey.record.is_complete = true;
+            survey.instance.save(&survey.record)
+        }
+        Step::Define => {
+            let path = survey.instance.definition();
+            let definition = std::fs::read_to_string(&path).map_err(unusable(&path))?;
+            let remedy = format!("adapt {} to this host", path.display());
+            libvirt
+                .define(&definition)
+                .map_err(|it| refused_by_libvirt(survey, it, remedy))
+        }
+        Step::Start => start(survey).inspect_err(|_| {
+            // libvirt may have started the guest although virsh failed.
+            if domain_state(libvirt, uuid).is_ok_and(|it| it != Domain::Active) {
+                stop_servers(survey);
+            }
+        }),
+        Step::Pull => (survey.record.disks.iter())
+            .try_for_each(|(target, volume)| pull(context, survey, target, *volume)),
+        Step::Destroy => Ok(libvirt.change(&["destroy"], &[uuid], "")?),
+        Step::Undefine => match libvirt.change(&UNDEFINE, &[uuid], "") {
+            // It was undefined by hand while it ran.
+            Err(LibvirtError::NoDomain { .. }) => Ok(()),
+            undefined => Ok(undefined?),
+        },
+        Step::RemoveFiles => {
+            stop_servers(survey);
+            survey.instance.remove(&survey.record)
+        }
+    }
+}
+
+/// Shows the progress of `work`, which reads all data of the backup.
+fn metered(
+    context: &Context,
+    survey: &Survey<'_>,
+    doing: &str,
+    work: impl FnOnce(&Backup, &mut Meter<'_>) -> Result<()>,
+) -> Result<()> {
+    let backup = survey.backup.as_ref().ok_or_else(unexpected)?;
+    let number = backup.manifest.number;
+    let sizes = backup
+        .manifest
+        .volumes
+        .iter()
+        .map(|it| Ok(Chain::open(&backup.dir, number, it)?.data_bytes()));
+    let total = sizes.sum::<Result<u64>>()?;
+    context.tell(&format!("{doing} backup {number}"));
+    let mut meter = Meter::new(context, total, None);
+    work(backup, &mut meter).map(|()| meter.finish())
+}
+
+fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
+    let (instance, record) = (&survey.instance, &survey.record);
+    let (backup, draft) = survey
+        .backup
+        .as_ref()
+        .zip(survey.draft.as_ref())
+        .ok_or_else(unexpected)?;
+    let mut volumes = backup
+        .manifest
+        .volumes
+        .iter()
+        .filter(|it| record.disks.iter().any(|(_, volume)| *volume == it.volume));
+    match record.has_overlays {
+        true => volumes.try_for_each(|it| disks::create_overlay(instance, it))?,
+        false => metered(context, survey, "copying", |backup, meter| {
+            volumes.try_for_each(|it| disks::create_copy(instance, backup, it, meter))
+        })?,
+    }
+    // libvirt gives these to the users of QEMU and swtpm when it starts the guest.
+    for (path, content) in [
+        (&record.nvram, &draft.state.nvram),
+        (&record.tpm, &draft.state.tpm),
+    ] {
+        if let (Some(path), Some(content)) = (path, content) {
+            install(path, &BASE64.decode(content).map_err(|_| unexpected())?)?;
+        }
+    }
+    install(&instance.definition(), draft.definition.as_bytes())
+}
+
+fn install(path: &Path, content: &[u8]) -> Result<()> {
+    create_traversable(path.parent().unwrap_or(path))
+        .and_then(|()| files::replace_private(path, content))
+        .map_err(unusable(path))
+}
+
+fn start(survey: &Survey<'_>) -> Result<()> {
+    let instance = &survey.instance;
+    if let Some(backup) = &survey.backup {
+        for volume in backup
+            .manifest
+            .volumes
+            .iter()
+            .filter(|it| instance.is_backed(it.volume))
+        {
+            disks::serve(instance, backup, volume, survey.qemu_uid())?;
+        }
+    }
+    survey.libvirt.change(&["start"], &[&survey.record.uuid], "").map_err(|error| {
+        let remedy = match error.to_string().contains(".sock': Permission denied") {
+            true => format!(
+                "let AppArmor or SELinux allow QEMU the sockets in {} (a guest that is created with --copy needs none)",
+                instance.path.display()
+            ),
+            false => format!("adapt the guest to this host: {}", instance.virsh("edit")),
+        };
+        refused_by_libvirt(survey, error, remedy)
+    })
+}
+
+fn refused_by_libvirt(survey: &Survey<'_>, error: LibvirtError, remedy: String) -> ErrorReport {
+    let command = survey.instance.command();
+    ErrorReport::from(error)
+        .next(remedy)
+        .next(format!("then: {command}"))
+        .next(format!("or remove it: {command} --discard"))
+}
+
+fn stop_servers(survey: &Survey<'_>) {
+    for (_, volume) in &survey.record.disks {
+        disks::stop_serving(&survey.instance, *volume);
+    }
+}
+
+/// Has the guest's QEMU fill an overlay. The job goes on if this process ends.
+fn pull(context: &Context, survey: &Survey<'_>, target: &str, volume: u16) -> Result<()> {
+    let (instance, libvirt, uuid) = (&survey.instance, &survey.libvirt, &survey.record.uuid);
+    if libvirt.block_job(uuid, target)?.is_none() && instance.is_backed(volume) {
+        libvirt.change(&["blockpull"], &[uuid, target], "")?;
+    }
+    context.tell(&format!("copying volume {volume} while the guest runs"));
+    let mut progress = CopyProgress::new(context);
+    while let Some((done, total)) = libvirt.block_job(uuid, target)? {
+        progress.show(done, total.max(1));
+        pause(PULL_POLL_INTERVAL);
+    }
+    if instance.is_backed(volume) {
+        return Err(Refusal::PullFailed(target.to_owned()).about(instance));
+    }
+    let path = instance.disk(true, volume);
+    std::fs::File::open(&path)
+        .and_then(|it| it.sync_all())
+        .map_err(unusable(&path))
+}

@@ -1,0 +1,317 @@
+//! Reads the backup, the instance's directory and libvirt, and refuses what cannot work. Changes nothing.
+
+use std::fs;
+use std::os::unix::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::GuestStateReport;
+use twinblk::guests::definition::isolated::{Isolation, Network};
+use twinblk::guests::definition::{Source, security_label, state_files};
+use twinblk::host::libvirt::{Libvirt, LibvirtError};
+
+use super::instance::{Instance, Record, unusable};
+use super::plan::{Disks, Domain, Facts, Goal};
+use super::refusal::Refusal;
+use crate::cli::BackupBoot;
+use crate::context::Context;
+use crate::operations::backup::directory::{Directory, Manifest, Part};
+use crate::operations::backup::error::{Result, damaged};
+use crate::operations::backup::guest;
+use crate::operations::backup::restore::choose;
+
+/// A libvirt that was just installed first asks each QEMU what it can do.
+const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(120);
+
+const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
+
+/// One backup, which no prune changes while this exists.
+pub(super) struct Backup {
+    pub(super) dir: Directory,
+    pub(super) manifest: Manifest,
+}
+
+/// The files of an instance that does not exist yet.
+pub(super) struct Draft {
+    pub(super) definition: String,
+    pub(super) state: GuestStateReport,
+}
+
+pub(super) struct Survey<'a> {
+    pub(super) instance: Instance<'a>,
+    pub(super) libvirt: Libvirt,
+    pub(super) record: Record,
+    pub(super) draft: Option<Draft>,
+    /// `None` if no step reads it.
+    pub(super) backup: Option<Backup>,
+    capabilities: String,
+    domain: Domain,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn take(context: &Context, arguments: &'a BackupBoot) -> Result<Self> {
+        let instance = Instance::open(arguments, name_of(arguments)?)?;
+        let libvirt = Libvirt::new(&arguments.connect).with_timeout(LIBVIRT_TIMEOUT);
+        let record = instance
+            .load()?
+            .filter(|it| it.is_complete || arguments.discard);
+        let exists = record.is_some();
+        let mut survey = Self {
+            capabilities: libvirt.run(&["capabilities"])?,
+            domain: record
+                .as_ref()
+                .map_or(Ok(Domain::Undefined), |it| domain_state(&libvirt, &it.uuid))?,
+            record: record.unwrap_or_default(),
+            draft: None,
+            backup: None,
+            instance,
+            libvirt,
+        };
+        match (exists, arguments.discard) {
+            (false, true) => return Err(Refusal::NotBooted.about(&survey.instance)),
+            (true, true) => return survey.confirm_discard(context).map(|()| survey),
+            (true, false) => survey.check_existing()?,
+            (false, false) => survey.draft_new(context)?,
+        }
+        if let Some(rival) = survey
+            .record
+            .rival
+            .as_ref()
+            .filter(|_| survey.domain != Domain::Active)
+        {
+            survey.refuse_if(
+                domain_state(&survey.libvirt, rival)? == Domain::Active,
+                Refusal::OriginalRuns,
+            )?;
+        }
+        Ok(survey)
+    }
+
+    pub(super) fn goal(&self) -> Goal {
+        let arguments = self.instance.arguments;
+        match arguments.discard {
+            true => Goal::Discard,
+            false => Goal::Run {
+                verifies: !arguments.no_verify,
+                copies: arguments.copy,
+            },
+        }
+    }
+
+    pub(super) fn facts(&self) -> Facts {
+        let disks = match (
+            self.record.is_complete,
+            self.instance.needs_backup(&self.record),
+        ) {
+            (false, _) => Disks::Missing,
+            (true, true) => Disks::Overlays,
+            (true, false) => Disks::Independent,
+        };
+        Facts {
+            disks,
+            domain: self.domain,
+        }
+    }
+
+    /// The user as whom libvirt runs QEMU.
+    pub(super) fn qemu_uid(&self) -> Option<u32> {
+        security_label(&self.capabilities, "dac")?
+            .split(':')
+            .next()?
+            .parse()
+            .ok()
+    }
+
+    fn refuse_if(&self, condition: bool, refusal: Refusal) -> Result<()> {
+        match condition {
+            true => Err(refusal.about(&self.instance)),
+            false => Ok(()),
+        }
+    }
+
+    fn confirm_discard(&self, context: &Context) -> Result<()> {
+        let is_valuable = match self.facts().disks {
+            Disks::Missing => false,
+            Disks::Overlays => self.record.network.is_some(),
+            Disks::Independent => true,
+        };
+        let question = format!("remove {} with all that it has written", self.instance.name);
+        self.refuse_if(
+            is_valuable && !context.dry_run && !context.agrees(&question),
+            Refusal::Unconfirmed,
+        )
+    }
+
+    fn check_existing(&mut self) -> Result<()> {
+        let (arguments, record) = (self.instance.arguments, &self.record);
+        let (number, time) = (record.number, || record.time.clone());
+        let is_own = |it: &Manifest| it.time == record.time && digests_of(it) == record.digests;
+        self.refuse_if(
+            arguments.network.is_some() && network_of(arguments) != record.network,
+            Refusal::OtherNetwork,
+        )?;
+        if let Some(at) = &arguments.at {
+            let wanted = choose(&Directory::open(&arguments.dir)?, Some(at))?;
+            self.refuse_if(
+                !is_own(&wanted),
+                Refusal::OtherBackup {
+                    number,
+                    time: time(),
+                },
+            )?;
+        }
+        if self.instance.needs_backup(record) {
+            let dir = Directory::open_shared(&arguments.dir)?;
+            let exists = dir.file(number, Part::Manifest).exists();
+            let manifest = exists
+                .then(|| dir.manifest(number))
+                .transpose()?
+                .filter(is_own);
+            let manifest = manifest.ok_or_else(|| {
+                Refusal::BackupGone {
+                    number,
+                    time: time(),
+                }
+                .about(&self.instance)
+            })?;
+            self.backup = Some(Backup { dir, manifest });
+        }
+        Ok(())
+    }
+
+    fn draft_new(&mut self, context: &Context) -> Result<()> {
+        let (instance, arguments) = (&self.instance, self.instance.arguments);
+        let dir = Directory::open_shared(&arguments.dir)?;
+        let manifest = choose(&dir, arguments.at.as_deref())?;
+        let saved = manifest
+            .guest
+            .as_ref()
+            .ok_or_else(|| Refusal::NoGuest(manifest.number).about(instance))?;
+        let state = guest::load(&dir, manifest.number, saved)?;
+        let has_overlays = !arguments.copy;
+        let locate = |source: &Source| {
+            let volume = volume_behind(source, &manifest, &saved.nbd_socket)?;
+            Some((
+                volume,
+                instance.disk(has_overlays, volume).display().to_string(),
+            ))
+        };
+        let unfit = |error| Refusal::Definition(error).about(instance);
+        let original = state_files(&state.definition).map_err(unfit)?;
+        let copy = self
+            .isolation()?
+            .apply(&state.definition, &locate)
+            .map_err(|it| unfit(it.into()))?;
+        let files = state_files(&copy.definition).map_err(unfit)?;
+        let nvram = files.nvram.map(PathBuf::from);
+
+        self.refuse_if(copy.disks.is_empty(), Refusal::NoDisk)?;
+        self.refuse_if(has_overlays && copy.has_encoded_disk, Refusal::EncodedDisk)?;
+        let is_too_long = SocketAddr::from_pathname(instance.file(u16::MAX, "sock")).is_err();
+        self.refuse_if(
+            instance.path.to_str().is_none() || (has_overlays && is_too_long),
+            Refusal::UnfitPath,
+        )?;
+        let is_nvram_taken =
+            nvram.as_ref().is_some_and(|it| it.exists()) && instance.load()?.is_none();
+        self.refuse_if(
+            is_nvram_taken || domain_state(&self.libvirt, &instance.name)? != Domain::Undefined,
+            Refusal::NameTaken,
+        )?;
+        if copy.is_emulated {
+            context.tell("this host has no KVM, so the guest is emulated, and slow");
+        }
+
+        let network = network_of(arguments);
+        let shares_network = network
+            .as_ref()
+            .is_some_and(|it| it.is_empty() || copy.original_networks.contains(it));
+        self.record = Record {
+            uuid: files.uuid,
+            number: manifest.number,
+            time: manifest.time.clone(),
+            digests: digests_of(&manifest),
+            disks: copy.disks,
+            has_overlays,
+            network,
+            rival: shares_network.then_some(original.uuid),
+            omitted: copy.omitted,
+            nvram,
+            tpm: files.tpm.map(PathBuf::from),
+            is_complete: false,
+        };
+        self.draft = Some(Draft {
+            definition: copy.definition,
+            state,
+        });
+        self.backup = Some(Backup { dir, manifest });
+        Ok(())
+    }
+
+    fn isolation(&self) -> Result<Isolation> {
+        let uuid = fs::read_to_string(RANDOM_UUID).map_err(unusable(Path::new(RANDOM_UUID)))?;
+        let mut isolation = Isolation::default();
+        isolation.name = self.instance.name.clone();
+        isolation.uuid = uuid.trim().to_owned();
+        isolation.nvram = self.instance.path.join("nvram").display().to_string();
+        isolation.network = match network_of(self.instance.arguments) {
+            None => Network::None,
+            Some(name) if name.is_empty() => Network::Original,
+            Some(name) => Network::Named(name),
+        };
+        isolation.has_overlays = !self.instance.arguments.copy;
+        isolation.capabilities = self.capabilities.clone();
+        Ok(isolation)
+    }
+}
+
+fn name_of(arguments: &BackupBoot) -> Result<String> {
+    if let Some(name) = &arguments.name {
+        return Ok(name.clone());
+    }
+    let dir = Directory::open(&arguments.dir)?;
+    let manifest = choose(&dir, arguments.at.as_deref())?;
+    BackupBoot::parse_name(&format!("{}-backup", manifest.resource)).map_err(|_| {
+        damaged(
+            &dir.file(manifest.number, Part::Manifest),
+            "the name of its resource is invalid",
+        )
+    })
+}
+
+fn network_of(arguments: &BackupBoot) -> Option<String> {
+    arguments.network.clone().map(Option::unwrap_or_default)
+}
+
+fn digests_of(manifest: &Manifest) -> Vec<String> {
+    manifest
+        .volumes
+        .iter()
+        .map(|it| it.digests.clone())
+        .collect()
+}
+
+/// The volume of the backup that the original has opened as `source`.
+fn volume_behind(source: &Source, manifest: &Manifest, own_socket: &str) -> Option<u16> {
+    let Source::Export { name, socket } = source else {
+        return None;
+    };
+    let (resource, volume) = name.split_once('/').unwrap_or((name, "0"));
+    let is_own =
+        resource == manifest.resource || (name.is_empty() && socket.as_deref() == Some(own_socket));
+    let volume: u16 = volume.parse().ok().filter(|_| is_own)?;
+    manifest
+        .volumes
+        .iter()
+        .map(|it| it.volume)
+        .find(|it| *it == volume)
+}
+
+pub(super) fn domain_state(libvirt: &Libvirt, domain: &str) -> Result<Domain> {
+    match libvirt.ask(&["domstate"], &[domain]) {
+        Ok(state) if state.trim() == "shut off" => Ok(Domain::Off),
+        Ok(_) => Ok(Domain::Active),
+        Err(LibvirtError::NoDomain { .. }) => Ok(Domain::Undefined),
+        Err(error) => Err(error.into()),
+    }
+}
