@@ -1,4 +1,4 @@
-//! When replicas are compared automatically: a time of the week or month in UTC, written as for systemd.
+//! When replicas are compared or backed up: a time of the week or month in UTC, written as for systemd.
 
 use replicator::admin::rfc3339_seconds;
 use replicator::types::Window;
@@ -35,6 +35,18 @@ impl Schedule {
         let due = self.week.opened_at(unix_seconds)?;
         let day: u32 = rfc3339_seconds(due * 1000).get(8..10)?.parse().ok()?;
         (self.days >> day & 1 == 1).then_some(due)
+    }
+
+    /// The latest due time up to `unix_seconds`.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn last_due(&self, unix_seconds: u64) -> Option<u64> {
+        // Even a 31st falls on each day of the week within three years.
+        const HOURS_MAX: usize = 3 * 366 * 24;
+        (0..=unix_seconds)
+            .rev()
+            .step_by(3600)
+            .take(HOURS_MAX)
+            .find_map(|it| self.due_at(it))
     }
 }
 

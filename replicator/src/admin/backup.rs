@@ -6,6 +6,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::ErrorReport;
+
+/// Most characters of an error that `status` repeats.
+const ERROR_LEN_MAX: usize = 500;
+
 /// Something that happened to the backups of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "kebab-case")]
@@ -33,6 +38,19 @@ pub enum BackupEvent {
         directory: String,
         damaged: Vec<u32>,
     },
+}
+
+impl BackupEvent {
+    /// The failure of a scheduled backup on `node`.
+    #[must_use]
+    pub fn failed(node: &str, report: &ErrorReport) -> Self {
+        let short = |text: &str| text.chars().take(ERROR_LEN_MAX).collect();
+        Self::Failed {
+            node: node.to_owned(),
+            why: short(format!("{}: {}", report.what, report.why).trim_end_matches(": ")),
+            next: short(&report.next.join("; ")),
+        }
+    }
 }
 
 /// How the `[backup]` tables have a resource backed up.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::BackupPlan;
 use super::operation::Operation;
 use super::provision::{DiskOrder, PartOrder, RemoveStep};
 use super::snapshot::StorageOrder;
@@ -24,6 +25,12 @@ pub enum Job {
     ResyncSnapshot {
         step: ResyncSnapshotStep,
         disks: Vec<PathBuf>,
+    },
+    /// Make the backup of that due time, if it is this node's turn, or if it steps in for its Secondary.
+    Backup {
+        plan: Box<BackupPlan>,
+        due_unix_seconds: u64,
+        steps_in: bool,
     },
     /// Work on named snapshots.
     Storage(StorageOrder),

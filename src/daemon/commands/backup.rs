@@ -16,10 +16,11 @@ use std::{fs, io};
 use replicator::admin::{BackupEvent, Command, ErrorId, ErrorReport, Problem, Response};
 use replicator::io::clock;
 
+pub(crate) use self::log::Pending;
 use self::log::{BackupLog, Entry, default_schedule};
 use super::checks::{find_resource, holds_no_data};
 use super::{Outcome, done};
-use crate::config::ResourceConfig;
+use crate::config::{ResourceConfig, Schedule};
 use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
 use crate::daemon::peer::relay::PeerClient;
@@ -84,11 +85,53 @@ pub(crate) fn last_backup(settings: &Settings, resource: &str) -> Option<u64> {
     state_file::read(&file).ok()?.trim().parse().ok()
 }
 
-/// The scheduled backups that have failed or are overdue.
+/// The backup that `schedule` asks for now. Due times count from the first call for a resource.
+pub(crate) fn pending(settings: &Settings, resource: &str, schedule: Schedule) -> Option<Pending> {
+    let (log, now) = (read(settings, resource), clock::unix_millis());
+    if log.fulfilled_until().is_none() {
+        // The next call tries again, and the peer sends its own event.
+        update(settings, resource, |log| {
+            log.record(BackupEvent::Planned, now)
+        })
+        .ok();
+    }
+    log.pending(schedule, now / 1000)
+}
+
+/// Records an event on both hosts. A peer that is away gets it from [`BackupSender`].
+pub(crate) fn announce(
+    settings: &Settings,
+    peers: &PeerClient,
+    resource: &str,
+    event: BackupEvent,
+) {
+    let command = Command::BackupEvent {
+        resource: resource.to_owned(),
+        event,
+        stamp: None,
+    };
+    if let Err(ErrorReport { what, why, .. }) = carry_out(settings, command.clone()) {
+        tracing::warn!(
+            resource,
+            "the result of its backup is not recorded: {what}: {why}"
+        );
+    }
+    peers.ask_peer(command, PEER_TIMEOUT).ok();
+}
+
+/// The scheduled backups that have failed, are overdue or are damaged.
 pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
-    let now = clock::unix_millis() / 1000;
-    let problem =
-        |name: &String| read(settings, name).problem(name, last_backup(settings, name), now);
+    let (now, tables) = (clock::unix_millis() / 1000, settings.extensions());
+    let problem = |name: &String| {
+        let (log, plan) = (
+            read(settings, name),
+            tables.backup_of(Some(name)).plan(name),
+        );
+        let is_scheduled = plan.is_some() || log.is_scheduled();
+        plan.and_then(|(schedule, plan)| log.table_problem(schedule, &plan, now))
+            .or_else(|| log.problem(name, last_backup(settings, name), now))
+            .or_else(|| log.damage(name).filter(|_| is_scheduled))
+    };
     recorded(settings).iter().filter_map(problem).collect()
 }
 

@@ -4,6 +4,7 @@
 //! apart: it starts before this node can be activated, and goes on during an orderly stop.
 
 pub(crate) mod applied_files;
+pub(crate) mod backups;
 pub(crate) mod drift;
 pub(crate) mod guest_state;
 pub(crate) mod hooks;

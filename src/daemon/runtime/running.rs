@@ -32,6 +32,7 @@ use crate::daemon::commands::resource::up_down::{
 };
 use crate::daemon::hypervisor::{self, GuestsThread};
 use crate::daemon::monitors::applied_files::AppliedFilesMonitor;
+use crate::daemon::monitors::backups::BackupMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::guest_state::GuestStateMonitor;
@@ -521,6 +522,7 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.reporter,
         )),
         Box::new(DomainMonitor::new(&node.settings, &node.board)),
+        Box::new(BackupMonitor::new(&node.settings, &node.board, &node.peers)),
         Box::new(AppliedFilesMonitor::new(
             &node.settings,
             &node.board,

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::cli::{self, KeepStep, RemoveHalfStep};
 use crate::client::read_job;
 use crate::context::{Context, Failure};
-use crate::operations::{protect, provision, remove, resync_snapshot, snapshot};
+use crate::operations::{backup, protect, provision, remove, resync_snapshot, snapshot};
 
 /// The hidden verb `worker`.
 pub(crate) fn worker(context: &Context, arguments: &cli::Worker) -> Result<u8, Failure> {
@@ -37,6 +37,11 @@ pub(crate) fn from_stdin<T: DeserializeOwned>(
 fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
     match job {
         Job::Part(order) => provision::run_part(context, &order),
+        Job::Backup {
+            plan,
+            due_unix_seconds,
+            steps_in,
+        } => backup::run_due(context, &plan, due_unix_seconds, steps_in),
         Job::Disks(order) => provision::run_disks_part(context, &order),
         Job::Remove { resource, step } => {
             let step = match step {

@@ -5,8 +5,14 @@
 use std::mem::discriminant;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{BackupEvent, ErrorId, Problem, rfc3339_seconds};
+use replicator::admin::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_seconds};
 use serde::{Deserialize, Serialize};
+
+use crate::config::Schedule;
+use crate::config::canonical::key_text;
+
+/// A table's backup is overdue this long after its time. A time further in the future comes from a wrong clock.
+const DAY_SECONDS: u64 = 24 * 3600;
 
 /// The `--scheduled` of the packaged timer, which is half of its period.
 const DEFAULT_AGE_SECONDS: u64 = 12 * 3600;
@@ -19,6 +25,13 @@ pub(super) struct Entry {
     /// Milliseconds since 1970, but later than all entries that its node knew: clocks differ, and jump.
     pub(super) stamp: u64,
     pub(super) event: BackupEvent,
+}
+
+/// A backup that a `[backup]` table asks for, and that no host has made yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Pending {
+    pub(crate) due_unix_seconds: u64,
+    pub(crate) has_failed: bool,
 }
 
 /// Oldest first.
@@ -88,48 +101,132 @@ impl BackupLog {
         time.or(self.is_scheduled().then_some(0))
     }
 
-    /// Its text does not change with the time, and is the same on both hosts.
+    /// Up to when a table asks for nothing more: the last due time that was fulfilled, or else when it came into force.
+    pub(super) fn fulfilled_until(&self) -> Option<u64> {
+        let fulfilled = self.0.iter().find_map(|it| match it.event {
+            BackupEvent::Fulfilled { due_unix_seconds } => Some(due_unix_seconds),
+            _ => None,
+        });
+        let planned = self.0.iter().find(|it| it.event == BackupEvent::Planned);
+        fulfilled.or(planned.map(|it| it.stamp / 1000))
+    }
+
+    /// However many due times were missed, only the latest is pending.
+    pub(super) fn pending(&self, schedule: Schedule, unix_seconds: u64) -> Option<Pending> {
+        let (until, due_unix_seconds) = (self.fulfilled_until()?, schedule.last_due(unix_seconds)?);
+        (due_unix_seconds > until || until > unix_seconds + DAY_SECONDS).then(|| Pending {
+            due_unix_seconds,
+            has_failed: self.failure().is_some(),
+        })
+    }
+
+    /// Node, cause and remedy of a failure that no success has followed.
+    fn failure(&self) -> Option<(&str, &str, &str)> {
+        self.0.iter().rev().find_map(|it| match &it.event {
+            BackupEvent::Failed { node, why, next } => {
+                Some(Some((node.as_str(), why.as_str(), next.as_str())))
+            }
+            BackupEvent::Succeeded { .. } | BackupEvent::Fulfilled { .. } => Some(None),
+            _ => None,
+        })?
+    }
+
+    /// The problem of a timer's backups. Its text does not change with the time, and is the same on both hosts.
     pub(super) fn problem(
         &self,
         resource: &str,
         last_success: Option<u64>,
         unix_seconds: u64,
     ) -> Option<Problem> {
-        let (mut schedule, mut failure) = (None, None);
-        for Entry { stamp, event } in &self.0 {
-            match event {
-                BackupEvent::Scheduled {
-                    age_seconds,
-                    command,
-                } => schedule = Some((stamp / 1000, *age_seconds, command)),
-                BackupEvent::Failed { node, why, next } => failure = Some((node, why, next)),
-                _ => failure = None,
-            }
-        }
-        let (since, age, command) = schedule?;
+        let (since, age, command) = self.0.iter().find_map(|it| match &it.event {
+            BackupEvent::Scheduled {
+                age_seconds,
+                command,
+            } => Some((it.stamp / 1000, *age_seconds, command)),
+            _ => None,
+        })?;
         let age = if age == 0 { DEFAULT_AGE_SECONDS } else { age };
-        let last_success = last_success.filter(|it| *it > 0);
-        let waited = unix_seconds.saturating_sub(last_success.unwrap_or(since));
-        let timer = format!("twinblk-backup@{resource}.timer");
-        let (what, mut steps) = match failure {
+        let waited =
+            unix_seconds.saturating_sub(last_success.filter(|it| *it > 0).unwrap_or(since));
+        let advice = Advice {
+            command: command.clone(),
+            check: format!(
+                "check its timer, on both hosts: systemctl status twinblk-backup@{resource}.timer"
+            ),
+            give_up: format!(
+                "disable its timer, then: twinadm backup unschedule {}",
+                quoted(resource)
+            ),
+        };
+        self.stale(
+            resource,
+            last_success,
+            waited > age.saturating_mul(OVERDUE_AGE_FACTOR),
+            advice,
+        )
+    }
+
+    /// Like [`Self::problem`], for the backups of a table.
+    pub(super) fn table_problem(
+        &self,
+        schedule: Schedule,
+        plan: &BackupPlan,
+        unix_seconds: u64,
+    ) -> Option<Problem> {
+        self.pending(schedule, unix_seconds)?;
+        let (resource, last_success) = (&plan.resource, self.last_success());
+        let expected = schedule.last_due(unix_seconds.saturating_sub(DAY_SECONDS));
+        let guard = format!(
+            "mountpoint {} && twinadm",
+            quoted(&plan.mount_point.to_string_lossy())
+        );
+        let advice = Advice {
+            command: plan
+                .words()
+                .iter()
+                .fold(guard, |line, it| line + " " + &quoted(it)),
+            check: "it needs a Primary, and waits for other backups: twinadm tasks".to_owned(),
+            give_up: format!(
+                "write schedule = \"\" into [resource.{}.backup], then: twinadm apply",
+                key_text(resource)
+            ),
+        };
+        self.stale(
+            resource,
+            last_success,
+            expected > self.fulfilled_until().max(last_success),
+            advice,
+        )
+    }
+
+    fn stale(
+        &self,
+        resource: &str,
+        last_success: Option<u64>,
+        is_overdue: bool,
+        advice: Advice,
+    ) -> Option<Problem> {
+        let Advice {
+            command,
+            check,
+            give_up,
+        } = advice;
+        let (what, mut steps) = match self.failure() {
             Some((node, why, next)) => (
                 format!("the scheduled backup of {resource} failed on {node}: {why}"),
-                vec![next.clone(), format!("to try again, on {node}: {command}")],
-            ),
-            None if waited > age.saturating_mul(OVERDUE_AGE_FACTOR) => (
-                format!("the scheduled backup of {resource} is overdue"),
                 vec![
-                    format!("check its timer, on both hosts: systemctl status {timer}"),
-                    format!("to back it up now: {command}"),
+                    next.to_owned(),
+                    format!("to try again, on {node}: {command}"),
                 ],
+            ),
+            None if is_overdue => (
+                format!("the scheduled backup of {resource} is overdue"),
+                vec![check, format!("to back it up now: {command}")],
             ),
             None => return None,
         };
-        steps.push(format!(
-            "if it needs no more backups, disable its timer, then: twinadm backup unschedule {}",
-            quoted(resource)
-        ));
-        let why = match last_success {
+        steps.push(format!("if it needs no more backups, {give_up}"));
+        let why = match last_success.filter(|it| *it > 0) {
             Some(time) => format!(
                 "the last good backup is from {}",
                 rfc3339_seconds(time.saturating_mul(1000))
@@ -143,6 +240,34 @@ impl BackupLog {
                 .about(resource),
         )
     }
+
+    /// The damage that the last verification has found.
+    pub(super) fn damage(&self, resource: &str) -> Option<Problem> {
+        let (directory, count) = self.0.iter().find_map(|it| match &it.event {
+            BackupEvent::Verified { directory, damaged } if !damaged.is_empty() => {
+                Some((directory, damaged.len()))
+            }
+            _ => None,
+        })?;
+        let problem = Problem::new(
+            ErrorId::BackupStale,
+            format!("{directory} has damaged backups of {resource}"),
+        );
+        Some(problem.why(format!("{count} of them cannot be restored")).about(resource).steps([
+            format!("check that storage; to list the damage: twinadm backup verify {}", quoted(directory)),
+            format!(
+                "this ends once retention has dropped them; to dismiss it until the next verification: twinadm backup unschedule {}",
+                quoted(resource)
+            ),
+        ]))
+    }
+}
+
+/// The next steps that differ between a timer and a table.
+struct Advice {
+    command: String,
+    check: String,
+    give_up: String,
 }
 
 fn is_schedule(entry: &Entry) -> bool {
@@ -192,6 +317,63 @@ mod tests {
             let last_word = problem.as_ref().and_then(|it| it.what.rsplit(' ').next());
             assert_eq!(last_word, expected, "{events}");
         }
+    }
+
+    #[test]
+    fn a_due_time_is_pending_until_it_is_fulfilled() {
+        let at_two = Schedule::new(replicator::types::Window::DAILY, 120).unwrap();
+        let due =
+            |log: &BackupLog, hour| Some(log.pending(at_two, hour * HOUR)?.due_unix_seconds / HOUR);
+        let is_problem = |log: &BackupLog, hour| {
+            log.table_problem(at_two, &BackupPlan::default(), hour * HOUR)
+                .is_some()
+        };
+        let fulfil = |log: &mut BackupLog, hour| {
+            log.record(
+                BackupEvent::Fulfilled {
+                    due_unix_seconds: hour * HOUR,
+                },
+                0,
+            )
+        };
+        let mut log = BackupLog::default();
+        log.record(BackupEvent::Planned, 12 * HOUR * 1000);
+        assert_eq!(
+            [25, 26, 49, 100].map(|it| due(&log, it)),
+            [None, Some(26), Some(26), Some(98)]
+        );
+        assert_eq!([49, 50].map(|it| is_problem(&log, it)), [false, true]);
+        log.record(event('-', 0), 0);
+        assert!(is_problem(&log, 27));
+        fulfil(&mut log, 98);
+        // Also on a host whose clock is behind.
+        assert_eq!(
+            [97, 121, 122].map(|it| due(&log, it)),
+            [None, None, Some(122)]
+        );
+        assert!(!is_problem(&log, 122));
+        fulfil(&mut log, 90_000);
+        assert_eq!(
+            due(&log, 123),
+            Some(122),
+            "a clock that was wrong once ends no schedule"
+        );
+        log.record(BackupEvent::Unscheduled, 0);
+        assert_eq!((log.fulfilled_until(), log.last_success()), (None, None));
+    }
+
+    #[test]
+    fn damage_outlasts_a_good_backup() {
+        let verified = |damaged| BackupEvent::Verified {
+            directory: "/b".to_owned(),
+            damaged,
+        };
+        let mut log = BackupLog::default();
+        log.record(verified(vec![3]), 1);
+        log.record(event('+', 2), 2);
+        assert!(log.damage("r").is_some());
+        log.record(verified(Vec::new()), 3);
+        assert_eq!(log.damage("r"), None);
     }
 
     #[test]

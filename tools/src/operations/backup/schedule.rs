@@ -1,9 +1,14 @@
-//! Tells both daemons about scheduled backups and their results, and `backup unschedule`.
+//! Runs the daemon's scheduled backups, and tells both daemons about schedules and results.
 
+use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use replicator::admin::text::quoted;
-use replicator::admin::{BackupEvent, Call, Command, ErrorId, ErrorReport, Status, Verb, exit};
+use replicator::admin::{
+    BackupEvent, BackupPlan, Call, Command, ErrorId, ErrorReport, Response, Status, Verb, exit,
+};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use twinblk::config::duration_text;
 use twinblk::host::system_error;
 
@@ -14,8 +19,78 @@ use crate::{cli, client};
 
 const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Most characters of an error that `status` repeats.
-const ERROR_LEN_MAX: usize = 500;
+/// Carries out [`Job::Backup`](replicator::admin::Job::Backup). The daemon records a failure, since it also sees a crash.
+pub(crate) fn run_due(
+    context: &Context,
+    plan: &BackupPlan,
+    due_unix_seconds: u64,
+    steps_in: bool,
+) -> std::result::Result<u8, Failure> {
+    let run = || -> std::result::Result<u8, Failure> {
+        let context = &super::here(context, "backup")?;
+        let _mounted = hold_mount(plan)?;
+        let (arguments, flags) = arguments_of(plan);
+        if super::create::create_due(context, &arguments, &flags, due_unix_seconds, steps_in)? {
+            let status = orders::snapshot(context, Some(&plan.resource))?;
+            record(
+                context,
+                &status,
+                &BackupEvent::Fulfilled { due_unix_seconds },
+            )?;
+        }
+        Ok(exit::OK)
+    };
+    match run() {
+        Err(Failure::Report(report)) => {
+            let answer = Response::Error(system_error::attribute(*report));
+            context.put_json(&answer, true).map(|()| exit::OK)
+        }
+        outcome => outcome,
+    }
+}
+
+fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
+    let arguments = cli::BackupCreate {
+        resource: plan.resource.clone(),
+        to: plan.to.clone(),
+        keep: plan.keep_last,
+        max_rate: plan.bytes_per_second_max,
+        full: false,
+        scheduled: None,
+        snapshot_size: plan.snapshot_bytes,
+        no_freeze: plan.no_freeze,
+        no_guest_state: plan.no_guest_state,
+    };
+    let flags = cli::BackupFlags {
+        periods: cli::KeepPeriods {
+            keep_daily: plan.keep_daily,
+            keep_weekly: plan.keep_weekly,
+            keep_monthly: plan.keep_monthly,
+        },
+        scratch_dir: plan.scratch_dir.clone(),
+        verify_every: plan.verify_every,
+    };
+    (arguments, flags)
+}
+
+/// Refuses unless the target's filesystem is mounted. The open directory triggers an automount, and prevents an unmount.
+fn hold_mount(plan: &BackupPlan) -> Result<fs::ReadDir> {
+    let open = |point: &Path| -> io::Result<_> {
+        let held = fs::read_dir(point)?;
+        let attributes = statx(CWD, point, AtFlags::empty(), StatxFlags::empty())?.stx_attributes;
+        match attributes.contains(StatxAttributes::MOUNT_ROOT) || point.parent().is_none() {
+            true => Ok(held),
+            false => Err(io::Error::other("nothing is mounted there")),
+        }
+    };
+    open(&plan.mount_point).map_err(|error| {
+        let point = plan.mount_point.to_string_lossy();
+        ErrorReport::new(ErrorId::DirectoryUnusable, format!("cannot use {point}"), error.to_string()).next(format!(
+            "mount {}; if the directory belongs on another filesystem, name that as `mount-point` in [backup], such as \"/\"",
+            quoted(&point)
+        ))
+    })
+}
 
 pub(crate) fn unschedule(context: &Context, resource: &str) -> std::result::Result<u8, Failure> {
     let status = orders::snapshot(context, Some(resource))?;
@@ -24,7 +99,7 @@ pub(crate) fn unschedule(context: &Context, resource: &str) -> std::result::Resu
     }
     record(context, &status, &BackupEvent::Unscheduled)?;
     context.tell_result(&format!(
-        "{resource}: no more backups are expected, unless its timer runs again; the existing ones are kept"
+        "{resource}: no more backups are expected, unless a timer or a [backup] table asks for them; the existing ones are kept"
     ));
     Ok(exit::OK)
 }
@@ -53,15 +128,7 @@ pub(super) fn scheduled(arguments: &cli::BackupCreate, age: Duration) -> BackupE
 }
 
 pub(super) fn failed(node: &str, report: &ErrorReport) -> BackupEvent {
-    let ErrorReport {
-        what, why, next, ..
-    } = system_error::attribute(report.clone());
-    let short = |text: &str| text.chars().take(ERROR_LEN_MAX).collect();
-    BackupEvent::Failed {
-        node: node.to_owned(),
-        why: short(format!("{what}: {why}").trim_end_matches(": ")),
-        next: short(&next.join("; ")),
-    }
+    BackupEvent::failed(node, &system_error::attribute(report.clone()))
 }
 
 /// Like [`record`], but a backup goes on whatever the daemon answers.
@@ -100,6 +167,7 @@ fn send(context: &Context, node: &str, resource: &str, event: &BackupEvent) -> R
     let unix_seconds = match event {
         BackupEvent::Scheduled { .. } if is_older => 0,
         BackupEvent::Succeeded { unix_seconds } if is_older => *unix_seconds,
+        BackupEvent::Verified { .. } if is_older => return Ok(()),
         _ => return sent,
     };
     call(Command::Verb(Verb::BackupDone {
