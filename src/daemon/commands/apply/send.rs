@@ -102,10 +102,12 @@ impl Apply<'_> {
         resource: Option<&str>,
         force: bool,
     ) -> Result<(), ErrorReport> {
-        let newer = plan
-            .offers
-            .iter()
-            .find_map(|(_, it)| Extensions::first_in(it.text.as_ref()?));
+        // That node takes all offers or none, so those that it is still owed count, too.
+        let mut files = self.settings.ledger().of(plan.other);
+        for (name, offer) in &plan.offers {
+            files.entry(name.clone()).or_default().offer = Some(offer.clone());
+        }
+        let newer = newer_table(&files);
         let is_needed = plan.other.is_data() && !plan.offers.is_empty() || newer.is_some();
         if plan.report.delivery != Delivery::Reached || !is_needed {
             return Ok(());
@@ -236,6 +238,13 @@ impl Apply<'_> {
     }
 }
 
+/// A table in the offered files that version 0.2.0 cannot read.
+fn newer_table(files: &FileStates) -> Option<&'static str> {
+    files
+        .values()
+        .find_map(|it| Extensions::first_in(it.offer.as_ref()?.text.as_ref()?))
+}
+
 fn too_old(node: &str, table: &str) -> ErrorReport {
     let why = format!("{node} runs a version that cannot read a [{table}] table");
     ErrorReport::new(
@@ -303,13 +312,9 @@ pub(crate) fn deliver(
     if offered.values().any(|it| it.offer.is_some()) {
         fetched = match peers.ask_for(Asker::DAEMON, other, Verb::FetchFiles, FETCH_TIMEOUT) {
             Some(Response::Error(report)) => {
-                let mut texts = offered
-                    .values()
-                    .filter_map(|it| it.offer.as_ref()?.text.as_deref());
                 let is_unknown = report.id == ErrorId::UnknownKey.code();
-                let table = texts
-                    .find_map(Extensions::first_in)
-                    .filter(|it| is_unknown && report.why.contains(it));
+                let table =
+                    newer_table(&offered).filter(|it| is_unknown && report.why.contains(it));
                 Err(table.map_or(report, |it| too_old(settings.node_name(other), it)))
             }
             Some(response) => Ok(changes_in(response)),
