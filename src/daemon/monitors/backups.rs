@@ -4,23 +4,24 @@
 //! it. Both start a worker, which decides whether it is its host's turn; the directory's lock settles a race.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, thread};
 
 use replicator::admin::{
     BackupEvent, BackupPlan, ErrorId, ErrorReport, Job, Operation, OperationKind, Response,
 };
 use replicator::io::clock;
-use replicator::types::{DiskState, Instant, Role, ViewNumber};
-use rustix::process::{Pid, setpriority_process};
+use replicator::types::{DiskState, GuestPhase, Instant, Role, ViewNumber};
+use rustix::process::setpriority_process;
 
 use super::scheduler::{IDLE, Monitor};
 use crate::config::{Extensions, ResourceConfig};
 use crate::daemon::commands::backup::{self, Pending};
 use crate::daemon::operations::{store, worker};
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::state::board::{Board, BoardState, GuestBoard};
+use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -31,6 +32,9 @@ const RETRY_MAX: Duration = Duration::from_secs(3600);
 
 /// How long a Primary leaves a backup to a Secondary that reports no failure.
 const STEP_IN_AFTER: Duration = Duration::from_secs(4 * 3600);
+
+/// How long a new Primary waits for clients to reconnect.
+const SETTLE_TIME: Duration = Duration::from_secs(120);
 
 /// Guests get the processors first.
 const WORKER_NICE: i32 = 10;
@@ -60,6 +64,8 @@ pub(crate) struct BackupMonitor {
     tables: Arc<Extensions>,
     /// Of the resources with a pending backup.
     attempts: BTreeMap<String, Attempt>,
+    /// When [`SETTLE_TIME`] ends, for the resources that this host serves.
+    settled_at: BTreeMap<String, Instant>,
 }
 
 impl BackupMonitor {
@@ -70,6 +76,7 @@ impl BackupMonitor {
             peers: Arc::clone(peers),
             tables: settings.extensions(),
             attempts: BTreeMap::new(),
+            settled_at: BTreeMap::new(),
         }
     }
 
@@ -149,22 +156,67 @@ impl BackupMonitor {
     }
 
     fn run_worker(&self, job: &Job) -> Result<(), ErrorReport> {
-        let broken = |why: String| {
-            ErrorReport::new(ErrorId::PartFailed, "twinadm did not finish", why)
-                .next("see: journalctl -u twinblkd")
+        let mut answer = Kept::default();
+        // The worker inherits the priority of a thread that takes no locks.
+        let run = || {
+            setpriority_process(None, WORKER_NICE).ok();
+            worker::run(&self.settings, job, &mut answer)
         };
-        let run = || -> io::Result<_> {
-            let child = worker::start(&self.settings, job)?;
-            setpriority_process(Some(Pid::from_child(&child)), WORKER_NICE).ok();
-            child.wait_with_output()
-        };
-        let output = run().map_err(|error| broken(error.to_string()))?;
-        match serde_json::from_slice(&output.stdout) {
-            Ok(Response::Error(report)) => Err(report),
-            _ if output.status.success() => Ok(()),
-            _ => Err(broken(format!("it ended with {}", output.status))),
+        let ended = thread::scope(|scope| {
+            let thread = thread::Builder::new().spawn_scoped(scope, run)?;
+            thread
+                .join()
+                .unwrap_or_else(|_| Err(io::Error::other("its thread has panicked")))
+        });
+        match answer.0 {
+            Some(Response::Error(report)) => Err(report),
+            _ => ended.map_err(|error| {
+                ErrorReport::new(
+                    ErrorId::PartFailed,
+                    "twinadm did not finish",
+                    error.to_string(),
+                )
+            }),
         }
     }
+
+    /// Whether this host has become Primary, and the resource's users may not have opened it yet. On disks without
+    /// snapshots, a backup that began now would keep them out until its end.
+    fn awaits_users(&mut self, resource: &ResourceConfig, is_new_table: bool) -> bool {
+        if !self.board.read(|board| serves(board, resource)) {
+            self.settled_at.remove(&resource.name);
+            return self.board.engine(resource, |it| it.role == Role::Primary);
+        }
+        let now = clock::now();
+        let settled_at = self
+            .settled_at
+            .entry(resource.name.clone())
+            .or_insert(now.plus(SETTLE_TIME));
+        // Without a table the roles were not followed, and after a correction the operator expects a result.
+        if is_new_table {
+            *settled_at = now;
+        }
+        let starts = |board: &BoardState| {
+            board
+                .resources
+                .get(&resource.id())
+                .is_some_and(|it| may_start(&it.guest))
+        };
+        now < *settled_at || resource.guest.is_some() && self.board.read(starts)
+    }
+}
+
+/// Whether the guest may be about to start on this host.
+fn may_start(guest: &GuestBoard) -> bool {
+    use GuestPhase::{Starting, WaitingForDisk, WaitingForFence, WaitingToRetry};
+    guest.shown.as_ref().is_none_or(|it| {
+        !it.looked
+            || it.went_late
+            || matches!(
+                it.phase(),
+                Starting | WaitingForDisk | WaitingForFence | WaitingToRetry
+            )
+    })
 }
 
 impl Monitor for BackupMonitor {
@@ -184,14 +236,49 @@ impl Monitor for BackupMonitor {
     }
 
     fn run(&mut self) {
-        self.tables = self.settings.extensions();
+        let old = std::mem::replace(&mut self.tables, self.settings.extensions());
         let mut resources = self.settings.resources().all();
         resources.sort_by_key(|it| it.priority);
         let mut earlier = std::mem::take(&mut self.attempts);
         for resource in resources {
+            let name = Some(resource.name.as_str());
+            if self.awaits_users(
+                &resource,
+                old.backup_of(name) != self.tables.backup_of(name),
+            ) {
+                continue;
+            }
             let attempt = self.try_backup(&resource, earlier.remove(&resource.name));
             self.attempts
                 .extend(attempt.map(|it| (resource.name.clone(), it)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::state::board::GuestShown;
+
+    #[test]
+    fn a_backup_waits_for_a_guest_that_is_about_to_start() {
+        let waits = |word| {
+            let shown = Some(GuestShown {
+                word,
+                looked: true,
+                ..GuestShown::default()
+            });
+            may_start(&GuestBoard {
+                shown,
+                ..GuestBoard::default()
+            })
+        };
+        assert!(may_start(&GuestBoard::default()));
+        assert!(
+            ["waiting-for-fence", "waiting-to-retry", "starting"]
+                .into_iter()
+                .all(waits)
+        );
+        assert!(!["off", "running", "paused"].into_iter().any(waits));
     }
 }

@@ -26,11 +26,13 @@ pub(crate) fn run_due(
     due_unix_seconds: u64,
     steps_in: bool,
 ) -> std::result::Result<u8, Failure> {
-    let run = || -> std::result::Result<u8, Failure> {
+    let run = || -> std::result::Result<bool, Failure> {
         let context = &super::here(context, "backup")?;
         let _mounted = hold_mount(plan)?;
         let (arguments, flags) = arguments_of(plan);
-        if super::create::create_due(context, &arguments, &flags, due_unix_seconds, steps_in)? {
+        let is_made =
+            super::create::create_due(context, &arguments, &flags, due_unix_seconds, steps_in)?;
+        if is_made {
             let status = orders::snapshot(context, Some(&plan.resource))?;
             record(
                 context,
@@ -38,15 +40,17 @@ pub(crate) fn run_due(
                 &BackupEvent::Fulfilled { due_unix_seconds },
             )?;
         }
-        Ok(exit::OK)
+        Ok(is_made)
     };
-    match run() {
-        Err(Failure::Report(report)) => {
-            let answer = Response::Error(system_error::attribute(*report));
-            context.put_json(&answer, true).map(|()| exit::OK)
-        }
-        outcome => outcome,
-    }
+    let answer = match run() {
+        Ok(changed) => Response::Done {
+            changed,
+            message: String::new(),
+        },
+        Err(Failure::Report(report)) => Response::Error(system_error::attribute(*report)),
+        Err(failure) => return Err(failure),
+    };
+    context.put_json(&answer, true).map(|()| exit::OK)
 }
 
 fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
