@@ -20,6 +20,8 @@ mod links;
 
 mod scanner;
 
+mod twinadm;
+
 use lexer::is_word_letter;
 use scanner::{cited_rules, code_of, has_path, has_word, used_modules};
 use xtask::zoo_catalogue as catalogue;
