@@ -314,7 +314,7 @@ impl Running {
     fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
         for resource in self.node.settings.resources().all() {
-            if !claim_what_was_up(&self.node.board, &resource) {
+            if !claim_what_was_up(&self.node.settings, &self.node.board, &resource) {
                 continue;
             }
             let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
@@ -329,7 +329,7 @@ impl Running {
                         resource = name,
                         "no thread can be started that brings it up, so it stays down until: twinadm up {name}"
                     );
-                    leave_down(&self.node.board, &resource);
+                    leave_down(&self.node.settings, &self.node.board, &resource);
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod automation;
 pub(crate) mod board;
+pub(crate) mod claims;
 pub(crate) mod counters;
 pub(crate) mod file_ledger;
 pub(crate) mod granted_timing;

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use replicator::types::{Instant, ResourceId};
 
+use super::claims::Claims;
 use super::guardian_links::GuardLinks;
 use crate::config::ResourceConfig;
 
@@ -22,6 +23,7 @@ pub(crate) struct Resources {
     pub(crate) lease_changes: Arc<AtomicU64>,
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
     pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,
+    pub(crate) claims: Claims,
 }
 
 #[derive(Debug, Default)]

@@ -254,7 +254,7 @@ fn plan<'a>(
             continue;
         };
         // Nobody can bring the resource up or down while its configuration is replaced.
-        let claim = Claim::take_unknown(board, one, Duration::ZERO);
+        let claim = Claim::take_unknown(settings, board, one, Duration::ZERO);
         let claimed = claim.is_ok();
         let free = claimed && is_away(board, one, new.is_none());
         plan.claims.extend(claim);

@@ -14,12 +14,14 @@ use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::claims::Claims;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
 use crate::policy::preconditions;
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
+    claims: &'a Claims,
     board: &'a Board,
     resource: ResourceId,
     way: Way,
@@ -27,8 +29,8 @@ pub(crate) struct Passing<'a> {
 
 impl Drop for Passing<'_> {
     fn drop(&mut self) {
-        let change = |board: &mut BoardState| board.resource(self.resource).passage.end(self.way);
-        self.board.update(change);
+        self.claims
+            .passage(self.board, self.resource, |it| it.end(self.way));
     }
 }
 
@@ -44,7 +46,7 @@ pub(crate) fn suspend_io(
     check_running(settings, board, resource)?;
     check_serves(settings, board, resource)?;
     let name = &resource.name;
-    let mut passing = pass(board, resource, Way::Suspending, false).ok_or_else(|| {
+    let mut passing = pass(settings, board, resource, Way::Suspending, false).ok_or_else(|| {
         let what = format!("writes to {name} are not suspended");
         let why = "a command is running that ends an earlier suspension or the role as Primary";
         ErrorReport::new(ErrorId::OrderUnderWay, what, why)
@@ -56,17 +58,12 @@ pub(crate) fn suspend_io(
     shards.admin(resource, AdminRequest::SuspendIo);
     board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_settled);
     // Decided in one step: another order may just have been told that writes are suspended.
-    let given_up = board.update(|board| {
-        let known = board.resource(resource.id());
-        if known
-            .shard
-            .as_ref()
-            .is_some_and(|it| is_settled(&it.engine))
-        {
-            known.resumed_by = None;
-            return None;
+    let given_up = passing.claims.passage(board, resource.id(), |passage| {
+        if !board.engine(resource, is_settled) {
+            return Some(passage.give_up());
         }
-        Some(known.passage.give_up())
+        board.update(|board| board.resource(resource.id()).resumed_by = None);
+        None
     });
     let Some(is_last) = given_up else {
         return done(true, suspended_words(settings, board, resource));
@@ -138,7 +135,7 @@ pub(crate) fn resume_io(
         return Err(not_suspended(resource, board.read(known)));
     }
     // Until this has ended, no `suspend-io` may find that writes are suspended already.
-    let _passing = pass(board, resource, Way::Leaving, true);
+    let _passing = pass(settings, board, resource, Way::Leaving, true);
     let by = asker_words(settings, asker);
     board.update(|board| board.resource(resource.id()).resumed_by = Some(by));
     shards.admin(resource, AdminRequest::ResumeIo);
@@ -186,15 +183,18 @@ fn no_longer_primary(settings: &Settings, board: &Board, resource: &ResourceConf
 }
 
 pub(crate) fn pass<'a>(
+    settings: &'a Settings,
     board: &'a Board,
     resource: &ResourceConfig,
     way: Way,
     force: bool,
 ) -> Option<Passing<'a>> {
     let id = resource.id();
-    let change = |board: &mut BoardState| board.resource(id).passage.begin(way, force);
+    let claims = &settings.resources().claims;
+    let is_begun = claims.passage(board, id, |it| it.begin(way, force));
     // Made only if it was begun: dropping it ends it.
-    board.update(change).then(|| Passing {
+    is_begun.then(|| Passing {
+        claims,
         board,
         resource: id,
         way,
@@ -209,7 +209,7 @@ pub(crate) fn check_not_suspended<'a>(
     resource: &ResourceConfig,
     force: bool,
 ) -> Result<Passing<'a>, ErrorReport> {
-    let passing = pass(board, resource, Way::Leaving, force);
+    let passing = pass(settings, board, resource, Way::Leaving, force);
     if let Some(passing) = passing
         // Without an engine there is no suspension: the resource may be halfway up or down.
         && (force || !board.engine(resource, |it| it.suspension.is_some()))

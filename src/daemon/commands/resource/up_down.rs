@@ -32,6 +32,7 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState, Presence};
+use crate::daemon::state::claims::Claims;
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
@@ -92,6 +93,7 @@ const LIFTED_PATIENCE: Duration = Duration::from_secs(4);
 
 /// The exclusive right to bring one resource up or down.
 pub(crate) struct Claim<'a> {
+    claims: &'a Claims,
     board: &'a Board,
     resource: ResourceId,
 }
@@ -105,7 +107,7 @@ impl<'a> Claim<'a> {
         resource: &ResourceConfig,
         patience: Duration,
     ) -> Result<Self, ErrorReport> {
-        let claim = Self::take_unknown(board, resource, patience)?;
+        let claim = Self::take_unknown(settings, board, resource, patience)?;
         match settings.resources().with_id(resource.id()) {
             Some(known) if resource.with_live_values_of(&known).is_none() => Ok(claim),
             Some(_) => {
@@ -119,28 +121,23 @@ impl<'a> Claim<'a> {
 
     /// Like [`Self::take`], for a resource that need not be configured.
     pub(crate) fn take_unknown(
+        settings: &'a Settings,
         board: &'a Board,
         resource: &ResourceConfig,
         patience: Duration,
     ) -> Result<Self, ErrorReport> {
-        let taken = board.wait(patience, |board| {
-            let known = board.resource(resource.id());
-            (!core::mem::replace(&mut known.claimed, true)).then_some(())
-        });
-        if taken.is_some() {
-            return Ok(Self {
-                board,
-                resource: resource.id(),
-            });
+        if (settings.resources().claims).take(board, resource.id(), patience) {
+            return Ok(Self::inherited(settings, board, resource));
         }
         let what = format!("another command is changing {}", resource.name);
         let why = "only one command at a time can bring a resource up or down";
         Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
     }
 
-    /// Takes over the claim that [`claim_what_was_up`] set before any order could ask for it.
-    fn inherited(board: &'a Board, resource: &ResourceConfig) -> Self {
+    /// Takes over a claim that is already set, as by [`claim_what_was_up`].
+    fn inherited(settings: &'a Settings, board: &'a Board, resource: &ResourceConfig) -> Self {
         Self {
+            claims: &settings.resources().claims,
             board,
             resource: resource.id(),
         }
@@ -149,8 +146,7 @@ impl<'a> Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.board
-            .update(|board| board.resource(self.resource).claimed = false);
+        self.claims.release(self.board, self.resource);
     }
 }
 
@@ -328,20 +324,23 @@ fn is_lifted(board: &Board, resource: &ResourceConfig) -> bool {
 
 /// Marks a resource that was up as running and claimed, before the control socket appears: an early order then
 /// waits for [`up_again`] and is not refused because the resource is down. Returns whether it was up.
-pub(crate) fn claim_what_was_up(board: &Board, resource: &ResourceConfig) -> bool {
-    board.update(|board| {
-        let known = board.resource(resource.id());
-        if known.was_up {
-            known.presence = Presence::Running;
-        }
-        known.claimed |= known.was_up;
-        known.was_up
-    })
+pub(crate) fn claim_what_was_up(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> bool {
+    let id = resource.id();
+    let was_up = board.read(|board| board.resources.get(&id).is_some_and(|it| it.was_up));
+    if was_up {
+        settings.resources().claims.take(board, id, Duration::ZERO);
+        board.update(|board| board.resource(id).presence = Presence::Running);
+    }
+    was_up
 }
 
 /// Undoes [`claim_what_was_up`], because nothing brings the resource up: orders would wait for that in vain.
-pub(crate) fn leave_down(board: &Board, resource: &ResourceConfig) {
-    let _claim = Claim::inherited(board, resource);
+pub(crate) fn leave_down(settings: &Settings, board: &Board, resource: &ResourceConfig) {
+    let _claim = Claim::inherited(settings, board, resource);
     board.update(|board| board.resource(resource.id()).presence = Presence::Away);
 }
 
@@ -354,7 +353,7 @@ pub(crate) fn up_again(
     shards: &Shards,
     resource: &ResourceConfig,
 ) {
-    let claim = Claim::inherited(board, resource);
+    let claim = Claim::inherited(settings, board, resource);
     // The engine connects on its own. An explicit order to connect would clear a refusal by the peer.
     let Err(failure) = add_and_attach(settings, board, shards, resource) else {
         return tracing::info!(resource = resource.name, "is up");

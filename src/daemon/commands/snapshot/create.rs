@@ -92,7 +92,7 @@ impl Creation<'_> {
         info.has_guest_state = self.keep_guest_state(&before, voice);
 
         // A guest must not be migrated while it is frozen.
-        let passing = pass(it.board, it.resource, Way::Suspending, false)
+        let passing = pass(it.settings, it.board, it.resource, Way::Suspending, false)
             .ok_or_else(|| refusal(it, ErrorId::OrderUnderWay, "it is changing hosts"))?;
         let began = clock::now();
         info.unix_millis = clock::unix_millis().max(last_removal);

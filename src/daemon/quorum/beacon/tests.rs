@@ -370,9 +370,9 @@ fn what_the_start_does_not_bring_up_is_left_to_orders() {
     let resource = Arc::clone(&node.settings.resources().all()[0]);
     node.board
         .update(|board| board.resource(resource.id()).was_up = true);
-    assert!(claim_what_was_up(&node.board, &resource));
+    assert!(claim_what_was_up(&node.settings, &node.board, &resource));
     assert!(Claim::take(&node.settings, &node.board, &resource, Duration::ZERO).is_err());
-    leave_down(&node.board, &resource);
+    leave_down(&node.settings, &node.board, &resource);
     assert!(Claim::take(&node.settings, &node.board, &resource, Duration::ZERO).is_ok());
     assert_eq!(node.board.presence(&resource), Presence::Away);
 }
