@@ -18,6 +18,20 @@ pub mod board {
     };
 
     use crate::controller::{Done, OrderId, OrderRefusal};
+    use crate::daemon::state::guest_requests::Stops;
+    use crate::guests::Stop;
+
+    impl GuestBoard {
+        /// Records that one more order wants the guest stopped. Returns the number of the wish.
+        pub fn begin_stop(&mut self, stop: Stop) -> u64 {
+            Stops::shown_on(self).begin(stop, self)
+        }
+
+        /// Records that an order no longer wants the guest stopped.
+        pub fn end_stop(&mut self) {
+            Stops::shown_on(self).end(self);
+        }
+    }
 
     impl BoardState {
         /// Records how an order ended.

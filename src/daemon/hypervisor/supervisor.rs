@@ -363,26 +363,10 @@ impl Guests {
         let Some(one) = self.watched.get_mut(&resource) else {
             return;
         };
-        let board = &self.board;
-        if board.read(|board| {
-            board
-                .resources
-                .get(&resource)
-                .is_some_and(|it| it.guest.recheck)
-        }) {
-            board.update(|board| board.resource(resource).guest.recheck = false);
-            one.guest.recheck();
-        }
-        if board
-            .read(|board| (board.resources.get(&resource)).is_some_and(|it| it.guest.has_started))
-        {
-            board.update(|board| board.resource(resource).guest.has_started = false);
-            one.guest.note_started();
-        }
         let until = one.links.until();
         let config = self.settings.resources().with_id(resource);
         let me = self.settings.node();
-        let (role, (stop, wish), arrival, elsewhere, clients) = self.board.read(|board| {
+        let read = |board: &BoardState| {
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest
@@ -396,12 +380,21 @@ impl Guests {
             let view = controller.and_then(|it| it.view.as_ref());
             (
                 since_added(role_of(board, one.resource, me, until), one.added_in),
-                stop(board, one.resource),
                 arrival(board, one.resource),
                 view.is_some_and(|view| view.primary != me),
                 shard.map(|it| Arc::clone(&it.nbd_clients)),
             )
-        });
+        };
+        let guests = &self.settings.resources().guests;
+        let (requests, (role, arrival, elsewhere, clients)) =
+            guests.receive(resource, || self.board.read(read));
+        let (stop, wish) = (requests.stops.stop, requests.stops.serial);
+        if requests.recheck {
+            one.guest.recheck();
+        }
+        if requests.has_started {
+            one.guest.note_started();
+        }
         one.guest.set_elsewhere(elsewhere);
         let pid = one.guest.process().map(|it| it.pid);
         let is_back = (pid.zip(clients.as_ref()))
@@ -553,11 +546,6 @@ fn settings_of(
     }
 }
 
-fn stop(board: &BoardState, resource: ResourceId) -> (Stop, u64) {
-    let known = board.resources.get(&resource);
-    known.map_or((Stop::No, 0), |it| (it.guest.stop, it.guest.wish))
-}
-
 fn arrival(board: &BoardState, resource: ResourceId) -> Arrival {
     let known = board.resources.get(&resource);
     let incoming = known.and_then(|it| it.guest.incoming);
@@ -662,7 +650,8 @@ impl Watched {
 
     /// Whether it is being started, stopped or migrated. Left alone now, it might stay paused.
     fn is_in_transit(&self, board: &BoardState) -> bool {
-        let is_ordered = stop(board, self.resource).0 != Stop::No;
+        let known = board.resources.get(&self.resource);
+        let is_ordered = known.is_some_and(|it| it.guest.stop != Stop::No);
         let arrives = arrival(board, self.resource) != Arrival::None;
         let starts = self.process.is_some() && self.guest.state() == State::Starting;
         let remains = self.service.as_ref().is_some_and(|it| it.file.exists());

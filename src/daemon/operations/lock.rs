@@ -70,14 +70,12 @@ pub(super) fn enforce_all(settings: &Settings, board: &Board, shards: &Shards) {
     for name in present.symmetric_difference(&wanted) {
         let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
         shards.send(ShardCommand::Lock { resource, locked });
-        board.update(|board| {
-            let guest = &mut board.resource(resource).guest;
-            if locked {
-                guest.begin_stop(Stop::KeptOff);
-            } else {
-                guest.end_stop();
-            }
-        });
+        let guests = &settings.resources().guests;
+        if locked {
+            guests.begin_stop(board, resource, Stop::KeptOff);
+        } else {
+            guests.end_stop(board, resource);
+        }
     }
     *present = wanted;
 }

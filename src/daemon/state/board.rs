@@ -208,10 +208,8 @@ pub struct GuestBoard {
     pub stoppers: usize,
     /// Grows with each new wish to stop the guest.
     pub wish: u64,
-    /// The other node has asked about the guest, so a check that it could not be started here is repeated at once.
+    /// Unused; released programs may name it.
     pub recheck: bool,
-    /// libvirt's hook has reported a start, and the guest's state machine does not know yet.
-    pub(crate) has_started: bool,
     /// The guest was on this node, or about to start here, when one of these orders began.
     pub ran: bool,
     /// State of the guest on this node; `None` without a guest, and before the first look.
@@ -343,25 +341,6 @@ impl GuestBoard {
         ];
         let shown = self.shown.as_ref();
         shown.is_some_and(|it| it.here || it.went_late || starts.contains(&it.phase()))
-    }
-
-    /// Records that one more order wants the guest stopped. Returns the number of the wish.
-    pub fn begin_stop(&mut self, stop: Stop) -> u64 {
-        self.stoppers += 1;
-        let is_first = self.stop == Stop::No;
-        self.wish += u64::from(is_first);
-        self.ran = self.is_wanted() || self.ran && !is_first;
-        // If another order forces the guest to stop, this one does not weaken that.
-        self.stop = self.stop.and(stop);
-        self.wish
-    }
-
-    /// Records that an order no longer wants the guest stopped.
-    pub fn end_stop(&mut self) {
-        self.stoppers -= 1;
-        if self.stoppers == 0 {
-            self.stop = Stop::No;
-        }
     }
 
     /// Records that this node was activated.

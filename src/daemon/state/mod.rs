@@ -7,6 +7,7 @@ pub(crate) mod counters;
 pub(crate) mod file_ledger;
 pub(crate) mod granted_timing;
 pub(crate) mod guardian_links;
+pub(crate) mod guest_requests;
 pub(crate) mod guest_rules;
 pub(crate) mod guest_state;
 pub(crate) mod health;

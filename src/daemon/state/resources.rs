@@ -12,6 +12,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::claims::Claims;
 use super::guardian_links::GuardLinks;
+use super::guest_requests::GuestRequests;
 use crate::config::ResourceConfig;
 
 /// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
@@ -24,6 +25,7 @@ pub(crate) struct Resources {
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
     pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,
     pub(crate) claims: Claims,
+    pub(crate) guests: GuestRequests,
 }
 
 #[derive(Debug, Default)]

@@ -37,7 +37,7 @@ pub(crate) fn answer_hook(
         });
         match decide(action.operation, facts) {
             Verdict::Allow => {}
-            Verdict::Guard => board.update(|board| board.resource(id).guest.has_started = true),
+            Verdict::Guard => settings.resources().guests.note_started(board, id),
             Verdict::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
                 let text = format!("{}: {}", report.what, report.why);

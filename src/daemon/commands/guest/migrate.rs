@@ -179,7 +179,7 @@ impl Migrate<'_> {
             before,
             hurried: None,
             awaited,
-            stopped: ask_guest(self.board, resource, Stop::Migrates),
+            stopped: ask_guest(self.settings, self.board, resource, Stop::Migrates),
         })
     }
 }

@@ -232,13 +232,13 @@ impl<'a> Transfer<'a> {
                 message.clone(),
             );
         }
-        self.board.update(|board| {
-            let guest = &mut board.resource(id).guest;
-            guest.recheck |= plan.definition != Step::Keep;
-            if plan.definition == Step::BackUpAndInstall {
-                guest.state_copy.replaced = backup;
-            }
-        });
+        if plan.definition != Step::Keep {
+            self.settings.resources().guests.recheck(self.board, id);
+        }
+        if plan.definition == Step::BackUpAndInstall {
+            self.board
+                .update(|board| board.resource(id).guest.state_copy.replaced = backup);
+        }
         let changed = plan != Plan::default();
         Response::Done { changed, message }
     }

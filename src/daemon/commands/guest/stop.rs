@@ -10,6 +10,7 @@ use replicator::types::ResourceId;
 use crate::config::{DemoteStep, ResourceConfig};
 use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
+use crate::daemon::state::guest_requests::GuestRequests;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;
 
@@ -18,6 +19,7 @@ const STOP_GRACE: Duration = Duration::from_secs(65);
 
 /// While this value lives, the guest stays stopped on this node.
 pub(crate) struct GuestStopped {
+    requests: GuestRequests,
     board: Board,
     resource: Option<ResourceId>,
 }
@@ -26,8 +28,7 @@ impl Drop for GuestStopped {
     /// If the order came to nothing and this node still serves, the guest starts again.
     fn drop(&mut self) {
         if let Some(resource) = self.resource {
-            self.board
-                .update(|board| board.resource(resource).guest.end_stop());
+            self.requests.end_stop(&self.board, resource);
         }
     }
 }
@@ -87,6 +88,7 @@ pub(crate) fn stop_guest(
 ) -> Result<GuestStopped, ErrorReport> {
     let Some(guest) = &resource.guest else {
         return Ok(GuestStopped {
+            requests: settings.resources().guests.clone(),
             board: board.clone(),
             resource: None,
         });
@@ -99,9 +101,13 @@ pub(crate) fn stop_guest(
             Stop::KeptOff | Stop::Forced => Duration::ZERO,
             _ => time_to_shut_down(&guest.on_demote),
         },
-        wish: begin_stop(board, resource.id(), stop),
+        wish: settings
+            .resources()
+            .guests
+            .begin_stop(board, resource.id(), stop),
     };
     let stopped = GuestStopped {
+        requests: settings.resources().guests.clone(),
         board: board.clone(),
         resource: Some(resource.id()),
     };
@@ -112,20 +118,21 @@ pub(crate) fn stop_guest(
 }
 
 /// Like [`stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
-pub(crate) fn ask_guest(board: &Board, resource: &ResourceConfig, stop: Stop) -> GuestStopped {
+pub(crate) fn ask_guest(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    stop: Stop,
+) -> GuestStopped {
     let id = resource.guest.is_some().then(|| resource.id());
     if let Some(id) = id {
-        begin_stop(board, id, stop);
+        settings.resources().guests.begin_stop(board, id, stop);
     }
     GuestStopped {
+        requests: settings.resources().guests.clone(),
         board: board.clone(),
         resource: id,
     }
-}
-
-/// Puts the request to stop on the board, for the thread of the guests. Returns its number.
-fn begin_stop(board: &Board, id: ResourceId, stop: Stop) -> u64 {
-    board.update(|board| board.resource(id).guest.begin_stop(stop))
 }
 
 fn await_stop(board: &Board, request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {

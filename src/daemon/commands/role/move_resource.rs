@@ -573,7 +573,7 @@ pub(crate) fn recheck_guest(settings: &Settings, board: &Board, name: &str) {
         shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
     });
     if cannot_start {
-        board.update(|board| board.resource(id).guest.recheck = true);
+        settings.resources().guests.recheck(board, id);
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         return Err(refusal(it, ErrorId::NotReplaced, "its guest is starting")
             .next("run the command again"));
     }
-    let guest = ask_guest(board, it.resource, Stop::KeptOff);
+    let guest = ask_guest(it.settings, board, it.resource, Stop::KeptOff);
     if !guest.is_off_within(ORDER_TIMEOUT) {
         let why = "its guest is starting, or the hypervisor does not answer";
         return Err(refusal(it, ErrorId::NotReplaced, why));

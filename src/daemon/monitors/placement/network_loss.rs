@@ -225,7 +225,7 @@ fn let_more_go<'a>(
         );
         // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
         let going = Going {
-            stopped: ask_guest(board, resource, Stop::Asked),
+            stopped: ask_guest(settings, board, resource, Stop::Asked),
             until: clock::now().plus(time_to_stop(resource)),
         };
         loss.going.insert(resource.id(), going);
