@@ -234,7 +234,7 @@ pub struct OperationList {
     /// Applied files that a node still has to get. These follow from the versions of the files, and are never merged.
     #[serde(default)]
     pub deliveries: Vec<Operation>,
-    /// Operations of that node that are about to be admitted.
+    /// Operations of that node that are about to be admitted, and its moves.
     pub starting: Vec<Operation>,
     /// The resources of which it is Primary, each with whether its peer is in sync.
     pub served: BTreeMap<String, bool>,

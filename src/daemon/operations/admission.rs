@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, Operation, Response};
+use replicator::admin::{ErrorReport, Operation, OperationKind, Response};
 use replicator::io::clock;
 use replicator::types::NodeId;
 
@@ -10,6 +10,7 @@ use super::reconcile::{self, PeerError};
 use super::{Operations, store, text};
 use crate::daemon::net::request::Answers;
 use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::state::settings::Settings;
 use crate::policy::operations::exclusion::{Obstacle, obstacle};
 use crate::policy::operations::lifecycle;
 
@@ -31,32 +32,54 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
     Record,
+    /// For a move, which leaves nothing to resume, and must not wait for a failing peer.
+    AnnounceOnly,
     CheckOnly,
 }
 
-pub(super) fn admit(
-    it: Operations<'_>,
+/// While this lives, conflicting operations wait even without a record.
+pub(super) struct Announcement<'a> {
+    settings: &'a Settings,
+    id: String,
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        self.settings
+            .operations()
+            .starting
+            .lock()
+            .retain(|it| it.id != self.id);
+    }
+}
+
+pub(super) fn admit<'a>(
+    it: Operations<'a>,
     new: &Operation,
     mode: Mode,
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
-) -> Result<(), ErrorReport> {
+) -> Result<Announcement<'a>, ErrorReport> {
     let began = clock::now();
     loop {
-        let starting = &it.settings.operations().starting;
-        starting
-            .lock()
-            .extend((mode == Mode::Record).then(|| new.clone()));
-        let found = attempt(it, new, mode);
-        starting.lock().retain(|it| it.id != new.id);
-        let Some((obstacle, other)) = found else {
-            return Ok(());
+        let announcement = Announcement {
+            settings: it.settings,
+            id: new.id.clone(),
         };
+        if mode != Mode::CheckOnly {
+            it.settings.operations().starting.lock().push(new.clone());
+        }
+        let Some((obstacle, other)) = attempt(it, new, mode) else {
+            return Ok(announcement);
+        };
+        drop(announcement);
         let wait = timeout.unwrap_or_else(|| default_wait(new, &other));
         let (wait, pause) = match (obstacle, it.settings.node()) {
             (Obstacle::Incomplete, _) => return Err(text::half_written(new, &other)),
             (Obstacle::Running, _) => (wait, RETRY_INTERVAL),
-            (Obstacle::Starting, NodeId::A) => (wait.max(PEER_TIMEOUT), RETRY_INTERVAL_FIRST),
+            (Obstacle::Starting, NodeId::A) if other.kind != OperationKind::Move => {
+                (wait.max(PEER_TIMEOUT), RETRY_INTERVAL_FIRST)
+            }
             (Obstacle::Starting, _) => (wait.max(PEER_TIMEOUT), RETRY_INTERVAL),
         };
         let message = format!("waiting for {}", text::name(&other));
@@ -82,9 +105,21 @@ fn default_wait(new: &Operation, other: &Operation) -> Duration {
 }
 
 fn attempt(it: Operations<'_>, new: &Operation, mode: Mode) -> Option<(Obstacle, Operation)> {
-    let starting = starting_on_peer(it);
+    let mut starting = match mode {
+        Mode::AnnounceOnly
+            if !it
+                .board
+                .read(|board| reconcile::is_peer_seen(it.settings, board)) =>
+        {
+            Vec::new()
+        }
+        Mode::AnnounceOnly => starting_on_peer(it, Duration::ZERO),
+        Mode::Record | Mode::CheckOnly => starting_on_peer(it, PEER_TIMEOUT),
+    };
     store::reap(it.settings, it.board);
     store::note(it.settings, it.board, |records| {
+        let own = it.settings.operations().starting.lock().clone();
+        starting.extend(own.into_iter().filter(|it| it.kind == OperationKind::Move));
         let found = obstacle(new, records, &starting).map(|(why, other)| (why, other.clone()));
         if found.is_none() && mode == Mode::Record {
             lifecycle::begin(records, new.clone());
@@ -94,8 +129,8 @@ fn attempt(it: Operations<'_>, new: &Operation, mode: Mode) -> Option<(Obstacle,
 }
 
 /// Also merges the peer's records. Without an answer, those that this node has already decide.
-fn starting_on_peer(it: Operations<'_>) -> Vec<Operation> {
-    let deadline = clock::now().plus(PEER_TIMEOUT);
+fn starting_on_peer(it: Operations<'_>, patience: Duration) -> Vec<Operation> {
+    let deadline = clock::now().plus(patience);
     loop {
         match reconcile::pull(it) {
             Ok(list) => return list.starting,

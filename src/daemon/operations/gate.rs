@@ -8,11 +8,11 @@ use replicator::admin::{
     SnapshotStep, Verb,
 };
 
-use super::admission::{Mode, WAIT, admit};
+use super::admission::{Announcement, Mode, WAIT, admit};
 use super::store::{self, Hold};
-use super::{Operations, reconcile, text};
+use super::{Operations, Serve, reconcile, text};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::policy::operations::exclusion::{obstacle, preemptor};
+use crate::policy::operations::exclusion::preemptor;
 
 /// Calls `serve` once no other operation is in the way of `request`.
 ///
@@ -23,13 +23,19 @@ pub(crate) fn guard(
     request: Request,
     asker: Asker,
     answers: &mut dyn Answers,
-    serve: impl FnOnce(Request, &mut dyn Answers) -> io::Result<()>,
+    serve: Serve<'_>,
 ) -> io::Result<()> {
     match enter(it, &request, asker, answers) {
         Ok(None) => serve(request, answers),
-        Ok(Some(hold)) => serve(request, &mut Recorded { hold, answers }),
+        Ok(Some(Entry::Announced(_until_served))) => serve(request, answers),
+        Ok(Some(Entry::Recorded(hold))) => serve(request, &mut Recorded { hold, answers }),
         Err(report) => answers.send(&Response::Error(report)),
     }
+}
+
+enum Entry<'a> {
+    Announced(Announcement<'a>),
+    Recorded(Hold<'a>),
 }
 
 fn enter<'a>(
@@ -37,13 +43,10 @@ fn enter<'a>(
     request: &Request,
     asker: Asker,
     answers: &mut dyn Answers,
-) -> Result<Option<Hold<'a>>, ErrorReport> {
+) -> Result<Option<Entry<'a>>, ErrorReport> {
     let Operations {
         settings, board, ..
     } = it;
-    if !settings.node().is_data() {
-        return Ok(None);
-    }
     if let Verb::VoterReadmit { voter } | Verb::VoterReplace { voter } = &request.verb
         && settings
             .config()
@@ -60,11 +63,9 @@ fn enter<'a>(
     };
     let mut new = store::own(settings, new);
     new.pid = asker.pid;
-    // A move has to work with a failing disk or link, so it is not recorded, and asks the peer only about an obstacle.
     let is_move = new.kind == OperationKind::Move;
-    if is_move && obstacle(&new, &store::records(board), &[]).is_none()
-        || has_parent(it, &new, asker)?
-    {
+    // The peer has announced a move that it passes on.
+    if is_move && asker.relayed_by == Some(settings.peer()) || has_parent(it, &new, asker)? {
         return Ok(None);
     }
     // Clients send a long timeout by default, which is meant for the work itself.
@@ -73,10 +74,11 @@ fn enter<'a>(
         .map(Duration::from_millis)
         .filter(|it| *it < WAIT);
     if is_move {
-        return admit(it, &new, Mode::CheckOnly, timeout, answers).map(|()| None);
+        return admit(it, &new, Mode::AnnounceOnly, timeout, answers)
+            .map(|it| Some(Entry::Announced(it)));
     }
     let hold = Hold::take(settings, board, &new.id);
-    admit(it, &new, Mode::Record, timeout, answers).map(|()| hold)
+    admit(it, &new, Mode::Record, timeout, answers).map(|_| hold.map(Entry::Recorded))
 }
 
 /// Whether the request comes from the process of a running operation, or has passed the peer's gate.

@@ -24,11 +24,15 @@ mod text;
 pub(crate) mod undo;
 pub(crate) mod worker;
 
-pub(crate) use self::gate::guard;
+use std::io;
+use std::time::Duration;
+
+use replicator::admin::{ErrorReport, OperationRequest, Reply, Request};
+
 pub(crate) use self::lock::{complete, enforce, forget, import, incomplete};
 pub(crate) use self::reconcile::is_peer_older;
-pub(crate) use self::requests::answer;
 pub(crate) use self::undo::owe;
+use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
@@ -42,3 +46,25 @@ pub(crate) struct Operations<'a> {
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
 }
+
+type Serve<'a> = &'a dyn Fn(Request, &mut dyn Answers) -> io::Result<()>;
+type Guard = fn(Operations<'_>, Request, Asker, &mut dyn Answers, Serve<'_>) -> io::Result<()>;
+type Answer = fn(
+    Operations<'_>,
+    OperationRequest,
+    Option<Duration>,
+    Asker,
+    &mut dyn Answers,
+) -> Result<Reply, ErrorReport>;
+
+/// What the dispatcher of a data node calls. As pointers, they keep this code out of the arbitrator's program.
+#[derive(Clone, Copy)]
+pub(crate) struct EntryPoints {
+    pub(crate) guard: Guard,
+    pub(crate) answer: Answer,
+}
+
+pub(crate) const ENTRY_POINTS: EntryPoints = EntryPoints {
+    guard: gate::guard,
+    answer: requests::answer,
+};

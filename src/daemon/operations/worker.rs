@@ -1,21 +1,21 @@
 //! Starts `twinadm worker` for a job, so that an LVM or a libvirt that hangs cannot block a thread that the daemon needs.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::process::CommandExt;
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use replicator::admin::{ErrorId, ErrorReport, Job, REQUEST_LEN_MAX, Response};
 
 use crate::daemon::net::request::Answers;
 use crate::daemon::os::subprocess;
 use crate::daemon::state::settings::Settings;
+use crate::host::program::{NO_TIMEOUT, Program, Running};
 
 /// Longest answer line that is passed on: steps and paths.
 const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
 
 /// Starts a worker. Its answers come on its standard output.
-pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Child> {
+pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Running> {
     let job = serde_json::to_vec(job)?;
     let beside = settings.program_path().with_file_name("twinadm");
     let program = match beside.is_file() {
@@ -26,14 +26,9 @@ pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Child> {
     command.arg("--config").arg(settings.config_dir());
     command.arg("--run-dir").arg(settings.run_dir());
     command.args(["--node", settings.name(), "worker"]);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let program = Program::from(command).input(job).stderr(Stdio::inherit());
     // A signal that ends the daemon must not end it in the middle of a step.
-    let mut child = command.process_group(0).spawn()?;
-    if let Some(mut pipe) = child.stdin.take() {
-        // If it does not read its input, its answer says what is wrong.
-        pipe.write_all(&job).ok();
-    }
-    Ok(child)
+    program.process_group().spawn().map_err(io::Error::other)
 }
 
 /// Has a worker carry out the job, and passes its answers on.
@@ -49,30 +44,35 @@ pub(crate) fn run(settings: &Settings, job: &Job, answers: &mut dyn Answers) -> 
 }
 
 /// Passes the answers of `child` on until it ends. If none of them was final, returns the one that is missing.
-fn hand_on(mut child: Child, answers: &mut dyn Answers) -> io::Result<Option<Response>> {
+fn hand_on(mut child: Running, answers: &mut dyn Answers) -> io::Result<Option<Response>> {
     let mut gone = Ok(());
     let mut is_answered = false;
-    if let Some(stdout) = child.stdout.take() {
-        let mut lines = BufReader::new(stdout);
-        let mut line = Vec::new();
-        while !is_answered
-            && (&mut lines)
-                .take(LINE_LEN_MAX)
-                .read_until(b'\n', &mut line)?
-                > 0
-        {
-            let Ok(response) = serde_json::from_slice::<Response>(&line) else {
-                break;
-            };
-            is_answered = response.is_final();
-            // Even if the client is gone, keep reading, so that the child ends after a whole step.
-            gone = gone.and_then(|()| answers.send(&response));
-            line.clear();
-        }
+    let mut lines = BufReader::new(&mut child);
+    let mut line = Vec::new();
+    while !is_answered
+        && (&mut lines)
+            .take(LINE_LEN_MAX)
+            .read_until(b'\n', &mut line)?
+            > 0
+    {
+        let Ok(response) = serde_json::from_slice::<Response>(&line) else {
+            break;
+        };
+        is_answered = response.is_final();
+        // Even if the client is gone, keep reading, so that the child ends after a whole step.
+        gone = gone.and_then(|()| answers.send(&response));
+        line.clear();
     }
-    let status = child.wait()?;
+    let status = child.finish(NO_TIMEOUT).map_err(io::Error::other)?.status;
     gone?;
     Ok((!is_answered).then(|| failed(&format!("it ended with {status}"))))
+}
+
+/// Waits for a worker whose job has a single answer.
+pub(crate) fn answer_of(worker: Running) -> io::Result<Response> {
+    let output = worker.finish(NO_TIMEOUT).map_err(io::Error::other)?;
+    serde_json::from_slice(&output.stdout)
+        .map_err(|_| io::Error::other(format!("it ended with {}", output.status)))
 }
 
 fn failed(why: &str) -> Response {

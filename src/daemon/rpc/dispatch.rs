@@ -54,7 +54,7 @@ use crate::daemon::mapping::Mapper;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::operations::report::send_status;
-use crate::daemon::operations::{self, Operations};
+use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::decisions::note_history;
@@ -85,6 +85,7 @@ pub(crate) struct Dispatcher {
     pub(crate) shutdown: Arc<Shutdown>,
     /// `None` on an arbitrator, whose program then lacks the code of those commands.
     pub(crate) resource_verbs: Option<ResourceVerbs>,
+    pub(crate) operation_calls: Option<EntryPoints>,
 }
 
 impl Dispatcher {
@@ -421,11 +422,11 @@ impl Dispatcher {
     ) -> Result<Reply, ErrorReport> {
         let (command, timeout) = (call.command, call.timeout_ms.map(Duration::from_millis));
         match command {
-            Command::Operation { .. } if !self.settings.node().is_data() => {
-                Err(holds_no_data(&self.settings))
-            }
             Command::Operation { request } => {
-                operations::answer(self.operations(), request, timeout, asker, answers)
+                let calls = self
+                    .operation_calls
+                    .ok_or_else(|| holds_no_data(&self.settings))?;
+                (calls.answer)(self.operations(), request, timeout, asker, answers)
             }
             Command::BackupEvent { .. } => {
                 backup::carry_out(&self.settings, command).map(Reply::Response)
@@ -470,7 +471,12 @@ impl ControlHandler for Dispatcher {
                     None => self.carry_out_here(request, asker, answers),
                     Some(other) => self.peers.pass_on(other, &request, asker, answers),
                 };
-                operations::guard(self.operations(), request, asker, answers, serve)
+                match self.operation_calls {
+                    Some(calls) => {
+                        (calls.guard)(self.operations(), request, asker, answers, &serve)
+                    }
+                    None => serve(request, answers),
+                }
             }
             Err(report) => answers.send(&Response::Error(report)),
         }

@@ -138,7 +138,11 @@ impl Handles {
         }
     }
 
-    pub(crate) fn dispatcher(&self, resource_verbs: Option<ResourceVerbs>) -> Dispatcher {
+    pub(crate) fn dispatcher(
+        &self,
+        data_node: Option<(ResourceVerbs, operations::EntryPoints)>,
+    ) -> Dispatcher {
+        let (resource_verbs, operation_calls) = data_node.unzip();
         Dispatcher {
             settings: Arc::clone(&self.settings),
             board: self.board.clone(),
@@ -153,6 +157,7 @@ impl Handles {
             automation_file: Arc::clone(&self.automation_file),
             shutdown: Arc::clone(&self.shutdown),
             resource_verbs,
+            operation_calls,
         }
     }
 }

@@ -57,6 +57,7 @@ use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::Carrier;
+use crate::daemon::operations::ENTRY_POINTS;
 use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::polling::poll_until;
@@ -266,7 +267,10 @@ impl Running {
             .transpose()
             .map_err(failed("thread for the metrics"))?;
         let ups = self.start_what_was_up();
-        let handler = Arc::new(self.node.dispatcher(Some(resource_verbs::carry_out)));
+        let handler = Arc::new(
+            self.node
+                .dispatcher(Some((resource_verbs::carry_out, ENTRY_POINTS))),
+        );
         let calls = Arc::clone(&self.node.incoming_calls);
         let calls = IncomingCalls::new(calls, call_policy(&self.node));
         let control = ControlServer::start(run_dir, handler, calls)

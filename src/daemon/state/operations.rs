@@ -30,7 +30,7 @@ pub(crate) struct OperationClaims {
     pub(crate) writer: Guarded<(u64, u64)>,
     /// Ids of the records that a thread of this process works on.
     pub(crate) held: Guarded<BTreeSet<String>>,
-    /// Operations that are being admitted.
+    /// Operations that are being admitted, and moves.
     pub(crate) starting: Guarded<Vec<Operation>>,
     /// The resources that are locked for their incomplete volumes.
     pub(crate) locked: Guarded<BTreeSet<String>>,

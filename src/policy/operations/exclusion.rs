@@ -5,10 +5,8 @@ use replicator::admin::{Operation, OperationKind, UndoAction};
 /// What an operation does to its resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Access {
-    /// Changes which volumes exist, their sizes, or the guest's disks.
+    /// Changes which volumes exist, their sizes and disks, or the guest's disks.
     Layout,
-    /// Exchanges or reverts the disks of one replica.
-    Replica,
     /// Overwrites the volumes.
     Write,
     /// Copies the volumes, or works on such copies.
@@ -23,7 +21,6 @@ enum Access {
 fn access(kind: &OperationKind) -> Access {
     use OperationKind as Kind;
     match kind {
-        Kind::ReplaceDisk | Kind::UndoResync => Access::Replica,
         Kind::Rollback | Kind::Restore => Access::Write,
         Kind::Snapshot | Kind::SnapshotRemove | Kind::Clone | Kind::Backup => Access::Read,
         Kind::Apply => Access::Files,
@@ -36,11 +33,11 @@ fn access(kind: &OperationKind) -> Access {
 
 /// The exclusion table.
 fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
-    use Access::{Files, Layout, None, Read, Replica, Role, Write};
+    use Access::{Files, Layout, None, Read, Role, Write};
     let (one, other) = (access(one), access(other));
     match (one.min(other), one.max(other)) {
-        (_, None) | (Replica, Role) | (Write, Files) => false,
-        (Layout | Replica | Write, _) => true,
+        (_, None) | (Write, Files) => false,
+        (Layout | Write, _) => true,
         (Read | Files | Role | None, _) => false,
     }
 }
@@ -78,7 +75,7 @@ pub(crate) fn pins_primary(records: &[Operation], resource: &str) -> bool {
 /// Whether it was interrupted between changes to disks or files that belong together.
 pub(crate) fn is_half_done(it: &Operation) -> bool {
     it.is_interrupted()
-        && access(&it.kind) <= Access::Replica
+        && access(&it.kind) == Access::Layout
         && (it.step.is_some() || !it.data.is_empty())
 }
 
@@ -87,7 +84,7 @@ pub(crate) fn is_half_done(it: &Operation) -> bool {
 pub(crate) enum Obstacle {
     /// Another one runs.
     Running,
-    /// The peer is admitting another one at this moment. Both back off.
+    /// Another one is announced, but not recorded. If that is being admitted, both back off.
     Starting,
     /// Another one has left volumes half written.
     Incomplete,

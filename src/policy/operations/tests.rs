@@ -20,8 +20,8 @@ const TABLE: [(&str, &str); 19] = [
     ("protect", "xxxxxxxxxxxxxxxxxx."),
     ("release", "xxxxxxxxxxxxxxxxxx."),
     ("of-a-later-version", "xxxxxxxxxxxxxxxxxx."),
-    ("replace-disk", "xxxxxxxxxxxxxxxxx.."),
-    ("undo-resync", "xxxxxxxxxxxxxxxxx.."),
+    ("replace-disk", "xxxxxxxxxxxxxxxxxx."),
+    ("undo-resync", "xxxxxxxxxxxxxxxxxx."),
     ("rollback", "xxxxxxxxxxxxxxxx.x."),
     ("restore", "xxxxxxxxxxxxxxxx.x."),
     ("snapshot", "xxxxxxxxxxxx......."),
@@ -29,7 +29,7 @@ const TABLE: [(&str, &str); 19] = [
     ("clone", "xxxxxxxxxxxx......."),
     ("backup", "xxxxxxxxxxxx......."),
     ("apply", "xxxxxxxxxx........."),
-    ("move", "xxxxxxxx..xx......."),
+    ("move", "xxxxxxxxxxxx......."),
     ("cleanup", "..................."),
 ];
 

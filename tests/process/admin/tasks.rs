@@ -104,7 +104,7 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
     );
     for node in [A, B] {
         for mut request in [
-            json!({ "verb": "volume-del", "volume": 0 }),
+            json!({ "verb": "volume-add", "volume": 1 }),
             json!({ "verb": "end" }),
             json!({ "verb": "resize" }),
             json!({ "verb": "apply" }),

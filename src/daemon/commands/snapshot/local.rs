@@ -3,7 +3,6 @@
 //! Invariant: the record of a copy is written before its storage is made, and removed after it. It is `Incomplete`
 //! until the Primary has proved that nothing was written while the copy was taken.
 
-use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
@@ -19,7 +18,6 @@ use crate::config::duration_text;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::worker;
-use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::settings::Settings;
 use crate::host::files;
 
@@ -239,25 +237,22 @@ fn run(
         room,
         lock: Records::new(settings, resource).dir().display().to_string(),
     };
-    let (sender, ended) = channel();
-    worker::start(settings, &Job::Storage(order))
-        .and_then(|child| {
-            spawn_named("snapshot", STACK_LEN, move || {
-                sender.send(child.wait_with_output()).ok();
-            })
-        })
+    let mut running = worker::start(settings, &Job::Storage(order))
         .map_err(|error| failed(format!("it cannot be run: {error}")))?;
-    let output = ended.recv_timeout(timeout).map_err(|_| {
-        let what = format!("{node}: the storage of {resource} does not answer");
-        let why = format!("it has taken longer than {}", duration_text(timeout));
-        ErrorReport::new(ErrorId::TimedOut, what, why).next(format!(
-            "check LVM and the disks on {node}, or give a longer --timeout"
-        ))
-    })?;
-    let output = output.map_err(|error| failed(error.to_string()))?;
-    match serde_json::from_slice(&output.stdout) {
+    let ended = running
+        .ends_within(timeout)
+        .then_some(running)
+        .ok_or_else(|| {
+            let what = format!("{node}: the storage of {resource} does not answer");
+            let why = format!("it has taken longer than {}", duration_text(timeout));
+            ErrorReport::new(ErrorId::TimedOut, what, why).next(format!(
+                "check LVM and the disks on {node}, or give a longer --timeout"
+            ))
+        })?;
+    match worker::answer_of(ended) {
         Ok(Response::Snapshots(report)) => Ok(report.snapshots),
         Ok(Response::Error(report)) => Err(report),
-        _ => Err(failed(format!("it ended with {}", output.status))),
+        Ok(_) => Err(failed("its answer is not understood".to_owned())),
+        Err(error) => Err(failed(error.to_string())),
     }
 }

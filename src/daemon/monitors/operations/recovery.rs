@@ -14,6 +14,7 @@ use crate::daemon::operations::{store, undo, worker};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use crate::host::program::NO_TIMEOUT;
 use crate::policy::operations::exclusion::{conflicts, lock_of};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -63,7 +64,7 @@ impl Remedy {
         }
         let resource = record.resource.clone();
         let started = worker::start(settings, &Job::Recover(Box::new(record)));
-        if let Err(error) = started.and_then(|it| it.wait_with_output()) {
+        if let Err(error) = started.map(|it| it.finish(NO_TIMEOUT)) {
             tracing::error!(%error, resource, "twinadm cannot be run to finish an interrupted operation");
         }
     }

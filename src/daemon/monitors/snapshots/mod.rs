@@ -13,8 +13,6 @@
 pub(crate) mod health;
 pub(crate) mod peer;
 
-use std::io::Read;
-use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,12 +24,12 @@ use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 use super::scheduler::Monitor;
 use crate::config::ResourceConfig;
 use crate::daemon::operations::worker;
-use crate::daemon::os::subprocess::ends_within;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshots::{Kept, KeptFile, Question};
+use crate::host::program::Running;
 
 /// How often to check whether snapshots are still needed and usable.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -42,9 +40,6 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// How long an engine may take to confirm that it waited for the answer.
 const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Longest answer that is read, in bytes.
-const ANSWER_LEN_MAX: u64 = 64 * 1024;
-
 /// Takes the snapshots that engines ask for, and removes them when they are no longer needed.
 pub(crate) struct SnapshotMonitor {
     settings: Arc<Settings>,
@@ -52,7 +47,7 @@ pub(crate) struct SnapshotMonitor {
     shards: Arc<Shards>,
     file: KeptFile,
     /// A `twinadm` that did not end in time. It is not killed: LVM may have suspended a volume just then.
-    late: Option<Child>,
+    late: Option<Running>,
     /// A resync has waited for `late` in vain. The next ones do not: there may be hundreds.
     hangs: bool,
 }
@@ -253,11 +248,11 @@ impl SnapshotMonitor {
         if let Some(late) = &mut self.late {
             // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
             if matches!(step, Step::Take { .. }) && !self.hangs {
-                self.hangs = !ends_within(late, PATIENCE / 2);
+                self.hangs = !late.ends_within(PATIENCE / 2);
             }
-            match late.try_wait() {
-                Ok(None) => return Err("an earlier LVM command has not ended yet".to_owned()),
-                _ => (self.late, self.hangs) = (None, false),
+            match late.ends_within(Duration::ZERO) {
+                false => return Err("an earlier LVM command has not ended yet".to_owned()),
+                true => (self.late, self.hangs) = (None, false),
             }
         }
         // The disks in force: the files may say something else by now.
@@ -266,19 +261,15 @@ impl SnapshotMonitor {
         let disks = disks.cloned().collect();
         let mut child = worker::start(&self.settings, &Job::ResyncSnapshot { step, disks })
             .map_err(|error| format!("twinadm: {error}"))?;
-        if !ends_within(&child, end.since(clock::now())) {
+        if !child.ends_within(end.since(clock::now())) {
             self.late = Some(child);
             return Err(format!("LVM took longer than {} s", PATIENCE.as_secs()));
         }
-        let mut said = String::new();
-        if let Some(stdout) = child.stdout.take() {
-            stdout.take(ANSWER_LEN_MAX).read_to_string(&mut said).ok();
-        }
-        let status = child.wait().map_err(|error| error.to_string())?;
-        match serde_json::from_str(&said) {
+        match worker::answer_of(child) {
             Ok(Response::Done { message, .. }) => Ok(message),
             Ok(Response::Error(report)) => Err(format!("{}: {}", report.what, report.why)),
-            _ => Err(format!("twinadm ended with {status}")),
+            Ok(_) => Err("the answer of twinadm is not understood".to_owned()),
+            Err(error) => Err(format!("twinadm: {error}")),
         }
     }
 }
