@@ -99,13 +99,13 @@ pub(crate) fn complete(records: &mut [Operation], resource: &str) {
     }
 }
 
-/// Turns the records of a removed resource into history, so that the next one with its name inherits nothing.
+/// Turns the records of a removed resource into history, so that the next one with its name inherits nothing. The removal
+/// itself may have steps left.
 pub(crate) fn forget(records: &mut [Operation], resource: &str) {
     complete(records, resource);
-    for record in records
-        .iter_mut()
-        .filter(|it| it.resource == resource && it.is_interrupted())
-    {
+    for record in records.iter_mut().filter(|it| {
+        it.resource == resource && it.is_interrupted() && it.kind != OperationKind::Remove
+    }) {
         record.state = OperationState::Abandoned;
     }
 }

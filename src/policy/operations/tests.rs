@@ -82,6 +82,8 @@ fn an_interrupted_removal_cannot_be_resumed_on_the_next_resource_with_its_name()
         operation(1, 0, "remove", "s"),
     ];
     interrupt(&mut records, |_| true);
+    forget(&mut records, "r");
+    assert!(records[0].is_interrupted());
     begin(&mut records, operation(2, 1, "create", "r"));
     apply(&mut records, "2", &Change::TakeOver, 0);
     assert!(!records[0].is_unfinished() && records[1].is_interrupted());
