@@ -203,7 +203,7 @@ pub enum OperationRequest {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum OperationChange {
-    /// Close the interrupted operations that it resumes, and inherit what they have to undo.
+    /// Close the interrupted operations that it resumes, and inherit their [`UndoAction::Recover`].
     TakeOver,
     /// A step begins.
     Step(String),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use replicator::admin::{ErrorReport, Operation, OperationState};
-use replicator::types::ResourceId;
+use replicator::types::{ResourceId, Role};
 
 use super::store;
 use crate::daemon::shard::api::{ShardCommand, Shards};
@@ -44,6 +44,32 @@ pub(crate) fn complete(
     })?;
     enforce_all(settings, board, shards);
     Ok(())
+}
+
+/// Unlocks the resources that are locked only because records were lost, and whose guest is here: no volume is
+/// overwritten under a guest, and recovery could not check for a marker beside it.
+pub(crate) fn unlock_in_use(settings: &Settings, board: &Board, shards: &Shards) {
+    let records = store::records(board);
+    for lock in records
+        .iter()
+        .filter(|it| it.subject == store::LOST_RECORDS && !it.incomplete.is_empty())
+    {
+        let is_used = board.read(|board| {
+            let known = board.resources.get(&ResourceId::of_name(&lock.resource))?;
+            Some(
+                known.guest.shown.as_ref()?.here
+                    && known.shard.as_ref()?.engine.role == Role::Primary,
+            )
+        });
+        if is_used == Some(true) {
+            store::note(settings, board, |all| {
+                if let Some(own) = all.iter_mut().find(|it| it.id == lock.id) {
+                    lifecycle::finish_imported(std::slice::from_mut(own), &lock.resource);
+                }
+            });
+            enforce_all(settings, board, shards);
+        }
+    }
 }
 
 /// Closes the records of a resource that was removed.

@@ -22,6 +22,9 @@ use crate::policy::operations::lifecycle;
 
 const FILE: &str = "operations.json";
 
+/// The subject of a record that stands in for those of an unreadable file.
+pub(super) const LOST_RECORDS: &str = "lost records";
+
 /// Reads the records when a data node starts.
 pub(crate) fn load(settings: &Settings, board: &Board) -> io::Result<()> {
     let locks = settings.run_dir().join(OPERATION_LOCKS);
@@ -51,6 +54,7 @@ fn suspect_all(settings: &Settings) -> Vec<Operation> {
             Operation::new(OperationKind::Restore, &resource.name),
         );
         record.state = OperationState::Interrupted;
+        LOST_RECORDS.clone_into(&mut record.subject);
         record.incomplete = resource.volumes.iter().map(|it| it.id.0).collect();
         record
     });

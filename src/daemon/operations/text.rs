@@ -32,6 +32,23 @@ pub(super) fn excluded(new: &Operation, other: &Operation) -> ErrorReport {
     }
 }
 
+pub(super) fn still_frozen(by: &Operation) -> ErrorReport {
+    let why = format!("{} has frozen its guest's filesystems", name(by));
+    let next = match by.is_running() {
+        true => "run the command again in a moment".to_owned(),
+        false => format!(
+            "repair the guest's agent, or give up the thaw: twinadm tasks --abandon {}",
+            by.id
+        ),
+    };
+    ErrorReport::new(
+        Code::OperationRunning,
+        format!("{} is not moved", by.resource),
+        why,
+    )
+    .next(next)
+}
+
 fn how_to_stop(it: &Operation) -> Option<String> {
     it.pid
         .map(|pid| format!("to interrupt it, end process {pid} on {}", it.node))

@@ -68,18 +68,21 @@ pub(crate) fn owe<'a>(
     })
 }
 
-/// Waits until no running operation has the guest frozen: after a live migration, nobody would thaw it.
-pub(crate) fn wait_until_thawed(board: &Board, resource: &str) -> Result<(), ErrorReport> {
+/// Waits until no operation of this node has the guest frozen: after a live migration, nobody would thaw it.
+pub(crate) fn wait_until_thawed(
+    settings: &Settings,
+    board: &Board,
+    resource: &str,
+) -> Result<(), ErrorReport> {
     let mut other = None;
     board.wait(admission::WAIT, |board| {
         let mut all = board.operations.records.iter();
         other = all
-            .find(|it| it.resource == resource && it.is_running() && is_freezing(it))
+            .find(|it| it.resource == resource && it.node == settings.name() && is_freezing(it))
             .cloned();
         other.is_none().then_some(())
     });
-    let new = Operation::new(OperationKind::Move, resource);
-    other.map_or(Ok(()), |other| Err(text::excluded(&new, &other)))
+    other.map_or(Ok(()), |other| Err(text::still_frozen(&other)))
 }
 
 /// Tries once to thaw or resume the guest of a record that no longer runs. It may wait long for the guest.

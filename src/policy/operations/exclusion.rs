@@ -57,7 +57,13 @@ pub(crate) fn conflicts(one: &Operation, other: &Operation) -> bool {
         && is_of_guest(other)
         && !one.subject.is_empty()
         && one.subject == other.subject;
+    // A guest that was left paused does not wait for the end of a backup.
+    let unpauses = |it: &Operation, beside: &Operation| {
+        it.is_recovery && is_of_guest(it) && access(&beside.kind) == Access::Read
+    };
     !is_same_process
+        && !unpauses(one, other)
+        && !unpauses(other, one)
         && (one.concerns(&other.resource) || is_same_guest)
         && excludes(&one.kind, &other.kind)
 }

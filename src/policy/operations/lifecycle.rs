@@ -1,6 +1,6 @@
 //! How one node's list of records changes. The list is in the order in which the node learned of them.
 
-use replicator::admin::{Operation, OperationChange, OperationKind, OperationState};
+use replicator::admin::{Operation, OperationChange, OperationKind, OperationState, UndoAction};
 
 use super::exclusion::{conflicts, is_half_done};
 
@@ -75,7 +75,12 @@ fn take_over(new: &mut Operation, earlier: &mut Operation) {
         return;
     }
     if earlier.node == new.node {
-        new.undo.append(&mut earlier.undo);
+        // The daemon goes on thawing or resuming, however long the new operation takes.
+        new.undo.extend(
+            earlier
+                .undo
+                .extract_if(.., |it| it.action == UndoAction::Recover),
+        );
     }
     if earlier.is_interrupted() {
         earlier.state = OperationState::Resumed;

@@ -1,7 +1,8 @@
 use proptest::prelude::*;
 use proptest::sample::select;
 use replicator::admin::{
-    Operation, OperationChange as Change, OperationKind as Kind, OperationState as State,
+    Operation, OperationChange as Change, OperationKind as Kind, OperationState as State, Undo,
+    UndoAction,
 };
 
 use super::exclusion::{conflicts, lock_of, obstacle};
@@ -87,6 +88,20 @@ fn an_interrupted_removal_cannot_be_resumed_on_the_next_resource_with_its_name()
     begin(&mut records, operation(2, 1, "create", "r"));
     apply(&mut records, "2", &Change::TakeOver, 0);
     assert!(!records[0].is_unfinished() && records[1].is_interrupted());
+}
+
+#[test]
+fn a_paused_or_frozen_guest_does_not_wait_for_a_backup() {
+    let mut records = vec![operation(0, 0, "backup", "r")];
+    let [thaw, recover] = [UndoAction::Thaw, UndoAction::Recover].map(|it| Undo::new(it, "web"));
+    records[0].undo = vec![thaw.clone(), recover.clone()];
+    interrupt(&mut records, |_| true);
+    begin(&mut records, operation(1, 0, "backup", "r"));
+    apply(&mut records, "1", &Change::TakeOver, 0);
+    assert!(records[0].undo == [thaw] && records[1].undo == [recover]);
+    let mut protect = operation(2, 0, "protect", "r");
+    protect.is_recovery = true;
+    assert_eq!(obstacle(&protect, &records, &[]), None);
 }
 
 #[derive(Clone, Debug)]

@@ -102,24 +102,30 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
         task(&cluster, A, "beef")["from_the_future"],
         json!([{ "ratio": 0.5 }, null, -1])
     );
-    for node in [A, B] {
-        for mut request in [
-            json!({ "verb": "volume-add", "volume": 1 }),
-            json!({ "verb": "end" }),
-            json!({ "verb": "resize" }),
-            json!({ "verb": "apply" }),
-            json!({ "verb": "move", "to": NAMES[B] }),
-        ] {
-            (request["resource"], request["timeout_ms"]) = (json!(RES), json!(0));
-            assert_contains!(
-                cluster.ask_json(node, &request).unwrap().to_string(),
-                "E0546",
-                "defragment",
-                "kvm-b",
-                "beef"
-            );
-        }
+    for mut request in [
+        json!({ "verb": "volume-add", "volume": 1 }),
+        json!({ "verb": "end" }),
+        json!({ "verb": "resize" }),
+        json!({ "verb": "apply" }),
+        json!({ "verb": "move", "to": NAMES[B] }),
+    ] {
+        (request["resource"], request["timeout_ms"]) = (json!(RES), json!(0));
+        assert_contains!(
+            cluster.ask_json(A, &request).unwrap().to_string(),
+            "E0546",
+            "defragment",
+            "kvm-b",
+            "beef"
+        );
     }
+    // On its own host, only its own process gets past it.
+    let nested = cluster.ask_json(
+        B,
+        &json!({ "verb": "volume-del", "resource": RES, "volume": 0 }),
+    );
+    assert_contains!(nested.unwrap().to_string(), "E0455");
+    let other = cluster.adm(B, &["move", RES, NAMES[B], "--timeout", "1s"]);
+    assert_contains!(other.exits(4), "waiting for", "E0546");
     for verb in ["tasks", "status"] {
         assert_contains!(
             cluster.adm(A, &[verb]).ok(),

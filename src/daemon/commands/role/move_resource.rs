@@ -224,7 +224,7 @@ impl Mover {
         check_running(&self.settings, &self.board, resource)?;
         check_not_mapped(&self.settings, &self.board, resource)?;
         let _passing = check_not_suspended(&self.settings, &self.board, resource, false)?;
-        wait_until_thawed(&self.board, &resource.name)?;
+        wait_until_thawed(&self.settings, &self.board, &resource.name)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
         check_movable(
             &self.settings,

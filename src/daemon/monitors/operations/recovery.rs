@@ -15,7 +15,7 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use crate::host::program::NO_TIMEOUT;
-use crate::policy::operations::exclusion::{conflicts, lock_of};
+use crate::policy::operations::exclusion::{lock_of, obstacle};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -133,10 +133,10 @@ impl Monitor for OperationRecovery {
             let key = (record.resource.clone(), record.started_unix_millis, remedy);
             let attempts = earlier.remove(&key).unwrap_or_default();
             let attempts = self.attempts.entry(key).or_insert(attempts);
+            let mut recovery = record.clone();
+            recovery.is_recovery = true;
             let is_busy = record.is_running()
-                || all
-                    .iter()
-                    .any(|it| it.is_running() && conflicts(it, record));
+                || remedy != Remedy::Undo && obstacle(&recovery, &all, &[]).is_some();
             if attempts.is_due(remedy) && !is_busy {
                 let (settings, board, record) = (
                     Arc::clone(&self.settings),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::controller::Input;
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
 use crate::daemon::operations::reconcile::{self, PeerError, is_peer_seen};
-use crate::daemon::operations::{Operations, store};
+use crate::daemon::operations::{Operations, store, unlock_in_use};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::Shards;
@@ -92,6 +92,7 @@ impl Monitor for OperationSync {
             shards: &self.shards,
             peers: &self.peers,
         };
+        unlock_in_use(it.settings, it.board, it.shards);
         let deferred = &it.settings.operations().deferred_adds;
         let adds = std::mem::take(&mut *deferred.lock());
         for (resource, report) in adds {

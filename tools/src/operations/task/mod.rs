@@ -223,11 +223,6 @@ impl Task {
         Ok(Executed::Done)
     }
 
-    /// Names the present step in the record.
-    pub(crate) fn step(&self, text: impl AsRef<str>) {
-        self.begin_step(text.as_ref()).ok();
-    }
-
     fn begin_step(&self, text: &str) -> Result<(), ErrorReport> {
         let first = text.lines().next();
         first.map_or(Ok(()), |it| {
