@@ -34,6 +34,10 @@ fn access(kind: &OperationKind) -> Access {
 /// The exclusion table.
 fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
     use Access::{Files, Layout, None, Read, Role, Write};
+    let pair = [one, other];
+    if pair.contains(&&OperationKind::Clone) && pair.contains(&&OperationKind::SnapshotRemove) {
+        return true;
+    }
     let (one, other) = (access(one), access(other));
     match (one.min(other), one.max(other)) {
         (_, None) | (Write, Files) => false,
@@ -80,8 +84,10 @@ pub(crate) fn pins_primary(records: &[Operation], resource: &str) -> bool {
 
 /// Whether it was interrupted between changes to disks or files that belong together.
 pub(crate) fn is_half_done(it: &Operation) -> bool {
+    // It may have created its resource, and not locked it yet.
+    let may_leave_blank = it.kind == OperationKind::Restore && it.incomplete.is_empty();
     it.is_interrupted()
-        && access(&it.kind) == Access::Layout
+        && (access(&it.kind) == Access::Layout || may_leave_blank)
         && (it.step.is_some() || !it.data.is_empty())
 }
 
