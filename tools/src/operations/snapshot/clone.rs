@@ -6,7 +6,7 @@ use toml_edit::{DocumentMut, Item, Value};
 use super::compare::bytes;
 use super::replace::{self, Replacement, Target};
 use super::source::unreadable;
-use super::{Listing, Nodes, Source, command, list_on, scrub, show};
+use super::{Listing, Nodes, Reservation, Source, command, list_on, scrub, show};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, SnapshotName};
 use crate::client::wait::{Goal, wait};
@@ -65,7 +65,8 @@ struct Cloning<'a> {
     new: &'a str,
     info: &'a SnapshotInfo,
     nodes: &'a Nodes,
-    origin: ContentOrigin,
+    /// Without its flags.
+    command: String,
 }
 
 pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result<u8, Failure> {
@@ -87,7 +88,6 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
                 context,
                 Intent::new(OperationKind::Restore, new).command(words),
                 |task| {
-                    let origin = ContentOrigin::External { command };
                     Cloning {
                         context,
                         task,
@@ -95,7 +95,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
                         new,
                         info,
                         nodes,
-                        origin,
+                        command,
                     }
                     .run(&arguments.pools, &listing)
                 },
@@ -166,17 +166,28 @@ impl Cloning<'_> {
     }
 
     fn stage(&self) -> Result<Stage, ErrorReport> {
-        let status = match Nodes::of(self.context, self.new) {
+        let Nodes {
+            status, primary, ..
+        } = match Nodes::of(self.context, self.new) {
             Err(report) if report.id == ErrorId::NoSuchResource.code() => {
                 return Ok(Stage::LacksVolumes);
             }
-            known => known?.status,
+            known => known?,
         };
         let is_own = self.task.data::<String>(CREATED_FOR)?.as_ref() == Some(&self.info.id);
         let has_volumes =
             status.volumes.len() == self.info.volumes.len() && status.waiting_volume().is_none();
-        match show(self.context, self.new)?.replacement {
-            Some(lock) if is_own || lock.origin == self.origin => Ok(Stage::HalfWritten),
+        let lock = show(self.context, self.new)?.replacement;
+        if is_own && lock.is_none() && primary.is_some() && !self.context.dry_run {
+            self.check_unused(&Reservation::take(self.context, self.new)?)?;
+        }
+        match lock.map(|it| it.origin) {
+            // Its pools may follow.
+            Some(ContentOrigin::External { command })
+                if command.split(' ').take(6).eq(self.command.split(' ')) =>
+            {
+                Ok(Stage::HalfWritten)
+            }
             None if is_own && has_volumes && status.view_primary.is_some() => Ok(Stage::Blank),
             None if is_own => Ok(Stage::LacksVolumes),
             _ => Err(self.exists()),
@@ -260,6 +271,25 @@ impl Cloning<'_> {
         self.wait(Goal::InSync)
     }
 
+    /// Unless it is half written, somebody may have used the resource since the interruption.
+    fn check_unused(&self, reservation: &Reservation) -> Result<(), ErrorReport> {
+        for (volume, _) in reservation
+            .volumes()
+            .iter()
+            .filter(|_| !reservation.is_half_written())
+        {
+            if !reservation
+                .open(*volume)?
+                .is_blank()
+                .map_err(|it| reservation.failed(it))?
+            {
+                self.task.clear_data(CREATED_FOR)?;
+                return Err(self.exists());
+            }
+        }
+        Ok(())
+    }
+
     fn copy(&self) -> Result<(), Failure> {
         let Self {
             context,
@@ -269,21 +299,8 @@ impl Cloning<'_> {
             ..
         } = *self;
         let target = &Target::survey(context, task, new)?;
-        let reservation = target.reservation()?;
-        // It was not locked since the interruption, so somebody may have used it.
-        if (task.previous().is_some() || reservation.origin().is_some())
-            && !reservation.is_half_written()
-        {
-            for (volume, _) in reservation.volumes() {
-                if !reservation
-                    .open(*volume)?
-                    .is_blank()
-                    .map_err(|it| reservation.failed(it))?
-                {
-                    task.clear_data(CREATED_FOR)?;
-                    return Err(self.exists().into());
-                }
-            }
+        if task.previous().is_some() || !task.incomplete().is_empty() {
+            self.check_unused(target.reservation()?)?;
         }
         let mut facts = target.facts(info)?;
         // The new resource has no gaps in its numbers.
@@ -295,7 +312,9 @@ impl Cloning<'_> {
             target,
             plan,
             source: info,
-            origin: self.origin.clone(),
+            origin: ContentOrigin::External {
+                command: self.command.clone(),
+            },
         };
         replacement.run(
             None,
