@@ -89,6 +89,9 @@ fn corrupt_blocks_reach_no_snapshot_and_survive_no_restore() {
     fs::rename(&disk, &aside).unwrap();
     sparse_file(&disk, 2 << 20);
     assert_contains!(lab.snapshot(A, "create", "x").exits(1), "has open");
+    // So the Primary's copy has no twin. The restore below shows what this backup holds.
+    corrupt(lab.cluster.disk(A), 70_000);
+    lab.run(A, "backup vm-web --to DIR").ok();
     fs::rename(&aside, &disk).unwrap();
 
     lab.cluster.kill(B);

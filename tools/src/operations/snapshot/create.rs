@@ -32,6 +32,7 @@ pub(crate) fn create(
         if is_repaired {
             scrub::repair_replicas(context, resource, &nodes)?;
         }
+        let errors = Nodes::of(context, resource)?.checksum_errors();
         let mut listing = take(context, resource, &nodes, both.clone())?;
         let Some(own) = listing.local(&new.name) else {
             if !is_extra {
@@ -48,9 +49,13 @@ pub(crate) fn create(
                 |verdict| match verdict {
                     Verdict::Equal => Ok(true),
                     Verdict::Differs { .. } => Ok(false),
-                    Verdict::Unknown if nodes.is_mirrored() => Ok(is_repaired),
                     Verdict::Unknown => {
-                        scrub::check_live_volumes(context, resource, own).map(|()| true)
+                        match nodes.is_mirrored() && nodes.primary.as_ref() != Some(&listing.here) {
+                            true => scrub::repair_replicas(context, resource, &nodes)?,
+                            false => scrub::check_live_volumes(context, resource, own)?,
+                        }
+                        // A block that was repaired just now is still corrupt in the snapshot.
+                        Ok(Nodes::of(context, resource)?.checksum_errors() == errors)
                     }
                 },
             );

@@ -50,6 +50,16 @@ impl Nodes {
         self.status.volumes.iter().any(|it| it.integrity)
     }
 
+    /// How many corrupt blocks this host has found in its replica.
+    pub(super) fn checksum_errors(&self) -> u64 {
+        self.status
+            .volumes
+            .iter()
+            .filter_map(|it| it.statistics)
+            .map(|it| it.checksum_errors)
+            .sum()
+    }
+
     /// Whether both replicas are up to date, and not known to differ.
     pub(super) fn is_mirrored(&self) -> bool {
         let own = self.status.volumes.first().and_then(|it| it.disk);

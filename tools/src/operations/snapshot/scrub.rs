@@ -156,7 +156,7 @@ pub(super) fn start_verify(context: &Context, resource: &str) -> Result<(), Erro
     )
 }
 
-/// On a Primary without its peer: refuses if the guest would get an error for any data of the snapshot.
+/// On the Primary: refuses if the guest would get an error for any data of the snapshot.
 pub(super) fn check_live_volumes(
     context: &Context,
     resource: &str,
