@@ -119,6 +119,24 @@ impl Lab {
         command.stderr(Stdio::null()).spawn().unwrap()
     }
 
+    /// Begins a command for [`advance`].
+    fn begin_traced(&self, node: usize, words: &[&str]) -> (Child, impl BufRead + use<>) {
+        let strace = [
+            "strace",
+            "-D",
+            "-s200",
+            "-o/dev/stdout",
+            "-etrace=connect,write,sendto",
+            "-einject=connect:signal=STOP",
+        ];
+        let plain = self.cluster.adm_command(node, words);
+        let mut command = command_behind(&strace.map(str::to_owned), plain.get_program());
+        command.args(plain.get_args()).stdout(Stdio::piped());
+        let mut process = command.stderr(Stdio::null()).spawn().unwrap();
+        let trace = BufReader::new(process.stdout.take().unwrap());
+        (process, trace)
+    }
+
     fn has_problem(&self, node: usize, id: &str) -> bool {
         (self.cluster.ask_status(node)).is_some_and(|it| it.to_string().contains(id))
     }
@@ -471,21 +489,14 @@ fn a_kill_at_any_step_of_create_leaves_no_torn_snapshot_and_the_guest_writing() 
     }
 }
 
-/// Continues a process that strace stops at each connection, until it has sent `count` requests that change something.
+/// Continues a process that strace stops at each connection, until it has sent `count` matching requests.
 /// Returns whether it is stopped.
-fn advance(trace: impl BufRead, pid: Pid, count: usize) -> bool {
-    const CHANGES: [&str; 6] = [
-        ":reserve",
-        "{incomplete:",
-        "step:{begin",
-        ":sync",
-        "restore-guest",
-        "step:end",
-    ];
+fn advance(trace: impl BufRead, process: &Child, patterns: &[&str], count: usize) -> bool {
+    let pid = Pid::from_raw(process.id().cast_signed());
     let mut sent = 0;
     for line in trace.lines() {
         let line = line.unwrap().replace(['\\', '"'], "");
-        sent += usize::from(CHANGES.iter().any(|it| line.contains(it)));
+        sent += usize::from(patterns.iter().any(|it| line.contains(it)));
         match line.contains("stopped by") {
             true if sent >= count => return true,
             true => kill(pid, Signal::SIGCONT).unwrap(),
@@ -497,6 +508,14 @@ fn advance(trace: impl BufRead, pid: Pid, count: usize) -> bool {
 
 #[test]
 fn a_kill_at_any_step_of_rollback_ends_in_the_old_or_the_new_state_on_both() {
+    const CHANGES: [&str; 6] = [
+        ":reserve",
+        "{incomplete:",
+        "step:{begin",
+        ":sync",
+        "restore-guest",
+        "step:end",
+    ];
     let Some(mut lab) = Lab::new(Setup::default().timing("default")).filter(|_| have(&["strace"]))
     else {
         return;
@@ -507,26 +526,9 @@ fn a_kill_at_any_step_of_rollback_ends_in_the_old_or_the_new_state_on_both() {
     let rounds = (1..40).flat_map(|step| victims(step).into_iter().map(move |it| (step, it)));
     for (stamp, (step, victim)) in (2..).zip(rounds) {
         lab.fill(primary, stamp);
-        let strace = [
-            "strace",
-            "-D",
-            "-s200",
-            "-o/dev/stdout",
-            "-etrace=connect,write,sendto",
-            "-einject=connect:signal=STOP",
-        ];
         let words = ["snapshot", "rollback", RES, "old", "--yes-lose=vm-web"];
-        let plain = lab.cluster.adm_command(primary, &words);
-        let mut command = command_behind(&strace.map(str::to_owned), plain.get_program());
-        let mut strace = command
-            .args(plain.get_args())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let pid = Pid::from_raw(strace.id().cast_signed());
-        let mut trace = BufReader::new(strace.stdout.take().unwrap());
-        if !advance(&mut trace, pid, step) {
+        let (mut strace, mut trace) = lab.begin_traced(primary, &words);
+        if !advance(&mut trace, &strace, &CHANGES, step) {
             assert!(strace.wait().unwrap().success());
             break;
         }
@@ -540,7 +542,7 @@ fn a_kill_at_any_step_of_rollback_ends_in_the_old_or_the_new_state_on_both() {
             assert_contains!(removal.stderr, "E0546", "the rollback of vm-web");
         }
         let dead = lab.kill_host(victim, primary);
-        kill(pid, Signal::SIGKILL).unwrap();
+        strace.kill().unwrap();
         strace.wait().unwrap();
 
         // What the first client sees that is admitted.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    ContentOrigin, ErrorId, ErrorReport, Job, Response, SnapshotInfo, SnapshotKind, SnapshotState,
-    SnapshotStep, StorageOrder, StorageStep,
+    Code, ContentOrigin, ErrorId, ErrorReport, Job, Operation, OperationKind, Response,
+    SnapshotInfo, SnapshotKind, SnapshotState, SnapshotStep, StorageOrder, StorageStep,
 };
 
 use super::content::attached_disk;
@@ -17,7 +17,7 @@ use super::{Subject, compat, step_done};
 use crate::config::duration_text;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::operations::worker;
+use crate::daemon::operations::{store, worker};
 use crate::daemon::state::settings::Settings;
 use crate::host::files;
 
@@ -142,6 +142,19 @@ fn prepared(it: Subject<'_>, info: &SnapshotInfo) -> Result<SnapshotInfo, ErrorR
 
 pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Duration) -> Outcome {
     let (records, resource) = (it.records(), &it.resource.name);
+    let is_reader = |it: &Operation| {
+        it.is_running()
+            && it.kind == OperationKind::Clone
+            && it.resource == *resource
+            && it.subject == name
+    };
+    if store::records(it.board).iter().any(is_reader) {
+        let what = format!("the snapshot {name} is not removed");
+        return Err(
+            ErrorReport::new(Code::OperationRunning, what, "it is being cloned")
+                .next("wait until that has ended: twinadm tasks"),
+        );
+    }
     let origin = compat::replacement(it).map(|it| it.origin);
     if matches!(origin, Some(ContentOrigin::Snapshot { name: needed }) if needed == name)
         && inspect(it.settings, resource, timeout)?

@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
-use super::{Lab, content, content_of};
+use super::{Lab, advance, content, content_of};
 use crate::storage::volume_add::log_disk;
 use crate::support::cluster::{A, B, PATIENCE, RES, Setup};
-use crate::support::programs::{Ran, wait_until};
+use crate::support::programs::{Ran, have, wait_until};
 
 impl Lab {
     /// `DIR` stands for a directory of backups.
@@ -62,7 +62,8 @@ fn corrupt_blocks_reach_no_snapshot_and_survive_no_restore() {
         edit(&cluster.resource_file(), |it| {
             it.replace("id = 0", "id = 0\nintegrity = \"crc32c\"")
         });
-    }) else {
+    })
+    .filter(|_| have(&["strace"])) else {
         return;
     };
     lab.fill(A, 1);
@@ -72,6 +73,12 @@ fn corrupt_blocks_reach_no_snapshot_and_survive_no_restore() {
     corrupt(lab.cluster.disk(B), 1 << 20);
     lab.run(B, "backup vm-web --to DIR").ok();
 
+    // The clone is stopped and killed once it has created its resource, and then resumed.
+    let (mut clone, mut trace) = lab.begin_traced(A, &["snapshot", "clone", RES, "s", "twin"]);
+    assert!(advance(&mut trace, &clone, &["verb:secondary"], 1));
+    assert_contains!(lab.run(B, "snapshot remove vm-web s").stderr, "E0546");
+    clone.kill().unwrap();
+    clone.wait().unwrap();
     lab.run(A, "snapshot clone vm-web s twin").ok();
     assert!(lab.served(A, "twin") == content(1));
     assert_contains!(
