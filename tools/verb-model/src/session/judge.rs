@@ -197,7 +197,8 @@ impl<'a> Judge<'a> {
                 }
                 _ if succeeded => continue,
                 // Their errors say to repeat them.
-                Verb::Create { .. } | Verb::ReplaceDisk if advice.is_empty() && turn > 1 => {}
+                Verb::Create { .. } | Verb::Clone { .. } | Verb::ReplaceDisk
+                    if advice.is_empty() && turn > 1 => {}
                 // The edit is still in the file.
                 Verb::Apply { force, .. } => *force = turn > 0,
                 Verb::Remove | Verb::Move { .. } if status.primary(name).is_none() => {
