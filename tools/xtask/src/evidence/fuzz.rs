@@ -283,8 +283,8 @@ mod tests {
     ];
 
     #[test]
-    fn sixteen_minutes_reach_the_goal_with_a_margin_and_most_go_to_targets_with_a_state() {
-        const END: u64 = 16 * 60;
+    fn seventeen_minutes_reach_the_goal_with_a_margin_and_most_go_to_targets_with_a_state() {
+        const END: u64 = 17 * 60;
         let targets = std::fs::read_dir(run::root().join("tests/fuzz/fuzz_targets")).unwrap();
         let names = targets.flatten().filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;

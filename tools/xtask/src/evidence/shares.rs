@@ -3,7 +3,7 @@
 /// What it gives to one.
 pub(super) struct Share {
     name: &'static str,
-    /// Its time in a campaign of `--minutes 16`, in which two targets run at once.
+    /// Its time in a campaign of `--minutes 17`, in which two targets run at once.
     pub(super) seconds: u64,
     /// Longest input in bytes: longer ones cost time and show nothing new.
     pub(super) len_max: u32,
