@@ -4,7 +4,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
@@ -120,6 +120,18 @@ pub fn create_dir_all(path: &Path, mode: u32) -> io::Result<()> {
     // `recursive` accepts a directory that another process has just created.
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
     sync_parent(path)
+}
+
+/// Like [`create_dir_all`], but whatever the umask is: for directories that QEMU's user has to enter.
+pub fn create_shared_dir_all(path: &Path, mode: u32) -> io::Result<()> {
+    let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.exists();
+    let missing: Vec<_> = path.ancestors().take_while(is_missing).collect();
+    create_dir_all(path, mode)?;
+    missing.into_iter().try_for_each(|it| {
+        let directory = File::open(it)?;
+        directory.set_permissions(fs::Permissions::from_mode(mode))?;
+        directory.sync_all()
+    })
 }
 
 /// The path itself, or the nearest one above it that exists.

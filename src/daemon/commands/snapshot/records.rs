@@ -7,9 +7,8 @@
 //! | `NAME.guest` | the guest's state in that snapshot |
 //! | `generations` | the [`Generations`] of its volumes, once one was removed |
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -147,10 +146,7 @@ impl Records {
     }
 
     fn create_dir(&self) -> io::Result<()> {
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(&self.dir)?;
-        let mut above = self.dir.ancestors().skip(1).take(2);
-        above.try_for_each(|it| File::open(it)?.sync_all())
+        crate::host::files::create_dir_all(&self.dir, 0o700)
     }
 }
 

@@ -202,11 +202,5 @@ fn receive(wire: &mut Wire, file: &File, len: u64, voice: &mut Voice<'_>) -> io:
 
 /// Like `mkdir -p`, but durable, and such that QEMU's user may enter whatever the daemon's umask is.
 pub(super) fn create_directories(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else {
-        return Ok(());
-    };
-    create_directories(parent)?;
-    fs::create_dir(path)?;
-    fs::set_permissions(path, Permissions::from_mode(0o755))?;
-    File::open(parent)?.sync_all()
+    crate::host::files::create_shared_dir_all(path, 0o755)
 }

@@ -3,9 +3,9 @@
 //! Invariant: the record is the first file to be written and the last to be removed. A directory that has other files
 //! but no record is not ours.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
@@ -217,9 +217,7 @@ impl<'a> Instance<'a> {
 
 /// Creates the missing directories of `path`, whatever the umask is.
 pub(super) fn create_traversable(path: &Path) -> io::Result<()> {
-    let missing: Vec<_> = path.ancestors().take_while(|it| !it.exists()).collect();
-    files::create_dir_all(path, TRAVERSABLE)?;
-    (missing.iter()).try_for_each(|it| fs::set_permissions(it, Permissions::from_mode(TRAVERSABLE)))
+    files::create_shared_dir_all(path, TRAVERSABLE)
 }
 
 pub(super) fn unusable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
