@@ -192,7 +192,8 @@ fn a_node_without_its_replica_removes_no_volume() {
     let (mut cluster, log) = with_log();
     name_log(&cluster, "128MiB");
     cluster.restart(B);
-    // Until it hears of the view it has a session, and passes the order on.
+    // With a session it would pass the order on.
+    cluster.adm(A, &["disconnect", RES]).ok();
     cluster.wait_status(B, "it has a view, and no session", |it| {
         !it["view"].is_null() && it["peers"][0]["connection"] != "Connected"
     });
