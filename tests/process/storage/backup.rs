@@ -522,7 +522,7 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
     let damages: [(&dyn Fn(), &str, Value); 9] = [
         (
             &|| {
-                open_for_writing(&top.with_extension("digests"))
+                open_for_writing(top.with_extension("digests"))
                     .set_len(1 << 40)
                     .unwrap()
             },
