@@ -112,7 +112,7 @@ impl Dice {
 
     /// Every ordered pair of verbs has its turn before one has a second.
     pub(crate) fn round(&mut self, seed: u64, round: usize) -> Round {
-        if round % SCENARIO_EVERY == 0 {
+        if round.is_multiple_of(SCENARIO_EVERY) {
             return self.scenario(round / SCENARIO_EVERY);
         }
         let (turn, pairs) = (round - round / SCENARIO_EVERY - 1, KINDS.len().pow(2));
