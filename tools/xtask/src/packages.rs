@@ -45,6 +45,7 @@ const PACKAGES: &[Package] = &[
     plain("strace", Probe::Program("strace")),
     plain("e2fsprogs", Probe::Program("mke2fs")),
     plain("xfsprogs", Probe::Program("mkfs.xfs")),
+    plain("btrfs-progs", Probe::Program("mkfs.btrfs")),
     plain("sqlite3", Probe::Program("sqlite3")),
     plain("busybox-static", Probe::Program("busybox")),
     plain("libvirt-daemon", Probe::Program("libvirtd")),
