@@ -5,7 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{Operation, OperationState};
+use replicator::admin::{Operation, OperationKind, OperationState};
+
+use super::exclusion::is_half_done;
+use super::lifecycle::HISTORY_MAX;
 
 /// Whose incomplete volumes describe this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,12 +58,13 @@ pub(crate) fn merge(
             Authority::Peer => [None, there],
         };
         let incomplete = volumes_of(counted.into_iter().flatten());
-        let (original, copy) = match record.node == node {
-            true => (here, there),
-            false => (there, here),
+        let (original, copy, of_its_node) = match record.node == node {
+            true => (here, there, own),
+            false => (there, here, theirs),
         };
         let mut merged = match original {
             Some(original) => original.clone(),
+            None if is_lost_halfway(record, of_its_node) => orphan(record),
             // Its node has pruned it, or was replaced.
             None if incomplete.is_empty() => return None,
             None => orphan(record),
@@ -87,6 +91,15 @@ fn volumes_of<'a>(records: impl Iterator<Item = &'a Operation>) -> BTreeSet<u16>
 
 fn is_closed(record: &Operation) -> bool {
     !record.is_running() && !record.is_interrupted()
+}
+
+/// Whether a record that its node lacks is half done. Only a full history is pruned, so with a shorter one that node was
+/// replaced. A guest that was being protected or released has gone with its host.
+fn is_lost_halfway(record: &Operation, of_its_node: &[Operation]) -> bool {
+    let history = of_its_node.iter().filter(|it| it.node == record.node);
+    history.count() < HISTORY_MAX
+        && !matches!(record.kind, OperationKind::Protect | OperationKind::Release)
+        && is_half_done(&orphan(record))
 }
 
 fn orphan(record: &Operation) -> Operation {

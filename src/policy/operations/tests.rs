@@ -77,6 +77,17 @@ fn history_is_bounded_and_a_lock_lasts_until_its_resource_is_removed() {
 }
 
 #[test]
+fn a_half_done_change_outlives_its_host_but_a_pruned_one_does_not_return() {
+    let mut copy = vec![operation(0, 0, "resize", "r")];
+    apply(&mut copy, "0", &Change::Step("extend".to_owned()), 0);
+    let survivor = merge("b", &copy, &[], |_| Authority::Own);
+    assert!(survivor[0].is_interrupted());
+    assert_eq!(merge("a", &[], &copy, |_| Authority::Both), survivor);
+    let later = Vec::from_iter((1..=HISTORY_MAX).map(|id| operation(id, 0, "backup", "r")));
+    assert_eq!(merge("b", &copy, &later, |_| Authority::Own), later);
+}
+
+#[test]
 fn an_interrupted_removal_cannot_be_resumed_on_the_next_resource_with_its_name() {
     let mut records = vec![
         operation(0, 0, "remove", "r"),
