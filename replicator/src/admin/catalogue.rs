@@ -633,8 +633,8 @@ catalogue! {
     NoSuchBackup = "E0591", exit::NOT_FOUND, ["check that the directory is mounted; twinadm backup list DIR shows what it has"];
     /// A scheduled backup has failed, or is overdue.
     BackupStale = "W0315", exit::DEGRADED, [
-        "on both hosts: journalctl -u twinblk-backup@RES",
-        "if it needs no more backups, disable its timer, then: twinadm backup unschedule RES",
+        "on both hosts: journalctl -u twinblkd -u twinblk-backup@RES",
+        "if it needs no more backups, remove its schedule or disable its timer, then: twinadm backup unschedule RES",
     ];
     /// The drill would interrupt guests or risk data.
     DrillRefused = "E0434", exit::REFUSED, ["fix what the message names; twinadm what-if kill NODE shows it"];

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use replicator::admin::text::quoted;
 use replicator::admin::unix_seconds;
 use twinblk::config::{Rate, duration_text, parse_rate, parse_size};
 
@@ -108,28 +107,46 @@ pub(crate) struct BackupFlags {
     pub(crate) verify_every: Option<Duration>,
 }
 
-impl BackupFlags {
-    /// Those that are set, for a shell.
-    pub(crate) fn options(&self) -> impl Iterator<Item = String> {
-        let scratch_dir = self
-            .scratch_dir
-            .as_ref()
-            .and_then(|it| std::path::absolute(it).ok());
+impl BackupCreate {
+    /// The arguments of `twinadm` that repeat this backup from any directory.
+    pub(crate) fn words(&self, flags: &BackupFlags) -> Vec<String> {
+        let path = |it: &PathBuf| {
+            let absolute = std::path::absolute(it).unwrap_or_else(|_| it.clone());
+            absolute.display().to_string()
+        };
+        let periods = &flags.periods;
         let options = [
-            self.periods
-                .keep_daily
-                .map(|it| format!("--keep-daily {it}")),
-            self.periods
-                .keep_weekly
-                .map(|it| format!("--keep-weekly {it}")),
-            self.periods
-                .keep_monthly
-                .map(|it| format!("--keep-monthly {it}")),
-            self.verify_every
-                .map(|it| format!("--verify-every {}", duration_text(it))),
-            scratch_dir.map(|it| format!("--scratch-dir {}", quoted(&it.to_string_lossy()))),
+            ("--to", Some(path(&self.to))),
+            ("--scheduled", self.scheduled.map(duration_text)),
+            ("--keep", self.keep.map(|it| it.to_string())),
+            ("--max-rate", self.max_rate.map(|it| format!("{it}B/s"))),
+            (
+                "--snapshot-size",
+                self.snapshot_size.map(|it| format!("{it}B")),
+            ),
+            ("--keep-daily", periods.keep_daily.map(|it| it.to_string())),
+            (
+                "--keep-weekly",
+                periods.keep_weekly.map(|it| it.to_string()),
+            ),
+            (
+                "--keep-monthly",
+                periods.keep_monthly.map(|it| it.to_string()),
+            ),
+            ("--verify-every", flags.verify_every.map(duration_text)),
+            ("--scratch-dir", flags.scratch_dir.as_ref().map(path)),
         ];
-        options.into_iter().flatten()
+        let switches = [
+            ("--full", self.full),
+            ("--no-freeze", self.no_freeze),
+            ("--no-guest-state", self.no_guest_state),
+        ];
+        let mut words = vec!["backup".to_owned(), self.resource.clone()];
+        for (name, value) in options {
+            words.extend(value.into_iter().flat_map(|it| [name.to_owned(), it]));
+        }
+        words.extend(switches.iter().filter(|it| it.1).map(|it| it.0.to_owned()));
+        words
     }
 }
 

@@ -273,3 +273,16 @@ fn every_command_of_the_pages_for_operators_is_one() {
     }
     assert!(commands > 35, "{commands}");
 }
+
+#[test]
+fn a_backup_is_repeated_with_all_its_options() {
+    let line = "twinadm backup web --to /mnt/web --keep 3 --max-rate 1048576B/s --keep-weekly 4 --no-freeze";
+    let parsed = <super::CommandLine as clap::Parser>::parse_from(line.split(' '));
+    let super::Command::BackupCreate(arguments, flags) = parsed.command else {
+        panic!("{line}");
+    };
+    assert_eq!(
+        format!("twinadm {}", arguments.words(&flags).join(" ")),
+        line
+    );
+}

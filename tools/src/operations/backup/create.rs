@@ -48,10 +48,7 @@ pub(crate) fn create(
     let Some(age) = arguments.scheduled else {
         return run(Trigger::Operator);
     };
-    let mut event = schedule::scheduled(arguments, age);
-    if let BackupEvent::Scheduled { command, .. } = &mut event {
-        command.extend(flags.options().map(|it| format!(" {it}")));
-    }
+    let event = schedule::scheduled(&arguments.words(flags), age);
     schedule::note(context, status, &event);
     let is_alarmed = status
         .problems()
@@ -242,7 +239,7 @@ impl<'a> Backup<'a> {
         );
         let mut intent = Intent::new(OperationKind::Backup, name).subject(&to);
         if let Trigger::Schedule { .. } = self.trigger {
-            intent = intent.command(["backup", name, "--to", &to]);
+            intent = intent.command(self.arguments.words(self.flags));
         }
         task::run(self.context, intent, |task| {
             // An operation that this one has waited for may have changed the volumes.

@@ -9,7 +9,6 @@ use replicator::admin::{
     BackupEvent, BackupPlan, Call, Command, ErrorId, ErrorReport, Response, Status, Verb, exit,
 };
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-use twinblk::config::duration_text;
 use twinblk::host::system_error;
 
 use super::error::Result;
@@ -109,25 +108,11 @@ pub(crate) fn unschedule(context: &Context, resource: &str) -> std::result::Resu
 }
 
 /// The event of a run with `--scheduled`.
-pub(super) fn scheduled(arguments: &cli::BackupCreate, age: Duration) -> BackupEvent {
-    let to = std::path::absolute(&arguments.to).unwrap_or_else(|_| arguments.to.clone());
-    let flag = |is_set: bool, name: &str| is_set.then(|| name.to_owned());
-    let options = [
-        Some(format!("--to {}", quoted(&to.to_string_lossy()))),
-        Some(format!("--scheduled {}", duration_text(age))),
-        arguments.keep.map(|it| format!("--keep {it}")),
-        arguments.max_rate.map(|it| format!("--max-rate {it}B/s")),
-        arguments
-            .snapshot_size
-            .map(|it| format!("--snapshot-size {it}B")),
-        flag(arguments.full, "--full"),
-        flag(arguments.no_freeze, "--no-freeze"),
-        flag(arguments.no_guest_state, "--no-guest-state"),
-    ];
-    let options = Vec::from_iter(options.into_iter().flatten()).join(" ");
+pub(super) fn scheduled(words: &[String], age: Duration) -> BackupEvent {
+    let words = Vec::from_iter(words.iter().map(|it| quoted(it)));
     BackupEvent::Scheduled {
         age_seconds: age.as_secs(),
-        command: format!("twinadm backup {} {options}", quoted(&arguments.resource)),
+        command: format!("twinadm {}", words.join(" ")),
     }
 }
 
