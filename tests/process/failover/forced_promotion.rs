@@ -130,6 +130,11 @@ fn what_force_would_serve_is_not_called_old_when_it_is_half_a_copy() {
     nbd.write(5 * MIB, &vec![7; 1 << 20]).unwrap();
     cluster.start(B);
     cluster.wait_field(B, "/peers/0/volumes/0/replication", "PausedSyncT");
+    // Status shows that before the metadata have it.
+    wait_for("it has recorded the resync", PATIENCE, || {
+        let stored = cluster.adm(B, &["dump-md", RES]).stdout;
+        stored.contains("\nstate SyncTarget").then_some(())
+    });
     cluster.kill(A);
     drop(nbd);
     cluster.kill(B);
