@@ -526,6 +526,9 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
     node.board.watch(Box::new(move || {
         if thread::current().id() == up_thread
             && let Some(node) = other.upgrade()
+            && !node
+                .board
+                .read(|board| board.resources[&about.id()].claimed)
         {
             begun.get_or_init(|| node.quorum.begin_order(&about, Order::Down, PATIENCE));
         }
