@@ -261,6 +261,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "replicator",
             "nbd-frontend",
             "base64",
+            "blake3",
             "crc32c",
             "netlink-packet-core",
             "netlink-packet-generic",
@@ -346,7 +347,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "thiserror",
             "toml_edit",
         ],
-        &["test-common"],
+        &["proptest", "test-common"],
     ),
     (
         "tools/testkit/Cargo.toml",
