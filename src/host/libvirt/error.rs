@@ -34,7 +34,7 @@ pub(crate) fn reply(
         match error {
             ProgramError::Failed(output) => refusal(verb, &String::from_utf8_lossy(&output.stderr)),
             ProgramError::TimedOut { timeout, .. } => LibvirtError::TimedOut { verb, timeout },
-            ProgramError::TooMuchOutput => LibvirtError::Failed {
+            ProgramError::TooMuchOutput(_) => LibvirtError::Failed {
                 verb,
                 message: error.to_string(),
             },

@@ -31,6 +31,9 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for each of the many queries that check a host.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// libvirt's protocol carries no longer string.
+const REPLY_LEN_MAX: usize = 4 << 20;
+
 /// Separates the replies of a batch. XML cannot contain it.
 const SEPARATOR: char = '\u{1e}';
 
@@ -92,7 +95,8 @@ impl Libvirt {
 
     /// Runs one command, and returns its output.
     pub fn run(&self, words: &[&str]) -> Result<String, LibvirtError> {
-        let run = || reply(verb_of(words), self.program(words).run(self.timeout));
+        let program = || self.program(words).output_limit(REPLY_LEN_MAX);
+        let run = || reply(verb_of(words), program().run(self.timeout));
         match run() {
             // virsh also reports this if libvirt ended during the lookup.
             Err(LibvirtError::NoDomain { .. }) => run(),

@@ -79,9 +79,9 @@ pub enum ProgramError {
     /// It ended with a signal, or an exit code other than 0.
     #[error("{}", .0.message())]
     Failed(Box<Output>),
-    /// It exceeded the limit of its output.
-    #[error("its output is too long")]
-    TooMuchOutput,
+    /// Its output exceeded this many bytes.
+    #[error("its output is longer than {} MiB", *.0 as f64 / 1_048_576.0)]
+    TooMuchOutput(usize),
 }
 
 impl From<Command> for Program {
@@ -216,7 +216,7 @@ impl Output {
     /// Standard output as text, if it is complete and the exit code is 0.
     pub fn success(self) -> Result<String, ProgramError> {
         if self.is_truncated {
-            Err(ProgramError::TooMuchOutput)
+            Err(ProgramError::TooMuchOutput(self.stdout.len()))
         } else if self.status.success() {
             Ok(String::from_utf8_lossy(&self.stdout).into_owned())
         } else {

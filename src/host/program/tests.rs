@@ -30,7 +30,10 @@ fn input_and_output_may_be_longer_than_a_pipe() {
 fn endless_output_is_bounded() {
     let output = Program::new("yes").output_limit(1000).run(LONG).unwrap();
     assert_eq!(output.stdout.len(), 1000);
-    assert!(matches!(output.success(), Err(ProgramError::TooMuchOutput)));
+    assert!(matches!(
+        output.success(),
+        Err(ProgramError::TooMuchOutput(1000))
+    ));
     let program = shell("seq 100000; seq 100000 >&2").keep_tail(7);
     let output = program.run(LONG).unwrap();
     assert_eq!(output.stderr.len(), STDERR_LEN_MAX);
