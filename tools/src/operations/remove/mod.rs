@@ -429,7 +429,7 @@ fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
         .partition(|path| lvm::Volume::of(path).is_some());
     // Of a disk or partition, only the contents can be deleted.
     let (devices, files): (Vec<_>, Vec<_>) = others.into_iter().partition(|path| is_device(path));
-    let command = |word: &str, paths: &[&Path]| {
+    let command = |paths: &[&Path], word: &str| {
         let paths: Vec<_> = paths
             .iter()
             .map(|path| quoted(&path.to_string_lossy()).into_owned())
@@ -437,9 +437,9 @@ fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
         (!paths.is_empty()).then(|| format!("{word} {}", paths.join(" ")))
     };
     let commands = [
-        command("lvremove", &volumes),
-        command("wipefs -a", &devices),
-        command("rm", &files),
+        command(&volumes, "lvremove"),
+        command(&devices, "wipefs -a"),
+        command(&files, "rm"),
     ];
     let commands: Vec<_> = commands.into_iter().flatten().collect();
     commands.join("; ")
