@@ -169,8 +169,8 @@ impl World {
                 directory.backups.push(Backup {
                     number: None,
                     content: resource?.volumes.clone(),
-                    // An incremental backup does not read the data of its chain.
-                    required: *full || !directory.is_damaged,
+                    // Only with a retention does an incremental backup verify the data of its chain.
+                    required: *full || keep.is_some() || !directory.is_damaged,
                 });
                 directory.prune(keep.unwrap_or(usize::MAX), succeeded);
             }
