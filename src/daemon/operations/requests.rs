@@ -11,7 +11,7 @@ use replicator::types::{ResourceId, Role};
 use super::admission::{Mode, admit};
 use super::{Operations, lock, reconcile, store, text};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::policy::operations::exclusion::{is_freezing, preemptor};
+use crate::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
 
 pub(crate) fn answer(
     it: Operations<'_>,
@@ -138,6 +138,12 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
             // A monitor would do that a moment later, but the next command may be a move.
             None => drop(reconcile::exchange(it)),
         }
+    } else if is_midway(own)
+        != (store::records(board).iter()).any(|it| it.id == id && is_midway(it))
+        && board.read(|board| reconcile::is_peer_seen(settings, board))
+    {
+        // If this host is lost, the peer must neither overlook begun work nor advise repeating finished work.
+        reconcile::exchange(it).ok();
     }
     Ok(())
 }

@@ -84,9 +84,14 @@ pub(crate) fn pins_primary(records: &[Operation], resource: &str) -> bool {
 
 /// Whether it was interrupted between changes to disks or files that belong together.
 pub(crate) fn is_half_done(it: &Operation) -> bool {
+    it.is_interrupted() && is_midway(it)
+}
+
+/// Whether it is between such changes, running or not.
+pub(crate) fn is_midway(it: &Operation) -> bool {
     // It may have created its resource, and not locked it yet.
     let may_leave_blank = it.kind == OperationKind::Restore && it.incomplete.is_empty();
-    it.is_interrupted()
+    (it.is_running() || it.is_interrupted())
         && (access(&it.kind) == Access::Layout || may_leave_blank)
         && (it.step.is_some() || !it.data.is_empty())
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use replicator::admin::{Operation, OperationKind, OperationState};
 
-use super::exclusion::is_half_done;
+use super::exclusion::is_midway;
 use super::lifecycle::HISTORY_MAX;
 
 /// Whose incomplete volumes describe this node's replica.
@@ -99,7 +99,7 @@ fn is_lost_halfway(record: &Operation, of_its_node: &[Operation]) -> bool {
     let history = of_its_node.iter().filter(|it| it.node == record.node);
     history.count() < HISTORY_MAX
         && !matches!(record.kind, OperationKind::Protect | OperationKind::Release)
-        && is_half_done(&orphan(record))
+        && is_midway(record)
 }
 
 fn orphan(record: &Operation) -> Operation {
