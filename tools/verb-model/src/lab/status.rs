@@ -101,6 +101,10 @@ impl Status {
                     commands.map(|it| (it.node, it.command.to_owned())),
                 ));
             }
+            // A host that was away during a removal still has its copy.
+            let actions = items(&self.0[host]["resources"]).filter_map(|it| it["action"].as_str());
+            let removals = actions.filter(|it| it.ends_with("--left-over"));
+            all.extend(removals.map(|it| vec![(host, it.to_owned())]));
         }
         all.retain(|it| !it.is_empty());
         all

@@ -199,6 +199,8 @@ impl<'a> Judge<'a> {
                 // Their errors say to repeat them.
                 Verb::Create { .. } | Verb::Clone { .. } | Verb::ReplaceDisk
                     if advice.is_empty() && turn > 1 => {}
+                // A replaced host has lost its snapshots, and says to clone on the other one.
+                Verb::Clone { .. } if turn > 1 => action.host = (action.host + turn + 1) % 2,
                 // The edit is still in the file.
                 Verb::Apply { force, .. } => *force = turn > 0,
                 Verb::Remove | Verb::Move { .. } if status.primary(name).is_none() => {
