@@ -94,6 +94,16 @@ pub(super) fn places_beside(
     })
 }
 
+/// The volume group or directory that holds the first disk of `resource` on `node`.
+pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<String> {
+    let volume = config.resource(resource)?.volumes.first()?;
+    let disk = &volume.replica(local::data_node(config, node).ok()?).disk;
+    Some(match Store::holding(disk)? {
+        Store::Group(group, _) => group,
+        Store::Directory(directory) => directory.display().to_string(),
+    })
+}
+
 fn choose(
     config: &Config,
     pools: &[Pool],

@@ -13,7 +13,9 @@ use crate::client::wait::{Goal, wait};
 use crate::context::{Context, Failure};
 use crate::operations::config::apply::apply_resource;
 use crate::operations::config::edit::{ConfigFile, Table};
-use crate::operations::provision::{NewResource, check_thin_resource, ensure_thin_resource};
+use crate::operations::provision::{
+    NewResource, check_thin_resource, ensure_thin_resource, pool_of,
+};
 use crate::operations::task::{self, Intent, Task};
 
 /// Key in the operation's record: the id of the snapshot for which the resource is being created.
@@ -115,8 +117,13 @@ impl Cloning<'_> {
             ..
         } = *self;
         let stage = self.stage()?;
-        let beside = listing.named(&info.name).filter_map(|(node, it)| {
-            let (node, place) = (Some(node.clone()), it.volumes.first()?.pool.clone());
+        let config = context.load_config()?.config;
+        let beside = self.nodes.names.iter().filter_map(|node| {
+            let copy = listing.named(&info.name).find(|it| it.0 == *node);
+            let of_copy = copy.and_then(|it| Some(it.1.volumes.first()?.pool.clone()));
+            // A replaced host has no copy.
+            let place = of_copy.or_else(|| pool_of(&config, resource, node))?;
+            let node = Some(node.clone());
             Some(Pool { node, place })
         });
         let wanted = NewResource {
