@@ -187,4 +187,16 @@ impl Lab {
         }
         Ok(())
     }
+
+    /// Deletes the images of a resource that no host knows.
+    pub(crate) fn delete_disks_of(&self, name: &str) -> Result<()> {
+        for host in HOSTS {
+            for path in entries(&self.pool(host))? {
+                if file_name(&path).starts_with(&format!("{name}.img")) {
+                    fs::remove_file(path)?;
+                }
+            }
+        }
+        Ok(())
+    }
 }

@@ -188,6 +188,14 @@ impl<'a> Judge<'a> {
         } in self.recent.clone()
         {
             let (name, status) = (&action.resource, self.lab.status());
+            // With its root disk a host loses the proof that it made these disks, and says to delete them by hand.
+            if matches!(action.verb, Verb::Create { .. })
+                && !succeeded
+                && turn > 0
+                && !status.names().contains(name.as_str())
+            {
+                self.lab.delete_disks_of(name)?;
+            }
             match &mut action.verb {
                 // The command asks for this after the last volume of a resource without a `layout`.
                 Verb::VolumeDel { volume } if status.lacks_volume(name, *volume) => {
