@@ -751,7 +751,9 @@ fn peer_disk_away(resource: &ResourceStatus, peer: &PeerStatus) -> Option<Advice
         return Some(Advice {
             problem: Some(ErrorId::PeerDiskAway),
             status: format!("{label} is configured, but not served until it has been added"),
-            action: Some(format!("twinadm volume add {label}")),
+            action: Some(format!(
+                "twinadm volume add {label}; or, if it was removed, delete it from the file and run twinadm apply"
+            )),
         });
     }
     let mend = matches!(disk, DiskState::Diskless | DiskState::Failed).then(|| {
