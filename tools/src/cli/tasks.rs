@@ -11,6 +11,9 @@ pub(crate) struct Tasks {
     /// Run the command of an interrupted operation again
     #[arg(long, value_name = "ID", group = "subject")]
     pub(crate) resume: Option<String>,
+    /// Pass this confirmation on to the resumed command
+    #[arg(long, value_name = "WHAT", requires = "resume")]
+    pub(crate) yes_lose: Option<String>,
     /// Forget an interrupted operation; what it has changed stays
     #[arg(long, value_name = "ID", group = "subject")]
     pub(crate) abandon: Option<String>,

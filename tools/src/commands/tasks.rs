@@ -26,7 +26,11 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
     let list = request(context, context.node.as_deref(), OperationRequest::Refresh)
         .map_err(explain_older)?;
     match (&arguments.resume, &arguments.abandon) {
-        (Some(id), _) => resume(context, &list.node, find(&list, id)?),
+        (Some(id), _) => resume(
+            context,
+            &list.node,
+            &confirmed(find(&list, id)?, arguments.yes_lose.as_deref()),
+        ),
         (_, Some(id)) => abandon(context, &list, find(&list, id)?),
         _ => show(
             context,
@@ -85,6 +89,16 @@ fn show(context: &Context, list: OperationList, resource: Option<&str>) -> Resul
         context.tell(&format!("this list may lack tasks of {why}"));
     }
     Ok(exit::OK)
+}
+
+/// The task with `yes_lose` in the place of the confirmation that it was given, which may name an older view.
+fn confirmed(task: &Operation, yes_lose: Option<&str>) -> Operation {
+    let mut task = task.clone();
+    if let Some(what) = yes_lose.filter(|_| !task.command.is_empty()) {
+        task.command.retain(|it| !it.starts_with("--yes-lose="));
+        task.command.push(format!("--yes-lose={what}"));
+    }
+    task
 }
 
 fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure> {
@@ -158,4 +172,22 @@ fn abandon(context: &Context, list: &OperationList, task: &Operation) -> Result<
         false => format!("task {id} has ended already"),
     });
     Ok(exit::OK)
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::OperationKind;
+
+    use super::*;
+
+    #[test]
+    fn a_resumed_command_gets_the_new_confirmation() {
+        let mut task = Operation::new(OperationKind::Remove, "r");
+        task.command = ["remove", "--yes-lose=r@3", "r"].map(str::to_owned).into();
+        assert_eq!(
+            confirmed(&task, Some("r@4")).command,
+            ["remove", "r", "--yes-lose=r@4"]
+        );
+        assert_eq!(confirmed(&task, None), task);
+    }
 }

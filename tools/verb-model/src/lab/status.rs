@@ -97,8 +97,15 @@ impl Status {
                 let text =
                     Vec::from_iter(items(&problem["next"]).filter_map(Value::as_str)).join("\n");
                 let commands = steps(&text, host, "twinadm ").into_iter();
+                // A resumed restore asks for the name of its resource.
+                let line = |it: &str| match problem["resource"].as_str() {
+                    Some(name) if it.contains("--resume") => {
+                        format!("{it} --yes || {it} --yes-lose={name}")
+                    }
+                    _ => it.to_owned(),
+                };
                 all.push(Vec::from_iter(
-                    commands.map(|it| (it.node, it.command.to_owned())),
+                    commands.map(|it| (it.node, line(it.command))),
                 ));
             }
             // A host that was away during a removal still has its copy.
