@@ -82,14 +82,28 @@ impl<'a> Mover<'a> {
         }
     }
 
+    /// Ends the hold of an interrupted command. The definition is written first: once the guest runs, its administrator
+    /// may edit it, and libvirt cannot define on a condition.
+    pub(super) fn recover(&mut self, pivoted: &[Transfer]) -> Result<(), ErrorReport> {
+        let domain = Domain::read(self.libvirt, self.uuid)?;
+        // A failure must not keep the guest paused.
+        let is_defined = !pivoted.is_empty() && self.define(&domain, pivoted).is_ok();
+        self.run_from(pivoted, is_defined)
+    }
+
+    pub(super) fn run(&mut self, transfers: &[Transfer]) -> Result<(), ErrorReport> {
+        self.run_from(transfers, false)
+    }
+
     /// Each action is tried once. One that fails is no error if the guest's state calls for another one afterwards: the
     /// `virsh` of a command that was killed may have done it.
-    pub(super) fn run(&mut self, transfers: &[Transfer]) -> Result<(), ErrorReport> {
+    fn run_from(&mut self, transfers: &[Transfer], was_defined: bool) -> Result<(), ErrorReport> {
         let define_all = Action::Define(transfers.to_vec());
         let mut taken: Vec<(Action, Result<(), ErrorReport>)> = Vec::new();
         loop {
             let domain = Domain::read(self.libvirt, self.uuid)?;
-            let is_defined = taken.iter().any(|it| it.0 == define_all && it.1.is_ok());
+            let is_defined =
+                was_defined || taken.iter().any(|it| it.0 == define_all && it.1.is_ok());
             let action = next_action(&domain, transfers, self.checkpoint.hold, is_defined);
             let Some(action) = action.map_err(|it| it.report(domain.name()))? else {
                 return Ok(());

@@ -112,7 +112,7 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
             Ok(facts) => {
                 let mut pivoted = transfers_of(&facts, &checkpoint);
                 pivoted.retain(|it| it.is_done(&facts.domain));
-                Mover::new(&hosts, task, &facts, &mut checkpoint).run(&pivoted)?;
+                Mover::new(&hosts, task, &facts, &mut checkpoint).recover(&pivoted)?;
             }
             Err(report) if report.id == ErrorId::NoSuchGuest.code() => checkpoint.hold = None,
             Err(report) => return Err(report.into()),
