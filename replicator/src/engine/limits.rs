@@ -57,6 +57,9 @@ impl Engine {
     /// (interleavings F19).
     pub const IDLE_ROUND_AFTER: Duration = Duration::from_secs(1);
 
+    /// The activity log outlasts this much idle time: longer than the pauses between a guest's writebacks.
+    pub(crate) const LOG_WARM_FOR: Duration = Duration::from_secs(60);
+
     /// Requests from the peer in progress: its window is `WRITES_MAX` writes and as many reads.
     pub const PEER_WORK_MAX: usize = 2 * Self::WRITES_MAX + 64;
 

@@ -3,6 +3,8 @@
 //! The one invariant (promise 4): a block that differs is marked in the bitmap, or its extent is in
 //! the durable activity log, or its write is in the `WriteLog` on a live session.
 
+use core::time::Duration;
+
 use super::LocalDisk;
 use super::ops::MetaThen;
 use super::replica::Replica;
@@ -175,7 +177,7 @@ impl LocalDisk {
             false => Ageing::of(log.slots(), now),
         };
         let needs_round = log.awaits_retirement(ageing);
-        match log.begin_ageing(waiting, ageing) {
+        match log.begin_prefetching(now, waiting, ageing) {
             Begin::Transaction(transaction) => {
                 self.write_leaving(now, &transaction.leaving, out);
                 self.counters.activity_log_writes += 1;
@@ -197,6 +199,14 @@ impl LocalDisk {
     pub(crate) fn retire_extents(&mut self, epoch: WriteEpoch) {
         if let Some(replica) = &mut self.replica {
             replica.activity_log.retire(epoch);
+        }
+    }
+
+    /// For how long guests must have been idle before a long log is emptied.
+    pub(crate) fn log_idle_time(&self) -> Duration {
+        match &self.replica {
+            Some(replica) if replica.activity_log.is_kept_warm() => Engine::LOG_WARM_FOR,
+            _ => Engine::IDLE_ROUND_AFTER,
         }
     }
 

@@ -122,7 +122,7 @@ impl WriteLog {
         self.trailing_bytes
     }
 
-    pub(super) fn last_write(&self) -> Instant {
+    pub(crate) fn last_write(&self) -> Instant {
         self.last_write
     }
 

@@ -259,9 +259,22 @@ impl Engine {
         self.write_log.unretired_len() > 0 || self.activity_log_is_long()
     }
 
+    /// When that round begins, if no guest writes until then.
+    fn idle_round_at(&self) -> Instant {
+        match self.write_log.unretired_len() {
+            0 => self.log_expires_at(),
+            _ => self.write_log.idle_at(),
+        }
+    }
+
+    /// When a long activity log is emptied, if no guest writes until then.
+    fn log_expires_at(&self) -> Instant {
+        self.write_log.last_write().plus(self.disk.log_idle_time())
+    }
+
     /// Starts a round when one is due although no guest flushes, so that memory and the activity log do not fill up.
     pub(super) fn round_when_due(&mut self, out: &mut Outbox) {
-        let idle = self.now >= self.write_log.idle_at();
+        let idle = self.now >= self.idle_round_at();
         let due = self.write_log.unretired_is_long()
             || (self.closes_when_idle() && idle)
             || self.rounds.take_starved();
@@ -287,7 +300,7 @@ impl Engine {
         if with_peer {
             self.disk.end_settle(self.now, out);
         }
-        let idle = self.now >= self.write_log.idle_at();
+        let idle = self.now >= self.log_expires_at();
         // Allowed: extents that are still needed stay, and the marks of the others are written first.
         let early = self.local_usable() && crate::buggify!("extents leave a log that has room");
         if (self.activity_log_is_long() && idle) || early {
@@ -301,8 +314,8 @@ impl Engine {
         }
     }
 
-    /// Whether the activity log must be emptied in the next idle moment. After a crash guests wait until every
-    /// extent in it is compared, which must not take longer than after a lost link.
+    /// Whether the activity log must be emptied once guests are idle, so that the crash of an idle host costs no long
+    /// comparison.
     fn activity_log_is_long(&self) -> bool {
         self.disk.has_long_log() && self.local_usable()
     }
@@ -340,6 +353,6 @@ impl Engine {
     pub(crate) fn idle_round_deadline(&self) -> Option<Instant> {
         let closes =
             self.closes_when_idle() && !self.rounds.is_running() && self.authority.is_active();
-        closes.then(|| self.write_log.idle_at())
+        closes.then(|| self.idle_round_at())
     }
 }

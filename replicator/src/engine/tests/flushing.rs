@@ -207,6 +207,23 @@ fn an_idle_volume_lets_go_of_its_activity_log() {
     );
 }
 
+#[test]
+fn a_default_activity_log_outlasts_a_pause_and_is_emptied_after_a_minute() {
+    let mut pair = Pair::in_sync_shaped(Shape {
+        blocks: [64 * 1024; 2],
+        al_slots: crate::meta::activity_log::SLOTS_DEFAULT,
+        ..Shape::SMALL
+    });
+    for extent in 0..64 {
+        pair.written(A, extent * 1024, 1);
+    }
+    pair.live(Engine::LOG_WARM_FOR - Duration::from_secs(2));
+    assert_eq!(pair.recovered(A).replayed.len(), 64);
+    assert_eq!(pair.durable(B, 0), block(1));
+    pair.live(Duration::from_secs(4));
+    assert_eq!(pair.recovered(A).replayed.len(), 0);
+}
+
 const FEW_SLOTS: Shape = Shape {
     blocks: [64 * 1024; 2],
     al_slots: 3,

@@ -1,8 +1,8 @@
 //! When extents leave an elastic activity log that still has room.
 //!
-//! After a crash every extent in the log is compared, and until then there is one good copy. So the log should be no
-//! longer than the disks can read in a minute or two. What guests write within two seconds is a measure of that: some
-//! hundred extents on a rotating disk, and many thousands on flash.
+//! After a crash every extent in the log is compared, and until then there is one good copy. So the log grows only for
+//! guests that gain by it: a stream leaves two seconds of extents behind, and scattered writes, which come back to
+//! their extents, a minute.
 
 use core::time::Duration;
 
@@ -11,8 +11,11 @@ use crate::types::Instant;
 
 /// An extent that was unused for this long makes way for a new one.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
-/// After this long it leaves although no other one comes.
-const VACATE_AFTER: Duration = Duration::from_secs(10);
+/// After this long it may leave although no other one comes.
+const VACATE_AFTER: Duration = Duration::from_secs(60);
+/// After this long it makes the log shrink. Later than [`VACATE_AFTER`], so that extents leave in batches, and not with a
+/// transaction beside each flush.
+const OVERDUE_AFTER: Duration = Duration::from_secs(90);
 
 /// Which extents are old, for one transaction.
 #[derive(Clone, Copy, Debug)]
@@ -21,8 +24,10 @@ pub(crate) struct Ageing {
     pub(super) resident: usize,
     /// Latest last use of an extent that makes way for a new one.
     pub(super) replace_until: Instant,
-    /// Latest last use of an extent that leaves in any case.
+    /// Latest last use of an extent that leaves when the log shrinks.
     pub(super) vacate_until: Instant,
+    /// Latest last use of an extent that makes the log shrink.
+    pub(super) overdue_until: Instant,
 }
 
 impl Ageing {
@@ -31,6 +36,7 @@ impl Ageing {
         resident: 1 << u16::BITS,
         replace_until: Instant::ZERO,
         vacate_until: Instant::ZERO,
+        overdue_until: Instant::ZERO,
     };
 
     /// Every extent leaves as soon as it may.
@@ -39,6 +45,15 @@ impl Ageing {
             resident: 0,
             replace_until: now,
             vacate_until: now,
+            overdue_until: now,
+        }
+    }
+
+    /// The same, but only an extent that may leave anyway makes way for a new one.
+    pub(super) fn growing(self) -> Self {
+        Self {
+            replace_until: self.vacate_until,
+            ..self
         }
     }
 
@@ -52,6 +67,7 @@ impl Ageing {
             resident: SLOTS_DEFAULT.into(),
             replace_until: ago(REPLACE_AFTER),
             vacate_until: ago(VACATE_AFTER),
+            overdue_until: ago(OVERDUE_AFTER),
         }
     }
 }

@@ -15,13 +15,14 @@
 //!                                                    ─► commit_done ─► acquire again, in order
 //! ```
 //!
-//! An *elastic* log ([`SLOTS_ELASTIC`]) uses most of its slots only while guests write to that many extents within
-//! seconds: see `ageing.rs`.
+//! An *elastic* log ([`SLOTS_ELASTIC`]) uses most of its slots only while guests write all over that many extents:
+//! see `ageing.rs`. Spare room in a transaction goes to the extents that are likely next: see `prefetch.rs`.
 //!
 //! The activity log knows nothing of requests, sessions or the peer; the engine gives it the numbers of epochs.
 
 mod ageing;
 mod page;
+mod prefetch;
 mod replay;
 mod slots;
 
@@ -34,6 +35,7 @@ pub(crate) use page::has_magic;
 pub use replay::{ReplayError, replay};
 
 use page::{Change, Content};
+use prefetch::{Miss, MissHistory};
 use slots::{Evictable, SlotTable};
 
 use super::layout::Layout;
@@ -107,6 +109,7 @@ pub struct ActivityLog {
     /// Extents that the durable ring lists and the table does not: from before a crash, or about
     /// to go with a reset under way. They leave with the next transaction.
     stale: Vec<ExtentNr>,
+    misses: MissHistory,
 }
 
 impl ActivityLog {
@@ -124,6 +127,7 @@ impl ActivityLog {
             in_flight: None,
             vacated: Vec::new(),
             stale: Vec::new(),
+            misses: MissHistory::default(),
         }
     }
 
@@ -189,15 +193,42 @@ impl ActivityLog {
     ///
     /// Slots that a waiting request needs and that are already hot are not given to another request.
     pub fn begin_transaction(&mut self, waiting: impl IntoIterator<Item = BlockRange>) -> Begin {
-        self.begin_ageing(waiting, Ageing::NEVER)
+        self.begin_ageing(waiting, Ageing::NEVER, None)
     }
 
-    /// Like [`Self::begin_transaction`], but old extents also leave a table that has room. A transaction may begin for
-    /// that alone.
-    pub(crate) fn begin_ageing(
+    /// Whether the log prefetches, and outlasts short idleness. One that is configured shorter than the default is meant
+    /// to keep the comparison after a crash short, and does neither.
+    pub(crate) fn is_kept_warm(&self) -> bool {
+        self.slots() >= SLOTS_DEFAULT
+    }
+
+    /// Like [`Self::begin_transaction`], but likely extents arrive, too, and old ones also leave a table that has room. A
+    /// transaction may begin for the latter alone.
+    pub(crate) fn begin_prefetching(
+        &mut self,
+        now: Instant,
+        waiting: impl IntoIterator<Item = BlockRange>,
+        ageing: Ageing,
+    ) -> Begin {
+        if !self.is_kept_warm() || self.is_in_flight() {
+            return self.begin_ageing(waiting, ageing, None);
+        }
+        let mut waiting = waiting.into_iter().peekable();
+        let miss = waiting
+            .peek()
+            .and_then(|range| range.extents().find(|it| !self.table.is_hot(*it)))
+            .map(|extent| self.misses.classify(now, extent, self.slots()));
+        match miss.is_some_and(Miss::is_scattered) {
+            true => self.begin_ageing(waiting, ageing.growing(), miss),
+            false => self.begin_ageing(waiting, ageing, miss),
+        }
+    }
+
+    fn begin_ageing(
         &mut self,
         waiting: impl IntoIterator<Item = BlockRange>,
         ageing: Ageing,
+        miss: Option<Miss>,
     ) -> Begin {
         if self.table.is_disabled() {
             return Begin::NotNeeded;
@@ -229,7 +260,10 @@ impl ActivityLog {
                 changes.push(self.table.replace(extent, is_cool));
             }
         }
-        let shrinks = self.has_surplus(ageing.resident + 1, ageing.vacate_until);
+        if let Some(miss) = miss.filter(|_| !starved) {
+            self.prefetch(miss, ageing, &mut changes);
+        }
+        let shrinks = self.has_surplus(ageing.resident + 1, ageing.overdue_until);
         if changes.is_empty() && (starved || !shrinks) {
             return if starved {
                 Begin::Starved
@@ -246,6 +280,30 @@ impl ActivityLog {
             crate::rare!("an activity log shrinks", if !self.vacated.is_empty());
         }
         Begin::Transaction(self.write_changes(changes))
+    }
+
+    /// Fills the transaction with the extents that are likely after `miss`.
+    fn prefetch(&mut self, miss: Miss, ageing: Ageing, changes: &mut Vec<Change>) {
+        self.misses.note(miss);
+        for extent in miss.likely() {
+            let is_changed = |it: &Change| it.arriving == extent || it.leaving == Some(extent);
+            if !self.table.is_cold(extent) || changes.iter().any(is_changed) {
+                continue;
+            }
+            // A stream will need the slot anyway. A neighbour is no more likely than the extent that it would evict.
+            let has_slot = match miss.is_scattered() {
+                true => self.table.used() < self.slots().into(),
+                false => self.table.can_free(1, self.retired, self.sequence + 1),
+            };
+            if !has_slot || changes.len() == CHANGES_MAX {
+                return;
+            }
+            crate::rare!("an extent ahead of a stream is prefetched", if !miss.is_scattered());
+            crate::rare!("an extent between scattered writes is prefetched", if miss.is_scattered());
+            let is_cool = self.has_surplus(ageing.resident, ageing.replace_until);
+            let change = self.table.replace(extent, is_cool);
+            changes.push(change);
+        }
     }
 
     /// Whether an old extent has to stay only because its epoch is not retired.

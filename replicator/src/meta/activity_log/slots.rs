@@ -135,6 +135,11 @@ impl SlotTable {
         self.slot_of(extent).is_some()
     }
 
+    /// Whether the volume has this extent, and it is not hot.
+    pub(super) fn is_cold(&self, extent: ExtentNr) -> bool {
+        self.index.get(Self::position(extent)) == Some(&0)
+    }
+
     /// Adds a reference to a hot extent.
     pub(super) fn take(&mut self, extent: ExtentNr) {
         let nr = self.slot_of(extent).expect("checked hot");

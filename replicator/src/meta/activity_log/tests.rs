@@ -506,7 +506,9 @@ impl Elastic {
         self.now = self.now.plus(core::time::Duration::from_micros(micros));
         self.log.set_time(self.now);
         let ageing = Ageing::of(SLOTS_ELASTIC, self.now);
-        let Begin::Transaction(begun) = self.log.begin_ageing(waiting.iter().copied(), ageing)
+        let Begin::Transaction(begun) =
+            self.log
+                .begin_prefetching(self.now, waiting.iter().copied(), ageing)
         else {
             return Vec::new();
         };
@@ -532,6 +534,24 @@ impl Elastic {
         }
     }
 
+    /// Writes a block of each extent, with a pause before each. Returns how many of them were cold.
+    fn misses(&mut self, extents: impl Iterator<Item = u64>, micros: u64) -> usize {
+        let mut misses = 0;
+        for extent in extents {
+            let range = BlockRange::new(BlockIndex(extent * EXTENT_BLOCKS), BlockCount(1));
+            self.step(micros, &[]);
+            if self.log.acquire(range) == Acquire::Cold {
+                misses += 1;
+                self.step(0, &[range]);
+                assert_eq!(self.log.acquire(range), Acquire::Hot);
+            }
+            self.log.release(range, self.epoch);
+            self.log.retire(self.epoch);
+        }
+        self.assert_durable();
+        misses
+    }
+
     fn assert_durable(&self) {
         assert_eq!(
             self.ring.replay(SLOTS_ELASTIC).1,
@@ -551,7 +571,7 @@ fn an_elastic_log_grows_only_for_fast_disks_and_shrinks_again() {
 
     let before = it.log.slots_used();
     assert_eq!(it.step(3_000_000, &[]).len() + it.log.slots_used(), before);
-    it.step(10_000_000, &[]);
+    it.step(90_000_000, &[]);
     for _ in 0..18 {
         it.step(1, &[]);
         it.assert_durable();
@@ -570,7 +590,7 @@ fn an_elastic_log_grows_only_for_fast_disks_and_shrinks_again() {
 fn old_extents_stay_in_an_elastic_log_until_their_writes_are_retired() {
     let mut it = Elastic::new();
     it.write(0..2048, 80_000, false);
-    assert_eq!(it.step(60_000_000, &[]), []);
+    assert_eq!(it.step(90_000_000, &[]), []);
     assert_eq!(it.log.slots_used(), 2048);
     let ageing = Ageing::of(SLOTS_ELASTIC, it.now);
     assert!(
@@ -582,4 +602,36 @@ fn old_extents_stay_in_an_elastic_log_until_their_writes_are_retired() {
     let left: usize = (0..18).map(|_| it.step(1, &[]).len()).sum();
     assert_eq!(left, 1024, "their marks are written first");
     it.assert_durable();
+}
+
+/// `count` random extents among the first `area`.
+fn scattered(count: usize, area: u64) -> impl Iterator<Item = u64> {
+    let next = |it: &u64| Some(it.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let random = core::iter::successors(Some(count as u64), next);
+    random.take(count).map(move |it| (it >> 33) % area)
+}
+
+#[test]
+fn a_stream_misses_once_in_a_transaction_of_extents_and_keeps_the_log_short() {
+    let mut it = Elastic::new();
+    let misses = it.misses(12_288..16_384, 4_000);
+    assert!(misses <= 4096 / CHANGES_MAX + 6, "{misses}");
+    assert_eq!(it.log.slots_used(), 1024);
+}
+
+#[test]
+fn frequent_scattered_writes_warm_their_area_and_nothing_else() {
+    let mut it = Elastic::new();
+    let warming = it.misses(scattered(1000, 6144), 10_000);
+    assert!(warming < 200, "{warming}");
+    let later = it.misses(scattered(30_000, 6144), 10_000);
+    assert!(later < 3000, "{later} in five minutes");
+    assert!(it.log.listed().all(|extent| extent.0 < 6144 + 64));
+}
+
+#[test]
+fn rare_misses_prefetch_nothing() {
+    let mut it = Elastic::new();
+    assert_eq!(it.misses((0..100).map(|nr| nr * 100), 500_000), 100);
+    assert_eq!(it.log.slots_used(), 100);
 }

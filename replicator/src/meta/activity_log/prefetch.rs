@@ -1,0 +1,121 @@
+//! Predicts from recent misses which extents guests write next, so that one transaction brings them in together.
+//!
+//! An extent too many in the log is safe. It costs 4 MiB of comparison after a crash, so a lone miss prefetches nothing.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use crate::types::{ExtentNr, Instant};
+
+/// Misses that are remembered, one for each transaction.
+const MISSES_MAX: usize = 16;
+/// For how long a miss counts.
+const RECENT: Duration = Duration::from_secs(2);
+/// A stream may miss this many extents behind the last prefetched one: a deep queue brings in several at once.
+const STREAM_GAP_MAX: u32 = 8;
+/// Extents prefetched ahead of a stream: the rest of a transaction.
+const AHEAD_MAX: u32 = 63;
+/// Recent misses in one area from which on writes count as scattered over it.
+const SCATTERED_MIN: usize = 7;
+/// How far from a miss cold neighbours are looked for. This bounds the search in an area that is nearly all hot.
+const DISTANCE_MAX: u32 = 1024;
+
+/// How a miss relates to the recent ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pattern {
+    Lone,
+    /// It continues a stream. `ahead` doubles with each miss, like a filesystem's readahead.
+    Sequential {
+        ahead: u32,
+    },
+    /// Misses are frequent between these extents, and the log can hold them all.
+    Scattered {
+        first: u32,
+        last: u32,
+    },
+}
+
+/// A write has found its extent cold.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Miss {
+    extent: u32,
+    at: Instant,
+    pattern: Pattern,
+}
+
+impl Miss {
+    /// The extents that are likely next, nearest first. Some may be hot, or behind the end of the volume.
+    pub(super) fn likely(self) -> impl Iterator<Item = ExtentNr> {
+        let (behind, ahead) = match self.pattern {
+            Pattern::Lone => (0, 0),
+            Pattern::Sequential { ahead } => (0, ahead),
+            Pattern::Scattered { first, last } => (self.extent - first, last - self.extent),
+        };
+        let both = move |distance| {
+            [
+                self.extent
+                    .checked_add(distance)
+                    .filter(|_| distance <= ahead),
+                self.extent
+                    .checked_sub(distance)
+                    .filter(|_| distance <= behind),
+            ]
+        };
+        let distances = 1..=ahead.max(behind).min(DISTANCE_MAX);
+        distances.flat_map(both).flatten().map(ExtentNr)
+    }
+
+    pub(super) fn is_scattered(self) -> bool {
+        matches!(self.pattern, Pattern::Scattered { .. })
+    }
+
+    fn ahead(self) -> u32 {
+        match self.pattern {
+            Pattern::Sequential { ahead } => ahead,
+            Pattern::Lone | Pattern::Scattered { .. } => 0,
+        }
+    }
+
+    fn is_continued_at(self, extent: u32) -> bool {
+        extent > self.extent && extent - self.extent <= self.ahead() + STREAM_GAP_MAX
+    }
+}
+
+/// The newest misses, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct MissHistory {
+    misses: VecDeque<Miss>,
+}
+
+impl MissHistory {
+    /// Classifies a miss in a log with this many `slots`.
+    pub(super) fn classify(&self, at: Instant, ExtentNr(extent): ExtentNr, slots: u16) -> Miss {
+        let recent = self.misses.iter().filter(|it| at.since(it.at) < RECENT);
+        let stream = recent.clone().rfind(|it| it.is_continued_at(extent));
+        let near = recent
+            .filter(|it| it.ahead() == 0 && it.extent.abs_diff(extent) < u32::from(slots / 2))
+            .map(|it| it.extent);
+        let pattern = match stream {
+            Some(stream) => Pattern::Sequential {
+                ahead: AHEAD_MAX.min(2 * stream.ahead() + 1),
+            },
+            None if near.clone().count() >= SCATTERED_MIN => Pattern::Scattered {
+                first: near.clone().fold(extent, u32::min),
+                last: near.fold(extent, u32::max),
+            },
+            None => Pattern::Lone,
+        };
+        Miss {
+            extent,
+            at,
+            pattern,
+        }
+    }
+
+    pub(super) fn note(&mut self, miss: Miss) {
+        if self.misses.len() == MISSES_MAX {
+            self.misses.pop_front();
+        }
+        self.misses.push_back(miss);
+    }
+}
