@@ -40,14 +40,15 @@ impl Engine {
     /// before they count as hung.
     pub const LATE_GRACE: Duration = Duration::from_millis(100);
 
-    /// Unretired writes at which a flush round begins; at twice as many, new writes wait. This bounds memory, and the
-    /// marks after a lost session.
+    /// Unretired writes that make a batch. A flush round begins once there is a batch, and a second's worth of writes.
     pub const UNRETIRED_MAX: usize = 4096;
 
-    /// Blocks of the writes between two barriers: 128 MiB. After a short cut of the link guests wait until these are
-    /// equal again, so this is about a second of what a disk writes, not the gigabytes that large writes add up to.
-    /// With twice as many, writes wait at the gate.
+    /// Blocks of unretired writes that make a batch, too: 128 MiB, about a second of what a slow disk writes.
     pub const UNRETIRED_BLOCKS_MAX: u64 = 1 << 15;
+
+    /// Batches at which new writes wait, however fast they came. This bounds the marks after a lost session to less than
+    /// 2 GiB, and the list of the writes to 1 MiB, with room for those that are admitted already.
+    pub const UNRETIRED_BATCHES_MAX: u16 = 15;
 
     /// How long guests wait for a peer that is made equal after a crash, about as long as a takeover takes. Then it
     /// leaves the view, and gets the rest while guests go on.

@@ -12,6 +12,7 @@ pub(super) mod protocol_switch;
 pub(super) mod rounds;
 pub(super) mod secondary;
 pub(super) mod session;
+mod unretired;
 pub(super) mod write_log;
 pub(super) mod write_order;
 

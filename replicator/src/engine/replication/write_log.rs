@@ -3,12 +3,12 @@
 //! The gate goes by these sums. A write stays here until a flush round has retired it, or its blocks are marked
 //! (promise 4).
 
-use std::collections::VecDeque;
-
+use super::unretired::Unretired;
 use super::write_order::{Turn, Turns};
 use crate::engine::Engine;
 use crate::engine::disk::LocalDisk;
 use crate::engine::request::pending_write::WriteTotals;
+use crate::protocol::DataKind;
 use crate::types::{BlockRange, Instant, WriteEpoch};
 
 /// What the peer has yet to complete, or to make durable.
@@ -40,9 +40,9 @@ impl WriteLog {
         (self.turns.newest(), is_first)
     }
 
-    pub(crate) fn record_sent(&mut self, epoch: WriteEpoch, range: BlockRange) {
+    pub(crate) fn record_sent(&mut self, epoch: WriteEpoch, range: BlockRange, kind: &DataKind) {
         self.owed_acks += 1;
-        self.unretired.push(epoch, range);
+        self.unretired.push(self.last_write, epoch, range, kind);
     }
 
     /// A write of an earlier session is sent again.
@@ -133,7 +133,7 @@ impl WriteLog {
 
     /// Whether new writes must wait at the gate until the peer has done more.
     pub(crate) fn is_full(&self) -> bool {
-        self.unretired_is_full()
+        self.unretired.is_full()
             || self.ahead_bytes >= Engine::AHEAD_BYTES_MAX
             || self.trailing_bytes >= Engine::TRAILING_BYTES_MAX
     }
@@ -144,30 +144,21 @@ impl WriteLog {
 
     /// The blocks of each unretired write.
     pub(crate) fn unretired(&self) -> impl Iterator<Item = BlockRange> {
-        self.unretired.writes.iter().map(|(_, range)| *range)
+        self.unretired.ranges()
     }
 
     pub(crate) fn unretired_len(&self) -> usize {
-        self.unretired.writes.len()
+        self.unretired.len()
     }
 
-    /// Whether there are enough unretired writes for a flush round. After a lost session, guests wait until all
-    /// of them are equal again.
+    /// Whether there are enough unretired writes for a flush round.
     pub(crate) fn unretired_is_long(&self) -> bool {
-        self.unretired_len() >= Engine::UNRETIRED_MAX
-            || self.unretired.blocks >= Engine::UNRETIRED_BLOCKS_MAX
+        self.unretired.is_long()
     }
 
-    /// Whether new writes must wait at the gate until a round has ended.
-    fn unretired_is_full(&self) -> bool {
-        self.unretired_len() >= 2 * Engine::UNRETIRED_MAX
-            || self.unretired.blocks >= 2 * Engine::UNRETIRED_BLOCKS_MAX
-    }
-
-    /// Whether zeroes must wait until a round has ended. A disk may make gigabytes of them in a moment: the rest of
-    /// the room is for data writes, which would wait at the gate otherwise.
+    /// Whether zeroes must wait until a round has ended.
     pub(crate) fn unretired_is_full_for_zeroes(&self) -> bool {
-        self.unretired_is_full() || self.unretired.blocks >= Engine::UNRETIRED_BLOCKS_MAX / 2 * 3
+        self.unretired.is_full_for_zeroes()
     }
 
     /// Marks what the peer has not made durable, when a session or activation ends and before anything is
@@ -183,31 +174,6 @@ impl WriteLog {
         assert_eq!(self.owed_acks, writes.awaiting_peer);
         assert_eq!(self.ahead_bytes, writes.ahead_bytes);
         assert_eq!(self.trailing_bytes, writes.trailing_bytes);
-        let Unretired { writes, blocks } = &self.unretired;
-        assert!(*blocks >= writes.len() as u64 && (*blocks == 0) == writes.is_empty());
-    }
-}
-
-/// Writes whose durability on both replicas is not known yet, in order of submission.
-#[derive(Clone, Debug, Default)]
-struct Unretired {
-    writes: VecDeque<(WriteEpoch, BlockRange)>,
-    /// Blocks of all these writes; one that is written twice counts twice.
-    blocks: u64,
-}
-
-impl Unretired {
-    fn push(&mut self, epoch: WriteEpoch, range: BlockRange) {
-        self.blocks += range.count().0;
-        self.writes.push_back((epoch, range));
-    }
-
-    /// Removes and returns the oldest write, if its epoch is not newer than `epoch`.
-    fn pop_up_to(&mut self, epoch: WriteEpoch) -> Option<BlockRange> {
-        let first = self.writes.front().filter(|(theirs, _)| *theirs <= epoch);
-        let (_, range) = *first?;
-        self.writes.pop_front();
-        self.blocks -= range.count().0;
-        Some(range)
+        self.unretired.check_invariants();
     }
 }

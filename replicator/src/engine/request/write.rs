@@ -226,7 +226,7 @@ impl Engine {
 
         if replicating {
             self.note_debt();
-            self.write_log.record_sent(epoch, range);
+            self.write_log.record_sent(epoch, range, &kind);
             let message = Message::Data {
                 write: WriteId(key.to_u64()),
                 range,

@@ -5,16 +5,17 @@ use super::*;
 use crate::engine::request::alignment::ZERO_PART_LEN_MAX;
 
 #[test]
-fn a_peer_that_never_acknowledges_a_barrier_fills_no_memory() {
+fn a_stream_goes_on_during_a_flush_but_an_endless_one_fills_no_memory() {
     let mut pair = Pair::in_sync();
     pair.written(A, 0, 0);
     pair.flush(A);
     // B's flush never ends, but its writes do.
     pair.hold_disk(B, true);
     pair.run();
-    for round in 0..40 {
-        for nr in 0..500 {
-            pair.write(A, nr, round);
+    let most = usize::from(Engine::UNRETIRED_BATCHES_MAX) * Engine::UNRETIRED_MAX;
+    for _ in 0..most / 8 + 10 {
+        for nr in 0..8 {
+            pair.write(A, nr, 1);
         }
         pair.run();
         while pair.disk_ops(B).len() > 1 {
@@ -23,8 +24,7 @@ fn a_peer_that_never_acknowledges_a_barrier_fills_no_memory() {
         }
         pair.run();
     }
-    let engine = &pair.nodes[0].engine;
-    assert!(engine.write_log.unretired_len() <= 2 * Engine::UNRETIRED_MAX + Engine::WRITES_MAX);
+    assert_eq!(pair.nodes[0].engine.write_log.unretired_len(), most);
     pair.release_disk(B);
     assert!(pair.nodes[0].unanswered.is_empty());
 }

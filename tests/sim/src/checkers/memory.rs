@@ -55,7 +55,8 @@ pub fn check(held: &Memory, guests: &Guests, sent: &Sent) -> Checked {
     if let Some((what, is, most)) = bytes.into_iter().find(|(_, is, most)| is > most) {
         return Err(too_much(&format!("{is} bytes {what}"), most));
     }
-    let unretired = 2 * Engine::UNRETIRED_MAX + 2 * Engine::WRITES_MAX;
+    let unretired =
+        usize::from(Engine::UNRETIRED_BATCHES_MAX) * Engine::UNRETIRED_MAX + 2 * Engine::WRITES_MAX;
     let (asked, served) = (held.resync_requests, held.resync_reads);
     let entries = [
         ("requests of guests", held.requests, guests.requests),
