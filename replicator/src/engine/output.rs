@@ -77,7 +77,7 @@ pub enum DiskCommand {
     /// Read the blocks.
     Read(BlockRange),
     /// Write these bytes, exactly as many as the range has. They are durable with the next flush that begins
-    /// after the write has completed.
+    /// after the write has completed, or at once if [`super::Engine::is_durable_write`] says so.
     Write {
         /// Where to write.
         range: BlockRange,

@@ -61,7 +61,8 @@ pub struct Hello {
     /// No resync begins yet. From a Primary: the receiver could not keep up, and is left behind for now. From a
     /// Secondary: its replica is old but whole, and other resyncs go first.
     pub defers_resync: bool,
-    /// Volumes whose disks free unmapped space and then read zeroes there. Older versions send none.
+    /// Volumes whose disks free unmapped space and then read zeroes there. Older versions send none. The highest
+    /// byte is 1 if no disk of the sender has a volatile cache.
     pub unmaps: Places,
 }
 

@@ -61,7 +61,11 @@ impl Engine {
             // The resync may end now, or wait for its pace: `pump.rs` must not skip the check.
             self.calm_until = Instant::ZERO;
         }
+        let ended = result.as_ref().map(|_| ()).map_err(|error| *error);
         self.route_disk_result(what, result, out);
+        if self.disk.shared_flush.take_beside(op) {
+            self.settle_shared_flush(ended, out);
+        }
     }
 
     fn route_disk_result(
@@ -73,7 +77,9 @@ impl Engine {
         match what {
             DiskOp::Late => {}
             DiskOp::Write(key) => self.on_local_write(key, done(result), out),
-            DiskOp::WriteFlush(key) => self.on_write_flush(key, done(result), out),
+            DiskOp::DurableWrite(key) | DiskOp::WriteFlush(key) => {
+                self.on_write_flush(key, done(result), out);
+            }
             DiskOp::Edge { .. } | DiskOp::Read(_) => match data(result) {
                 // A replica that has failed meanwhile may have lost acknowledged writes: its data are not used.
                 Ok(_) if !self.local_usable() => {
@@ -94,6 +100,7 @@ impl Engine {
             DiskOp::GuestFlush(request) => self.on_guest_flush(request, done(result), out),
             DiskOp::RoundFlush(epoch) => self.on_round_flush(epoch, done(result), out),
             DiskOp::PeerWrite(key) => self.on_peer_write(key, done(result), out),
+            DiskOp::PeerDurableWrite(key) => self.on_peer_durable_write(key, done(result), out),
             DiskOp::PeerWriteFlush(key) => self.on_peer_write_flush(key, done(result), out),
             DiskOp::PeerFlush => self.on_peer_flush(done(result), out),
             DiskOp::PeerRead(key) => self.on_peer_read(key, data(result), out),
@@ -236,33 +243,32 @@ impl Engine {
 
     /// The flush under way ended.
     fn on_shared_flush(&mut self, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
-        if result.is_ok() && self.disk.ops.meta_ops() > 0 {
-            self.disk.shared_flush.await_proof();
-        } else {
-            self.end_shared_flush(result, out);
+        if result.is_ok() {
+            self.disk.shared_flush.await_proof(&self.disk.ops);
         }
+        self.settle_shared_flush(done(result), out);
     }
 
     /// A metadata operation has ended. These run one after the other, so no later one ran beside the flush.
     pub(crate) fn prove_shared_flush(&mut self, ended: Result<(), DiskError>, out: &mut Outbox) {
         if self.disk.shared_flush.take_unproven() {
-            self.end_shared_flush(ended.map(|()| DiskReply::Done), out);
+            self.settle_shared_flush(ended, out);
         }
     }
 
-    /// Ends the flush for all operations that share it.
-    fn end_shared_flush(&mut self, result: Result<DiskReply, DiskError>, out: &mut Outbox) {
+    /// The flush, or a write beside it, has ended. The first failure or the last success ends the flush for all
+    /// operations that share it.
+    fn settle_shared_flush(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
+        if result.is_ok() && self.disk.shared_flush.awaits_proof() {
+            return;
+        }
         let mut ended = self
             .disk
             .shared_flush
             .take_ended(result.is_err(), &self.disk.ops);
         // Flushes requested because of these results wait for the next one.
         for op in ended.drain(..) {
-            let result = match &result {
-                Ok(_) => Ok(DiskReply::Done),
-                Err(error) => Err(*error),
-            };
-            self.end_disk_op(op, result, out);
+            self.end_disk_op(op, result.map(|()| DiskReply::Done), out);
         }
         self.disk.shared_flush.finish(ended);
         self.disk.begin_shared_flush(self.now, &self.config, out);

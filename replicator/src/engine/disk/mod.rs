@@ -2,7 +2,7 @@
 //!
 //! `attach` and `load` take a `replica` into use and out of it. `tracking` and `writeback` keep its bitmap and activity
 //! log. Each operation is in `ops` until `io` hands its result on, passes the `integrity` map, and is watched for a
-//! `stall`.
+//! `stall`. Data become durable by the `shared_flush`, or by `write_through`.
 
 pub(super) mod attach;
 pub(super) mod device_identity;
@@ -16,6 +16,7 @@ pub(super) mod replica_identity;
 pub(super) mod shared_flush;
 pub(super) mod stall;
 pub(super) mod tracking;
+mod write_through;
 pub(super) mod writeback;
 
 use self::attach::Attaching;
@@ -46,6 +47,8 @@ pub(crate) struct LocalDisk {
     detach_flushing: bool,
     /// A failure during the detach was recorded, or is being recorded.
     detach_failed: bool,
+    /// The executor has found no volatile cache in the data devices.
+    write_through: bool,
     shared_flush: SharedFlush,
     stall: Stall,
     ops: PendingOps,
@@ -65,6 +68,7 @@ impl LocalDisk {
             coarse: false,
             detach_flushing: false,
             detach_failed: false,
+            write_through: false,
             shared_flush: SharedFlush::default(),
             stall: Stall::new(devices),
             ops: PendingOps::default(),

@@ -14,6 +14,8 @@ use crate::types::{
 pub(crate) enum DiskOp {
     /// The local leg of a guest write.
     Write(Key),
+    /// The same, but durable when it completes.
+    DurableWrite(Key),
     /// The flush that makes a guest's FUA write durable.
     WriteFlush(Key),
     /// The read of the first (`edge` 0) or last (1) block of a partial guest write.
@@ -26,6 +28,8 @@ pub(crate) enum DiskOp {
     RoundFlush(WriteEpoch),
     /// A replicated write.
     PeerWrite(Key),
+    /// The same, but durable when it completes.
+    PeerDurableWrite(Key),
     /// The flush that makes a replicated FUA write durable.
     PeerWriteFlush(Key),
     /// The Secondary's flush for a barrier.
@@ -71,6 +75,10 @@ impl DiskOp {
             self,
             Self::SourceRead(_) | Self::TargetDigest(_) | Self::TargetWrite(_) | Self::OwnWrite(_)
         )
+    }
+
+    pub(super) fn writes_durably(self) -> bool {
+        matches!(self, Self::DurableWrite(_) | Self::PeerDurableWrite(_))
     }
 
     /// Whether the disk's shared flush does this operation (`shared_flush.rs`).
@@ -222,6 +230,12 @@ impl PendingOps {
             Op::Disk { what, on, .. } => Some((*what, *on)),
             Op::Meta { .. } | Op::Mark => None,
         }
+    }
+
+    pub(super) fn durable_writes(&self) -> impl Iterator<Item = Key> {
+        let ops = self.table.iter().take(self.table.len());
+        ops.filter(|(_, op)| matches!(op, Op::Disk { what, .. } if what.writes_durably()))
+            .map(|(key, _)| key)
     }
 
     pub(super) fn disk_ops(&self) -> usize {

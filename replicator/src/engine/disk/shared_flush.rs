@@ -5,12 +5,13 @@
 //! one, and lost data would count as durable. One after the other, this cannot happen; and one flush serves any
 //! number of guests, peers and rounds.
 //!
-//! So no write flushes on its own. A write that must be durable (FUA) is a plain write that then waits for the
-//! next shared flush, on the Primary and on the Secondary.
+//! So on a disk with a cache, a write that must be durable (FUA) is a plain write that then waits for the next shared
+//! flush, on the Primary and on the Secondary.
 //!
 //! Metadata writes do flush on their own, possibly on the same disk. They cannot wait for the shared flush, since
-//! guests' writes may wait for them. So a flush is believed only after the metadata write beside it has ended
-//! well. Another good copy does not help: it may be lost before the write is answered.
+//! guests' writes may wait for them. Durable writes (`write_through.rs`) may flush, too, if a cache has appeared. So a
+//! flush is believed only after all such writes beside it have ended well. Another good copy does not help: it may be
+//! lost before the write is answered.
 
 use super::LocalDisk;
 use super::ops::{DiskOp, PendingOps};
@@ -30,6 +31,8 @@ pub(crate) struct SharedFlush {
     waiting: Vec<Key>,
     /// The flush ended well, but a metadata write that ran beside it has not ended yet.
     unproven: bool,
+    /// The flush ended well, but these durable writes that ran beside it have not ended yet.
+    beside: Vec<Key>,
 }
 
 impl SharedFlush {
@@ -37,10 +40,22 @@ impl SharedFlush {
         self.under_way == Some(op)
     }
 
-    /// The flush has ended well, but is not believed before the metadata write beside it has.
-    pub(super) fn await_proof(&mut self) {
-        crate::rare!("a flush waits for what the metadata write beside it says");
-        self.unproven = true;
+    /// The flush has ended well, but is not believed before the writes beside it that may flush, too.
+    pub(super) fn await_proof(&mut self, ops: &PendingOps) {
+        self.unproven = ops.meta_ops() > 0;
+        self.beside.extend(ops.durable_writes());
+        crate::rare!("a flush waits for what the metadata write beside it says", if self.unproven);
+        crate::rare!("a flush waits for a durable write beside it", if !self.beside.is_empty());
+    }
+
+    pub(super) fn awaits_proof(&self) -> bool {
+        self.unproven || !self.beside.is_empty()
+    }
+
+    /// Whether a flush has waited for the operation on data that ends now.
+    pub(super) fn take_beside(&mut self, op: Key) -> bool {
+        let at = self.beside.iter().position(|it| *it == op);
+        at.map(|at| self.beside.swap_remove(at)).is_some()
     }
 
     /// Whether a flush has waited for the metadata operation that ends now.
@@ -50,6 +65,8 @@ impl SharedFlush {
 
     /// The operations that end with the flush under way. No other flush begins before [`Self::finish`].
     pub(super) fn take_ended(&mut self, failed: bool, ops: &PendingOps) -> Vec<Key> {
+        self.unproven = false;
+        self.beside.clear();
         let mut ended = core::mem::take(&mut self.riders);
         // After a failure, operations that wait fail as well: the next flush would not report it again. Operations that
         // were given up need no flush.
@@ -71,7 +88,7 @@ impl SharedFlush {
 
     pub(super) fn check_invariants(&self) {
         assert_eq!(self.under_way, self.riders.first().copied());
-        let waits = self.unproven || !self.waiting.is_empty();
+        let waits = self.awaits_proof() || !self.waiting.is_empty();
         assert!(
             self.under_way.is_some() || !waits,
             "no flush runs for those who wait"

@@ -128,7 +128,7 @@ impl Engine {
             incarnation: self.config.incarnation,
             protocol: self.acknowledged_under(),
             defers_resync: self.leaves_behind() || self.lets_others_first(),
-            unmaps: self.guests.own_unmaps(),
+            unmaps: self.disk_hints(),
         }
     }
 

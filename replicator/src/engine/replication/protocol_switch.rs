@@ -105,7 +105,7 @@ impl Engine {
 
     /// Secondary: reports a changed configuration to the Primary.
     fn tell_configured(&mut self, out: &mut Outbox) {
-        let (protocol, unmaps) = (self.config.protocol, self.guests.own_unmaps());
+        let (protocol, unmaps) = (self.config.protocol, self.disk_hints());
         let Some(session) = &mut self.peer.session else {
             return;
         };

@@ -27,8 +27,8 @@ pub(crate) struct FlushRounds {
 /// What the newest round does for a FLUSH that arrives now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Coverage {
-    /// Nothing: it was not begun for a predicted flush, or a write, the end of the session or a failure of the disk came
-    /// after its start (interleavings F23).
+    /// Nothing: it was not offered, or a volatile write, the end of the session or a failure of the disk came after its
+    /// start (interleavings F23).
     None,
     /// It is making every write durable on both replicas.
     Flushing,
@@ -60,9 +60,12 @@ impl FlushRounds {
         core::mem::replace(&mut self.epoch, next)
     }
 
-    /// Counts a write that is submitted now, and returns its epoch.
-    pub(crate) fn begin_write(&mut self) -> WriteEpoch {
-        self.coverage = Coverage::None;
+    /// Counts a write that is submitted now, and returns its epoch. `is_durable`: it is durable on both replicas before it
+    /// is answered, so no FLUSH has to cover it.
+    pub(crate) fn begin_write(&mut self, is_durable: bool) -> WriteEpoch {
+        if !is_durable {
+            self.coverage = Coverage::None;
+        }
         self.open_writes += 1;
         self.epoch
     }

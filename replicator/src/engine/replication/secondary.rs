@@ -99,6 +99,18 @@ impl PeerWork {
     fn is_of_session(&self, peer: &PeerLink) -> bool {
         peer.session_id() == Some(self.session)
     }
+
+    /// Whether a durable write can stand for this write and its flush (`disk/write_through.rs`).
+    fn suits_durable_write(&self) -> bool {
+        let has_data = matches!(
+            self.kind,
+            PeerKind::Write {
+                kind: DataKind::Write(_),
+                ..
+            }
+        );
+        has_data && is_durable(&self.kind) && !is_promised(&self.kind) && !self.only_here
+    }
 }
 
 /// What an operation for the Primary waits for.
@@ -338,6 +350,7 @@ impl Engine {
     }
 
     pub(crate) fn on_peer_locked(&mut self, key: Key, out: &mut Outbox) {
+        let may_write_through = self.is_write_through() && !self.authority.is_only_in_sync();
         let Some(work) = self.secondary.work.get_mut(key) else {
             return;
         };
@@ -353,7 +366,11 @@ impl Engine {
             PeerKind::Read => self.submit_io(DiskOp::PeerRead(key), DiskCommand::Read(range), out),
             PeerKind::Write { kind, .. } => {
                 let command = disk_command(range, kind.clone());
-                self.submit_io(DiskOp::PeerWrite(key), command, out);
+                let what = match may_write_through && work.suits_durable_write() {
+                    true => DiskOp::PeerDurableWrite(key),
+                    false => DiskOp::PeerWrite(key),
+                };
+                self.submit_io(what, command, out);
             }
         }
     }
@@ -400,6 +417,20 @@ impl Engine {
         out: &mut Outbox,
     ) {
         self.end_peer_write(key, result.map_err(Failed::Flush), out);
+    }
+
+    /// A durable write has ended. Its failure may be that of a flush, unless the disk is only full.
+    pub(crate) fn on_peer_durable_write(
+        &mut self,
+        key: Key,
+        result: Result<(), DiskError>,
+        out: &mut Outbox,
+    ) {
+        let failed = |error| match error {
+            DiskError::NoSpace => Failed::Write(error),
+            _ => Failed::Flush(error),
+        };
+        self.end_peer_write(key, result.map_err(failed), out);
     }
 
     fn end_peer_write(&mut self, key: Key, result: Result<(), Failed>, out: &mut Outbox) {

@@ -1,4 +1,4 @@
-//! Flush rounds: the only way in which data become durable on both replicas.
+//! Flush rounds: they make plain writes durable on both replicas, and retire all writes.
 //!
 //! A round closes the current write epoch. This node waits for the epoch's writes and then flushes; a barrier makes
 //! the peer do the same. When both have done so, the epoch is *retired*: its blocks are forgotten, its extents may
@@ -7,7 +7,8 @@
 //! (interleavings F23).
 //!
 //! A round may start together with a write whose FLUSH is predicted (`flush_prediction.rs`). That FLUSH then needs no
-//! round of its own, unless more was written meanwhile, and the two cost one round trip.
+//! round of its own, unless more was written meanwhile, and the two cost one round trip. Nor does a FLUSH need one if
+//! all writes since the last round were durable ones (`disk/write_through.rs`).
 //!
 //! One exception: while this is the only replica in sync, a guest's FLUSH needs this disk alone, and does not wait
 //! for a peer that is being resynced. The promise is *durable on every replica in sync*. If an Add began meanwhile
@@ -65,7 +66,7 @@ impl Engine {
     }
 
     /// Whether both replicas count, work, and are equal. Then only the writes of an epoch change their disks.
-    fn is_mirrored(&self) -> bool {
+    pub(crate) fn is_mirrored(&self) -> bool {
         self.strict()
             && self.authority.own_in_sync()
             && self.local_usable()
@@ -136,6 +137,9 @@ impl Engine {
             self.note_debt();
         }
         let epoch = self.rounds.start(self.now, terms);
+        if self.writes_through() {
+            self.rounds.offer_running();
+        }
         if terms.replicating {
             self.disk.begin_settle();
             self.peer.send(Message::Barrier { epoch }, out);

@@ -196,13 +196,16 @@ impl Engine {
         let replicating = self.peer.is_replicating();
         let protocol = self.protocol_now();
         let here_only = self.flushes_here_only();
+        let writes_through = self.writes_through();
 
         let Some(write) = self.guests.writes.get_mut(key) else {
             return;
         };
         let kind = data_kind(&write.content);
+        let is_durable = writes_through && matches!(kind, DataKind::Write(_));
+        write.fua |= is_durable;
         let needs_flush = !write.fua && write.repair.is_none();
-        let (range, epoch) = (write.range, self.rounds.begin_write());
+        let (range, epoch) = (write.range, self.rounds.begin_write(is_durable));
         let (turn, after_earlier) = self.write_log.begin_write(self.now, replicating);
         let terms = WriteTerms {
             fua: write.fua,
@@ -239,8 +242,11 @@ impl Engine {
             send_late_marks(&mut self.peer, &self.disk, range, out);
         }
         if goes_here {
-            let command = disk_command(range, kind);
-            self.submit_io(DiskOp::Write(key), command, out);
+            let what = match is_durable {
+                true => DiskOp::DurableWrite(key),
+                false => DiskOp::Write(key),
+            };
+            self.submit_io(what, disk_command(range, kind), out);
         } else {
             self.missed.note_write(range);
         }
@@ -277,7 +283,7 @@ impl Engine {
         self.settle_write(key, out);
     }
 
-    /// The flush that makes a guest's FUA write durable has ended.
+    /// A durable write has ended, or the flush that makes a guest's FUA write durable.
     pub(crate) fn on_write_flush(
         &mut self,
         key: Key,

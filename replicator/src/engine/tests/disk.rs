@@ -85,6 +85,21 @@ impl Disk {
         self.completed.get(&nr).cloned().unwrap_or_else(|| block(0))
     }
 
+    /// Makes only this write durable, but may fail as a flush does.
+    pub(super) fn write_durably(&mut self, command: &DiskCommand) -> Result<DiskReply, DiskError> {
+        let DiskCommand::Write { range, .. } = command else {
+            panic!("{command:?} cannot be durable");
+        };
+        self.execute(command)?;
+        if self.fail_next_flush {
+            return self.execute(&DiskCommand::Flush);
+        }
+        for nr in range.iter() {
+            self.durable.insert(nr.0, self.read(nr.0));
+        }
+        Ok(DiskReply::Done)
+    }
+
     pub(super) fn execute(&mut self, command: &DiskCommand) -> Result<DiskReply, DiskError> {
         if self.failing {
             return Err(DiskError::Io);

@@ -48,6 +48,7 @@ mod trims;
 mod turns;
 mod verifying;
 mod waits;
+mod write_through;
 mod zeroing;
 
 use core::time::Duration;

@@ -412,7 +412,11 @@ impl Pair {
         let node = NodeId::from_raw(u8::try_from(at).unwrap()).unwrap();
         match pending {
             Pending::Disk(op, command) => {
-                let result = self.nodes[at].disk.execute(&command);
+                let Node { engine, disk, .. } = &mut self.nodes[at];
+                let result = match engine.is_durable_write(op) {
+                    true => disk.write_durably(&command),
+                    false => disk.execute(&command),
+                };
                 self.input(node, Input::DiskDone { op, result });
             }
             Pending::Meta(op, request) => {

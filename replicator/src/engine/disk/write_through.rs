@@ -1,0 +1,55 @@
+//! Durable writes on disks without a volatile cache, where they cost no more than plain ones.
+//!
+//! If both replicas are on such disks, the Primary treats each write as one with FUA, and each node has its disk write
+//! it durably instead of flushing afterwards. Such writes leave nothing for a guest's FLUSH to do (`Coverage`).
+//!
+//! Safety rests on FUA alone, never on what is known of a disk: if a cache appears, these writes become slower and stay
+//! durable. The kernel may then flush for them, so a failed one counts as a failed flush (`shared_flush.rs`). For that
+//! reason the last replica, which must outlive a failed write, gets none.
+
+use crate::engine::Engine;
+use crate::types::slab::Key;
+use crate::types::{Instant, OpId, Places, ReplicationProtocol};
+
+/// The highest byte of `Hello::unmaps` is no volume's. Older versions ignore it, and send 0 or 255.
+const HINT_MASK: u64 = 0xff << 56;
+const HINT_WRITE_THROUGH: u64 = 1 << 56;
+
+impl Engine {
+    /// Says whether all data devices of this replica lack a volatile cache. A wrong or stale answer only costs speed. An
+    /// executor that has ever passed `true` must honour [`Self::is_durable_write`].
+    pub fn set_write_through(&mut self, write_through: bool) {
+        if core::mem::replace(&mut self.disk.write_through, write_through) != write_through {
+            // The next pump tells the peer.
+            self.calm_until = Instant::ZERO;
+        }
+    }
+
+    /// Whether the write `op`, which has not been answered yet, must be durable when it completes, as with `RWF_DSYNC`.
+    #[must_use]
+    pub fn is_durable_write(&self, op: OpId) -> bool {
+        let op = self.disk.ops.disk_op(Key::from_u64(op.0));
+        op.is_some_and(|(what, _)| what.writes_durably())
+    }
+
+    pub(crate) fn is_write_through(&self) -> bool {
+        self.disk.write_through
+    }
+
+    /// Whether guests' data are written durably on both replicas.
+    pub(crate) fn writes_through(&self) -> bool {
+        self.is_write_through()
+            && self.guests.peer_unmaps().bits() & HINT_MASK == HINT_WRITE_THROUGH
+            && self.is_mirrored()
+            && self.protocol_now() == ReplicationProtocol::C
+    }
+
+    /// What the peer is told of the disks here: which of them unmap, and whether all are write-through.
+    pub(crate) fn disk_hints(&self) -> Places {
+        let unmaps = self.guests.own_unmaps();
+        match self.is_write_through() {
+            true => Places::from_bits((unmaps.bits() & !HINT_MASK) | HINT_WRITE_THROUGH),
+            false => unmaps,
+        }
+    }
+}
