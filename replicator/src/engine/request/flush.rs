@@ -21,7 +21,7 @@ use crate::engine::replication::rounds::{Coverage, RoundTerms};
 use crate::engine::{DiskCommand, Engine, Outbox};
 use crate::protocol::Message;
 use crate::types::slab::Key;
-use crate::types::{DiskError, Instant, RequestId, WriteEpoch};
+use crate::types::{BlockIndex, DiskError, Instant, RequestId, WriteEpoch};
 
 impl Engine {
     pub(super) fn begin_flush(&mut self, id: RequestId, out: &mut Outbox) {
@@ -51,10 +51,10 @@ impl Engine {
     }
 
     /// Starts a round behind the write that was just submitted, if its guest is expected to flush next.
-    pub(super) fn flush_ahead(&mut self, out: &mut Outbox) {
+    pub(super) fn flush_ahead(&mut self, start: BlockIndex, out: &mut Outbox) {
         // Allowed: a guest's FLUSH ends an epoch at any time, too.
         let is_expected =
-            self.guests.flush_predictor.note_write() || crate::buggify!("a flush is expected");
+            self.guests.flush_predictor.note_write(start) || crate::buggify!("a flush is expected");
         if is_expected
             && !self.rounds.is_running()
             && self.is_mirrored()

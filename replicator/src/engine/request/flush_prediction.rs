@@ -1,11 +1,16 @@
 //! Predicts which write a guest will follow with a FLUSH, so that its flush round can travel with that write.
 //!
-//! A database flushes after each write of its log. A journaling filesystem writes several blocks, flushes, writes a
-//! commit block, and flushes again. Both show in the number of writes between flushes. A wrong prediction costs each
+//! A database flushes after each write of its log. A journaling filesystem writes any amount of data, then its journal,
+//! flushes, writes a commit block, and flushes again. Both show in the number of writes between flushes, if those to
+//! the journal are counted apart: they lie near the last write before the previous flush. A wrong prediction costs each
 //! disk a needless flush, and never safety.
+
+use crate::types::BlockIndex;
 
 /// A flush is predicted after one of the first so many writes since the last one.
 const WRITES_MAX: usize = 4;
+/// Greatest distance in blocks between two commits of one journal: 4 MiB.
+const JOURNAL_DISTANCE_MAX: u64 = 1024;
 /// A prediction needs this much confidence. Each flush that did follow adds 1.
 const CONFIDENCE_NEEDED: u8 = 8;
 const CONFIDENCE_MAX: u8 = 2 * CONFIDENCE_NEEDED;
@@ -17,34 +22,62 @@ const PENALTY: u8 = 4;
 pub(crate) struct FlushPredictor {
     /// Writes since the last flush.
     writes: usize,
+    /// How many of them went to the journal.
+    journal_writes: usize,
+    /// Where the newest write began.
+    newest: u64,
+    /// Where the last write before the last flush began.
+    journal: u64,
     /// Whether the last flush followed a single write.
     was_single: bool,
     /// By `was_single` and `writes`: the confidence that a flush comes next.
     confidence: [[u8; WRITES_MAX]; 2],
+    /// The same after a write to the journal, by `was_single` and `journal_writes`.
+    journal_confidence: [[u8; WRITES_MAX]; 2],
 }
 
 impl FlushPredictor {
-    /// Notes a write, and returns whether a flush is expected next.
-    pub(crate) fn note_write(&mut self) -> bool {
-        if let Some(confidence) = self.current() {
+    /// Notes a write that begins at `start`, and returns whether a flush is expected next.
+    pub(crate) fn note_write(&mut self, start: BlockIndex) -> bool {
+        for confidence in self.current() {
             *confidence = confidence.saturating_sub(PENALTY);
         }
+        self.newest = start.0;
         self.writes = self.writes.saturating_add(1);
-        self.current().is_some_and(|it| *it >= CONFIDENCE_NEEDED)
+        self.journal_writes = self
+            .journal_writes
+            .saturating_add(self.is_in_journal().into());
+        self.current().any(|it| *it >= CONFIDENCE_NEEDED)
     }
 
     pub(crate) fn note_flush(&mut self) {
-        if let Some(confidence) = self.current() {
+        for confidence in self.current() {
             *confidence = CONFIDENCE_MAX.min(*confidence + 1);
         }
         if self.writes > 0 {
             self.was_single = self.writes == 1;
         }
-        self.writes = 0;
+        (self.writes, self.journal_writes, self.journal) = (0, 0, self.newest);
     }
 
-    fn current(&mut self) -> Option<&mut u8> {
-        self.confidence[usize::from(self.was_single)].get_mut(self.writes.checked_sub(1)?)
+    fn is_in_journal(&self) -> bool {
+        self.newest.abs_diff(self.journal) <= JOURNAL_DISTANCE_MAX
+    }
+
+    /// The confidences that apply to the newest write.
+    fn current(&mut self) -> impl Iterator<Item = &mut u8> {
+        let row = usize::from(self.was_single);
+        let journal_writes = if self.is_in_journal() {
+            self.journal_writes
+        } else {
+            0
+        };
+        [
+            (&mut self.confidence[row], self.writes),
+            (&mut self.journal_confidence[row], journal_writes),
+        ]
+        .into_iter()
+        .filter_map(|(confidence, writes)| confidence.get_mut(writes.checked_sub(1)?))
     }
 }
 
@@ -52,11 +85,13 @@ impl FlushPredictor {
 mod tests {
     use super::*;
 
-    /// Repeats a pattern of `w` and `f`. Returns its last repetition, with `W` where a flush was predicted.
+    /// Repeats a pattern of `w`, `j` (a write far from those) and `f`. Returns its last repetition, with a capital
+    /// where a flush was predicted.
     fn learned(predictor: &mut FlushPredictor, pattern: &str) -> String {
         let mut step = |letter| match letter {
-            'w' if predictor.note_write() => 'W',
-            'w' => 'w',
+            'w' if predictor.note_write(BlockIndex(0)) => 'W',
+            'j' if predictor.note_write(BlockIndex(1 << 20)) => 'J',
+            'w' | 'j' => letter,
             _ => {
                 predictor.note_flush();
                 'f'
@@ -72,6 +107,8 @@ mod tests {
             "Wf",
             "Wff",
             "wWf",
+            "wJfJfwwwwwwwJfJfwwJfJf",
+            "wjJfJfwwwwwjJfJf",
             "wwwwwwwfWf",
             "wwwwwwwwf",
             "Wfwfwwwwwwf",
@@ -87,7 +124,9 @@ mod tests {
     fn a_guest_that_stops_committing_causes_few_needless_flushes() {
         let mut predictor = FlushPredictor::default();
         learned(&mut predictor, "wf");
-        let needless = (0..1000).filter(|_| predictor.note_write()).count();
+        let needless = (0..1000)
+            .filter(|_| predictor.note_write(BlockIndex(0)))
+            .count();
         assert_eq!(needless, 1);
         assert_eq!(learned(&mut predictor, "wwwwwwf"), "wwwwwwf");
     }

@@ -258,7 +258,7 @@ impl Engine {
             self.settle_write(key, out);
         }
         if needs_flush {
-            self.flush_ahead(out);
+            self.flush_ahead(range.start(), out);
         }
     }
 
