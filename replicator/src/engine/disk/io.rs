@@ -62,7 +62,7 @@ impl Engine {
             self.calm_until = Instant::ZERO;
         }
         let ended = result.as_ref().map(|_| ()).map_err(|error| *error);
-        self.route_disk_result(what, result, out);
+        self.route_disk_result(what.ending_with(ended), result, out);
         if self.disk.shared_flush.take_beside(op) {
             self.settle_shared_flush(ended, out);
         }
@@ -100,8 +100,9 @@ impl Engine {
             DiskOp::GuestFlush(request) => self.on_guest_flush(request, done(result), out),
             DiskOp::RoundFlush(epoch) => self.on_round_flush(epoch, done(result), out),
             DiskOp::PeerWrite(key) => self.on_peer_write(key, done(result), out),
-            DiskOp::PeerDurableWrite(key) => self.on_peer_durable_write(key, done(result), out),
-            DiskOp::PeerWriteFlush(key) => self.on_peer_write_flush(key, done(result), out),
+            DiskOp::PeerDurableWrite(key) | DiskOp::PeerWriteFlush(key) => {
+                self.on_peer_write_flush(key, done(result), out);
+            }
             DiskOp::PeerFlush => self.on_peer_flush(done(result), out),
             DiskOp::PeerRead(key) => self.on_peer_read(key, data(result), out),
             DiskOp::SourceRead(key) => self.on_source_read(key, data(result), out),

@@ -81,6 +81,16 @@ impl DiskOp {
         matches!(self, Self::DurableWrite(_) | Self::PeerDurableWrite(_))
     }
 
+    /// A durable write fails as a flush does, unless the disk is only full: two disks of one size run full at the same
+    /// write, and must not both be written off.
+    pub(super) fn ending_with(self, result: Result<(), DiskError>) -> Self {
+        match (self, result) {
+            (Self::DurableWrite(key), Err(DiskError::NoSpace)) => Self::Write(key),
+            (Self::PeerDurableWrite(key), Err(DiskError::NoSpace)) => Self::PeerWrite(key),
+            _ => self,
+        }
+    }
+
     /// Whether the disk's shared flush does this operation (`shared_flush.rs`).
     pub(super) fn flushes(self) -> bool {
         matches!(

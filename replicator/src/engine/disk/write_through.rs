@@ -41,6 +41,8 @@ impl Engine {
         self.is_write_through()
             && self.guests.peer_unmaps().bits() & HINT_MASK == HINT_WRITE_THROUGH
             && self.is_mirrored()
+            // During an Add this is still the last replica.
+            && self.authority.peer_in_sync()
             && self.protocol_now() == ReplicationProtocol::C
     }
 

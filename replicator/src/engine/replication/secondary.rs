@@ -409,7 +409,7 @@ impl Engine {
         self.end_peer_write(key, result.map_err(Failed::Write), out);
     }
 
-    /// The flush that makes a replicated FUA write durable has ended.
+    /// A durable write has ended, or the flush that makes a replicated FUA write durable.
     pub(crate) fn on_peer_write_flush(
         &mut self,
         key: Key,
@@ -417,20 +417,6 @@ impl Engine {
         out: &mut Outbox,
     ) {
         self.end_peer_write(key, result.map_err(Failed::Flush), out);
-    }
-
-    /// A durable write has ended. Its failure may be that of a flush, unless the disk is only full.
-    pub(crate) fn on_peer_durable_write(
-        &mut self,
-        key: Key,
-        result: Result<(), DiskError>,
-        out: &mut Outbox,
-    ) {
-        let failed = |error| match error {
-            DiskError::NoSpace => Failed::Write(error),
-            _ => Failed::Flush(error),
-        };
-        self.end_peer_write(key, result.map_err(failed), out);
     }
 
     fn end_peer_write(&mut self, key: Key, result: Result<(), Failed>, out: &mut Outbox) {

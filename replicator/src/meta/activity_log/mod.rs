@@ -292,7 +292,7 @@ impl ActivityLog {
             }
             // A stream will need the slot anyway. A neighbour is no more likely than the extent that it would evict.
             let has_slot = match miss.is_scattered() {
-                true => self.table.used() < self.slots().into(),
+                true => self.table.used() < usize::from(self.slots()),
                 false => self.table.can_free(1, self.retired, self.sequence + 1),
             };
             if !has_slot || changes.len() == CHANGES_MAX {
