@@ -6,6 +6,7 @@
 mod busy;
 mod cues;
 mod damage;
+mod fast_paths;
 mod fault;
 mod file;
 mod given_up;
@@ -45,6 +46,8 @@ pub use cues::Cue;
 use cues::{draw_cues, draw_lone_cue};
 pub use damage::DAMAGE_FROM;
 use damage::{draw_bad_links, draw_lost_write};
+pub use fast_paths::{FAST_PATHS_FROM, WriteThrough};
+use fast_paths::{draw_burst, draw_fast_paths};
 pub use fault::{DiskOp, FAULT_KINDS, Fault, FaultKind, FaultWhat};
 use given_up::draw_given_up;
 use growing::draw_growing;
@@ -184,6 +187,9 @@ pub struct Options {
     /// The node whose disks free no space: then a trim does nothing.
     #[serde(default)]
     pub never_unmaps: Option<NodeId>,
+    /// When nodes take their disks to be write-through.
+    #[serde(default)]
+    pub write_through: Vec<WriteThrough>,
     /// Fault kinds switched on.
     pub kinds: Vec<FaultKind>,
 }
@@ -247,6 +253,10 @@ impl Plan {
     /// The plan of a seed.
     #[must_use]
     pub fn of_seed(seed: u64) -> Self {
+        draw_burst(seed).unwrap_or_else(|| Self::ordinary(seed))
+    }
+
+    fn ordinary(seed: u64) -> Self {
         let mut options = shape(seed, draw_options(seed));
         lengthen(seed, &mut options);
         stories::make_room(seed, &mut options);
@@ -323,6 +333,7 @@ impl Plan {
         stories::draw_story(seed, &options, &mut ops, &mut faults);
         draw_load(seed, &mut options, &mut ops, &faults);
         options.metadata = draw_metadata(seed, &faults);
+        draw_fast_paths(seed, &mut options);
         Self {
             seed,
             options,
@@ -405,6 +416,7 @@ fn draw_options(seed: u64) -> Options {
         snapshots: draw_snapshots(seed),
         nbd: nbd::draw_nbd(seed),
         never_unmaps: None,
+        write_through: Vec::new(),
     }
 }
 

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use sim::plan::{COMPLETE_FROM, HASTE_FROM, IMPAIRED_FROM, Plan, SEGMENTS_FROM};
+use sim::plan::{COMPLETE_FROM, FAST_PATHS_FROM, HASTE_FROM, IMPAIRED_FROM, Plan, SEGMENTS_FROM};
 use sim::planted;
 use sim::replay::{How, replay};
 use sim::rows::{TABLE, run_story, story};
@@ -168,6 +168,11 @@ fn first_seed(name: &str) -> u64 {
         IMPAIRED_FROM
     } else if name.starts_with("segment-") {
         SEGMENTS_FROM
+    } else if ["durable-", "prefetch-", "stream-"]
+        .iter()
+        .any(|it| name.starts_with(it))
+    {
+        FAST_PATHS_FROM
     } else if name.starts_with("nbd-")
         || name.starts_with("versions-")
         || needs_a_story.contains(&name)

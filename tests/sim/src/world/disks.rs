@@ -37,6 +37,8 @@ pub(super) struct Job {
     place: usize,
     /// The command has several pieces.
     is_piece: bool,
+    /// A write that is durable when it completes. It can fail as a flush does.
+    is_durable: bool,
 }
 
 /// What is known of a command in several pieces.
@@ -204,6 +206,8 @@ impl World {
         if command == DiskCommand::Flush {
             self.check_single_flush(node);
         }
+        let side = self.node(node).engine_side();
+        let is_durable = side.is_some_and(|it| it.engine.is_durable_write(op));
         let pieces = self.node(node).pieces(command);
         let is_piece = pieces.len() > 1;
         if is_piece {
@@ -239,6 +243,7 @@ impl World {
                     ticket,
                     place,
                     is_piece,
+                    is_durable,
                 },
             );
             self.schedule(latency + extra, Event::JobEnds { node, job });
@@ -304,16 +309,19 @@ impl World {
             op,
             command,
             is_piece,
+            is_durable,
             ..
         } = job;
         if let Err(error) = result {
             self.trace.say(self.now, || {
                 format!("{node:?} disk: {command:?} fails, {error}")
             });
-            if command == DiskCommand::Flush && self.node(node).life == life {
+            let flushes =
+                command == DiskCommand::Flush || (is_durable && error != DiskError::NoSpace);
+            if flushes && self.node(node).life == life {
                 self.node(node).note_loss();
             }
-            if command == DiskCommand::Flush && self.hears(node, life) {
+            if flushes && self.hears(node, life) {
                 self.lose_cache(node, place);
             }
         }
@@ -379,7 +387,8 @@ impl World {
         if written(command).is_some() && self.is_broken(node, job.place, DiskOp::ReadOnly) {
             return Err(DiskError::ReadOnly);
         }
-        if self.disk_fails(node, command, job.place) {
+        let flush_fails = job.is_durable && self.disk_errs(node, &DiskCommand::Flush, job.place);
+        if flush_fails || self.disk_fails(node, command, job.place) {
             let mut rng = self.rng(Whose::Node(node), Stream::Disk);
             let target = self.node(node);
             for (page, content) in pages(command) {
@@ -400,7 +409,7 @@ impl World {
             }
             DiskCommand::Write { .. } | DiskCommand::Zeroes { .. } => {
                 for (page, content) in self.stored(node, pages(command)) {
-                    self.node(node).data.write(page, content, false);
+                    self.node(node).data.write(page, content, job.is_durable);
                 }
             }
         }

@@ -157,15 +157,24 @@ impl World {
     pub(super) fn step_engine(&mut self, node: NodeId, input: Input) {
         let local = self.local_now(node);
         let mut out = self.spare_actions.pop().unwrap_or_default();
+        let write_through = self.plan.options.is_write_through(node, self.now);
         let Some(side) = self.node(node).engine_side() else {
             return;
         };
+        side.engine.set_write_through(write_through);
         if side.lease != side.lease_seen {
             side.lease_seen = side.lease;
             side.bond.note_lease(side.lease, local);
             side.engine
                 .handle(local, Input::Lease { until: side.lease }, &mut out);
         }
+        if matches!(input, Input::StepDown) {
+            // The lease may have released answers, which still belong to the activation.
+            self.carry_engine(node, &mut out);
+        }
+        let Some(side) = self.node(node).engine_side() else {
+            return;
+        };
         side.bond.note(node, &input);
         side.last_copy.note_input(node, &input);
         side.asked_most = side.asked_most.max(side.asked.len());
