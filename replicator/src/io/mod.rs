@@ -91,6 +91,13 @@ pub struct Wait {
 }
 
 impl Wait {
+    fn unless(self, has_work: bool) -> Self {
+        match has_work {
+            true => Self::at_most(Duration::ZERO),
+            false => self,
+        }
+    }
+
     /// Waits at most this long, for any completion.
     #[must_use]
     pub fn at_most(timeout: Duration) -> Self {
@@ -98,6 +105,26 @@ impl Wait {
             timeout: Some(timeout),
             for_two: false,
         }
+    }
+}
+
+/// Queues in shared memory whose producer sends no notifications while the loop is awake.
+pub trait Polled {
+    /// Whether they have work. Makes no system call.
+    fn poll(&mut self) -> bool;
+
+    /// Asks for notifications again, since the loop is about to sleep. Returns whether work has come before that.
+    fn arm(&mut self) -> bool;
+}
+
+/// No queues.
+impl Polled for () {
+    fn poll(&mut self) -> bool {
+        false
+    }
+
+    fn arm(&mut self) -> bool {
+        false
     }
 }
 
@@ -129,6 +156,19 @@ pub trait Backend {
     /// # Errors
     /// Only when the mechanism itself fails; failures of operations are in their completions.
     fn turn(&mut self, wait: Wait, done: &mut Vec<Completion>) -> Result<(), Errno>;
+
+    /// Like [`Self::turn`], but also returns when `queues` have work. It never sleeps without arming them.
+    ///
+    /// # Errors
+    /// As [`Self::turn`].
+    fn turn_with(
+        &mut self,
+        wait: Wait,
+        queues: &mut dyn Polled,
+        done: &mut Vec<Completion>,
+    ) -> Result<(), Errno> {
+        self.turn(wait.unless(queues.arm()), done)
+    }
 
     /// Number of operations whose completion has not been delivered yet.
     fn in_flight(&self) -> usize;

@@ -28,7 +28,7 @@ use super::file_work::{FileWork, zero_flags};
 use super::op::{Completion, Done, FileRoute, Op, OpKey, Socket, Token};
 use super::send_batch::{BATCH_PIECES_MAX, SendBatch};
 use super::waker::Waker;
-use super::{Backend, BackendKind, Wait};
+use super::{Backend, BackendKind, Polled, Wait};
 use crate::types::slab::{Key, Slab};
 
 /// Submissions that fit between two `enter`s; when full, an extra `enter` makes room.
@@ -279,13 +279,13 @@ impl Ring {
     }
 
     /// Submits what is queued, and looks for a completion for [`POLL_TIME`] without sleeping. Returns whether there is
-    /// one besides those of short sends.
-    fn poll(&mut self) -> Result<bool, Errno> {
+    /// one besides those of short sends, or work in `queues`.
+    fn poll(&mut self, queues: &mut dyn Polled) -> Result<bool, Errno> {
         let sends = self.prompt_sends;
         if !self.ring.submission().is_empty() {
             self.fetch()?;
         }
-        if self.ring.completion().len() > sends {
+        if queues.poll() || self.ring.completion().len() > sends {
             // That says nothing about polling.
             return Ok(true);
         }
@@ -294,7 +294,7 @@ impl Ring {
             if self.ring.submission().taskrun() {
                 self.fetch()?;
             }
-            let has_found = self.ring.completion().len() > sends;
+            let has_found = queues.poll() || self.ring.completion().len() > sends;
             if has_found || super::clock::now() >= end {
                 break has_found;
             }
@@ -506,6 +506,15 @@ impl Backend for Ring {
     }
 
     fn turn(&mut self, wait: Wait, done: &mut Vec<Completion>) -> Result<(), Errno> {
+        self.turn_with(wait, &mut (), done)
+    }
+
+    fn turn_with(
+        &mut self,
+        wait: Wait,
+        queues: &mut dyn Polled,
+        done: &mut Vec<Completion>,
+    ) -> Result<(), Errno> {
         if self.files.inline_len() > INLINE_OPS_MAX {
             while let Some((token, op)) = self.files.take_inline() {
                 self.submit_to_ring(token, op);
@@ -524,15 +533,12 @@ impl Backend for Ring {
             return Ok(());
         }
         self.skipped = false;
-        let wait = if done.is_empty() && self.aside.is_empty() {
-            wait
-        } else {
-            Wait::at_most(Duration::ZERO)
-        };
+        let wait = wait.unless(!done.is_empty() || !self.aside.is_empty());
         let has_time = wait.timeout.is_none_or(|timeout| timeout > PROMPT_TIME);
-        if has_time && self.polling.pays() && self.poll()? {
+        if has_time && self.polling.pays() && self.poll(queues)? {
             self.reap(Goal::FIRST, done);
         } else {
+            let wait = wait.unless(queues.arm());
             let goal = self.goal(wait);
             self.enter(wait, goal)?;
             self.reap(goal, done);

@@ -110,7 +110,8 @@ impl Shard {
             // A single guest write on an idle pair: nothing can be done before both the disk and the peer have
             // answered.
             let for_two = self.links.take_fresh_writes() == 1 && self.requests.count() == 1;
-            self.io.wait(deadline, for_two, &mut done)?;
+            self.io
+                .wait(deadline, for_two, &mut self.vhost, &mut done)?;
             self.poll_suspension();
             self.poll_leases();
             self.drive_links(PeerLinks::poll_paths);

@@ -154,6 +154,40 @@ impl Device {
         })
     }
 
+    /// Makes it leave a guest's kicks off when a ring has been emptied. While [`Self::is_polled`], the caller then has
+    /// to call [`Self::poll_rings`], or [`Self::enable_kicks`] before it sleeps.
+    #[must_use]
+    pub fn polled(mut self) -> Self {
+        self.shared.is_polled = true;
+        self
+    }
+
+    /// Whether a request may come without a kick.
+    #[must_use]
+    pub fn is_polled(&self) -> bool {
+        self.queues.iter().any(Queue::is_polled)
+    }
+
+    /// Notes requests that have come without a kick, and returns whether there are new ones. Makes no system call.
+    pub fn poll_rings(&mut self) -> bool {
+        self.look_at_polled(Queue::poll)
+    }
+
+    /// Has the guest kick again. Returns whether requests have come before it could know that.
+    pub fn enable_kicks(&mut self) -> bool {
+        self.look_at_polled(Queue::enable_kicks)
+    }
+
+    fn look_at_polled(&mut self, look: fn(&mut Queue, &Shared) -> bool) -> bool {
+        let (may_take, mut has_found) = (self.may_take(), false);
+        for queue in self.queues.iter_mut().filter(|it| it.is_polled()) {
+            // A ring that must not be touched now is read as soon as it may be.
+            queue.is_kicked = !may_take || look(queue, &self.shared);
+            has_found |= queue.is_kicked;
+        }
+        has_found
+    }
+
     /// A descriptor that is readable when [`Self::poll`] has something to do.
     #[must_use]
     pub fn readiness(&self) -> &Arc<OwnedFd> {

@@ -27,6 +27,8 @@ pub(crate) struct Shared {
     pub(crate) log: DirtyLog,
     /// Changes only while no queue runs.
     pub(crate) inflight: Option<Inflight>,
+    /// See [`Device::polled`](crate::Device::polled).
+    pub(crate) is_polled: bool,
 }
 
 impl Shared {
@@ -96,6 +98,32 @@ impl Queue {
 
     pub(crate) fn in_flight(&self) -> usize {
         self.rings.as_ref().map_or(0, |it| it.in_flight)
+    }
+
+    /// Whether its ring was found empty, and the guest does not kick.
+    pub(crate) fn is_polled(&self) -> bool {
+        !self.is_kicked
+            && !self.is_disabled
+            && self.rings.as_ref().is_some_and(|it| it.is_suppressed)
+    }
+
+    /// Whether [`Self::peek`] has a request or an error to report.
+    pub(crate) fn poll(&mut self, shared: &Shared) -> bool {
+        self.rings.as_ref().is_some_and(|Rings { queue, .. }| {
+            let index = queue.avail_idx(shared.memory.table(), Ordering::Acquire);
+            !index.is_ok_and(|it| it.0 == queue.next_avail())
+        })
+    }
+
+    /// Like [`Self::poll`], after asking the guest to kick for its next request.
+    pub(crate) fn enable_kicks(&mut self, shared: &Shared) -> bool {
+        let Some(rings) = &mut self.rings else {
+            return false;
+        };
+        rings.is_suppressed = false;
+        let has_more = rings.queue.enable_notification(shared.memory.table());
+        log_used_ring(shared, &self.addresses, self.size);
+        has_more.unwrap_or(true)
     }
 
     pub(crate) fn set_call(&mut self, call: Option<OwnedFd>) {
@@ -284,11 +312,11 @@ impl Queue {
 }
 
 impl Rings {
-    /// The next head in the available ring. If there is none, the guest kicks when it adds one.
+    /// The next head in the available ring. If there is none, the guest kicks when it adds one, unless it is polled.
     fn next_available(&mut self, shared: &Shared) -> Result<Option<u16>, RingError> {
         let memory = shared.memory.table();
         let mut head = self.queue.iter(memory)?.next().map(|it| it.head_index());
-        if head.is_none() {
+        if head.is_none() && !(shared.is_polled && self.is_suppressed) {
             self.is_suppressed = false;
             if self.queue.enable_notification(memory)? {
                 head = self.queue.iter(memory)?.next().map(|it| it.head_index());

@@ -14,7 +14,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use nix::errno::Errno;
-use replicator::io::{Backend, BackendKind, Completion, Op, OpKey, Socket, Wait, clock};
+use replicator::io::{Backend, BackendKind, Completion, Op, OpKey, Polled, Socket, Wait, clock};
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
 
@@ -57,16 +57,18 @@ impl Reactor {
         }
     }
 
-    /// Begins a turn: waits for completions, a wake-up, a timer or `deadline`. See [`Wait::for_two`].
+    /// Begins a turn: waits for completions, `queues`, a wake-up, a timer or `deadline`. See [`Wait::for_two`].
     pub(super) fn wait(
         &mut self,
         deadline: Option<Instant>,
         for_two: bool,
+        queues: &mut dyn Polled,
         done: &mut Vec<Completion>,
     ) -> Result<(), Errno> {
         let of_timers = self.timers.first().map(|&(deadline, _)| deadline);
         let timeout = earliest(of_timers, deadline).map(|it| it.since(clock::now()));
-        self.backend.turn(Wait { timeout, for_two }, done)?;
+        self.backend
+            .turn_with(Wait { timeout, for_two }, queues, done)?;
         self.queue.note_turn();
         self.read_clock();
         Ok(())

@@ -11,7 +11,7 @@ mod session;
 use std::io;
 
 use replicator::engine::{GuestError, GuestReply};
-use replicator::io::Completion;
+use replicator::io::{Completion, Polled};
 use replicator::types::slab::Key;
 use vhost_blk::{Device, Error};
 
@@ -34,7 +34,7 @@ pub(super) struct VhostServer {
     interruptions: KeyMap<u64>,
     /// Clients whose admission is judged in this turn.
     to_judge: Vec<Key>,
-    /// Clients that may have requests to take or answers to publish. Each is listed once.
+    /// Clients that may have requests to take or answers to publish, or whose guests do not kick. Each is listed once.
     active: Vec<Key>,
     /// In this turn a request has found no memory.
     is_starved: bool,
@@ -184,8 +184,9 @@ impl VhostServer {
                 return false;
             };
             let Err(error) = session.device.publish() else {
-                session.is_active = session.device.has_requests();
-                if session.is_active && (self.has_replies || !session.is_starved()) {
+                let has_requests = session.device.has_requests();
+                session.is_active = has_requests || session.device.is_polled();
+                if has_requests && (self.has_replies || !session.is_starved()) {
                     cx.io.wake();
                 }
                 return session.is_active;
@@ -228,7 +229,8 @@ impl VhostServer {
         for (key, session) in self.sessions.iter() {
             session.check_invariants(cx);
             assert!(
-                !session.device.has_requests() || self.active.contains(&key),
+                !(session.device.has_requests() || session.device.is_polled())
+                    || self.active.contains(&key),
                 "requests are forgotten"
             );
         }
@@ -250,7 +252,7 @@ impl VhostServer {
         let fd = socket.try_clone().map_err(Error::System);
         let device = match fd.and_then(|fd| Device::new(fd, &serial(&setup.name, place, volume.0)))
         {
-            Ok(device) => device,
+            Ok(device) => device.polled(),
             Err(error) => {
                 return tracing::warn!(resource = setup.name, %error, "accepting a vhost-user client");
             }
@@ -275,6 +277,18 @@ impl VhostServer {
         self.sessions
             .insert(key, Session::new(cx, key, (resource, volume), device));
         self.to_judge.push(key);
+    }
+
+    /// Calls `look` for the device of each active client; returns whether any call has found a request.
+    fn look_at_active(&mut self, look: fn(&mut Device) -> bool) -> bool {
+        let mut has_found = false;
+        for &key in &self.active {
+            has_found |= self
+                .sessions
+                .get_mut(key)
+                .is_some_and(|it| look(&mut it.device));
+        }
+        has_found
     }
 
     fn activate(&mut self, key: Key) {
@@ -315,6 +329,16 @@ impl VhostServer {
         for key in self.sessions.keys_where(is_gone) {
             self.close(cx, key);
         }
+    }
+}
+
+impl Polled for VhostServer {
+    fn poll(&mut self) -> bool {
+        self.look_at_active(Device::poll_rings)
+    }
+
+    fn arm(&mut self) -> bool {
+        self.look_at_active(Device::enable_kicks)
     }
 }
 
