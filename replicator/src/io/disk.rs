@@ -23,7 +23,7 @@ use super::buffer::{BUFFER_ALIGN, BufferPool};
 use super::nowait::Nowait;
 use super::op::{FileRoute, IoFile};
 use super::unmapping::{self, Unmapping};
-use super::{BackendKind, sys};
+use super::{BackendKind, sys, write_cache};
 use crate::types::{BLOCK_LEN, ByteLen, ByteOffset, DeviceIdentity, DiskError};
 
 /// Magic of ramfs; nix has no name for it (linux/magic.h).
@@ -204,6 +204,8 @@ pub struct Disk {
     origin: ByteOffset,
     limit: ByteLen,
     unmapping: Unmapping,
+    /// As last determined; never true of a file, whose flushes commit allocations.
+    pub(super) is_write_through: bool,
     /// Held while a clone sets the file's length, so that a shorter request cannot undo a longer one.
     lengthening: Arc<Mutex<()>>,
 }
@@ -257,6 +259,7 @@ impl Disk {
             origin: ByteOffset(0),
             limit: ByteLen::ALL,
             unmapping,
+            is_write_through: matches!(number, DiskNumber::BlockDevice(it) if write_cache::is_write_through(it)),
             lengthening: Arc::default(),
         })
     }

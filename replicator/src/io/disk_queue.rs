@@ -315,6 +315,29 @@ impl DiskQueue {
         }
     }
 
+    /// Whether none of the devices had a volatile cache when they were last checked.
+    #[must_use]
+    pub fn is_write_through(&self) -> bool {
+        self.placed().all(|(_, it)| it.disk.is_write_through)
+    }
+
+    /// Numbers of those devices that are block devices.
+    pub fn block_devices(&self) -> impl Iterator<Item = u64> {
+        self.placed().filter_map(|(_, it)| match it.disk.number() {
+            DiskNumber::BlockDevice(number) => Some(number),
+            DiskNumber::File { .. } => None,
+        })
+    }
+
+    /// Takes what [`super::write_cache::is_write_through`] has found for the block device with this number.
+    pub fn note_write_through(&mut self, number: u64, found: bool) {
+        for Device { disk, .. } in self.devices.iter_mut().flatten() {
+            if disk.number() == DiskNumber::BlockDevice(number) {
+                disk.is_write_through = found;
+            }
+        }
+    }
+
     /// Place of the device that caused the newest failure of a command; `None`: no command has failed. If
     /// several pieces of the command failed, it is the device of the first one.
     #[must_use]
@@ -393,6 +416,17 @@ impl DiskQueue {
 
     /// Begins a command; its result comes from [`Self::on_completion`], never from here.
     pub fn begin(&mut self, backend: &mut dyn Backend, op: OpId, command: DiskCommand) {
+        self.begin_with(backend, op, command, false);
+    }
+
+    /// Like [`Self::begin`]. `durable`: if it is a write, it ends only when all of it is durable.
+    pub fn begin_with(
+        &mut self,
+        backend: &mut dyn Backend,
+        op: OpId,
+        command: DiskCommand,
+        durable: bool,
+    ) {
         let whole = |place| Piece {
             place,
             of: Of::Whole(op),
@@ -402,14 +436,14 @@ impl DiskQueue {
             | DiskCommand::Write { range, .. }
             | DiskCommand::Zeroes { range, .. } => *range,
             DiskCommand::Flush if self.devices.len() == 1 => {
-                return self.begin_piece(backend, whole(0), command);
+                return self.begin_piece(backend, whole(0), command, durable);
             }
             DiskCommand::Flush => {
                 let index = self.begin_split(op, true, self.placed().count(), None);
                 let of = Of::Split { index, at: 0 };
                 for place in 0..self.devices.len() {
                     if self.device(place).is_some() {
-                        self.begin_piece(backend, Piece { place, of }, DiskCommand::Flush);
+                        self.begin_piece(backend, Piece { place, of }, DiskCommand::Flush, durable);
                     }
                 }
                 return;
@@ -418,11 +452,11 @@ impl DiskQueue {
         let first = self.row.locate(range).next();
         match first.map(|it| (it.place, it.on_disk)) {
             Some((place, Some(own))) if own.count() == range.count() => {
-                self.begin_piece(backend, whole(place), in_device(command, own));
+                self.begin_piece(backend, whole(place), in_device(command, own), durable);
             }
-            Some(_) => self.begin_pieces(backend, op, range, &command),
+            Some(_) => self.begin_pieces(backend, op, range, &command, durable),
             // An empty range; the engine makes no such command.
-            None => self.begin_piece(backend, whole(0), command),
+            None => self.begin_piece(backend, whole(0), command, durable),
         }
     }
 
@@ -433,6 +467,7 @@ impl DiskQueue {
         op: OpId,
         range: BlockRange,
         command: &DiskCommand,
+        durable: bool,
     ) {
         let pieces: Vec<_> = self.row.locate(range).collect();
         let read = matches!(command, DiskCommand::Read(_));
@@ -454,7 +489,7 @@ impl DiskQueue {
                 other => in_device(other.clone(), range),
             };
             let of = Of::Split { index, at };
-            self.begin_piece(backend, Piece { place, of }, command);
+            self.begin_piece(backend, Piece { place, of }, command, durable);
             at = end;
         }
     }
@@ -506,7 +541,13 @@ impl DiskQueue {
     }
 
     /// Begins the part of a command that belongs to one device, with ranges counted from the start of that device.
-    fn begin_piece(&mut self, backend: &mut dyn Backend, piece: Piece, command: DiskCommand) {
+    fn begin_piece(
+        &mut self,
+        backend: &mut dyn Backend,
+        piece: Piece,
+        command: DiskCommand,
+        durable: bool,
+    ) {
         let file = self.device_of(piece).disk.file().clone();
         match command {
             DiskCommand::Read(range) => {
@@ -529,7 +570,7 @@ impl DiskQueue {
                     file,
                     offset,
                     payload,
-                    durable: false,
+                    durable,
                 };
                 self.submit(backend, piece, Stage::Only { len }, write);
             }

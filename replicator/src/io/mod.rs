@@ -28,6 +28,7 @@ mod thin;
 pub mod unmapping;
 pub mod waker;
 pub mod watchdog;
+pub mod write_cache;
 mod zeroed;
 
 #[cfg(test)]

@@ -245,10 +245,7 @@ impl Shard {
                     self.disks
                         .on_attach_timer(&mut self.io, &mut self.resources, key)
                 }
-                Timer::Unmapping(key) => {
-                    self.disks
-                        .on_unmapping_timer(&self.io, &self.resources, key)
-                }
+                Timer::Probe(key) => self.disks.on_probe_timer(&self.io, &self.resources, key),
                 Timer::Memory => self.buffers.on_timer(),
                 Timer::Link(timer) => {
                     self.drive_links(|links, io, resources| links.on_timer(io, resources, timer))

@@ -27,8 +27,11 @@ pub(super) type Job = Box<dyn FnOnce() -> Outcome + Send>;
 pub(super) enum Outcome {
     Closed,
     Measured(Option<Lengths>),
-    /// What the block devices with these numbers free on a trim.
-    Unmapping(Vec<(u64, Unmapping)>),
+    /// By number of a block device: what it frees on a trim, and whether it lacks a volatile cache.
+    Probed {
+        unmapping: Vec<(u64, Unmapping)>,
+        write_through: Vec<(u64, bool)>,
+    },
     /// The devices that the replica would have after the change.
     Inspected {
         change: VolumeChange,
@@ -68,7 +71,7 @@ pub(super) struct Wanted {
     pub(super) measure: bool,
     /// A metadata file is made at least this long before it is measured.
     pub(super) meta_len: Option<ByteLen>,
-    pub(super) unmapping: bool,
+    pub(super) probe: bool,
 }
 
 /// The jobs under way for a shard's replicas.

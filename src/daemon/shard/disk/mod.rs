@@ -32,8 +32,8 @@ pub use open::{Devices, Opener};
 use replica::{DiskStatus, Replica};
 use survey::{AGAIN_AFTER, Surveyor};
 
-/// How often devices that free nothing on a trim are checked again.
-const UNMAPPING_INTERVAL: Duration = Duration::from_secs(60);
+/// How often block devices are checked for a cache, and for trims if those have freed nothing.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The devices of all resources of a shard.
 pub(super) struct Disks {
@@ -184,7 +184,7 @@ impl Disks {
         };
         replica.open(key, resource.setup(), devices, &self.pool);
         // Before the attach, since the handshake that follows it tells the peer.
-        self.tell_unmapping(io, resources, key);
+        self.tell_abilities(io, resources, key);
         resources.push(key, Input::Admin(AdminRequest::Attach(Box::new(request))));
     }
 
@@ -239,7 +239,7 @@ impl Disks {
         for request in [AdminRequest::Volumes(row), AdminRequest::Devices(devices)] {
             resources.push(key, Input::Admin(request));
         }
-        self.tell_unmapping(io, resources, key);
+        self.tell_abilities(io, resources, key);
         tell_lengths(resources, key, lengths);
         change.end(true);
     }
@@ -284,13 +284,19 @@ impl Disks {
         match outcome {
             Outcome::Closed => self.try_attach(io, resources, key),
             Outcome::Measured(lengths) => tell_lengths(resources, key, lengths),
-            Outcome::Unmapping(found) => {
+            Outcome::Probed {
+                unmapping,
+                write_through,
+            } => {
                 if let Some(queue) = replica.open_queue_mut() {
-                    for (number, unmapping) in found {
-                        queue.note_unmapping(number, unmapping);
+                    for (number, found) in write_through {
+                        queue.note_write_through(number, found);
+                    }
+                    for (number, found) in unmapping {
+                        queue.note_unmapping(number, found);
                     }
                 }
-                self.tell_unmapping(io, resources, key);
+                self.tell_abilities(io, resources, key);
             }
             Outcome::Inspected {
                 change,
@@ -316,7 +322,12 @@ impl Disks {
         command: DiskCommand,
     ) {
         match self.replicas.get_mut(key).and_then(Replica::disk_in_use) {
-            Some(queue) => queue.begin(io.backend(), op, command),
+            Some(queue) => {
+                let durable = resources
+                    .get(key)
+                    .is_some_and(|it| it.engine().is_durable_write(op));
+                queue.begin_with(io.backend(), op, command, durable);
+            }
             None => {
                 let result = Err(DiskError::Gone);
                 resources.push(key, Input::DiskDone { op, result });
@@ -370,7 +381,7 @@ impl Disks {
             self.begin_job(io, resources, key);
         }
         if refuses_to_unmap {
-            self.tell_unmapping(io, resources, key);
+            self.tell_abilities(io, resources, key);
         }
     }
 
@@ -421,25 +432,28 @@ impl Disks {
         }
     }
 
-    /// Tells the engine whether unmapping frees anything on its devices. That may change while the daemon runs: a
-    /// logical volume frees nothing while it has a snapshot, nor after a move to disks that cannot. The engines on both
-    /// nodes then let trims do nothing, instead of writing zeroes.
-    fn tell_unmapping(&self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+    /// Tells the engine whether its devices have a volatile cache, and whether unmapping frees anything. Both may change
+    /// while the daemon runs: a logical volume can move to other disks, and frees nothing while it has a snapshot. The
+    /// engines on both nodes then let trims do nothing, instead of writing zeroes.
+    fn tell_abilities(&self, io: &mut Reactor, resources: &mut Resources, key: Key) {
         let Some(queue) = self.replicas.get(key).and_then(Replica::open_queue) else {
             return;
         };
-        if queue.may_unmap_later() {
+        if queue.block_devices().next().is_some() {
             // Rounded up, so that all resources share one wake-up a minute.
             let next = io.now().plus(Duration::from_nanos(1));
-            io.set_timer(next.rounded_up(UNMAPPING_INTERVAL), Timer::Unmapping(key));
+            io.set_timer(next.rounded_up(PROBE_INTERVAL), Timer::Probe(key));
+        }
+        if let Some(resource) = resources.get_mut(key) {
+            resource.set_write_through(queue.is_write_through());
         }
         resources.push(key, Input::Admin(AdminRequest::Unmaps(queue.unmaps())));
     }
 
-    /// Checks again those devices of a resource that freed nothing.
-    pub(super) fn on_unmapping_timer(&mut self, io: &Reactor, resources: &Resources, key: Key) {
+    /// Checks the block devices of a resource again.
+    pub(super) fn on_probe_timer(&mut self, io: &Reactor, resources: &Resources, key: Key) {
         if let Some(replica) = self.replicas.get_mut(key) {
-            replica.wanted().unmapping = true;
+            replica.wanted().probe = true;
         }
         self.begin_job(io, resources, key);
     }

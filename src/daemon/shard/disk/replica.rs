@@ -4,7 +4,7 @@ use replicator::engine::{Event, Input};
 use replicator::io::disk::DiskKind;
 use replicator::io::{
     BackendKind, BufferPool, Completion, Disk, DiskQueue, IoFile, KnownExtent, MetaQueue,
-    OpenError, Unmapping, unmapping,
+    OpenError, Unmapping, unmapping, write_cache,
 };
 use replicator::types::slab::Key;
 use replicator::types::{BLOCK_LEN, DiskError, DiskState, OpId, ReplicaMark, VolumeRow};
@@ -230,7 +230,7 @@ impl Replica {
             false => self
                 .change_job()
                 .or_else(|| self.measuring_job(&resource.setup().row))
-                .or_else(|| self.unmapping_job()),
+                .or_else(|| self.probing_job()),
         };
         self.has_job = job.is_some();
         job
@@ -274,13 +274,18 @@ impl Replica {
         }))
     }
 
-    fn unmapping_job(&mut self) -> Option<Job> {
-        if !std::mem::take(&mut self.wanted.unmapping) {
+    fn probing_job(&mut self) -> Option<Job> {
+        if !std::mem::take(&mut self.wanted.probe) {
             return None;
         }
         let numbers = self.queue()?.not_unmapping().into_iter();
         let found = numbers.map(|number| (number, unmapping::of_device(number)));
-        Some(Box::new(move || Outcome::Unmapping(found.collect())))
+        let all = Vec::from_iter(self.queue()?.block_devices()).into_iter();
+        let caches = all.map(|number| (number, write_cache::is_write_through(number)));
+        Some(Box::new(move || Outcome::Probed {
+            unmapping: found.collect(),
+            write_through: caches.collect(),
+        }))
     }
 
     /// Inspects the devices of the new row before it is taken, so that the engine learns of both at once.

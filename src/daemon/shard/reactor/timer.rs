@@ -8,8 +8,8 @@ use replicator::types::slab::Key;
 pub(crate) enum Timer {
     /// An attach of this resource is tried again, or given up.
     Attach(Key),
-    /// Checks whether devices that free nothing on a trim do so by now.
-    Unmapping(Key),
+    /// Checks whether a resource's block devices have a cache, and whether trims free space by now.
+    Probe(Key),
     /// Other shards may have released memory that clients here wait for.
     Memory,
     Link(LinkTimer),

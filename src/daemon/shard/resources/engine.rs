@@ -1,7 +1,7 @@
 //! What the shard needs of an engine, so that it can be driven by a simpler one in tests.
 
 use replicator::engine::{Engine, EngineConfig, HeldReason, Input, MarkRun, Outbox, Snapshot};
-use replicator::types::{BlockCount, BlockRange, Instant, Role, VolumeRow};
+use replicator::types::{BlockCount, BlockRange, Instant, OpId, Role, VolumeRow};
 
 use crate::daemon::shard::api::{ResourceSetup, ShardSetup};
 
@@ -29,6 +29,15 @@ pub trait ReplicationEngine {
     fn peer_unmaps(&self, place: usize) -> bool {
         let _ = place;
         true
+    }
+    /// See [`Engine::set_write_through`].
+    fn set_write_through(&mut self, write_through: bool) {
+        let _ = write_through;
+    }
+    /// See [`Engine::is_durable_write`].
+    fn is_durable_write(&self, op: OpId) -> bool {
+        let _ = op;
+        false
     }
     /// See [`Engine::suspended_bytes`].
     fn suspended_bytes(&self) -> usize {
@@ -90,6 +99,14 @@ impl ReplicationEngine for Engine {
 
     fn peer_unmaps(&self, place: usize) -> bool {
         Engine::peer_unmaps(self, place)
+    }
+
+    fn set_write_through(&mut self, write_through: bool) {
+        Engine::set_write_through(self, write_through);
+    }
+
+    fn is_durable_write(&self, op: OpId) -> bool {
+        Engine::is_durable_write(self, op)
     }
 
     fn suspended_bytes(&self) -> usize {

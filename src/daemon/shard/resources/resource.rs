@@ -83,6 +83,10 @@ impl Resource {
         self.engine.as_ref()
     }
 
+    pub(crate) fn set_write_through(&mut self, write_through: bool) {
+        self.engine.set_write_through(write_through);
+    }
+
     pub(crate) fn snapshot(&self) -> Snapshot {
         self.engine.snapshot()
     }
