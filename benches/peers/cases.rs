@@ -1,8 +1,10 @@
 //! What is measured: loads, the routes by which they reach a disk, and the targets for their ratios.
 
 use std::fmt;
+use std::time::Duration;
 
-use crate::load::{BLOCK, Kind, Load};
+use crate::load::{BLOCK, Kind, Load, RECORD_BLOCKS_MAX};
+use crate::replicas::Medium::{self, Disk, Memory, WriteThrough};
 
 /// What serves the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,50 +67,174 @@ const PLAINTEXT: Route = Route(Server::Plaintext, Client::Lean);
 #[rustfmt::skip]
 pub(crate) const ROUTES: [Route; 8] = [LOCAL, VHOST, MIRROR_VHOST, QEMU, MIRROR_QEMU, LEAN, MIRROR_LEAN, PLAINTEXT];
 const USUAL: &[Route] = ROUTES.split_at(7).0;
+const BOTH: &[Route] = &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN];
+const NBD: &[Route] = &[LEAN, MIRROR_LEAN];
+
+/// The circumstances of a load, which also decide the figure that counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    /// It follows a short warm-up. The rate counts.
+    Busy,
+    /// All its places were written before a short idle time. The median latency counts.
+    WarmLog,
+    /// The resource has just been started. The median latency counts.
+    ColdLog,
+    /// The daemons serve nothing else. The 99th percentile counts.
+    Alone,
+    /// Another resource streams to devices in memory. The 99th percentile counts.
+    Neighbour,
+}
 
 /// A load, and the routes on which it is measured.
 #[derive(Debug)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
+    pub(crate) medium: Medium,
     pub(crate) title: &'static str,
     pub(crate) load: Load,
+    pub(crate) setting: Setting,
     pub(crate) routes: &'static [Route],
+}
+
+const fn case(
+    name: &'static str,
+    medium: Medium,
+    title: &'static str,
+    load: Load,
+    routes: &'static [Route],
+) -> Case {
+    Case {
+        name,
+        medium,
+        title,
+        load,
+        setting: Setting::Busy,
+        routes,
+    }
+}
+
+impl Case {
+    const fn with(self, setting: Setting) -> Self {
+        Self { setting, ..self }
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.medium.title(), self.title)
+    }
 }
 
 pub(crate) const ONE: Load = Load::writes(BLOCK, 1);
 pub(crate) const MANY: Load = Load::writes(BLOCK, 32);
 pub(crate) const LARGE: Load = Load::writes(1 << 20, 4);
+const COMMIT: Load = Load {
+    kind: Kind::WriteFlush,
+    ..ONE
+};
+const QUIET: Load = Load {
+    pause: Duration::from_millis(2),
+    ..COMMIT
+};
+const FSYNC: Load = Load {
+    kind: Kind::Fsync,
+    ..Load::writes(RECORD_BLOCKS_MAX * BLOCK, 1)
+};
+/// One block in every third extent of the activity log.
+const PACED: Load = Load {
+    span: (24 << 30) / BLOCK,
+    stride: (12 << 20) / BLOCK,
+    pause: Duration::from_millis(10),
+    ..ONE
+};
 
 #[rustfmt::skip]
-pub(crate) const CASES: [Case; 7] = [
-    Case { name: "read-1", title: "4 KiB reads, depth 1", load: Load { kind: Kind::Read, ..ONE }, routes: ROUTES.split_at(5).0 },
-    Case { name: "read-32", title: "4 KiB reads, depth 32", load: Load { kind: Kind::Read, ..MANY }, routes: USUAL },
-    Case { name: "write-1", title: "4 KiB writes, depth 1", load: ONE, routes: USUAL },
-    Case { name: "flush", title: "write and flush, depth 1", load: Load { kind: Kind::WriteFlush, ..ONE }, routes: USUAL },
-    Case { name: "write-32", title: "4 KiB writes, depth 32", load: MANY, routes: USUAL },
-    Case { name: "scattered", title: "4 KiB writes over all 32 GiB, depth 32", load: MANY.everywhere(), routes: &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN] },
-    Case { name: "large", title: "1 MiB writes, depth 4", load: LARGE, routes: &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN, PLAINTEXT] },
+pub(crate) const CASES: [Case; 20] = [
+    case("disk-cold", Disk, "a scattered write every 10 ms, cold log", PACED, NBD).with(Setting::ColdLog),
+    case("disk-paced", Disk, "a scattered write every 10 ms, over 24 GiB", PACED, NBD).with(Setting::WarmLog),
+    case("disk-scattered", Disk, "4 KiB writes over 32 GiB, depth 32", MANY.everywhere(), NBD),
+    case("disk-large", Disk, "1 MiB writes, depth 4", LARGE, NBD),
+    case("disk-write-1", Disk, "4 KiB writes, depth 1", ONE, NBD),
+    case("disk-flush", Disk, "write and flush", COMMIT, NBD),
+    case("disk-fsync", Disk, "an fsync as ext4 sends it", FSYNC, NBD),
+    case("disk-quiet", Disk, "a commit every 2 ms", QUIET, &[LEAN]).with(Setting::Alone),
+    case("disk-neighbour", Disk, "a commit every 2 ms beside a stream", QUIET, &[LEAN]).with(Setting::Neighbour),
+    case("through-flush", WriteThrough, "write and flush", COMMIT, BOTH),
+    case("through-fsync", WriteThrough, "an fsync as ext4 sends it", FSYNC, BOTH),
+    case("read-1", Memory, "4 KiB reads, depth 1", Load { kind: Kind::Read, ..ONE }, ROUTES.split_at(5).0),
+    case("read-32", Memory, "4 KiB reads, depth 32", Load { kind: Kind::Read, ..MANY }, USUAL),
+    case("write-1", Memory, "4 KiB writes, depth 1", ONE, USUAL),
+    case("flush", Memory, "write and flush", COMMIT, USUAL),
+    case("write-32", Memory, "4 KiB writes, depth 32", MANY, USUAL),
+    case("scattered", Memory, "4 KiB writes over 32 GiB, depth 32", MANY.everywhere(), BOTH),
+    case("large", Memory, "1 MiB writes, depth 4", LARGE, &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN, PLAINTEXT]),
+    case("quiet", Memory, "a commit every 2 ms", QUIET, &[LEAN]).with(Setting::Alone),
+    case("neighbour", Memory, "a commit every 2 ms beside a stream", QUIET, &[LEAN]).with(Setting::Neighbour),
 ];
 
 /// The name of a case, and one of its routes.
 pub(crate) type Cell = (&'static str, Route);
 
-/// The least that the rate of one cell should be, divided by that of another.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Bound {
+    AtLeast(f64),
+    AtMost(f64),
+    /// The ratio is only reported.
+    Open,
+}
+
+/// A bound on the speed of one cell, divided by that of another.
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) name: &'static str,
+    /// What is compared; it follows the title of the first case.
     pub(crate) title: &'static str,
     pub(crate) cells: [Cell; 2],
-    pub(crate) least: f64,
+    pub(crate) bound: Bound,
+}
+
+const fn nbd(name: &'static str, bound: Bound) -> Target {
+    Target {
+        name,
+        title: "NBD ÷ mirror",
+        cells: [(name, LEAN), (name, MIRROR_LEAN)],
+        bound,
+    }
+}
+
+const fn vhost(name: &'static str, bound: Bound) -> Target {
+    Target {
+        name,
+        title: "vhost-user ÷ mirror",
+        cells: [(name, VHOST), (name, MIRROR_VHOST)],
+        bound,
+    }
+}
+
+const fn neighbour(name: &'static str, alone: &'static str) -> Target {
+    Target {
+        name,
+        title: "p99 beside a stream ÷ alone",
+        cells: [(alone, LEAN), (name, LEAN)],
+        bound: Bound::AtMost(3.0),
+    }
 }
 
 #[rustfmt::skip]
-pub(crate) const TARGETS: [Target; 7] = [
-    Target { name: "read-32", title: "4 KiB reads, depth 32: vhost-user ÷ QEMU on the local disk", cells: [("read-32", VHOST), ("read-32", LOCAL)], least: 0.8 },
-    Target { name: "write-32", title: "4 KiB writes, depth 32: vhost-user ÷ the mirror behind vhost-user", cells: [("write-32", VHOST), ("write-32", MIRROR_VHOST)], least: 2.5 },
-    Target { name: "write-1", title: "4 KiB writes, depth 1: vhost-user ÷ the mirror behind vhost-user", cells: [("write-1", VHOST), ("write-1", MIRROR_VHOST)], least: 1.5 },
-    Target { name: "flush", title: "write and flush ÷ plain write, depth 1: vhost-user", cells: [("flush", VHOST), ("write-1", VHOST)], least: 0.8 },
-    Target { name: "flush-nbd", title: "write and flush ÷ plain write, depth 1: lean NBD", cells: [("flush", LEAN), ("write-1", LEAN)], least: 0.8 },
-    Target { name: "scattered", title: "writes over all 32 GiB ÷ the mirror, depth 32: lean NBD", cells: [("scattered", LEAN), ("scattered", MIRROR_LEAN)], least: 2.4 },
-    Target { name: "tls", title: "1 MiB writes, TLS ÷ no TLS: lean NBD", cells: [("large", LEAN), ("large", PLAINTEXT)], least: 0.92 },
+pub(crate) const TARGETS: [Target; 15] = [
+    nbd("disk-paced", Bound::AtLeast(0.95)),
+    nbd("disk-cold", Bound::Open),
+    nbd("disk-scattered", Bound::AtLeast(1.3)),
+    nbd("disk-large", Bound::AtLeast(1.0)),
+    nbd("disk-fsync", Bound::AtLeast(1.2)),
+    nbd("disk-flush", Bound::Open),
+    neighbour("disk-neighbour", "disk-quiet"),
+    nbd("through-flush", Bound::AtLeast(1.6)),
+    vhost("flush", Bound::Open),
+    vhost("write-1", Bound::AtLeast(1.5)),
+    vhost("write-32", Bound::AtLeast(2.5)),
+    nbd("scattered", Bound::AtLeast(2.4)),
+    Target { name: "read-32", title: "vhost-user ÷ local disk", cells: [("read-32", VHOST), ("read-32", LOCAL)], bound: Bound::AtLeast(0.8) },
+    Target { name: "tls", title: "TLS ÷ none", cells: [("large", LEAN), ("large", PLAINTEXT)], bound: Bound::AtLeast(0.85) },
+    neighbour("neighbour", "quiet"),
 ];

@@ -25,15 +25,14 @@ pub(crate) fn measure(dir: &Path, programs: &Path) -> Result<f64> {
     let storage = Storage {
         dir: dir.into(),
         size: SIZE,
-        loops: false,
+        loops: None,
     };
     let settings = Settings {
         programs,
         tls: true,
         vhost_user: false,
-        resources: RESOURCES,
     };
-    let (_, systems) = twinblk::start(&storage, settings)?;
+    let (_, systems) = twinblk::start(&[&storage; RESOURCES], settings)?;
     let used = || -> Result<Vec<Duration>> {
         let daemons = systems[0].servers.iter();
         daemons.map(|pid| cpu_time(*pid)).collect()

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 use nix::errno::Errno;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::unistd::{Whence, lseek};
 use replicator::types::SplitMix64;
 
@@ -77,6 +78,15 @@ impl Ledger {
 
     /// Returns how many of the allocated blocks were written.
     fn check_allocated(&self, file: &File, primary: &File, mut first: usize) -> Result<usize> {
+        // Read-ahead would fill memory with the holes between scattered blocks.
+        posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
+        // A disk reads scattered blocks much faster if it is asked for all at once.
+        let mut next = first;
+        while let Some(extent) = next_extent(file, next)? {
+            next = extent.end;
+            let [offset, len] = [extent.start, extent.len()].map(|it| (it * BLOCK).try_into());
+            posix_fadvise(file, offset?, len?, PosixFadviseAdvice::POSIX_FADV_WILLNEED)?;
+        }
         let mut buffer = vec![0; READ_BLOCKS * BLOCK];
         let (mut stamped, mut other) = (pattern(BLOCK), vec![0; BLOCK]);
         let mut written = 0;

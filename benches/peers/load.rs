@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use replicator::types::Histogram;
 
 use crate::ledger::Ledger;
 
@@ -19,6 +18,8 @@ pub(crate) enum Kind {
     Write,
     /// A write, and after its completion a flush. Both count as one request.
     WriteFlush,
+    /// What ext4 sends for an fsync ([`fsync`]). All of it counts as one request.
+    Fsync,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +30,10 @@ pub(crate) struct Load {
     pub(crate) depth: usize,
     /// Requests stay within this many blocks from the start of the volume.
     pub(crate) span: usize,
+    /// Only every so many places of the span are used.
+    pub(crate) stride: usize,
+    /// Idle time before each request, at depth 1.
+    pub(crate) pause: Duration,
 }
 
 impl Load {
@@ -38,6 +43,8 @@ impl Load {
             len,
             depth,
             span: WORKING_SET,
+            stride: 1,
+            pause: Duration::ZERO,
         }
     }
 
@@ -52,7 +59,7 @@ impl Load {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Request {
     Read { offset: u64 },
-    Write { offset: u64 },
+    Write { offset: u64, len: usize },
     Flush,
 }
 
@@ -72,8 +79,8 @@ pub(crate) trait Queue {
 pub(crate) struct Run {
     pub(crate) requests: u64,
     pub(crate) seconds: f64,
-    /// `None` if the client does not tell.
-    pub(crate) latencies: Option<Histogram>,
+    /// Sorted; empty if the client does not tell.
+    pub(crate) latencies: Vec<Duration>,
 }
 
 impl Run {
@@ -81,9 +88,9 @@ impl Run {
         self.requests as f64 / self.seconds
     }
 
-    pub(crate) fn latency_us(&self, per_mille: u64) -> f64 {
-        let latencies = self.latencies.as_ref();
-        latencies.map_or(f64::NAN, |it| it.per_mille(per_mille) as f64 / 1000.0)
+    pub(crate) fn latency_us(&self, per_mille: usize) -> f64 {
+        let latency = self.latencies.get(self.latencies.len() * per_mille / 1000);
+        latency.map_or(f64::NAN, |it| it.as_secs_f64() * 1e6)
     }
 }
 
@@ -105,11 +112,18 @@ pub(crate) fn run(
     let mut slots: Vec<Option<Slot>> = vec![None; load.depth];
     let mut free: Vec<usize> = (0..load.depth).collect();
     let mut completed = Vec::new();
-    let mut latencies = Histogram::default();
+    let mut latencies = Vec::new();
     let (begun, mut requests) = (Instant::now(), 0);
     loop {
         if goes_on(requests) {
+            std::thread::sleep(load.pause);
             let since = Instant::now();
+            if load.kind == Kind::Fsync {
+                fsync(queue, ledger, requests)?;
+                latencies.push(since.elapsed());
+                requests += 1;
+                continue;
+            }
             for slot in free.drain(..) {
                 let block = next_block(load, ledger, &slots, requests);
                 push(queue, slot, block, load, ledger)?;
@@ -141,31 +155,74 @@ pub(crate) fn run(
                     request.block
                 );
             }
-            latencies.add(u64::try_from((now - request.since).as_nanos())?);
+            latencies.push(now - request.since);
             slots[slot] = None;
             free.push(slot);
         }
     }
     let seconds = begun.elapsed().as_secs_f64();
-    queue.push(0, Request::Flush)?;
-    queue.submit_and_wait(&mut completed)?;
+    flush(queue)?;
+    latencies.sort_unstable();
     Ok(Run {
         requests,
         seconds,
-        latencies: Some(latencies),
+        latencies,
     })
+}
+
+/// Blocks of the longest journal record of [`fsync`].
+pub(crate) const RECORD_BLOCKS_MAX: usize = 6;
+
+/// One to three data blocks, a journal record, a flush, the commit block and another flush, each after the one before.
+/// The irregular lengths depend only on `number`, so they are the same for all systems.
+fn fsync(queue: &mut dyn Queue, ledger: &mut Ledger, number: u64) -> Result<()> {
+    const JOURNAL: usize = WORKING_SET / 2;
+    let random = usize::try_from(testkit::Random::first(number))?;
+    for _ in 0..=random % 3 {
+        let block = usize::try_from(ledger.random())? % (WORKING_SET / 8);
+        write_and_wait(queue, ledger, block, 1)?;
+    }
+    let record = 2 + random / 3 % (RECORD_BLOCKS_MAX - 1);
+    for (block, count) in [(JOURNAL, record), (JOURNAL + record, 1)] {
+        write_and_wait(queue, ledger, block, count)?;
+        flush(queue)?;
+    }
+    Ok(())
+}
+
+/// Writes each place of a load once, which allocates it and brings it into the activity log.
+pub(crate) fn visit_places(queue: &mut dyn Queue, load: Load, ledger: &mut Ledger) -> Result<()> {
+    for block in (0..load.span).step_by(load.stride) {
+        write_and_wait(queue, ledger, block, 1)?;
+    }
+    flush(queue)
+}
+
+fn write_and_wait(
+    queue: &mut dyn Queue,
+    ledger: &mut Ledger,
+    block: usize,
+    count: usize,
+) -> Result<()> {
+    push(queue, 0, block, Load::writes(count * BLOCK, 1), ledger)?;
+    queue.submit_and_wait(&mut Vec::new())
+}
+
+fn flush(queue: &mut dyn Queue) -> Result<()> {
+    queue.push(0, Request::Flush)?;
+    queue.submit_and_wait(&mut Vec::new())
 }
 
 /// The first block of the next request. It overlaps none in flight, whose order would be undefined.
 fn next_block(load: Load, ledger: &mut Ledger, slots: &[Option<Slot>], issued: u64) -> usize {
     let blocks = load.len / BLOCK;
-    let places = load.span.min(ledger.blocks()) / blocks;
+    let places = load.span.min(ledger.blocks()) / blocks / load.stride;
     let mut place = issued;
     loop {
         if blocks == 1 {
             place = ledger.random();
         }
-        let block = usize::try_from(place % places as u64).unwrap_or(0) * blocks;
+        let block = usize::try_from(place % places as u64).unwrap_or(0) * blocks * load.stride;
         if slots.iter().flatten().all(|it| it.block != block) {
             return block;
         }
@@ -187,7 +244,13 @@ fn push(
     for index in 0..load.len / BLOCK {
         queue.stamp(slot, index, ledger.record_write(block + index))?;
     }
-    queue.push(slot, Request::Write { offset })
+    queue.push(
+        slot,
+        Request::Write {
+            offset,
+            len: load.len,
+        },
+    )
 }
 
 /// Returns true until `time` after its first call.

@@ -29,29 +29,26 @@ mod qemu;
 mod replicas;
 mod report;
 mod resync;
+mod sampling;
 mod systems;
 mod twinblk;
 mod vhost;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use cases::{CASES, Client, Server};
-use load::{Load, Run};
+use cases::{CASES, Client, Server, Setting};
 use options::Options;
-use replicas::Storage;
-use report::{Results, Sample, Series};
+use replicas::Medium;
+use report::{Results, Series};
+use sampling::sample;
 use systems::{RESIDENT, System};
 
 /// Size of the volumes in bytes: more than the activity log covers by default.
 const VOLUME_SIZE: u64 = 32 << 30;
-/// How long a load runs before it is measured: caches, branch predictors and the activity log have to settle.
-const WARM_UP: Duration = Duration::from_millis(50);
-/// Requests of the run that tells how many `qemu-img bench` needs for a pass.
-const CALIBRATION_REQUESTS: u64 = 2000;
 
 fn main() -> Result<()> {
     let options = options::read()?;
@@ -60,13 +57,14 @@ fn main() -> Result<()> {
         return Ok(());
     }
     measure::go_first();
-    let name = format!("twinblk-bench-{}", std::process::id());
-    let dir = options.dir.join(name);
-    std::fs::create_dir_all(&dir)?;
-    let results = measure_all(&dir, &options);
+    let results = measure_all(&options);
     // After a failure, the daemons' logs may explain it.
     if results.is_ok() || !options.keep {
-        std::fs::remove_dir_all(&dir)?;
+        for dir in [Medium::Memory, Medium::Disk].map(|it| options.root(it)) {
+            if dir.exists() {
+                std::fs::remove_dir_all(&dir)?;
+            }
+        }
     }
     let text = report::markdown(&results?, &options);
     print!("{text}");
@@ -78,15 +76,13 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn measure_all(dir: &Path, options: &Options) -> Result<Results> {
-    let storage = |name: &str, build: usize, size| Storage {
-        dir: dir.join(format!("{name}-{build}")),
-        size,
-        loops: options.loops,
+fn measure_all(options: &Options) -> Result<Results> {
+    let storage = |name: &str, build: usize, size| {
+        options.storage(Medium::Memory, &format!("{name}-{build}"), size)
     };
     let mut results = Results {
         busy: measure::busy(Duration::from_millis(200)),
-        series: measure_rates(dir, options)?,
+        series: measure_rates(options)?,
         ..Results::default()
     };
     let builds = || options.builds.iter().enumerate();
@@ -112,7 +108,9 @@ fn measure_all(dir: &Path, options: &Options) -> Result<Results> {
     }
     for (build, programs) in builds().filter(|_| options.has_case(idle::CASE)) {
         eprintln!("{} idle resources", idle::RESOURCES);
-        let dir = dir.join(format!("{}-{build}", idle::CASE));
+        let dir = options
+            .root(Medium::Memory)
+            .join(format!("{}-{build}", idle::CASE));
         results.idle_percent.push(idle::measure(&dir, programs)?);
     }
     Ok(results)
@@ -121,7 +119,10 @@ fn measure_all(dir: &Path, options: &Options) -> Result<Results> {
 /// An empty series for each case, route and build that is asked for, in the order of the cases.
 fn plan(options: &Options) -> Vec<Series> {
     let mut all = Vec::new();
-    for case in &CASES {
+    for case in CASES
+        .iter()
+        .filter(|it| options.loops || it.medium != Medium::WriteThrough)
+    {
         for &route in case.routes {
             let builds = match route.0.is_twinblk() {
                 _ if !options.has_cell((case.name, route)) => 0,
@@ -139,21 +140,12 @@ fn plan(options: &Options) -> Vec<Series> {
     all
 }
 
-fn measure_rates(dir: &Path, options: &Options) -> Result<Vec<Series>> {
+fn measure_rates(options: &Options) -> Result<Vec<Series>> {
     let mut all = plan(options);
-    let vhost_user = all.iter().any(|it| it.route.1 == Client::Vhost);
     let mut systems = BTreeMap::new();
-    for (server, build) in BTreeSet::from_iter(all.iter().map(|it| (it.route.0, it.build))) {
-        let storage = Storage {
-            dir: dir.join(format!("{server:?}-{build}")),
-            size: VOLUME_SIZE,
-            loops: options.loops,
-        };
-        let system = start(server, &storage, &options.builds[build], vhost_user);
-        systems.insert(
-            (server, build),
-            system.with_context(|| format!("starting {server:?}"))?,
-        );
+    for key in BTreeSet::from_iter(all.iter().map(Series::system)) {
+        let system = start(key, &all, options).with_context(|| format!("starting {key:?}"))?;
+        systems.insert(key, system);
     }
     let passes = if all.is_empty() { 0 } else { options.passes };
     let mut random = options.seed;
@@ -162,96 +154,50 @@ fn measure_rates(dir: &Path, options: &Options) -> Result<Vec<Series>> {
         for of_case in all.chunk_by_mut(|a, b| a.case.name == b.case.name) {
             for index in shuffled(of_case.len(), &mut random) {
                 let series = &mut of_case[index];
-                let system = systems.get_mut(&(series.route.0, series.build));
+                let system = systems.get_mut(&series.system());
                 let sample = sample(system.context("no such system")?, series, options.time)
-                    .with_context(|| format!("{}: {}", series.route, series.case.title))?;
+                    .with_context(|| format!("{}: {}", series.route, series.case))?;
                 series.samples.push(sample);
             }
         }
     }
+    eprintln!("comparing the disks");
     systems.values().try_for_each(System::check)?;
     Ok(all)
 }
 
-fn start(server: Server, storage: &Storage, programs: &Path, vhost_user: bool) -> Result<System> {
-    let settings = twinblk::Settings {
-        programs,
-        tls: server == Server::Twinblk,
-        vhost_user,
-        resources: 1,
-    };
+/// Starts a system with what its series need.
+fn start(key: (Medium, Server, usize), all: &[Series], options: &Options) -> Result<System> {
+    let (medium, server, build) = key;
+    let own = || all.iter().filter(|it| it.system() == key);
+    let name = format!("{medium:?}-{server:?}-{build}");
+    let [storage, in_memory] =
+        [medium, Medium::Memory].map(|it| options.storage(it, &name, VOLUME_SIZE));
     let mut system = match server {
-        Server::Local => return qemu::local(storage),
-        Server::Mirror => qemu::mirror(storage)?,
-        Server::Twinblk | Server::Plaintext => twinblk::start(storage, settings)?.1.remove(0),
+        Server::Local => return qemu::local(&storage),
+        Server::Mirror => qemu::mirror(&storage)?,
+        Server::Twinblk | Server::Plaintext => {
+            let settings = twinblk::Settings {
+                programs: &options.builds[build],
+                tls: server == Server::Twinblk,
+                vhost_user: own().any(|it| it.route.1 == Client::Vhost),
+            };
+            let mut storages = vec![&storage];
+            storages.extend(
+                own()
+                    .any(|it| it.case.setting == Setting::Neighbour)
+                    .then_some(&in_memory),
+            );
+            let mut systems = twinblk::start(&storages, settings)?.1;
+            let mut system = systems.remove(0);
+            system.neighbour = systems.pop().map(Box::new);
+            system
+        }
     };
     system.fill(RESIDENT)?;
     // Touches the ledger's pages, so that no pass pays for their faults.
     system.ledger.record_holes(RESIDENT);
     Ok(system)
-}
-
-/// Measures the next pass of a series, for at least `time`.
-fn sample(system: &mut System, series: &Series, time: Duration) -> Result<Sample> {
-    let load = series.case.load;
-    if series.route.1 == Client::Qemu {
-        let fastest = series.samples.iter().map(|it| it.rate).reduce(f64::max);
-        return sample_qemu(system, load, time, fastest);
-    }
-    let mut queue = system.connect(series.route.1, load)?;
-    let mut run = |system: &mut System, time| {
-        load::run(&mut *queue, load, &mut system.ledger, load::during(time))
-    };
-    run(system, WARM_UP)?;
-    let sample = with_cpu_time(system, |system| run(system, time))?;
-    if load.span > RESIDENT {
-        system.check_and_release()?;
-    }
-    Ok(sample)
-}
-
-/// QEMU's client takes a number of requests, not a time: a run that was too short gives the number for the next.
-fn sample_qemu(
-    system: &mut System,
-    load: Load,
-    time: Duration,
-    fastest: Option<f64>,
-) -> Result<Sample> {
-    #[expect(clippy::cast_possible_truncation, reason = "an estimate")]
-    let enough = |rate: f64| (1.1 * rate * time.as_secs_f64()) as u64 + 1;
-    let mut requests = fastest.map_or(CALIBRATION_REQUESTS, enough);
-    loop {
-        let sample = with_cpu_time(system, |system| qemu::bench(system, load, requests))?;
-        if requests as f64 >= sample.rate * time.as_secs_f64() {
-            return Ok(sample);
-        }
-        // A run below the clock's resolution has an infinite rate.
-        requests = enough(sample.rate.min(1e7));
-    }
-}
-
-fn with_cpu_time(
-    system: &mut System,
-    run: impl FnOnce(&mut System) -> Result<Run>,
-) -> Result<Sample> {
-    let cpu_times = |system: &System| -> Result<Vec<Duration>> {
-        system
-            .servers
-            .iter()
-            .map(|it| measure::cpu_time(*it))
-            .collect()
-    };
-    let before = cpu_times(system)?;
-    let run = run(system)?;
-    let mut cpu_us = [f64::NAN; 2];
-    for (server, after) in cpu_times(system)?.into_iter().enumerate() {
-        cpu_us[server] = (after - before[server]).as_secs_f64() * 1e6 / run.requests as f64;
-    }
-    Ok(Sample {
-        rate: run.rate(),
-        latency_us: [500, 990].map(|it| run.latency_us(it)),
-        cpu_us,
-    })
 }
 
 /// All numbers below `count`, in a new random order.

@@ -32,9 +32,8 @@ pub(crate) fn measure(storage: &Storage, programs: &Path) -> Result<f64> {
             programs,
             tls: true,
             vhost_user: true,
-            resources,
         };
-        peak_under_load_mib(&mut twinblk::start(&storage, settings)?.1)
+        peak_under_load_mib(&mut twinblk::start(&vec![&storage; resources], settings)?.1)
     };
     Ok((peak(1 + MORE_DISKS)? - peak(1)?) / MORE_DISKS as f64)
 }

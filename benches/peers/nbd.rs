@@ -54,7 +54,7 @@ impl NbdQueue {
     fn send(&mut self) -> Result<()> {
         let slots = self.unsent.drain(..).map(|slot| &self.slots[slot]);
         let mut slices = Vec::from_iter(slots.map(|slot| match slot.request {
-            Request::Write { .. } => IoSlice::new(&slot.bytes),
+            Request::Write { len, .. } => IoSlice::new(&slot.bytes[..REQUEST_LEN + len]),
             _ => IoSlice::new(&slot.bytes[..REQUEST_LEN]),
         }));
         let mut slices = slices.as_mut_slice();
@@ -108,7 +108,7 @@ impl Queue for NbdQueue {
         let bytes = &mut self.slots[slot].bytes;
         let (command, offset, len) = match request {
             Request::Read { offset } => (command::READ, offset, BLOCK),
-            Request::Write { offset } => (command::WRITE, offset, bytes.len() - REQUEST_LEN),
+            Request::Write { offset, len } => (command::WRITE, offset, len),
             Request::Flush => (command::FLUSH, 0, 0),
         };
         bytes[..4].copy_from_slice(&REQUEST_MAGIC.to_be_bytes());

@@ -6,24 +6,25 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::cases::{CASES, Cell, Client, TARGETS};
+use crate::replicas::{Medium, Storage, WRITE_BACK, WRITE_THROUGH};
 use crate::{idle, memory, resync};
 
 const HELP: &str = "\
 cargo xtask bench-peers [OPTIONS]
-  --target NAME   only this line of the targets: read-32 write-32 write-1 flush flush-nbd scattered tls memory
-  --case NAME     only this load, on all systems: read-1 read-32 write-1 flush write-32 scattered large,
-                  or resync, idle or memory. Both options take lists such as write-1,flush
+  --target NAME   only this line of the targets, or `all` of them
+  --case NAME     only this load, on all systems. Both options take lists such as write-1,flush
   --client NAME   only this client: qemu, vhost-user or lean
   --no-peers      only twinblk
   --programs DIR  measure the programs in DIR, and build none
   --against DIR   measure those of another build in the same passes; several times for several
   --passes N      how often everything is measured (5)
   --seconds S     how long each time, at least (1)
-  --dir DIR       where the disks lie (/dev/shm)
-  --files         the files themselves instead of loop devices over them, which need root
+  --dir DIR       where the disks in memory lie (/dev/shm)
+  --disk-dir DIR  a directory on a real disk, with 3 GiB free for each system (/var/tmp)
+  --files         no loop devices, which need root, and so no write-through cases
   --seed N        order within the passes (1)
   --keep          leave the directory with the daemons' logs if it fails
-A run of everything also writes target/reports/benchmarks.md.";
+A run of everything, or of all targets, also writes target/reports/benchmarks.md.";
 
 /// The cases that have daemons of their own.
 const SEPARATE: [&str; 3] = [memory::CASE, resync::CASE, idle::CASE];
@@ -34,6 +35,7 @@ pub(crate) struct Options {
     pub(crate) passes: usize,
     pub(crate) time: Duration,
     pub(crate) dir: PathBuf,
+    pub(crate) disk_dir: PathBuf,
     pub(crate) loops: bool,
     pub(crate) seed: u64,
     pub(crate) keep: bool,
@@ -48,6 +50,30 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// The directory of this run on a medium.
+    pub(crate) fn root(&self, medium: Medium) -> PathBuf {
+        let dir = if medium == Medium::Disk {
+            &self.disk_dir
+        } else {
+            &self.dir
+        };
+        dir.join(format!("twinblk-bench-{}", std::process::id()))
+    }
+
+    /// The storage of the system `name`, for volumes of `size` bytes.
+    pub(crate) fn storage(&self, medium: Medium, name: &str, size: u64) -> Storage {
+        let loops = match medium {
+            Medium::Disk => None,
+            Medium::WriteThrough => Some(WRITE_THROUGH),
+            Medium::Memory => self.loops.then_some(WRITE_BACK),
+        };
+        Storage {
+            dir: self.root(medium).join(name),
+            size,
+            loops,
+        }
+    }
+
     pub(crate) fn has_cell(&self, cell: Cell) -> bool {
         let (case, route) = cell;
         let mut targets = TARGETS.iter().filter(|it| it.cells.contains(&cell));
@@ -90,6 +116,7 @@ pub(crate) fn read() -> Result<Options> {
         passes: 5,
         time: Duration::from_secs(1),
         dir: "/dev/shm".into(),
+        disk_dir: "/var/tmp".into(),
         loops: true,
         seed: 1,
         keep: false,
@@ -101,7 +128,12 @@ pub(crate) fn read() -> Result<Options> {
         peers: true,
     };
     let cases = Vec::from_iter(CASES.iter().map(|it| it.name).chain(SEPARATE));
-    let targets = Vec::from_iter(TARGETS.iter().map(|it| it.name).chain([memory::CASE]));
+    let targets = Vec::from_iter(
+        TARGETS
+            .iter()
+            .map(|it| it.name)
+            .chain([memory::CASE, "all"]),
+    );
     let mut programs = None;
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
@@ -127,13 +159,18 @@ pub(crate) fn read() -> Result<Options> {
             "--passes" => options.passes = value()?.parse::<usize>()?.max(1),
             "--seconds" => options.time = Duration::try_from_secs_f64(value()?.parse()?)?,
             "--dir" => options.dir = value()?.into(),
+            "--disk-dir" => options.disk_dir = value()?.into(),
             "--files" => options.loops = false,
             "--seed" => options.seed = value()?.parse()?,
             "--keep" => options.keep = true,
             "--report" => options.report = Some(value()?.into()),
             "--drbd-sockets" => options.drbd_sockets = Some(value()?.into()),
             "--help" => {
-                println!("{HELP}");
+                println!(
+                    "{HELP}\n\nTargets: {}\nCases: {}",
+                    targets.join(" "),
+                    cases.join(" ")
+                );
                 std::process::exit(0);
             }
             // `cargo bench` adds this.
@@ -147,10 +184,14 @@ pub(crate) fn read() -> Result<Options> {
     }
     let programs = programs.context("--programs is missing; `cargo xtask bench-peers` adds it")?;
     options.builds.insert(0, programs);
+    let has_all_targets = has(&options.targets, "all");
+    if has_all_targets {
+        options.targets = targets.into_iter().map(str::to_owned).collect();
+    }
     if has(&options.targets, memory::CASE) {
         options.cases.push(memory::CASE.to_owned());
     }
-    if !options.names_nothing() || options.client.is_some() || !options.peers {
+    if !(options.names_nothing() || has_all_targets) || options.client.is_some() || !options.peers {
         options.report = None;
     }
     Ok(options)

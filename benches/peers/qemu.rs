@@ -58,7 +58,9 @@ pub(crate) fn local(storage: &Storage) -> Result<System> {
         sockets: None,
         ledger: Ledger::new(usize::try_from(storage.size)? / BLOCK),
         servers: Vec::new(),
-        _processes: Rc::new(()),
+        neighbour: None,
+        _metadata: None,
+        processes: Rc::new(()),
         replicas: Replicas::make(storage, "local", 1)?,
     };
     bench(&mut system, LARGE, (WORKING_SET * BLOCK / LARGE.len) as u64)?;
@@ -108,7 +110,9 @@ pub(crate) fn mirror(storage: &Storage) -> Result<System> {
         }),
         ledger: Ledger::new(usize::try_from(storage.size)? / BLOCK),
         servers: vec![primary, secondary],
-        _processes: Rc::new(children),
+        neighbour: None,
+        _metadata: None,
+        processes: Rc::new(children),
         replicas,
     })
 }
@@ -146,7 +150,7 @@ pub(crate) fn bench(system: &mut System, load: Load, requests: u64) -> Result<Ru
     Ok(Run {
         requests,
         seconds: seconds.with_context(|| format!("qemu-img {line} printed {text}"))?,
-        latencies: None,
+        latencies: Vec::new(),
     })
 }
 

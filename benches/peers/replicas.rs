@@ -7,6 +7,31 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{FallocateFlags, fallocate};
 
+/// The kind of device that holds data and metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Medium {
+    /// Image files on a disk that really flushes.
+    Disk,
+    /// Block devices in memory that report no volatile cache, as a server's disks do.
+    WriteThrough,
+    /// Block devices in memory that take flushes.
+    Memory,
+}
+
+impl Medium {
+    pub(crate) fn title(self) -> &'static str {
+        match self {
+            Self::Disk => "real disk",
+            Self::WriteThrough => "write-through",
+            Self::Memory => "memory",
+        }
+    }
+}
+
+/// The values of `queue/write_cache` in sysfs.
+pub(crate) const WRITE_BACK: &str = "write back";
+pub(crate) const WRITE_THROUGH: &str = "write through";
+
 /// Where a system has its files, and of what kind they are.
 #[derive(Clone, Debug)]
 pub(crate) struct Storage {
@@ -14,9 +39,8 @@ pub(crate) struct Storage {
     pub(crate) dir: PathBuf,
     /// Size of a volume in bytes.
     pub(crate) size: u64,
-    /// Use block devices over the files instead of the files: this measures a disk and not the page cache.
-    /// Needs root.
-    pub(crate) loops: bool,
+    /// The cache mode of block devices over the files, which need root. `None`: the files themselves are used.
+    pub(crate) loops: Option<&'static str>,
 }
 
 /// The files of one volume, one for each side, and what its servers open.
@@ -47,9 +71,10 @@ impl Replicas {
 
     /// Puts loop devices over the files, if `storage` has them.
     pub(crate) fn attach(mut self, storage: &Storage) -> Result<Self> {
-        if storage.loops {
+        if let Some(cache) = storage.loops {
             for (device, file) in self.devices.iter_mut().zip(&self.files) {
                 *device = loop_device(file)?;
+                set_cache(device, cache)?;
             }
         }
         Ok(self)
@@ -71,6 +96,8 @@ impl Drop for Replicas {
     fn drop(&mut self) {
         for (device, file) in self.devices.iter().zip(&self.files) {
             if device != file {
+                // The device's next user would inherit the setting.
+                let _restored = set_cache(device, WRITE_BACK);
                 let _status = Command::new("losetup").arg("-d").arg(device).status();
             }
             let _removed = std::fs::remove_file(file);
@@ -89,4 +116,13 @@ fn loop_device(file: &Path) -> Result<PathBuf> {
         bail!("losetup, which needs root (--files does without): {why}");
     }
     Ok(String::from_utf8(output.stdout)?.trim().into())
+}
+
+fn set_cache(device: &Path, mode: &str) -> Result<()> {
+    let name = device.file_name().context("a device")?;
+    let path = Path::new("/sys/block").join(name).join("queue/write_cache");
+    if std::fs::read_to_string(&path)?.trim() != mode {
+        std::fs::write(&path, mode).with_context(|| path.display().to_string())?;
+    }
+    Ok(())
 }

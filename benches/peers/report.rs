@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
-use crate::cases::{Case, Cell, ROUTES, Route, TARGETS};
+use crate::cases::{Bound, Case, Cell, ROUTES, Route, Server, Setting, TARGETS};
 use crate::options::Options;
+use crate::replicas::Medium;
 use crate::resync::{self, Round};
 use crate::{idle, memory};
 
@@ -32,6 +33,29 @@ pub(crate) struct Series {
 }
 
 impl Series {
+    /// The system on which it is measured.
+    pub(crate) fn system(&self) -> (Medium, Server, usize) {
+        (self.case.medium, self.route.0, self.build)
+    }
+
+    /// The rate, or for a paced load the inverse of the latency that counts.
+    fn speed(&self, sample: &Sample) -> f64 {
+        match self.case.setting {
+            Setting::Busy => sample.rate,
+            Setting::WarmLog | Setting::ColdLog => 1e6 / sample.latency_us[0],
+            Setting::Alone | Setting::Neighbour => 1e6 / sample.latency_us[1],
+        }
+    }
+
+    /// The median of the figure that counts, with its unit.
+    fn figure(&self) -> String {
+        let speed = self.quartiles(|it| self.speed(it)).median;
+        match self.case.setting {
+            Setting::Busy => format!("{}/s", grouped(speed)),
+            _ => format!("{} µs", grouped(1e6 / speed)),
+        }
+    }
+
     fn cell(&self) -> Cell {
         (self.case.name, self.route)
     }
@@ -40,10 +64,10 @@ impl Series {
         Quartiles::of(self.samples.iter().map(figure))
     }
 
-    /// The ratios of the rates within each pass.
+    /// The ratios of the speeds within each pass.
     fn over(&self, other: &Self) -> Quartiles {
         let passes = self.samples.iter().zip(&other.samples);
-        Quartiles::of(passes.map(|(ours, theirs)| ours.rate / theirs.rate))
+        Quartiles::of(passes.map(|(ours, theirs)| self.speed(ours) / other.speed(theirs)))
     }
 }
 
@@ -145,8 +169,8 @@ pub(crate) fn markdown(results: &Results, options: &Options) -> String {
     };
     format!(
         "# Benchmarks\n{}{}{}{}\n## Conditions\n\n{}. Client and both replicas share the machine. Sparse volumes of \
-         32 GiB on {disks} in {}; loads stay within 128 MiB unless they say otherwise; scattered writes hit \
-         holes, and metadata are files in the same directory. {} passes of at least {} s, each \
+         32 GiB: image files in {} (real disk), or {disks} in {}. Metadata are on the same kind of device. Loads stay \
+         within 128 MiB unless they say otherwise; scattered writes at depth 32 hit holes. {} passes of at least {} s, each \
          in a new order. Afterwards every disk was compared with what was written. Other programs used {:.0} % of the \
          machine.{warning}\n",
         targets(results, &builds),
@@ -154,6 +178,7 @@ pub(crate) fn markdown(results: &Results, options: &Options) -> String {
         background(results, &builds),
         details(results, &builds),
         machine(),
+        options.disk_dir.display(),
         options.dir.display(),
         options.passes,
         options.time.as_secs_f64(),
@@ -171,23 +196,41 @@ fn targets(results: &Results, builds: &[String]) -> String {
         let Some(ratios) = (0..builds.len()).map(of_build).collect::<Option<Vec<_>>>() else {
             continue;
         };
-        let is_met = ratios[0].median >= target.least;
-        let mut row = vec![target.title.to_owned()];
+        let [Some(first), Some(second)] = target.cells.map(|cell| results.find(cell, 0)) else {
+            continue;
+        };
+        let mut figures = [first.figure(), second.figure()];
+        let median = ratios[0].median;
+        let bound = match target.bound {
+            Bound::AtLeast(least) => format!("{least}: {}", verdict(median >= least)),
+            Bound::AtMost(most) => {
+                // A ratio of latencies is the inverse of that of the speeds.
+                figures.reverse();
+                format!("at most {most}: {}", verdict(median <= most))
+            }
+            Bound::Open => String::new(),
+        };
+        let mut row = vec![
+            first.case.to_string(),
+            target.title.to_owned(),
+            figures.join(", "),
+        ];
         row.extend(ratios.iter().map(|it| it.show(ratio)));
-        row.push(format!("{}: {}", target.least, verdict(is_met)));
+        row.push(bound);
         rows.push(row);
     }
     if let Some(&ours) = results.memory_mib.first() {
         let most = memory::TARGET_MIB;
         let mut row =
-            vec!["daemon memory for each vhost-user disk, beyond the guest's own".to_owned()];
+            Vec::from(["a busy vhost-user disk", "the daemon's memory", ""].map(str::to_owned));
         row.extend(results.memory_mib.iter().map(|it| format!("{it:.1} MiB")));
         row.push(format!("{most} MiB: {}", verdict(ours <= most)));
         rows.push(row);
     }
-    let head = [&["figure".to_owned()], builds, &["target".to_owned()]].concat();
+    let labels = ["load", "comparison", "medians"].map(str::to_owned);
+    let head = [&labels[..], builds, &["target".to_owned()]].concat();
     let note = "Ratios within each pass: the median, and the quartiles in brackets.";
-    section("Targets", note, &head, 1, &rows)
+    section("Targets", note, &head, 2, &rows)
 }
 
 fn rates(results: &Results) -> String {
@@ -196,17 +239,17 @@ fn rates(results: &Results) -> String {
     let row = |of_case: &[Series]| {
         let case = of_case[0].case;
         let rate = |route: &Route| match results.find((case.name, *route), 0) {
-            Some(series) => grouped(series.quartiles(|it| it.rate).median),
+            Some(series) => series.figure(),
             None => String::new(),
         };
         Vec::from_iter(
-            [case.title.to_owned()]
+            [case.to_string()]
                 .into_iter()
                 .chain(routes.iter().map(rate)),
         )
     };
     let cases = results.series.chunk_by(|a, b| a.case.name == b.case.name);
-    let mut head = vec!["requests per second".to_owned()];
+    let mut head = vec!["load".to_owned()];
     head.extend(routes.iter().map(Route::to_string));
     let note = "Medians. twinblk has its default settings, so its nodes speak TLS. The mirror is QEMU's, in \
         write-blocking mode, without TLS.";

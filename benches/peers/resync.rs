@@ -65,9 +65,8 @@ impl Pair {
             programs,
             tls: true,
             vhost_user: false,
-            resources: 1,
         };
-        let (cluster, mut systems) = twinblk::start(storage, settings)?;
+        let (cluster, mut systems) = twinblk::start(&[storage], settings)?;
         let mut system = systems.remove(0);
         system.fill(system.ledger.blocks())?;
         Ok(Self {
@@ -83,7 +82,7 @@ impl Pair {
         let alone = self.end_resync()?;
         // Zeroed first: after a second without writes the guest would have to fill the activity log again.
         self.zero_second_disk()?;
-        self.write(load::during(crate::WARM_UP))?;
+        self.write(load::during(crate::sampling::WARM_UP))?;
         let before = self.write(load::during(BEFORE))?;
         self.begin_resync()?;
         let (during, beside) = self.write_during_resync()?;

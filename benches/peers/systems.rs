@@ -42,9 +42,12 @@ pub(crate) struct System {
     /// Process ids of the servers on the write path: the primary, then the secondary.
     pub(crate) servers: Vec<u32>,
     /// Ends the processes when it is dropped.
-    pub(crate) _processes: Rc<dyn Any>,
+    pub(crate) processes: Rc<dyn Any>,
+    /// Another resource of the same daemons, on other devices.
+    pub(crate) neighbour: Option<Box<System>>,
     /// Dropped last, since the processes hold the devices.
     pub(crate) replicas: Replicas,
+    pub(crate) _metadata: Option<Replicas>,
 }
 
 impl System {
@@ -61,6 +64,7 @@ impl System {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
+        self.neighbour.iter().try_for_each(|it| it.check())?;
         self.ledger.check(&self.replicas.files, 0)
     }
 

@@ -5,12 +5,15 @@ use std::rc::Rc;
 
 use anyhow::Result;
 use serde_json::json;
-use testkit::cluster::{self, A, ARBITRATOR, B, Cluster, NAMES, resource_table};
+use testkit::cluster::{self, A, ARBITRATOR, B, Cluster, resource_table};
 
 use crate::ledger::Ledger;
 use crate::load::BLOCK;
 use crate::replicas::{Replicas, Storage};
 use crate::systems::{Sockets, System, wait_until};
+
+/// Bytes of each metadata device.
+const METADATA_SIZE: u64 = 64 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings<'a> {
@@ -18,7 +21,6 @@ pub(crate) struct Settings<'a> {
     pub(crate) tls: bool,
     /// Set only where it is needed: older builds do not know the key.
     pub(crate) vhost_user: bool,
-    pub(crate) resources: usize,
 }
 
 /// The name of resource `nr`.
@@ -26,11 +28,12 @@ pub(crate) fn resource(nr: usize) -> String {
     format!("vol-{nr}")
 }
 
-/// Returns the cluster, and a system for each resource, in sync and served by the first node.
+/// Returns the cluster, and a system for each of `storages`, in sync and served by the first node.
 pub(crate) fn start(
-    storage: &Storage,
+    storages: &[&Storage],
     settings: Settings<'_>,
 ) -> Result<(Rc<Cluster>, Vec<System>)> {
+    let storage = storages[0];
     std::fs::create_dir_all(&storage.dir)?;
     let mut cluster = Cluster::prepare(&cluster::Setup {
         programs: settings.programs.into(),
@@ -46,22 +49,24 @@ pub(crate) fn start(
     if settings.tls {
         cluster.make_keys()?;
     }
-    let names = Vec::from_iter((0..settings.resources).map(resource));
-    let create = |name: &String| create(&cluster, name, storage, settings);
-    let replicas = names.iter().map(create).collect::<Result<Vec<_>>>()?;
+    let names = Vec::from_iter((0..storages.len()).map(resource));
+    let create = |(name, storage): (&String, &&Storage)| create(&cluster, name, storage, settings);
+    let replicas = names
+        .iter()
+        .zip(storages)
+        .map(create)
+        .collect::<Result<Vec<_>>>()?;
     for node in [ARBITRATOR, A, B] {
         cluster.start(node)?;
     }
     for node in [A, B] {
         let status = || cluster.ask_json(node, &json!({ "verb": "status" }));
         wait_until("the daemon answers", || status().is_some())?;
-        cluster.run(node, &["up", "all"])?;
     }
-    cluster.run(A, &["primary", "all"])?;
-    cluster.run(A, &["wait-sync", "all", "--timeout", "60s"])?;
+    serve(&cluster)?;
     let cluster = Rc::new(cluster);
     let blocks = usize::try_from(storage.size)? / BLOCK;
-    let system = |(name, replicas): (String, Replicas)| System {
+    let system = |(name, [replicas, metadata]): (String, [Replicas; 2])| System {
         sockets: Some(Sockets {
             nbd: cluster.export_socket(A, &name),
             vhost: cluster.run_dir(A).join(format!("vhost/{name}.sock")),
@@ -69,11 +74,34 @@ pub(crate) fn start(
         }),
         ledger: Ledger::new(blocks),
         servers: Vec::from_iter([A, B].into_iter().filter_map(|it| cluster.process_id(it))),
-        _processes: cluster.clone(),
+        neighbour: None,
+        processes: cluster.clone(),
         replicas,
+        _metadata: Some(metadata),
     };
     let systems = names.into_iter().zip(replicas).map(system).collect();
     Ok((cluster, systems))
+}
+
+fn serve(cluster: &Cluster) -> Result<()> {
+    for node in [A, B] {
+        cluster.run(node, &["up", "all"])?;
+    }
+    cluster.run(A, &["primary", "all"])?;
+    cluster.run(A, &["wait-sync", "all", "--timeout", "60s"])?;
+    Ok(())
+}
+
+/// Empties the activity logs of a system that has any, by a clean stop.
+pub(crate) fn empty_logs(system: &System) -> Result<()> {
+    let Some(cluster) = system.processes.downcast_ref::<Cluster>() else {
+        return Ok(());
+    };
+    cluster.run(A, &["secondary", "all"])?;
+    for node in [A, B] {
+        cluster.run(node, &["down", "all"])?;
+    }
+    serve(cluster)
 }
 
 /// Makes the disks, the configuration and the metadata of a resource.
@@ -82,9 +110,14 @@ fn create(
     name: &str,
     storage: &Storage,
     settings: Settings<'_>,
-) -> Result<Replicas> {
+) -> Result<[Replicas; 2]> {
     let replicas = Replicas::files(storage, name, 2)?;
-    let metas = [A, B].map(|node| storage.dir.join(format!("{name}-{}.md", NAMES[node])));
+    let small = Storage {
+        size: storage.size.min(METADATA_SIZE),
+        ..storage.clone()
+    };
+    let metadata = Replicas::make(&small, &format!("{name}-meta"), 2)?;
+    let metas = [A, B].map(|node| metadata.devices[node].clone());
     let lines = match settings.vhost_user {
         true => "vhost-user = true\n",
         false => "",
@@ -102,5 +135,5 @@ fn create(
     }
     let replicas = replicas.attach(storage)?;
     configure(&replicas.devices)?;
-    Ok(replicas)
+    Ok([replicas, metadata])
 }

@@ -92,7 +92,7 @@ impl Queue for VhostQueue {
         self.has_unsent = true;
         Ok(match request {
             Request::Read { offset } => self.ring.read(offset, buffer, slot),
-            Request::Write { offset } => self.ring.write(offset, buffer, slot),
+            Request::Write { offset, len } => self.ring.write(offset, &buffer[..len], slot),
             Request::Flush => self.ring.flush(slot),
         }?)
     }

@@ -1,0 +1,136 @@
+//! One measurement: it brings a system into the setting of a case, and runs the load.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+
+use crate::cases::{Case, Client, LARGE, Setting};
+use crate::load::{self, Load, Run};
+use crate::replicas::Medium;
+use crate::report::{Sample, Series};
+use crate::systems::{RESIDENT, System};
+use crate::{measure, qemu, twinblk};
+
+/// The idle time of [`Setting::WarmLog`].
+const IDLE_TIME: Duration = Duration::from_secs(2);
+/// How long a load runs before it is measured: caches, branch predictors and the activity log have to settle.
+pub(crate) const WARM_UP: Duration = Duration::from_millis(50);
+/// Requests of the run that tells how many `qemu-img bench` needs for a pass.
+const CALIBRATION_REQUESTS: u64 = 2000;
+
+/// Measures the next pass of a series, for at least `time`.
+pub(crate) fn sample(system: &mut System, series: &Series, time: Duration) -> Result<Sample> {
+    let Case {
+        load,
+        setting,
+        medium,
+        ..
+    } = *series.case;
+    let client = series.route.1;
+    if client == Client::Qemu {
+        let fastest = series.samples.iter().map(|it| it.rate).reduce(f64::max);
+        return sample_qemu(system, load, time, fastest);
+    }
+    if setting == Setting::WarmLog || setting == Setting::ColdLog && series.samples.is_empty() {
+        load::visit_places(
+            &mut *system.connect(client, load)?,
+            load,
+            &mut system.ledger,
+        )?;
+    }
+    // Few requests need more time for their percentiles.
+    let time = if load.pause.is_zero() { time } else { 2 * time };
+    let measure = |system: &mut System, warm_up| {
+        let mut queue = system.connect(client, load)?;
+        let mut run = |system: &mut System, time| {
+            load::run(&mut *queue, load, &mut system.ledger, load::during(time))
+        };
+        run(system, warm_up)?;
+        with_cpu_time(system, |system| run(system, time))
+    };
+    let sample = match setting {
+        Setting::Busy | Setting::Alone => measure(system, WARM_UP),
+        Setting::WarmLog => {
+            std::thread::sleep(IDLE_TIME);
+            measure(system, Duration::ZERO)
+        }
+        Setting::ColdLog => {
+            twinblk::empty_logs(system)?;
+            measure(system, Duration::ZERO)
+        }
+        Setting::Neighbour => beside_stream(system, |system| measure(system, WARM_UP)),
+    }?;
+    if load.span > RESIDENT && medium != Medium::Disk {
+        system.check_and_release()?;
+    }
+    Ok(sample)
+}
+
+/// Measures while the system's neighbour writes as fast as it can.
+fn beside_stream(
+    system: &mut System,
+    measure: impl FnOnce(&mut System) -> Result<Sample>,
+) -> Result<Sample> {
+    let mut neighbour = system.neighbour.take().context("no neighbour")?;
+    let sockets = neighbour.sockets.as_ref().context("no server")?;
+    let (ledger, goes_on) = (&mut neighbour.ledger, AtomicBool::new(true));
+    let sample = std::thread::scope(|scope| {
+        let stream = scope.spawn(|| {
+            let mut queue = sockets.connect(Client::Lean, LARGE)?;
+            load::run(&mut *queue, LARGE, ledger, |_| {
+                goes_on.load(Ordering::Relaxed)
+            })
+        });
+        let sample = measure(system);
+        goes_on.store(false, Ordering::Relaxed);
+        stream.join().map_err(|_| anyhow!("a client panicked"))??;
+        sample
+    });
+    system.neighbour = Some(neighbour);
+    sample
+}
+
+/// QEMU's client takes a number of requests, not a time: a run that was too short gives the number for the next.
+fn sample_qemu(
+    system: &mut System,
+    load: Load,
+    time: Duration,
+    fastest: Option<f64>,
+) -> Result<Sample> {
+    #[expect(clippy::cast_possible_truncation, reason = "an estimate")]
+    let enough = |rate: f64| (1.1 * rate * time.as_secs_f64()) as u64 + 1;
+    let mut requests = fastest.map_or(CALIBRATION_REQUESTS, enough);
+    loop {
+        let sample = with_cpu_time(system, |system| qemu::bench(system, load, requests))?;
+        if requests as f64 >= sample.rate * time.as_secs_f64() {
+            return Ok(sample);
+        }
+        // A run below the clock's resolution has an infinite rate.
+        requests = enough(sample.rate.min(1e7));
+    }
+}
+
+fn with_cpu_time(
+    system: &mut System,
+    run: impl FnOnce(&mut System) -> Result<Run>,
+) -> Result<Sample> {
+    let cpu_times = |system: &System| -> Result<Vec<Duration>> {
+        system
+            .servers
+            .iter()
+            .map(|it| measure::cpu_time(*it))
+            .collect()
+    };
+    let before = cpu_times(system)?;
+    let run = run(system)?;
+    let mut cpu_us = [f64::NAN; 2];
+    for (server, after) in cpu_times(system)?.into_iter().enumerate() {
+        cpu_us[server] = (after - before[server]).as_secs_f64() * 1e6 / run.requests as f64;
+    }
+    Ok(Sample {
+        rate: run.rate(),
+        latency_us: [500, 990].map(|it| run.latency_us(it)),
+        cpu_us,
+    })
+}
