@@ -128,7 +128,8 @@ const VERBS: &[Verb] = &[
     Verb {
         name: "bench-peers",
         synopsis: "[--target NAMES] [--case NAMES] [--client NAME] [--no-peers] [--programs DIR] [--against DIR] \
-            [--passes N] [--seconds N] [--dir DIR] [--files] [--seed S] [--keep] [--drbd-sockets DIR] [-- WORD...]",
+            [--passes N] [--seconds N] [--dir DIR] [--disk-dir DIR] [--files] [--seed S] [--keep] \
+            [--drbd-sockets DIR] [-- WORD...]",
         summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports: --target NAME, --against DIR",
         run: plan::bench_peers,
     },
@@ -158,8 +159,8 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "lvm",
-        synopsis: "[snapshots|routes|backup] [--release]",
-        summary: "the real programs on real logical volumes, in an emulated machine: snapshots, routes, backup, --release",
+        synopsis: "[snapshots|routes|backup|speed] [--release]",
+        summary: "the real programs on real logical volumes, in an emulated machine: snapshots, routes, backup, speed, --release",
         run: lvm::lvm,
     },
     Verb {

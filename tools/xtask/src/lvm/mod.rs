@@ -68,6 +68,19 @@ const BACKUP_EXTRAS: Extras = Extras {
     udev_rules: &[],
 };
 
+/// The same machine with two processors, which measures thin volumes against thick ones.
+const SPEED: Machine = Machine {
+    name: "lvm-speed",
+    story: include_str!("speed.sh"),
+    hardware: "-smp 2 -no-reboot",
+    ..LVM
+};
+const SPEED_EXTRAS: Extras = Extras {
+    packages: &["fio"],
+    programs: &["fio"],
+    udev_rules: &[],
+};
+
 /// Boots the machine and runs a story; returns whether it succeeded.
 pub(crate) fn lvm(arguments: &[String]) -> Outcome {
     match arguments {
@@ -76,6 +89,7 @@ pub(crate) fn lvm(arguments: &[String]) -> Outcome {
         [story, rest @ ..] if story == "backup" => {
             machine::play_with(&BACKUP, &BACKUP_EXTRAS, rest)
         }
+        [story, rest @ ..] if story == "speed" => machine::play_with(&SPEED, &SPEED_EXTRAS, rest),
         _ => machine::play(&LVM, arguments),
     }
 }
