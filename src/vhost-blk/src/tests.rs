@@ -269,6 +269,34 @@ fn a_request_without_memory_stays_in_its_ring() {
 }
 
 #[test]
+fn a_polled_queue_needs_no_kicks_and_misses_no_request_when_polling_ends() {
+    for features in [FEATURES, FEATURES & !EVENT_IDX] {
+        let mut rig = Rig::running(Driver::default(), features);
+        let spare = Device::new(UnixStream::pair().unwrap().0.into(), "").unwrap();
+        rig.device.replace(rig.device.replace(spare).polled());
+        assert_eq!(rig.take(), Taken::Nothing);
+        (0..4).for_each(|slot| rig.driver.prepare(0, slot, Command::Flush));
+        assert!(rig.driver.offer(0, 0));
+        for (head, look) in [3, 6]
+            .into_iter()
+            .zip([Device::poll_rings, Device::enable_kicks])
+        {
+            rig.request();
+            assert_eq!(rig.take(), Taken::Nothing);
+            assert!(!rig.device.borrow_mut().poll_rings());
+            assert!(!rig.driver.offer(0, head), "no kick");
+            assert!(look(&mut rig.device.borrow_mut()));
+        }
+        rig.request();
+        assert_eq!(rig.take(), Taken::Nothing);
+        assert!(!rig.device.borrow_mut().enable_kicks());
+        assert!(!rig.device.borrow().is_polled());
+        assert!(rig.driver.offer(0, 9));
+        rig.request();
+    }
+}
+
+#[test]
 fn kicks_and_interrupts_are_suppressed_with_flags_and_with_indices() {
     for features in [FEATURES, FEATURES & !EVENT_IDX] {
         let mut rig = Rig::running(Driver::default(), features);

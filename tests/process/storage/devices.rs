@@ -91,6 +91,62 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
     }
 }
 
+/// While this exists, the device with this directory in sysfs has no volatile cache.
+struct WriteThrough(PathBuf);
+
+impl WriteThrough {
+    fn begin(sysfs: &Path) -> std::io::Result<Self> {
+        let mode = sysfs.join("queue/write_cache");
+        fs::write(&mode, "write through").map(|()| Self(mode))
+    }
+}
+
+impl Drop for WriteThrough {
+    fn drop(&mut self) {
+        fs::write(&self.0, "write back").ok();
+    }
+}
+
+/// The daemons still take the disks for write-through, and answer flushes without I/O. Loop devices have no FUA, so
+/// the kernel's count of flushes shows whether the writes are durable all the same.
+#[test]
+fn commits_stay_durable_when_a_cache_appears_under_a_running_volume() {
+    require!(am_root() && have(&["losetup"]));
+    let mut loops = Loops::default();
+    let mut cluster = Cluster::new(&Setup::default());
+    let devices = [A, B].map(|node| {
+        let backing = cluster.disk(node).with_extension("backing");
+        fs::rename(cluster.disk(node), &backing).unwrap();
+        let device = loops.attach(&backing, "512");
+        symlink(&device, cluster.disk(node)).unwrap();
+        Path::new("/sys/block").join(device.file_name().unwrap())
+    });
+    let uncached = devices.each_ref().map(|it| WriteThrough::begin(it));
+    if uncached.iter().any(Result::is_err) {
+        skip("sysfs is read-only");
+        return;
+    }
+    cluster.bring_up();
+    let flushes = |node: usize| -> u64 {
+        let stat = fs::read_to_string(devices[node].join("stat")).unwrap();
+        stat.split_whitespace().nth(15).unwrap().parse().unwrap()
+    };
+    let mut nbd = cluster.attach(A);
+    let mut commit_flushes = |offset, len| {
+        let before = [A, B].map(flushes);
+        nbd.write(offset, &vec![7; len]).unwrap();
+        nbd.flush().unwrap();
+        [A, B].map(|node| flushes(node) > before[node])
+    };
+    for _ in 0..8 {
+        assert_eq!(commit_flushes(0, 4096), [false; 2]);
+    }
+    drop(uncached);
+    for (offset, len) in [(0, 4096), (513, 100), (3 << 20, 2 << 20), (8192, 4096)] {
+        assert_eq!(commit_flushes(offset, len), [true; 2], "{len} at {offset}");
+    }
+}
+
 /// Story: a resource is taken down on one node, its disk is mounted there to repair the guest's filesystem, and the
 /// resource is taken up again. No mark covers what was written meanwhile.
 #[test]

@@ -359,6 +359,29 @@ fn a_flush_that_fails_on_one_device_does_not_wait_for_the_others() {
     assert_eq!(queue.in_flight(), 0);
 }
 
+#[test]
+fn every_piece_of_a_durable_write_is_durable() {
+    let scratch = Scratch::on_disk();
+    let disks = ["first", "last"].map(|name| Disk::open(&scratch.file(name, 4096)).unwrap());
+    let row = VolumeRow::new(&[0, 1].map(|nr| (VolumeId(nr), BlockCount(1)))).unwrap();
+    let mut queue = DiskQueue::new(row, disks.into(), BufferPool::new(), Token(0));
+    assert!(!queue.is_write_through(), "files never are");
+    let mut backend = Portable::new().unwrap();
+    let (range, payload) = (blocks(0, 2), vec![1; 8192].into());
+    queue.begin_with(
+        &mut backend,
+        OpId(5),
+        DiskCommand::Write { range, payload },
+        true,
+    );
+    let mut done = Vec::new();
+    while backend.in_flight() > 0 {
+        backend.turn(Wait::at_most(PATIENCE), &mut done).unwrap();
+    }
+    let is_durable = |it: &Completion| matches!(it.op, Op::Write { durable: true, .. });
+    assert_eq!(Vec::from_iter(done.iter().map(is_durable)), [true; 2]);
+}
+
 /// A backend whose disks refuse to unmap, as a logical volume does while it has a snapshot.
 struct Refusing {
     inner: Portable,
