@@ -41,12 +41,25 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let provider = ring::default_provider();
     // The same suites, so the other node may use either library.
     #[cfg(feature = "aws-lc")]
-    let provider = CryptoProvider {
-        cipher_suites: rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES.to_vec(),
-        ..provider
-    };
+    if is_aws_lc_faster() {
+        return Arc::new(CryptoProvider {
+            cipher_suites: rustls::crypto::aws_lc_rs::DEFAULT_CIPHER_SUITES.to_vec(),
+            ..provider
+        });
+    }
     provider.into()
 });
+
+/// AWS-LC uses vector AES only together with AVX-512. ring uses it with AVX2, which is all that AMD's Zen 3 and Intel's
+/// recent desktop processors have.
+#[cfg(feature = "aws-lc")]
+fn is_aws_lc_faster() -> bool {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("vaes") {
+        return is_x86_feature_detected!("avx512f");
+    }
+    true
+}
 
 /// The keys of a node for connections with the other nodes. The settings of rustls are made for each connection:
 /// those are rare, and an arbitrator would keep the settings of hundreds of clusters.
