@@ -84,7 +84,7 @@ impl Ledger {
         let mut next = first;
         while let Some(extent) = next_extent(file, next)? {
             next = extent.end;
-            let [offset, len] = [extent.start, extent.len()].map(|it| (it * BLOCK).try_into());
+            let [offset, len] = [extent.start, extent.len()].map(|it| i64::try_from(it * BLOCK));
             posix_fadvise(file, offset?, len?, PosixFadviseAdvice::POSIX_FADV_WILLNEED)?;
         }
         let mut buffer = vec![0; READ_BLOCKS * BLOCK];
