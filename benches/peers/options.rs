@@ -20,7 +20,7 @@ cargo xtask bench-peers [OPTIONS]
   --passes N      how often everything is measured (5)
   --seconds S     how long each time, at least (1)
   --dir DIR       where the disks in memory lie (/dev/shm)
-  --disk-dir DIR  a directory on a real disk, with 3 GiB free for each system (/var/tmp)
+  --disk-dir DIR  a directory on a real disk, with 4 GiB free for each system (/var/tmp)
   --files         no loop devices, which need root, and so no write-through cases
   --seed N        order within the passes (1)
   --keep          leave the directory with the daemons' logs if it fails

@@ -39,8 +39,13 @@ pub(crate) fn sample(system: &mut System, series: &Series, time: Duration) -> Re
             &mut system.ledger,
         )?;
     }
-    // Few requests need more time for their percentiles.
-    let time = if load.pause.is_zero() { time } else { 2 * time };
+    let time = match medium {
+        // Few requests need more time for their percentiles.
+        _ if !load.pause.is_zero() => 2 * time,
+        // A stream must last long enough to include twinblk's own flushes.
+        Medium::Disk if load.depth > 1 => 4 * time,
+        _ => time,
+    };
     let measure = |system: &mut System, warm_up| {
         let mut queue = system.connect(client, load)?;
         let mut run = |system: &mut System, time| {
