@@ -95,9 +95,10 @@ fn block_devices_of_any_sector_sizes_fail_over_with_any_alignment() {
 struct WriteThrough(PathBuf);
 
 impl WriteThrough {
-    fn begin(sysfs: &Path) -> std::io::Result<Self> {
+    fn begin(sysfs: &Path) -> Self {
         let mode = sysfs.join("queue/write_cache");
-        fs::write(&mode, "write through").map(|()| Self(mode))
+        fs::write(&mode, "write through").unwrap();
+        Self(mode)
     }
 }
 
@@ -112,6 +113,20 @@ impl Drop for WriteThrough {
 #[test]
 fn commits_stay_durable_when_a_cache_appears_under_a_running_volume() {
     require!(am_root() && have(&["losetup"]));
+    let is_writable = fs::File::options()
+        .write(true)
+        .open("/sys/class/misc/loop-control/uevent")
+        .is_ok();
+    require!(is_writable || skip("sysfs is read-only"));
+    // A daemon may notice the cache in the middle of an attempt.
+    assert!(
+        (0..10).any(|_| commit_under_a_new_cache()),
+        "writes are never durable by themselves"
+    );
+}
+
+/// Asserts that commits are durable. Returns whether plain writes still were, afterwards.
+fn commit_under_a_new_cache() -> bool {
     let mut loops = Loops::default();
     let mut cluster = Cluster::new(&Setup::default());
     let devices = [A, B].map(|node| {
@@ -122,10 +137,6 @@ fn commits_stay_durable_when_a_cache_appears_under_a_running_volume() {
         Path::new("/sys/block").join(device.file_name().unwrap())
     });
     let uncached = devices.each_ref().map(|it| WriteThrough::begin(it));
-    if uncached.iter().any(Result::is_err) {
-        skip("sysfs is read-only");
-        return;
-    }
     cluster.bring_up();
     let flushes = |node: usize| -> u64 {
         let stat = fs::read_to_string(devices[node].join("stat")).unwrap();
@@ -145,6 +156,12 @@ fn commits_stay_durable_when_a_cache_appears_under_a_running_volume() {
     for (offset, len) in [(0, 4096), (513, 100), (3 << 20, 2 << 20), (8192, 4096)] {
         assert_eq!(commit_flushes(offset, len), [true; 2], "{len} at {offset}");
     }
+    // More writes than a predicted flush could cover.
+    (0..12).all(|_| {
+        let before = [A, B].map(flushes);
+        nbd.write(0, &[8; 4096]).unwrap();
+        flushes(A) > before[A] && flushes(B) > before[B]
+    })
 }
 
 /// Story: a resource is taken down on one node, its disk is mounted there to repair the guest's filesystem, and the

@@ -34,6 +34,8 @@ use survey::{AGAIN_AFTER, Surveyor};
 
 /// How often block devices are checked for a cache, and for trims if those have freed nothing.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while they have no cache. On one that has appeared, a durable write may consume the error of a flush.
+const PROBE_INTERVAL_WRITE_THROUGH: Duration = Duration::from_secs(5);
 
 /// The devices of all resources of a shard.
 pub(super) struct Disks {
@@ -440,9 +442,13 @@ impl Disks {
             return;
         };
         if queue.block_devices().next().is_some() {
-            // Rounded up, so that all resources share one wake-up a minute.
+            let interval = match queue.is_write_through() {
+                true => PROBE_INTERVAL_WRITE_THROUGH,
+                false => PROBE_INTERVAL,
+            };
+            // Rounded up, so that all resources share one wake-up.
             let next = io.now().plus(Duration::from_nanos(1));
-            io.set_timer(next.rounded_up(PROBE_INTERVAL), Timer::Probe(key));
+            io.set_timer(next.rounded_up(interval), Timer::Probe(key));
         }
         if let Some(resource) = resources.get_mut(key) {
             resource.set_write_through(queue.is_write_through());
