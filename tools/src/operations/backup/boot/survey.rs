@@ -145,7 +145,9 @@ impl<'a> Survey<'a> {
     fn check_existing(&mut self) -> Result<()> {
         let (arguments, record) = (self.instance.arguments, &self.record);
         let (number, time) = (record.number, || record.time.clone());
-        let is_own = |it: &Manifest| it.time == record.time && digests_of(it) == record.digests;
+        let is_own = |it: &Manifest| {
+            it.number == number && it.time == record.time && digests_of(it) == record.digests
+        };
         self.refuse_if(
             arguments.network.is_some() && network_of(arguments) != record.network,
             Refusal::OtherNetwork,
