@@ -182,7 +182,6 @@ impl BackupTable {
     /// When and how `resource` is backed up; `None`: never.
     #[cfg(feature = "daemon")]
     pub(crate) fn plan(self, resource: &str) -> Option<(Schedule, replicator::admin::BackupPlan)> {
-        const VERIFY_EVERY_DEFAULT: Duration = Duration::from_secs(7 * 24 * 3600);
         let (schedule, directory) = (self.schedule??, self.directory?);
         let mut plan = replicator::admin::BackupPlan::default();
         resource.clone_into(&mut plan.resource);
@@ -196,8 +195,11 @@ impl BackupTable {
         ] = self
             .keep
             .map(|it| std::num::NonZeroUsize::new(usize::try_from(it?).ok()?));
-        plan.verify_every =
-            Some(self.verify_every.unwrap_or(VERIFY_EVERY_DEFAULT)).filter(|it| !it.is_zero());
+        plan.verify_every = Some(
+            self.verify_every
+                .unwrap_or(replicator::admin::BackupPlan::VERIFY_EVERY),
+        )
+        .filter(|it| !it.is_zero());
         plan.bytes_per_second_max = self
             .bytes_per_second_max
             .and_then(std::num::NonZeroU64::new);

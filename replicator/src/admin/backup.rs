@@ -76,6 +76,9 @@ pub struct BackupPlan {
 }
 
 impl BackupPlan {
+    /// How often earlier backups are verified by default.
+    pub const VERIFY_EVERY: Duration = Duration::from_secs(7 * 24 * 3600);
+
     /// The arguments of `twinadm` that make such a backup now.
     #[must_use]
     pub fn words(&self) -> Vec<String> {

@@ -608,6 +608,24 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         );
     }
 
+    // So does a plain backup, once the chain is a week old.
+    copy(&pair.dir, &dir);
+    overwrite(&base, 70_000);
+    edit(&dir.join("backup-000001.json"), |it| {
+        let mut manifest: Value = serde_json::from_str(&it).unwrap();
+        manifest["time"] = json!("2026-01-31T01:00:00Z");
+        manifest.to_string()
+    });
+    assert_contains!(
+        pair.try_backup(A, &dir, &["--verify-every", "0s"]).exits(0),
+        "incremental"
+    );
+    assert_contains!(
+        pair.try_backup(A, &dir, &[]).exits(0),
+        "W0326",
+        "complete: full"
+    );
+
     // Version 0.2.0 was killed in a prune, after its commit. Then a backup goes from the middle of the chain.
     copy(&pair.dir, &dir);
     fs::rename(

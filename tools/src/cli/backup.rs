@@ -102,7 +102,8 @@ pub(crate) struct BackupFlags {
     /// [default: the guest's own in /var/lib/libvirt/qemu]
     #[arg(long, value_name = "DIR")]
     pub(crate) scratch_dir: Option<PathBuf>,
-    /// First verify the earlier backups, unless this option has done so within AGE; with a --keep option they always are
+    /// First verify the earlier backups, if that was last done AGE ago; 0s: never. With a --keep option they always are
+    /// [default: 168h]
     #[arg(long, value_name = "AGE", value_parser = duration)]
     pub(crate) verify_every: Option<Duration>,
 }

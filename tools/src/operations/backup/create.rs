@@ -1,9 +1,11 @@
 //! `backup RES --to DIR`: whether a backup is due here, and its steps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use replicator::admin::text::size_word;
-use replicator::admin::{BackupEvent, ErrorId, ErrorReport, OperationKind, Status, exit};
+use replicator::admin::{
+    BackupEvent, BackupPlan, ErrorId, ErrorReport, OperationKind, Status, exit,
+};
 use replicator::types::Role;
 use serde_json::json;
 
@@ -206,9 +208,7 @@ impl<'a> Backup<'a> {
         let mut times = dir.map(Directory::times).transpose()?.unwrap_or_default();
         let newest = times.keys().next_back().copied();
         let mut since = newest.filter(|_| !arguments.full);
-        let is_overdue = dir.zip(self.flags.verify_every).is_some_and(|(dir, age)| {
-            dir.verified_at().abs_diff(unix_millis() / 1000) >= age.as_secs()
-        });
+        let is_overdue = dir.is_some_and(|it| self.is_verification_due(it, &times));
         let is_needed = since.is_some() && self.policy != Policy::default();
         let verify = newest
             .filter(|_| is_overdue || is_needed)
@@ -228,6 +228,16 @@ impl<'a> Backup<'a> {
             .into_iter()
             .chain([Step::Write { arguments, since }, Step::Drop(surplus)])
             .collect())
+    }
+
+    /// `times` are those of the backups. Without `--verify-every`, the first period begins with the oldest.
+    fn is_verification_due(self, dir: &Directory, times: &BTreeMap<u32, u64>) -> bool {
+        let (age, begun) = match self.flags.verify_every {
+            Some(age) => (age, None),
+            None => (BackupPlan::VERIFY_EVERY, times.values().min().copied()),
+        };
+        let last = dir.verified_at().max(begun.unwrap_or(0));
+        !age.is_zero() && last.abs_diff(unix_millis() / 1000) >= age.as_secs()
     }
 
     /// Only a dry run may lack the directory.
@@ -276,7 +286,7 @@ impl<'a> Backup<'a> {
 
     fn verify(self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
         inspect::verify_all(self.context, dir, verifier, self.rate_max())?;
-        if self.flags.verify_every.is_some() {
+        if self.is_verification_due(dir, &dir.times()?) {
             dir.note_verified();
         }
         Ok(())

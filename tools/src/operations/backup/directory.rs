@@ -24,7 +24,7 @@ use super::files;
 pub(super) use super::manifest::{GuestRecord, Manifest, SCHEMA, VolumeRecord};
 
 const LOCK: &str = "backup.lock";
-/// An empty file, as old as the last verification by `--verify-every`.
+/// An empty file, as old as the last periodic verification.
 const VERIFIED: &str = "backup.verified";
 
 /// A file of a backup.

@@ -71,7 +71,7 @@ fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
             keep_monthly: plan.keep_monthly,
         },
         scratch_dir: plan.scratch_dir.clone(),
-        verify_every: plan.verify_every,
+        verify_every: Some(plan.verify_every.unwrap_or_default()),
     };
     (arguments, flags)
 }
