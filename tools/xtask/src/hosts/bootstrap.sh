@@ -30,9 +30,11 @@ inside apt-get -qy --no-install-recommends install \
     qemu-system-x86 qemu-utils libvirt-daemon-system libvirt-clients \
     ovmf swtpm swtpm-tools virtinst dnsmasq-base nftables iptables nfs-kernel-server \
     samba smbclient postgresql pacemaker pacemaker-cli-utils corosync pcs resource-agents psmisc \
-    rsync fdisk nbd-client fio iputils-arping thin-provisioning-tools systemd-container xfsprogs
+    rsync fdisk nbd-client fio iputils-arping thin-provisioning-tools systemd-container xfsprogs \
+    exim4-daemon-light nut-server nut-client curl
 # A story starts those that it needs.
-inside systemctl disable nfs-server nfs-blkmap rpcbind rpcbind.socket nfs-client.target smbd nmbd postgresql pacemaker corosync pcsd pcsd-ruby fio
+inside systemctl disable nfs-server nfs-blkmap rpcbind rpcbind.socket nfs-client.target smbd nmbd postgresql pacemaker corosync pcsd pcsd-ruby fio \
+    exim4 nut.target nut-server nut-monitor nut-driver.target nut-driver-enumerator.service nut-driver-enumerator.path
 inside apt-get clean
 rm -rf "$tree"/var/lib/apt/lists/*_* "$tree/usr/sbin/policy-rc.d" \
     "$tree/etc/apt/apt.conf.d/bootstrap" "$tree/etc/dpkg/dpkg.cfg.d/bootstrap"
