@@ -625,6 +625,14 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         "W0326",
         "complete: full"
     );
+    let listed = pair
+        .cluster
+        .adm(A, &["backup", "list", text(&dir), "-o", "json"])
+        .ok();
+    assert_eq!(
+        serde_json::from_str::<Value>(&listed).unwrap()["damaged"],
+        json!([1, 2, 3])
+    );
 
     // Version 0.2.0 was killed in a prune, after its commit. Then a backup goes from the middle of the chain.
     copy(&pair.dir, &dir);

@@ -36,7 +36,9 @@ pub(super) fn list(context: &Context, path: &Path) -> std::result::Result<u8, Fa
         }
     }
     if context.output == Output::Json {
-        context.put_json(&json!({ "backups": manifests }), false)?;
+        let numbers = manifests.iter().map(|it| it.number);
+        let damaged = Vec::from_iter(numbers.filter(|it| dir.has(*it, Part::Damaged)));
+        context.put_json(&json!({ "backups": manifests, "damaged": damaged }), false)?;
         return Ok(code);
     }
     let row = |[number, time, consistency, size, written, of]: [&str; 6]| {
