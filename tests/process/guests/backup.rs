@@ -80,7 +80,14 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
             "--config",
         ])
         .ok();
-    let said = cluster.adm(A, &["backup", RES, "--to", &partial]).exits(0);
+    crate::support::programs::program("cp", &["-a", path, &partial]).ok();
+    let said = cluster
+        .adm(A, &["backup", RES, "--to", &partial, "--keep=1"])
+        .exits(0);
+    assert!(
+        Path::new(&partial).join("backup-000001.json").exists(),
+        "the last complete one stays"
+    );
     assert_contains!(said, "is partial", "vdx", "scratch.raw");
     assert!(
         !said.contains("complete") && !said.contains("disk vda"),

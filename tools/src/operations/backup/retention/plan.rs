@@ -80,7 +80,7 @@ impl Plan {
             }
         }
         let all: BTreeSet<_> = times.keys().copied().collect();
-        let mut staying = policy.kept(&times);
+        let mut staying = kept(dir, policy, &times);
         if all.is_empty() || (staying == all && leftovers.is_empty()) {
             return Ok(Self::default());
         }
@@ -96,7 +96,7 @@ impl Plan {
                 }
                 Some(_) => {
                     times.remove(&number);
-                    staying.extend(policy.kept(&times));
+                    staying.extend(kept(dir, policy, &times));
                 }
             }
         }
@@ -115,6 +115,14 @@ impl Plan {
             links,
         })
     }
+}
+
+/// What the policy keeps, and the newest complete backup: partial ones lack a disk that it may have.
+fn kept(dir: &Directory, policy: Policy, times: &BTreeMap<u32, u64>) -> BTreeSet<u32> {
+    let is_complete = |it: &&u32| dir.manifest(**it).is_ok_and(|it| it.omissions.is_empty());
+    let mut kept = policy.kept(times);
+    kept.extend(times.keys().rfind(is_complete));
+    kept
 }
 
 fn newest_is_damaged(dir: &Directory, damage: &ErrorReport) -> ErrorReport {
