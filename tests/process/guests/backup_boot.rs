@@ -266,6 +266,22 @@ fn on_an_overlay_that_is_kept(spare: &Spare<'_>) {
     let report: Value = serde_json::from_str(&spare.boot(&["--copy", "-o", "json"]).ok()).unwrap();
     assert_eq!(report["needs_backup"], false);
     spare.wait_boots(1);
+    let volume = spare.backups.with_file_name("volume.xml");
+    let disk = "<disk type='network'><source protocol='nbd' name='new/0'>\
+                <host transport='unix' socket='/run/twinblk/nbd/new.sock'/></source><target dev='vdy'/></disk>";
+    fs::write(&volume, disk).unwrap();
+    let change = |verb| {
+        spare
+            .libvirt
+            .virsh(&[verb, COPY, volume.to_str().unwrap(), "--config"])
+            .ok()
+    };
+    change("attach-device");
+    assert_contains!(
+        spare.boot(&["--discard", "--yes"]).exits(4),
+        "replicated volumes"
+    );
+    change("detach-device");
     spare.boot(&["--discard", "--yes"]).ok();
 }
 

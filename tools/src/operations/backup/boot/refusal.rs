@@ -35,6 +35,8 @@ pub(super) enum Refusal {
     OriginalRuns,
     #[error("no backup was booted under that name")]
     NotBooted,
+    #[error("it has become a guest on replicated volumes")]
+    Protected,
     #[error(
         "it was started with --network or --copy, so its disks may hold the only copy of new data"
     )]
@@ -82,6 +84,14 @@ impl Refusal {
             Self::NotBooted => (
                 ErrorId::NoSuchGuest,
                 "give the --name and --work-dir with which it was booted".to_owned(),
+            ),
+            Self::Protected => (
+                ErrorId::BackupRefused,
+                format!(
+                    "to free space, remove only the images in {} that this does not list: virsh domblklist {}",
+                    instance.path.display(),
+                    quoted(&instance.name)
+                ),
             ),
             Self::Unconfirmed => (ErrorId::WouldLose, format!("{discard} --yes")),
             Self::PullFailed(_) => (

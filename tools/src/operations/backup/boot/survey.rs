@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use replicator::admin::GuestStateReport;
 use twinblk::guests::definition::isolated::{Isolation, Network};
-use twinblk::guests::definition::{Source, security_label, state_files};
+use twinblk::guests::definition::{Source, security_label, sources, state_files};
 use twinblk::host::libvirt::{Libvirt, LibvirtError};
 
 use super::instance::{Instance, Record, unusable};
@@ -130,6 +130,19 @@ impl<'a> Survey<'a> {
     }
 
     fn confirm_discard(&self, context: &Context) -> Result<()> {
+        if self.domain != Domain::Undefined {
+            let definition = self
+                .libvirt
+                .ask(&["dumpxml", "--inactive"], &[&self.record.uuid])?;
+            let is_volume = |it: &Source| matches!(it, Source::Export { socket: Some(it), .. } if !Path::new(it).starts_with(&self.instance.path));
+            self.refuse_if(
+                sources(&definition)
+                    .unwrap_or_default()
+                    .iter()
+                    .any(is_volume),
+                Refusal::Protected,
+            )?;
+        }
         let is_valuable = match self.facts().disks {
             Disks::Missing => false,
             Disks::Overlays => self.record.network.is_some(),
