@@ -15,6 +15,9 @@ const MACHINE: &str = "memory currentMemory maxMemory vcpu vcpus iothreads iothr
 /// Children of `<os>` that at most read a file of the host.
 const BOOT: &str = "firmware boot bootmenu bios smbios kernel initrd cmdline dtb acpi";
 
+/// Elements within `<os>` whose text is a path.
+const BOOT_FILES: &str = "loader kernel initrd dtb table";
+
 /// Devices that QEMU emulates without a backend.
 const EMULATED: &str = "controller memballoon watchdog panic iommu hub";
 
@@ -73,6 +76,8 @@ pub struct Isolated {
     pub original_networks: Vec<String>,
     /// The devices that it lacks.
     pub omitted: Vec<String>,
+    /// The files that it boots from, other than those of packages. The guest can read them.
+    pub host_files: Vec<String>,
     /// Whether it has to do without KVM.
     pub is_emulated: bool,
 }
@@ -138,7 +143,24 @@ impl Builder<'_> {
         })
     }
 
-    fn os(&self, os: Node<'_, '_>) -> String {
+    fn os(&mut self, os: Node<'_, '_>) -> String {
+        let files =
+            os.descendants()
+                .filter_map(|it| match lists(BOOT_FILES, it.tag_name().name()) {
+                    true => Some(
+                        it.descendants()
+                            .filter(Node::is_text)
+                            .filter_map(|it| it.text())
+                            .map(str::trim)
+                            .collect(),
+                    ),
+                    false => it.attribute("template").map(str::to_owned),
+                });
+        let is_public =
+            |it: &String| it.is_empty() || (it.starts_with("/usr/share/") && !it.contains(".."));
+        self.result
+            .host_files
+            .extend(files.filter(|it| !is_public(it)));
         let path = escaped(&self.isolation.nvram);
         let mut inner = String::new();
         for node in elements(os) {
@@ -381,6 +403,14 @@ mod tests {
         ] {
             assert_eq!(copy.definition.matches(once).count(), 1, "{once}");
         }
+    }
+
+    #[test]
+    fn files_of_the_host_that_it_would_read_are_listed() {
+        let definition = "<domain><os><loader>/usr/share/OVMF/code.fd</loader><nvram template='/root/a'/>\
+                          <initrd>/usr/share/../../b</initrd><acpi><table>/c</table></acpi></os></domain>";
+        let copy = Isolation::default().apply(definition, &|_| None).unwrap();
+        assert_eq!(copy.host_files, ["/root/a", "/usr/share/../../b", "/c"]);
     }
 
     #[test]

@@ -37,6 +37,8 @@ pub(super) enum Refusal {
     NotBooted,
     #[error("it has become a guest on replicated volumes")]
     Protected,
+    #[error("its definition would let the guest read files of this host: {0}")]
+    HostFiles(String),
     #[error(
         "it was started with --network or --copy, so its disks may hold the only copy of new data"
     )]
@@ -92,6 +94,10 @@ impl Refusal {
                     instance.path.display(),
                     quoted(&instance.name)
                 ),
+            ),
+            Self::HostFiles(_) => (
+                ErrorId::BackupRefused,
+                "if those are its kernel or firmware, add --yes".to_owned(),
             ),
             Self::Unconfirmed => (ErrorId::WouldLose, format!("{discard} --yes")),
             Self::PullFailed(_) => (

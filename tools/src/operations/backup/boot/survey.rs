@@ -16,7 +16,7 @@ use super::refusal::Refusal;
 use crate::cli::BackupBoot;
 use crate::context::Context;
 use crate::operations::backup::directory::{Directory, Manifest, Part};
-use crate::operations::backup::error::{Result, damaged};
+use crate::operations::backup::error::{Result, damaged, printable};
 use crate::operations::backup::guest;
 use crate::operations::backup::restore::choose;
 
@@ -232,6 +232,13 @@ impl<'a> Survey<'a> {
         self.refuse_if(
             is_nvram_taken || domain_state(&self.libvirt, &instance.name)? != Domain::Undefined,
             Refusal::NameTaken,
+        )?;
+        let host_files = printable(&copy.host_files.join(", "));
+        self.refuse_if(
+            !host_files.is_empty()
+                && !context.dry_run
+                && !context.agrees(&format!("let the guest read {host_files}")),
+            Refusal::HostFiles(host_files),
         )?;
         if copy.is_emulated {
             context.tell("this host has no KVM, so the guest is emulated, and slow");
