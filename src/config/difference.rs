@@ -115,6 +115,18 @@ fn place_of(table: &Table, nr: usize) -> (Option<String>, String) {
     }
 }
 
+/// Whether a key of the cluster (see [`Difference::Key`]) may change while the daemon runs.
+#[must_use]
+pub fn is_live_cluster_key(key: &str) -> bool {
+    match key.split_once('.') {
+        Some(
+            ("resync" | "verify" | "backup" | "notify", _) | ("net", "protocol") | ("log", "level"),
+        ) => true,
+        Some(("node", own)) => own.ends_with(".guest-memory"),
+        _ => false,
+    }
+}
+
 /// Keys of a resource that may change while it is up. The `size` of a volume may, too, and its guest's table.
 const LIVE: [&str; 13] = [
     "flush-sync",

@@ -49,7 +49,7 @@ pub use configuration::Configuration;
 pub(crate) use configuration::Extensions;
 pub use diagnostic::Diagnostic;
 use diagnostic::Findings;
-pub use difference::{Difference, UsedTwice, device_used_twice};
+pub use difference::{Difference, UsedTwice, device_used_twice, is_live_cluster_key};
 pub use failback::failback_text;
 pub use guest::{MigrationConfig, is_no_domain_name};
 pub use layout::layout_text;
@@ -73,7 +73,7 @@ pub use types::{
     NodeConfig, NodeRole, OnNoQuorum, QemuConfig, QuorumConfig, Rate, ReplicaPaths, ResourceConfig,
     ResyncConfig, ResyncSnapshot, TimingProfile, Tls, VerifyConfig, VolumeConfig, WatchdogMode,
 };
-pub use units::{NAME_LEN_MAX, duration_text, name_fault, size_text};
+pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
 #[cfg(feature = "daemon")]
 pub(crate) use vhost::vhost_socket_of;

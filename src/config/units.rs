@@ -74,7 +74,8 @@ pub fn name_fault(name: &str) -> Option<&'static str> {
 }
 
 /// The candidate that `word` most likely was meant to be: at most a third of its letters differ.
-pub(super) fn did_you_mean<'a>(
+#[must_use]
+pub fn did_you_mean<'a>(
     word: &str,
     candidates: impl IntoIterator<Item = &'a str>,
 ) -> Option<&'a str> {

@@ -41,6 +41,12 @@ impl Room {
         }
     }
 
+    /// Changes the limit. Guests keep the shares that they have.
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_limit(&mut self, limit_bytes: Option<u64>) {
+        self.limit_bytes = limit_bytes;
+    }
+
     /// Why a guest with this much memory does not fit; `None` if it does, or has its share already.
     #[must_use]
     pub fn shortage(&self, resource: ResourceId, needed_bytes: u64) -> Option<Shortage> {

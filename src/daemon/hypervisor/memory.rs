@@ -21,5 +21,5 @@ impl SharedRoom {
 
 /// How many bytes of memory the guests of this node may have together; `None`: any number.
 pub(crate) fn guest_memory(settings: &Settings) -> Option<u64> {
-    settings.config().node(settings.node())?.guest_memory_bytes
+    settings.guest_memory(settings.node())
 }

@@ -297,6 +297,7 @@ impl Guests {
             return;
         }
         self.followed = version;
+        self.room.lock().set_limit(guest_memory(&self.settings));
         let resources = self.settings.resources().all();
         self.watched.retain(|id, one| {
             let resource = resources.iter().find(|it| it.id() == *id);

@@ -11,7 +11,9 @@ use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 use super::file_ledger::FileLedger;
 use super::operations::OperationClaims;
 use super::resources::Resources;
-use crate::config::{Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile};
+use crate::config::{
+    Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
+};
 use crate::controller::Timing;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
@@ -34,14 +36,32 @@ pub(crate) struct Invocation {
     pub(crate) state_dir: PathBuf,
 }
 
+/// The keys of the cluster that can change while the daemon runs, beside `[resync]` and the extensions.
+struct LiveKeys {
+    protocol: ReplicationProtocol,
+    verify: VerifyConfig,
+    log_level: String,
+    guest_memory_bytes: [Option<u64>; 3],
+}
+
+impl LiveKeys {
+    fn of(config: &Config) -> Self {
+        Self {
+            protocol: config.net.protocol,
+            verify: config.verify,
+            log_level: config.log.level.clone(),
+            guest_memory_bytes: NodeId::ALL.map(|id| config.node(id)?.guest_memory_bytes),
+        }
+    }
+}
+
 /// The configuration in force. Only `adjust` changes it.
 pub(crate) struct Settings {
     invocation: Invocation,
     started: f64,
     node: NodeId,
     config: Config,
-    /// Of the cluster's keys only `[net] protocol`, `[resync]` and the extensions can change while the daemon runs.
-    net_protocol: Mutex<ReplicationProtocol>,
+    live: Mutex<LiveKeys>,
     resync: Mutex<ResyncConfig>,
     extensions: Mutex<Arc<Extensions>>,
     resources: Resources,
@@ -58,7 +78,7 @@ impl Settings {
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
-            net_protocol: Mutex::new(config.net.protocol),
+            live: Mutex::new(LiveKeys::of(&config)),
             resync: Mutex::new(config.resync),
             resources: Resources::new(std::mem::take(&mut config.resources)),
             extensions: Mutex::default(),
@@ -154,12 +174,45 @@ impl Settings {
         )
     }
 
+    fn live(&self) -> MutexGuard<'_, LiveKeys> {
+        // Replaced as a whole, so consistent even if a thread panicked.
+        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(crate) fn net_protocol(&self) -> ReplicationProtocol {
-        // A single value, consistent even if a thread panicked.
-        *self
-            .net_protocol
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.live().protocol
+    }
+
+    pub(crate) fn verify(&self) -> VerifyConfig {
+        self.live().verify
+    }
+
+    /// How many bytes of memory the guests of `node` may have together; `None`: any number.
+    pub(crate) fn guest_memory(&self, node: NodeId) -> Option<u64> {
+        self.live().guest_memory_bytes[node.index()]
+    }
+
+    /// [`Self::config`] with the keys that have changed since the start.
+    pub(crate) fn live_config(&self) -> Config {
+        let mut config = self.config.clone();
+        config.resync = *self.resync();
+        let live = self.live();
+        config.net.protocol = live.protocol;
+        config.verify = live.verify;
+        config.log.level.clone_from(&live.log_level);
+        for (node, bytes) in config.nodes.iter_mut().zip(live.guest_memory_bytes) {
+            node.guest_memory_bytes = bytes;
+        }
+        config
+    }
+
+    /// Whether this is a cluster that an arbitrator serves beside its first one, which has the log and the metrics.
+    pub(crate) fn is_further_cluster(&self) -> bool {
+        !self.node.is_data()
+            && self
+                .config_dir()
+                .parent()
+                .is_some_and(|it| it.ends_with("clusters.d"))
     }
 
     /// Current `[resync]`, locked. Keep the lock until a new engine has been given these values: a later change
@@ -189,11 +242,8 @@ impl Settings {
         resource.protocol.unwrap_or_else(|| self.net_protocol())
     }
 
-    pub(crate) fn set_net_protocol(&self, protocol: ReplicationProtocol) {
-        *self
-            .net_protocol
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = protocol;
+    pub(crate) fn set_live_keys(&self, new: &Config) {
+        *self.live() = LiveKeys::of(new);
     }
 
     /// Keeps other threads from changing the settings for as long as the guard lives.

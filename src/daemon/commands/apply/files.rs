@@ -182,7 +182,7 @@ pub(super) fn check(
         return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
     }
     if concerns_other_clusters(settings, &new) {
-        let why = "it is the arbitrator of other clusters, too, and they change its addresses, [log] or [metrics]";
+        let why = "it is the arbitrator of other clusters, too, and they change its addresses, [log] target or [metrics]";
         let next = "copy the file there by hand, and restart the arbitrator";
         return Err(ErrorReport::new(ErrorId::ClusterShape, what, why).next(next));
     }
@@ -237,11 +237,11 @@ fn concerns_other_clusters(settings: &Settings, new: &Config) -> bool {
     let old = settings.config();
     let addresses = |config: &Config| config.node(node).map(|it| it.written_addresses.clone());
     let moves = addresses(old) != addresses(new);
-    let is_further = (directory.parent()).is_some_and(|it| it.ends_with("clusters.d"));
-    if is_further {
+    if settings.is_further_cluster() {
         return moves;
     }
-    let differs = moves || old.log != new.log || old.metrics_of(node) != new.metrics_of(node);
+    let differs =
+        moves || old.log.target != new.log.target || old.metrics_of(node) != new.metrics_of(node);
     differs && !FurtherCluster::all(directory).is_ok_and(|it| it.is_empty())
 }
 

@@ -28,6 +28,7 @@ use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::volume::add::{
     effect_on_volumes, open_further, take_volumes, with_volumes_of,
 };
+use crate::daemon::os::log;
 use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::preflight::restart_changes::of_place;
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -330,7 +331,10 @@ fn put_plan_in_force(
         }
     }
     if plan.selection.has(None) {
-        settings.set_net_protocol(plan.new.net.protocol);
+        settings.set_live_keys(plan.new);
+        if plan.new.log.level != plan.in_force.log.level && !settings.is_further_cluster() {
+            log::set_level(&plan.new.log.level);
+        }
     }
     let without_guest = list.iter().filter(|it| it.guest.is_none());
     let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
@@ -458,12 +462,9 @@ pub(crate) fn is_in_use(
     has.is_some() && has == there.ok()
 }
 
-/// What this process runs with: the configuration of its start, with the resources, protocol and resync
-/// settings that were applied since.
+/// What this process runs with: the configuration of its start, with what was applied since.
 pub(crate) fn config_in_force(settings: &Settings) -> Config {
-    let mut config = settings.config().clone();
-    config.net.protocol = settings.net_protocol();
-    config.resync = *settings.resync();
+    let mut config = settings.live_config();
     let resources = settings.resources().all();
     config.resources = resources.iter().map(|it| (**it).clone()).collect();
     config
@@ -633,7 +634,7 @@ fn change_of(
             from: from.clone(),
             to: to.clone(),
             effect: match resource.as_deref() {
-                None if key == "net.protocol" || key.starts_with("resync.") => ChangeEffect::Live,
+                None if config::is_live_cluster_key(key) => ChangeEffect::Live,
                 None => ChangeEffect::WaitsForRestart,
                 Some(name) if is_fixed(name, key) => ChangeEffect::OnlyForNewMetadata,
                 Some(name) if in_force.resource(name).is_some_and(|it| it.is_size(key)) => {

@@ -184,8 +184,7 @@ fn let_more_go<'a>(
     loss: &mut Loss,
 ) {
     // The peer says of each guest only whether it would fit there by itself.
-    let peer = settings.config().node(settings.peer());
-    let is_limited = peer.is_some_and(|it| it.guest_memory_bytes.is_some());
+    let is_limited = settings.guest_memory(settings.peer()).is_some();
     let at_once = if is_limited { 1 } else { GOING_MAX };
     let room = at_once.saturating_sub(loss.going.len());
     let is_early = loss

@@ -298,9 +298,9 @@ fn look_at_rounds(
         looked.collect()
     });
     let clocks = (clock::now(), clock::unix_millis() / 1000);
-    let schedule = settings.config().verify.schedule.as_ref();
+    let schedule = settings.verify().schedule;
     let proof = proofs.next(clocks.0, &all);
-    let round = || schedule.and_then(|it| rounds.next(it, clocks, &all));
+    let round = || schedule.and_then(|it| rounds.next(&it, clocks, &all));
     let Some(next) = proof.or_else(round) else {
         return;
     };
@@ -316,7 +316,7 @@ fn look_at_rounds(
     let assumed = all.iter().any(|it| it.id == next && it.assumed);
     // Nor may a repair overwrite the copy that guests used when the other node found the difference.
     let repair =
-        settings.config().verify.repair_from_primary && !assumed && !found_by_peer(peers, resource);
+        settings.verify().repair_from_primary && !assumed && !found_by_peer(peers, resource);
     let name = &resource.name;
     let work = match repair {
         // The configuration asks for that, whichever node is Primary.

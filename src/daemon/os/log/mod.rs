@@ -11,17 +11,17 @@ pub(crate) mod message_ids;
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use tracing::Level;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use self::event::Event;
 pub(crate) use self::event::about_cluster;
@@ -40,6 +40,9 @@ const LAST_LINES_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Stack of the writing thread.
 const STACK_LEN: usize = 128 * 1024;
+
+/// Replaces the filter of the running log.
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
 
 /// The writing thread; dropping it writes what is waiting and ends it.
 #[derive(Debug)]
@@ -118,6 +121,24 @@ pub(crate) fn check(level: &str) -> Result<(), StartError> {
     Ok(())
 }
 
+/// The level of `$TWINBLK_LOG`, which overrides `[log] level`.
+pub(crate) fn level_override() -> Option<String> {
+    std::env::var("TWINBLK_LOG")
+        .ok()
+        .filter(|it| !it.trim().is_empty())
+}
+
+/// Gives the running log another `[log] level`.
+pub(crate) fn set_level(level: &str) {
+    if level_override().is_some() {
+        tracing::warn!("$TWINBLK_LOG overrides the new [log] level");
+    } else if (FILTER.get().zip(EnvFilter::try_new(level).ok()))
+        .is_none_or(|(handle, new)| handle.reload(new).is_err())
+    {
+        tracing::warn!("the log level cannot be changed to {level}");
+    }
+}
+
 /// Whether what is written to stderr ends up in the journal.
 pub(crate) fn stderr_is_journal() -> bool {
     let stream = std::env::var_os(journal::STREAM);
@@ -135,7 +156,7 @@ pub(crate) fn start(
         LogTarget::Journald => true,
         LogTarget::Stderr => false,
     };
-    let filter = EnvFilter::try_new(level)?;
+    let (filter, handle) = reload::Layer::new(EnvFilter::try_new(level)?);
     let lines = Mailbox::new(LINES_MAX)?;
     let queue = LogQueue {
         lines: Arc::new(lines),
@@ -149,20 +170,18 @@ pub(crate) fn start(
         },
     };
     let log = Log::start(queue.clone(), sink)?;
+    let filtered = tracing_subscriber::registry().with(filter);
     if to_journal {
         let identifier = program;
-        let records = Records { queue, identifier };
-        let subscriber = tracing_subscriber::registry().with(filter).with(records);
-        subscriber.try_init()
+        filtered.with(Records { queue, identifier }).try_init()
     } else {
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
+        let lines = tracing_subscriber::fmt::layer()
             .with_ansi(false)
             .fmt_fields(event::Sentences)
-            .with_writer(queue)
-            .finish()
-            .try_init()
+            .with_writer(queue);
+        filtered.with(lines).try_init()
     }?;
+    FILTER.get_or_init(|| handle);
     Ok(log)
 }
 

@@ -201,10 +201,10 @@ pub(crate) fn log_warnings(Checked { config, warnings }: Checked, notes: &[Strin
 }
 
 fn log_level(config: &LogConfig) -> Result<String, ErrorReport> {
-    match std::env::var("TWINBLK_LOG") {
-        Ok(text) if !text.trim().is_empty() => config::parse_log_level(&text)
+    match log::level_override() {
+        Some(text) => config::parse_log_level(&text)
             .map_err(|hint| log_refusal(format!("$TWINBLK_LOG is \"{text}\": {hint}"))),
-        _ => Ok(config.level.clone()),
+        None => Ok(config.level.clone()),
     }
 }
 
