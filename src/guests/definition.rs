@@ -14,8 +14,8 @@ mod xml;
 use roxmltree::Node;
 
 pub use self::edit::{
-    allows_snapshots, with_backing, with_snapshots, with_volume_path, without_address,
-    without_encryption,
+    allows_snapshots, vhost_user_obstacle, with_backing, with_shared_memory, with_snapshots,
+    with_volume_path, without_address, without_encryption,
 };
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
 pub use self::state_files::{StateFiles, UnsupportedState, state_files};

@@ -5,7 +5,7 @@ use core::ops::Range;
 use roxmltree::Node;
 
 use super::xml::{Tree, child, escaped, is, read};
-use super::{Backing, VHOST_USER};
+use super::{Backing, VHOST_USER, shares_memory};
 
 /// Elements of a disk, beside `<source>`, that describe its old source.
 const OF_SOURCE: [&str; 3] = ["backingStore", "mirror", "auth"];
@@ -21,6 +21,20 @@ const OF_BLOCK_LAYER: [&str; 9] = [
     "ioeventfd",
     "iothread",
     "rerror_policy",
+];
+
+/// Elements of a disk that libvirt refuses for vhost-user, and whose loss the guest or its owner would notice.
+const NOT_FOR_VHOST_USER: [&str; 10] = [
+    "blockio",
+    "encryption",
+    "geometry",
+    "iotune",
+    "product",
+    "serial",
+    "shareable",
+    "transient",
+    "vendor",
+    "wwn",
 ];
 
 /// A range of the text, and what takes its place.
@@ -101,6 +115,51 @@ pub fn with_snapshots(domain: &str, target: &str, are_allowed: bool) -> Option<S
             false => vec![set_attribute(tree, disk, "snapshot", "no")],
         })
     })
+}
+
+/// An element of the disk `target` with which it cannot use vhost-user.
+#[must_use]
+pub fn vhost_user_obstacle(domain: &str, target: &str) -> Option<&'static str> {
+    let find = |tree: &Tree<'_>| {
+        let disk = tree.disk(target)?;
+        NOT_FOR_VHOST_USER
+            .into_iter()
+            .find(|it| child(disk, it).is_some())
+    };
+    read(domain, find).ok()?
+}
+
+/// The domain, as libvirt prints it, with memory for which [`shares_memory`] holds. Huge pages and locking stay.
+#[must_use]
+pub fn with_shared_memory(domain: &str) -> Option<String> {
+    edited(domain, |tree| {
+        let private = tree
+            .elements("cell")
+            .filter(|it| it.attribute("memAccess") == Some("private"));
+        let mut edits: Vec<_> = private
+            .map(|it| set_attribute(tree, it, "memAccess", "shared"))
+            .collect();
+        let backing = tree.elements("memoryBacking").next();
+        let has = |name| backing.and_then(|it| child(it, name));
+        let source = match has("hugepages") {
+            Some(_) => "",
+            None => "<source type='memfd'/>",
+        };
+        let old = [has("access"), has("source").filter(|_| !source.is_empty())];
+        edits.extend(old.into_iter().flatten().map(|it| removal(tree, it)));
+        let new = format!("{source}<access mode='shared'/>");
+        let (after, new) = match backing {
+            Some(backing) => (backing.last_element_child()?, new),
+            None => (
+                tree.elements("devices").next()?,
+                format!("<memoryBacking>{new}</memoryBacking>"),
+            ),
+        };
+        let end = after.range().end;
+        edits.push((tree.locate(end..end), new));
+        Some(edits)
+    })
+    .filter(|it| shares_memory(it))
 }
 
 fn edited(domain: &str, find: impl FnOnce(&Tree<'_>) -> Option<Vec<Edit>>) -> Option<String> {
