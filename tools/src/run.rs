@@ -15,7 +15,7 @@ use crate::client::orders;
 use crate::client::orders::give;
 use crate::client::wait;
 use crate::client::wait::Goal;
-use crate::commands::cluster::{config_verbs, identity, nodes, reexec, verify, voter};
+use crate::commands::cluster::{config_verbs, identity, nodes, verify, voter};
 use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
 use crate::commands::observe::{doctor, events, explain, status, support, top};
@@ -23,7 +23,7 @@ use crate::commands::role::{drill, force, split_brain};
 use crate::commands::{bench, demo, drbd, guest, manual, metadata, schema, tasks};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
-use crate::operations::config::{adjust, apply};
+use crate::operations::config::{adjust, apply, reexec, rolling, set};
 use crate::operations::replica::create_md;
 use crate::operations::{
     protect, provision, remove, replace, resize, resync_snapshot, snapshot, worker,
@@ -64,6 +64,11 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
 fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
     match command {
         cli::Command::Verb(verb) => run_verb(context, verb),
+        cli::Command::Apply(it, flags) => apply::apply(context, it, flags.restart),
+        cli::Command::Reexec(flags) if flags.all => rolling::reexec_all(context),
+        cli::Command::Reexec(_) => reexec::reexec(context),
+        cli::Command::Set(it) => set::set(context, it),
+        cli::Command::GuestTransport(it) => crate::operations::transport::transport(context, it),
         cli::Command::Restore(it, flags) => crate::operations::backup::restore(context, it, flags),
         cli::Command::VolumeAdd(it, flags) if flags.attach => protect::attach_volume(context, it),
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
@@ -175,7 +180,7 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
             }
         }),
         Verb::Adjust(arguments) => adjust::adjust(context, arguments),
-        Verb::Apply(arguments) => apply::apply(context, arguments),
+        Verb::Apply(arguments) => apply::apply(context, arguments, false),
         Verb::Move(it) => give(context, from_ref(&it.resource), |resource, _| {
             admin::Verb::Move {
                 resource,

@@ -23,7 +23,7 @@ fn access(kind: &OperationKind) -> Access {
     match kind {
         Kind::Rollback | Kind::Restore => Access::Write,
         Kind::Snapshot | Kind::SnapshotRemove | Kind::Clone | Kind::Backup => Access::Read,
-        Kind::Apply => Access::Files,
+        Kind::Apply | Kind::Set => Access::Files,
         Kind::Move => Access::Role,
         Kind::Cleanup => Access::None,
         // The strictest access also suits the kinds of later versions.
@@ -36,6 +36,10 @@ fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
     use Access::{Files, Layout, None, Read, Role, Write};
     let pair = [one, other];
     if pair.contains(&&OperationKind::Clone) && pair.contains(&&OperationKind::SnapshotRemove) {
+        return true;
+    }
+    // Edits on both hosts at once would be a conflict.
+    if pair == [&OperationKind::Set; 2] {
         return true;
     }
     let (one, other) = (access(one), access(other));

@@ -34,8 +34,8 @@ fn wait_same(cluster: &Cluster, node: usize, name: &str) {
     wait_until("the file arrives", 2 * PATIENCE, is_same);
 }
 
-fn with_own_directories() -> Cluster {
-    let cluster = Cluster::new(&Setup::default());
+fn with_own_directories(setup: &Setup) -> Cluster {
+    let cluster = Cluster::new(setup);
     let common = cluster.dir.join("etc");
     for node in [A, B, ARBITRATOR] {
         fs::create_dir_all(path(&cluster, node, "resources.d")).unwrap();
@@ -52,7 +52,7 @@ fn an_apply_whose_daemon_is_killed_at_any_step_is_finished_by_the_same_command()
     if !have(&["strace"]) || !am_root() {
         return;
     }
-    let mut cluster = with_own_directories();
+    let mut cluster = with_own_directories(&Setup::default());
     cluster.start_all(&[A, B, ARBITRATOR]);
     let apply_everywhere = |cluster: &Cluster| {
         wait_until("all nodes are reached", 2 * PATIENCE, || {
@@ -92,7 +92,7 @@ fn an_apply_whose_daemon_is_killed_at_any_step_is_finished_by_the_same_command()
 
 #[test]
 fn files_reach_every_node_and_no_edit_is_overwritten() {
-    let mut cluster = with_own_directories();
+    let mut cluster = with_own_directories(&Setup::default());
     let common = cluster.dir.join("etc");
     cluster.bring_up();
     let mut guest = cluster.attach(A);
@@ -192,8 +192,110 @@ fn files_reach_every_node_and_no_edit_is_overwritten() {
 }
 
 #[test]
+fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
+    let mut cluster = with_own_directories(&Setup::default().timing("default"));
+    cluster.bring_up();
+    let run =
+        |cluster: &Cluster, node, line: &str| cluster.adm(node, &Vec::from_iter(line.split(' ')));
+    wait_until("all nodes are reached", 2 * PATIENCE, || {
+        run(&cluster, B, "apply").stderr.contains("all nodes run")
+    });
+    let workload = cluster.workload(&[A]).start();
+
+    let logs = [A, B].map(|node| cluster.log(node));
+    let logged = |node: usize, words| {
+        fs::read_to_string(&logs[node])
+            .unwrap()
+            .matches(words)
+            .count()
+    };
+    let live = "set log.level warn verify.schedule 03:00 node.kvm-a.guest-memory 8G vm-web.priority 3 backup.keep-daily 7";
+    let told = run(&cluster, B, live).ok();
+    assert_contains!(
+        told,
+        "kvm-a: ~ verify.schedule",
+        "arb: twinblk.toml is replaced",
+        "kvm-a: ~ vm-web.priority"
+    );
+    assert_eq!(run(&cluster, A, "apply -n").ok(), "");
+    run(&cluster, A, "set --unset log.level --unset verify.schedule").ok();
+    wait_until("the level is back", PATIENCE, || {
+        logged(B, r#""warn" → "info""#) > 0
+    });
+    assert_eq!(logged(B, r#""info" → "warn""#), 0);
+
+    // What only the peer can refuse is taken back, and other people's edits are neither applied nor overwritten.
+    let good = text(&cluster, A, WEB).unwrap();
+    assert_contains!(
+        run(&cluster, A, "set vm-web.volume.0.disk.kvm-b /no/disk").exits(4),
+        "no key is changed"
+    );
+    assert_eq!(text(&cluster, A, WEB).unwrap(), good);
+    for (node, why) in [
+        (A, "not applied yet: vm-web.priority"),
+        (B, "was edited on kvm-b"),
+    ] {
+        edit(&path(&cluster, node, WEB), |it| {
+            it.replace("priority = 3", "priority = 4")
+        });
+        assert_contains!(run(&cluster, A, "set vm-web.failback never").exits(4), why);
+        fs::write(path(&cluster, node, WEB), &good).unwrap();
+    }
+
+    let restarted = |line: &str| {
+        let done = run(&cluster, A, &format!("{line} -o json --timeout 2m")).ok();
+        let done: serde_json::Value = serde_json::from_str(&done).unwrap();
+        Vec::from_iter(
+            done["restarted"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|it| it["node"].clone()),
+        )
+    };
+    assert_contains!(
+        run(&cluster, A, "set net.timeout 4s").exits(0),
+        "twinadm apply --restart"
+    );
+    assert_eq!(restarted("apply --restart"), ["kvm-b", "kvm-a", "arb"]);
+    assert!(restarted("apply --restart").is_empty());
+    let primary = cluster.wait_any_primary();
+    workload
+        .stop()
+        .assert_acknowledged(&mut cluster.attach(primary));
+
+    // The first daemon refuses, so the second one is left alone.
+    append(&cluster, 1 - primary, CLUSTER, "nonsense\n");
+    let stopped = run(&cluster, A, "reexec --all --timeout 2m").exits(4);
+    assert_contains!(
+        stopped,
+        "has stopped at",
+        "would not start",
+        "not restarted:"
+    );
+    edit(&path(&cluster, 1 - primary, CLUSTER), |it| {
+        it.replace("nonsense\n", "")
+    });
+    cluster.kill(ARBITRATOR);
+    assert_contains!(
+        run(&cluster, A, "reexec --all").exits(6),
+        "no daemon is restarted"
+    );
+    assert_eq!(
+        [A, B].map(|node| logged(node, "reexec: restarting")),
+        [1, 1]
+    );
+    assert_contains!(
+        run(&cluster, A, "set resync.parallel 2").ok(),
+        "arb: is away"
+    );
+    cluster.start(ARBITRATOR);
+    wait_same(&cluster, ARBITRATOR, CLUSTER);
+}
+
+#[test]
 fn a_file_with_which_a_replica_would_not_attach_reaches_no_node() {
-    let mut cluster = with_own_directories();
+    let mut cluster = with_own_directories(&Setup::default());
     cluster.bring_up();
     let with_one_volume = text(&cluster, A, WEB).unwrap();
     let pools = [A, B].map(|node| {

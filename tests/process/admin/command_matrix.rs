@@ -99,6 +99,8 @@ const LOOKS: &[&str] = &[
     "demo -n",
     "support-bundle -n",
     "reexec -n",
+    "set vm-web.priority 3 -n",
+    "guest transport 7 nbd -n",
     "replace-disk vm-web kvm-a:DIR/kvm-a.img -n",
 ];
 

@@ -5,8 +5,8 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use super::plain::running_after;
-use super::{Hosts, LIMIT, processes_with};
-use crate::support::cluster::{A, B, NAMES, RES};
+use super::{DOMAIN, Hosts, LIMIT, processes_with};
+use crate::support::cluster::{A, B, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
 fn guardians(hosts: &Hosts) -> Vec<i32> {
@@ -67,4 +67,48 @@ fn the_same_process_runs_through_every_change_of_its_table() {
     hosts.cluster.signal(B, Signal::SIGSTOP);
     hosts.cluster.wait_primary(A);
     assert_eq!(hosts.process(B), guest);
+}
+
+#[test]
+fn a_running_guest_gets_vhost_user_at_its_next_start_and_goes_back() {
+    // It has to outlive the restarts of both daemons, also on a busy machine.
+    let setup = Setup::default().timing("relaxed");
+    let Some(hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+        return;
+    };
+    let (cluster, guest) = (&hosts.cluster, hosts.process(A));
+    let switch = |node, to| cluster.adm(node, &["guest", "transport", DOMAIN, to, "--timeout=2m"]);
+    let xml = |node| hosts.libvirt(node).virsh(&["dumpxml", DOMAIN]).ok();
+    let disk = cluster.adm(A, &["guest", "xml", RES]).ok();
+    hosts.libvirt(A).define(
+        DOMAIN,
+        &disk.replace("</disk>", "<serial>7</serial></disk>"),
+    );
+    assert_contains!(switch(A, "vhost-user").exits(4), "vda has <serial>");
+    hosts.libvirt(A).define(DOMAIN, &disk);
+    hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
+    cluster
+        .adm(A, &["set", "vm-web.guest.replicate-state", "true"])
+        .ok();
+
+    switch(A, "vhost-user").ok();
+    hosts.wait_boots(A, 1);
+    assert_eq!(hosts.process(A), guest);
+    let close = || {
+        cluster
+            .adm(A, &["set", "vm-web.vhost-user", "false"])
+            .exits(4)
+    };
+    assert_contains!(close(), "twinadm guest transport web nbd");
+    assert_contains!(switch(B, "nbd").exits(4), "on the Primary");
+    cluster.adm(A, &["move", RES, NAMES[B], "--restart"]).ok();
+    hosts.wait_boots(B, 2);
+    assert_contains!(xml(B), "type='vhostuser'", "memfd");
+
+    switch(B, "nbd").ok();
+    assert_contains!(close(), "a guest runs on it");
+    cluster.wait_both_up_to_date(B);
+    cluster.adm(B, &["move", RES, NAMES[A], "--restart"]).ok();
+    hosts.wait_boots(A, 3);
+    assert_contains!(xml(A), "protocol='nbd'", "error_policy='stop'");
 }

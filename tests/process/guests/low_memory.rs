@@ -1,7 +1,5 @@
 //! A host that has memory for only one of two guests.
 
-use std::fs;
-
 use crate::admin::adjust::write_resource;
 use crate::guests::{BOOT, DOMAIN, Hosts, LIMIT};
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
@@ -20,12 +18,10 @@ fn a_guest_that_does_not_fit_is_not_moved_and_starts_once_there_is_room() {
         return;
     };
     // Each guest has 64 MiB.
-    let file = hosts.cluster.config_file();
-    let text = fs::read_to_string(&file).unwrap();
-    let limited = "[node.kvm-b]\nguest-memory = \"100MiB\"\n";
-    fs::write(&file, text.replace("[node.kvm-b]\n", limited)).unwrap();
-    hosts.cluster.adm(B, &["reexec"]).ok();
-    hosts.cluster.wait_both_up_to_date(A);
+    hosts
+        .cluster
+        .adm(A, &["set", "node.kvm-b.guest-memory", "100MiB"])
+        .ok();
     write_resource(&hosts.cluster, OTHER);
     hosts.serve(B, OTHER, ON_DEMOTE, Some(BOOT));
     let other = wait_for("the other guest runs", LIMIT, || {

@@ -7,6 +7,7 @@ use clap::builder::Resettable;
 use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
 
 use super::backup::{BackupCreate, BackupFlags, BackupPrune};
+use super::configuring::{ApplyFlags, GuestTransport, ReexecFlags, Set};
 use super::restore::RestoreFlags;
 use super::volumes::VolumeAddFlags;
 use super::{EXIT_CODES, Globals, OneResource, Tasks, Verb, VolumeAdd, Worker};
@@ -16,6 +17,16 @@ type Extension = fn(clap::Command) -> clap::Command;
 
 /// The additions to version 0.2.0, each with the words of the verb that it extends; none for the top level.
 const EXTENSIONS: &[(&[&str], Extension)] = &[
+    (&["apply"], ApplyFlags::augment_args),
+    (&["reexec"], ReexecFlags::augment_args),
+    (&[], |top| {
+        top.subcommand(Set::augment_args(clap::Command::new("set")))
+    }),
+    (&["guest"], |guest| {
+        guest.subcommand(GuestTransport::augment_args(clap::Command::new(
+            "transport",
+        )))
+    }),
     (&["restore"], RestoreFlags::augment_args),
     (&["volume", "add"], VolumeAddFlags::augment_args),
     (&["backup"], BackupFlags::augment_args),
@@ -42,6 +53,10 @@ pub(crate) struct CommandLine {
 pub(crate) enum Command {
     /// A verb that is as in version 0.2.0.
     Verb(Verb),
+    Apply(super::Apply, ApplyFlags),
+    Reexec(ReexecFlags),
+    Set(Set),
+    GuestTransport(GuestTransport),
     Restore(super::Restore, RestoreFlags),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
     BackupCreate(BackupCreate, BackupFlags),
@@ -68,6 +83,10 @@ impl FromArgMatches for Command {
             own = inner;
         }
         Ok(match words[..] {
+            ["apply"] => Self::Apply(read(own)?, read(own)?),
+            ["reexec"] => Self::Reexec(read(own)?),
+            ["set"] => Self::Set(read(own)?),
+            ["guest", "transport"] => Self::GuestTransport(read(own)?),
             ["restore"] => Self::Restore(read(own)?, read(own)?),
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["backup"] => Self::BackupCreate(read(own)?, read(own)?),

@@ -13,6 +13,7 @@ pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, Ben
 pub(crate) use self::boot::BackupBoot;
 pub(crate) use self::command::{BackupCommand, Command, CommandLine};
 pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
+pub(crate) use self::configuring::{GuestTransport, Set};
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
 pub use self::globals::{ColorChoice, Globals, OutputForm};

@@ -13,4 +13,5 @@ pub(crate) mod resize;
 pub(crate) mod resync_snapshot;
 pub(crate) mod snapshot;
 pub(crate) mod task;
+pub(crate) mod transport;
 pub(crate) mod worker;

@@ -7,6 +7,7 @@ mod importing;
 mod metadata;
 mod no_daemon;
 mod scripting;
+mod setting;
 mod support;
 mod volumes;
 mod with_daemon;

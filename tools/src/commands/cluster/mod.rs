@@ -3,6 +3,5 @@
 pub(crate) mod config_verbs;
 pub(crate) mod identity;
 pub(crate) mod nodes;
-pub(crate) mod reexec;
 pub(crate) mod verify;
 pub(crate) mod voter;

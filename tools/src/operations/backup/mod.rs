@@ -47,6 +47,7 @@ pub(crate) use self::pull::recover;
 pub(crate) use self::restore::restore;
 pub(crate) use self::retention::prune;
 pub(crate) use self::schedule::{run_due, unschedule};
+pub(crate) use self::source::can_snapshot;
 use crate::cli::{self, BackupVerb};
 use crate::client::local;
 use crate::client::{CONNECT_PATIENCE, Conversation};

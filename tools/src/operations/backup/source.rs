@@ -89,7 +89,7 @@ enum Hold {
 }
 
 /// Whether this host's disks of a resource can have snapshots. If not, only the Primary can back it up.
-pub(super) fn can_snapshot(resource: &ResourceStatus) -> bool {
+pub(crate) fn can_snapshot(resource: &ResourceStatus) -> bool {
     disks(resource).all(|disk| match disk.canonicalize() {
         Ok(file) if file.is_file() => file.parent().is_some_and(|it| try_reflink(it).is_ok()),
         _ => lvm::Volume::of(disk).is_some(),

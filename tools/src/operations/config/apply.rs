@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    ApplyReport, Delivery, ErrorId, ErrorReport, FileChange, NodeApplied, Request, Response, Verb,
-    exit,
+    ApplyReport, ChangeEffect, Delivery, ErrorId, ErrorReport, FileChange, NodeApplied, Request,
+    Response, Verb, exit,
 };
+use serde::Serialize;
 use twinblk::config::{Scope, load};
 
+use super::reexec::Restarted;
+use super::rolling;
 use crate::cli::Apply;
 use crate::client::orders::unexpected;
 use crate::client::{CONNECT_PATIENCE, Conversation};
@@ -17,32 +20,115 @@ use crate::context::{Context, Failure, Output};
 const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Applies the files, and prints what changes on each node.
-pub(crate) fn apply(context: &Context, arguments: &Apply) -> Result<u8, Failure> {
+pub(crate) fn apply(context: &Context, arguments: &Apply, restart: bool) -> Result<u8, Failure> {
     let resource = arguments.resource.as_ref();
     let resource = resource.and_then(|it| it.resource.clone());
     // The daemon refuses them, too, but names only the first mistake.
     if resource.is_none() && context.node.is_none() && context.config_dir.is_dir() {
         load(&context.config_dir, Scope::All).map_err(|found| context.refuse(&found))?;
     }
-    let node = context.node.clone();
-    let report = ask(context, node, resource, context.dry_run, arguments.force)?;
-    match context.output {
-        Output::Json => context.put_json(&report, true)?,
-        Output::Plain => {
-            for node in &report.nodes {
-                context.put(&text_of(node, report.dry_run))?;
-            }
+    let report = ask(
+        context,
+        resource.as_deref(),
+        context.dry_run,
+        arguments.force,
+    )?;
+    Outcome::new(report, Vec::new()).finish(context, restart)
+}
+
+/// What `apply` or `set` has done.
+#[derive(Serialize)]
+pub(super) struct Outcome {
+    #[serde(flatten)]
+    report: ApplyReport,
+    edited: Vec<FileChange>,
+    restarted: Vec<Restarted>,
+    /// The restarts of a dry run.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    would: Vec<String>,
+}
+
+impl Outcome {
+    pub(super) fn new(report: ApplyReport, edited: Vec<FileChange>) -> Self {
+        Self {
+            report,
+            edited,
+            restarted: Vec::new(),
+            would: Vec::new(),
         }
     }
-    let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
-    let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
-    if report.nodes.iter().all(|it| is_done(it) && !changes(it)) {
-        context.tell("all nodes run with these files already");
+
+    pub(super) fn unapplied(edited: Vec<FileChange>, dry_run: bool) -> Self {
+        Self::new(
+            ApplyReport {
+                nodes: Vec::new(),
+                dry_run,
+            },
+            edited,
+        )
     }
-    Ok(match report.dry_run && report.nodes.iter().any(changes) {
-        true => exit::PENDING,
-        false => exit::OK,
-    })
+
+    /// Prints it, and with `restart` restarts the nodes on which a change waits for that.
+    pub(super) fn finish(mut self, context: &Context, restart: bool) -> Result<u8, Failure> {
+        self.put_text(context)?;
+        let (nodes, dry_run) = (&self.report.nodes, self.report.dry_run);
+        let changes = |it: &NodeApplied| !it.files.is_empty() || !it.changes.is_empty();
+        let is_done = |it: &NodeApplied| it.delivery == Delivery::Reached && it.kept.is_empty();
+        let waits = |it: &NodeApplied| {
+            it.changes
+                .iter()
+                .any(|it| it.effect == ChangeEffect::WaitsForRestart)
+        };
+        // A dry run does not know the changes of a node that lacks the files.
+        let is_wanted = |name: &str| {
+            nodes
+                .iter()
+                .any(|it| it.node == name && (waits(it) || dry_run && changes(it)))
+        };
+        match (nodes.iter().any(waits), restart) {
+            (true, true) if dry_run => self.would = rolling::plan(context, is_wanted)?,
+            (true, true) => self.restarted = rolling::restart(context, is_wanted)?,
+            (true, false) => context.tell(
+                "to restart the daemons one by one, while guests run: twinadm apply --restart",
+            ),
+            _ if nodes.iter().all(|it| is_done(it) && !changes(it)) => {
+                context.tell("all nodes run with these files already")
+            }
+            _ => {}
+        }
+        for line in self
+            .would
+            .iter()
+            .filter(|_| context.output == Output::Plain)
+        {
+            context.put(&format!("{line}\n"))?;
+        }
+        self.put_json(context)?;
+        Ok(match dry_run && nodes.iter().any(changes) {
+            true => exit::PENDING,
+            false => exit::OK,
+        })
+    }
+
+    pub(super) fn put_text(&self, context: &Context) -> Result<(), Failure> {
+        let dry_run = self.report.dry_run;
+        let edited = self.edited.iter().map(|file| match dry_run {
+            true => format!("{} would be edited\n{}", file.name, changed_lines(file)),
+            false => format!("{} is edited\n", file.name),
+        });
+        let applied = self.report.nodes.iter().map(|it| text_of(it, dry_run));
+        match context.output {
+            Output::Plain => context.put(&String::from_iter(edited.chain(applied))),
+            Output::Json => Ok(()),
+        }
+    }
+
+    pub(super) fn put_json(&self, context: &Context) -> Result<(), Failure> {
+        match context.output {
+            Output::Plain => Ok(()),
+            Output::Json => context.put_json(self, true),
+        }
+    }
 }
 
 /// Sends the file that defines `resource` to the other nodes, and adjusts the resource on all. It may be repeated.
@@ -50,13 +136,13 @@ pub(crate) fn apply_resource(
     context: &Context,
     resource: &str,
 ) -> Result<ApplyReport, ErrorReport> {
-    let report = ask(context, None, Some(resource.to_owned()), false, false)?;
+    let report = ask(&here(context), Some(resource), false, false)?;
     check_peer(&report, resource).map(|()| report)
 }
 
 /// Refuses, and changes nothing, if an edit of the file that defines `resource` could not reach the peer now.
 pub(crate) fn check_resource(context: &Context, resource: &str) -> Result<(), ErrorReport> {
-    let report = ask(context, None, Some(resource.to_owned()), true, false)?;
+    let report = ask(&here(context), Some(resource), true, false)?;
     check_peer(&report, resource)
 }
 
@@ -82,20 +168,27 @@ fn check_peer(report: &ApplyReport, resource: &str) -> Result<(), ErrorReport> {
     Ok(())
 }
 
-fn ask(
+/// The context for the daemon of this host, whatever `--node` says.
+pub(super) fn here(context: &Context) -> Context {
+    Context {
+        node: None,
+        ..context.clone()
+    }
+}
+
+pub(super) fn ask(
     context: &Context,
-    node: Option<String>,
-    resource: Option<String>,
+    resource: Option<&str>,
     dry_run: bool,
     force: bool,
 ) -> Result<ApplyReport, ErrorReport> {
     let verb = Verb::Apply {
-        resource,
+        resource: resource.map(str::to_owned),
         dry_run,
         force,
     };
     let request = Request {
-        node,
+        node: context.node.clone(),
         ..verb.into()
     };
     let wait = Some(context.timeout.unwrap_or(APPLY_TIMEOUT));

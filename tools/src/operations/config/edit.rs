@@ -11,6 +11,7 @@ use twinblk::config::{
 };
 use twinblk::host::config_editor::ConfigEditor;
 
+use super::document::{put, restore_comments};
 use crate::client::local::no_such_resource;
 
 /// A table of the resource with this name.
@@ -107,21 +108,14 @@ impl ConfigFile {
         if self.table(table).is_none() {
             self.create(table);
         }
-        let (name, mut value) = (table.resource(), value.into());
+        let (name, value) = (table.resource(), value.into());
         self.edits.push(Edit::Set(
             table.of(""),
             key.to_owned(),
             Box::new(value.clone()),
         ));
         let table = self.table(table).ok_or_else(|| no_such_resource(name))?;
-        match table.get_mut(key).and_then(Item::as_value_mut) {
-            Some(old) if old.is_str() && old.as_str() == value.as_str() => {}
-            Some(old) => {
-                value.decor_mut().clone_from(old.decor());
-                *old = value;
-            }
-            None => drop(table.insert(key, Item::Value(value))),
-        }
+        put(table, key, value);
         Ok(())
     }
 
@@ -241,9 +235,7 @@ impl ConfigFile {
         if remove(self).is_none() {
             return false;
         }
-        if let Ok(document) = with_lost_comments(&before, &self.document.to_string()).parse() {
-            self.document = document;
-        }
+        restore_comments(&mut self.document, &before);
         true
     }
 }
@@ -331,19 +323,9 @@ fn is_table_of(header: &str, name: &str) -> bool {
 }
 
 /// The `id` of each volume, in the order of the file.
-fn ids(volumes: &Item) -> impl Iterator<Item = i64> {
+pub(super) fn ids(volumes: &Item) -> impl Iterator<Item = i64> {
     let each = (0_usize..).map_while(|at| volumes.get(at));
     each.map(|it| it.get("id").and_then(Item::as_integer).unwrap_or(0))
-}
-
-/// `after`, with the comment lines that only `before` has at the place where the two begin to differ.
-fn with_lost_comments(before: &str, after: &str) -> String {
-    let [before, after] = [before, after].map(|it| Vec::from_iter(it.split_inclusive('\n')));
-    let same = before.iter().zip(&after).take_while(|(a, b)| a == b);
-    let (head, tail) = after.split_at(same.count());
-    let is_lost = |line: &&&str| line.trim_start().starts_with('#') && !tail.contains(line);
-    let lost = before[head.len()..].iter().filter(is_lost);
-    head.iter().chain(lost).chain(tail).copied().collect()
 }
 
 /// A value for each data node, written once if it is the same for both.

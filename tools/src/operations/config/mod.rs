@@ -2,4 +2,8 @@
 
 pub(crate) mod adjust;
 pub(crate) mod apply;
+mod document;
 pub(crate) mod edit;
+pub(crate) mod reexec;
+pub(crate) mod rolling;
+pub(crate) mod set;

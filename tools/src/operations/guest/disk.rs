@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
 /// Arguments for a definition with its passwords, since it is written back.
-const DEFINITION: [&str; 3] = ["dumpxml", "--inactive", "--security-info"];
+pub(crate) const DEFINITION: [&str; 3] = ["dumpxml", "--inactive", "--security-info"];
 
 /// A guest's disk as libvirt has it.
 pub(crate) struct Found<'a> {

@@ -4,11 +4,14 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
-use twinblk::config::ResourceConfig;
-use twinblk::guests::definition::{Backing, VHOST_USER, escaped, shares_memory};
+use twinblk::config::{Config, ResourceConfig};
+use twinblk::guests::definition::{Backing, Inventory, VHOST_USER, escaped, shares_memory};
+use twinblk::host::libvirt::Libvirt;
 
-use super::disk::{Found, unfit};
+use super::defined::is_export_of;
+use super::disk::{DEFINITION, Found, unfit};
 use super::driver;
+use crate::client::orders::snapshot;
 use crate::context::Context;
 
 /// The element of a domain that lets the daemon reach the guest's buffers.
@@ -27,7 +30,7 @@ pub(crate) fn sockets(
     if !resource.vhost_user {
         let what = format!("{name} is not served over vhost-user");
         return Err(unfit(&what, "its table lacks `vhost-user = true`")
-            .next("add that line on both nodes, then on one after the other: twinadm reexec"));
+            .next(format!("twinadm set {name}.vhost-user true --restart")));
     }
     let absolute = |it: PathBuf| std::path::absolute(&it).unwrap_or(it);
     Ok(resource
@@ -103,7 +106,67 @@ pub(crate) fn check_copy(found: &Found<'_>) -> Result<(), ErrorReport> {
     }
     let what = format!("{} is not copied", found.name());
     let why = "it uses vhost-user, so its data do not pass through QEMU, which makes the copy";
-    Err(unfit(&what, why).next(
-        "shut the guest down, `twinadm guest bind` the disk without --transport, and start it",
-    ))
+    Err(unfit(&what, why).next(format!(
+        "switch it to NBD, and start it anew: twinadm guest transport {} nbd",
+        quoted(&found.disk.domain)
+    )))
+}
+
+/// Refuses to give up the sockets of `resource` while a guest may need them: the next start of a daemon would close them.
+pub(crate) fn check_unused(
+    context: &Context,
+    config: &Config,
+    resource: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    let (name, here) = (&resource.name, snapshot(context, None)?);
+    let what = format!("{name} keeps its vhost-user sockets");
+    if let Some(guest) = resource
+        .guest
+        .as_ref()
+        .filter(|it| it.qemu.is_none() && it.service.is_none())
+    {
+        let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|it| config.node(it)));
+        // A guest that libvirt does not know needs nothing.
+        let defined = libvirt
+            .ask(&DEFINITION, &[&guest.domain])
+            .unwrap_or_default();
+        let disks = Inventory::of(&defined).unwrap_or_default().disks;
+        if disks
+            .iter()
+            .any(|it| it.is_vhost_user && it.source.iter().any(|it| is_export_of(it, name)))
+        {
+            return Err(
+                unfit(&what, "its guest would not start without them").next(format!(
+                    "to switch it back: twinadm guest transport {} nbd",
+                    quoted(&guest.domain)
+                )),
+            );
+        }
+    }
+    let node = here
+        .resources
+        .iter()
+        .find(|it| it.name == *name)
+        .and_then(|it| it.view_primary.clone());
+    let there = snapshot(
+        &Context {
+            node,
+            ..context.clone()
+        },
+        Some(name),
+    )?;
+    let is_used = there.resources.iter().any(|it| {
+        let runs = it.guest.iter().any(|it| it.pid.is_some());
+        it.volumes
+            .iter()
+            .any(|it| it.export_vhost_user.is_some() && (runs || it.nbd_clients > 0))
+    });
+    match is_used {
+        true => Err(unfit(
+            &what,
+            "a guest runs on it, and may have been started with them",
+        )
+        .next("leave them, since they do no harm; or stop the guest, and run the command again")),
+        false => Ok(()),
+    }
 }

@@ -6,7 +6,7 @@ use replicator::admin::{
     ErrorId, ErrorReport, ResourceStatus, Response, Status, Verb, VersionInfo, exit,
 };
 use replicator::types::Role;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::client::orders::{put_plan, snapshot, unexpected};
 use crate::client::{ask, ask_within};
@@ -21,65 +21,76 @@ const START_WAIT: Duration = Duration::from_secs(30);
 /// # Errors
 /// If the daemon refuses, does not come back, or does not serve again what it served.
 pub(crate) fn reexec(context: &Context) -> Result<u8, Failure> {
-    let before = version(context)?;
-    let served = served_by(&snapshot(context, None)?);
     if context.dry_run {
-        return put_plan(context, &[plan(&before, &served)]);
+        return put_plan(context, &[plan(context)?]);
     }
-    let begun = now();
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(START_WAIT)));
-    let Response::Done { .. } = ask(context, Verb::Reexec)? else {
-        return Err(unexpected().into());
-    };
-    let after = wait_for_the_next(context, &before, deadline)?;
-    let status = wait_until_served(context, &served, deadline)?;
-    let places = Places::of(&status, &served);
-    let took = begun.elapsed();
-    match context.output {
-        Output::Plain => {
-            let VersionInfo {
-                program,
-                version,
-                node,
-                ..
-            } = &after;
-            let words = places.words();
-            let seconds = took.as_secs_f64();
-            let earlier = match before.version == *version {
-                true => "as before".to_owned(),
-                false => format!("{} before", before.version),
-            };
-            context.tell(&format!(
-                "{node} runs {program} {version} ({earlier}) again after {seconds:.1} s{words}"
-            ));
-        }
-        Output::Json => {
-            let done = json!({
-                "node": after.node, "version_before": before.version, "version": after.version,
-                "seconds": took.as_secs_f64(), "serves": places.here, "taken_over": places.taken_over,
-            });
-            context.put_json(&done, true)?;
-        }
+    let restarted = restart(context)?;
+    if context.output == Output::Json {
+        context.put_json(&restarted, true)?;
     }
     Ok(exit::OK)
 }
 
-fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {
+/// A daemon that is back.
+#[derive(Serialize)]
+pub(crate) struct Restarted {
+    node: String,
+    seconds: f64,
+    serves: Vec<String>,
+    taken_over: Vec<String>,
+    version: String,
+    version_before: String,
+}
+
+pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
+    let before = version(context)?;
+    let served = served_by(&snapshot(context, None)?);
+    let begun = now();
+    let deadline = Deadline::after(Some(context.timeout.unwrap_or(START_WAIT)));
+    let Response::Done { .. } = ask(context, Verb::Reexec)? else {
+        return Err(unexpected());
+    };
+    let VersionInfo {
+        program,
+        version,
+        node,
+        ..
+    } = wait_for_the_next(context, &before, deadline)?;
+    let places = Places::of(&wait_until_served(context, &served, deadline)?, &served);
+    let (seconds, words) = (begun.elapsed().as_secs_f64(), places.words());
+    let earlier = match before.version == version {
+        true => "as before".to_owned(),
+        false => format!("{} before", before.version),
+    };
+    context.tell(&format!(
+        "{node} runs {program} {version} ({earlier}) again after {seconds:.1} s{words}"
+    ));
+    Ok(Restarted {
+        node,
+        seconds,
+        serves: places.here,
+        taken_over: places.taken_over,
+        version,
+        version_before: before.version,
+    })
+}
+
+pub(super) fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {
     match ask(context, Verb::Version)? {
         Response::Version(version) => Ok(version),
         _ => Err(unexpected()),
     }
 }
 
-fn plan(daemon: &VersionInfo, served: &[String]) -> String {
-    let VersionInfo { program, node, .. } = daemon;
-    match served {
+pub(super) fn plan(context: &Context) -> Result<String, ErrorReport> {
+    let VersionInfo { program, node, .. } = version(context)?;
+    Ok(match &served_by(&snapshot(context, None)?)[..] {
         [] => format!("{node}: restart {program}"),
         served => format!(
             "{node}: restart {program}; NBD clients of {} reconnect",
             served.join(", ")
         ),
-    }
+    })
 }
 
 /// Which node serves the resources that the restarted one served before.
@@ -115,7 +126,7 @@ impl Places {
 }
 
 /// Names of the resources that the node serves.
-fn served_by(status: &Status) -> Vec<String> {
+pub(super) fn served_by(status: &Status) -> Vec<String> {
     let serves = |it: &&ResourceStatus| it.role == Some(Role::Primary);
     let names = status.resources.iter().filter(serves);
     names.map(|it| it.name.clone()).collect()

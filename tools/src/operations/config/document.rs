@@ -1,0 +1,139 @@
+//! Changes one key of a TOML document, in the style in which its table is written. Pure.
+
+use toml_edit::{DocumentMut, InlineTable, Item, Table, TableLike, Value};
+
+/// One step on the way to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Segment {
+    Key(String),
+    /// A position in an array of tables.
+    Index(usize),
+}
+
+impl Segment {
+    pub(super) fn key(&self) -> Option<&str> {
+        match self {
+            Self::Key(key) => Some(key),
+            Self::Index(_) => None,
+        }
+    }
+
+    fn of<'a>(&self, item: &'a Item) -> Option<&'a Item> {
+        match self {
+            Self::Key(key) => item.get(key),
+            Self::Index(at) => item.get(*at),
+        }
+    }
+
+    fn of_mut<'a>(&self, item: &'a mut Item) -> Option<&'a mut Item> {
+        match self {
+            Self::Key(key) => item.as_table_like_mut()?.get_mut(key),
+            Self::Index(at) => item.get_mut(*at),
+        }
+    }
+}
+
+pub(super) fn get<'a>(document: &'a DocumentMut, path: &[Segment]) -> Option<&'a Item> {
+    path.iter()
+        .try_fold(document.as_item(), |item, it| it.of(item))
+}
+
+/// Sets a key, and creates the tables that lead to it. `None` if something else has the place of one.
+pub(super) fn set(document: &mut DocumentMut, path: &[Segment], value: Value) -> Option<()> {
+    let (last, tables) = path.split_last()?;
+    if let [Segment::Key(name)] = tables
+        && !document.contains_key(name)
+    {
+        // As text, so that the comments at the end of the file stay with the table above them.
+        *document = format!("{}\n\n[{name}]\n", document.to_string().trim_end())
+            .parse()
+            .ok()?;
+    }
+    keeping_comments(document, |document| {
+        let mut item = document.as_item_mut();
+        for segment in tables {
+            if segment.of(item).is_none() {
+                let mut table = Table::new();
+                table.set_implicit(true);
+                table.set_dotted(item.as_table().is_some_and(Table::is_dotted));
+                item.as_table_like_mut()?
+                    .insert(segment.key()?, Item::Table(table));
+                respace(item);
+            }
+            item = segment.of_mut(item)?;
+        }
+        let is_new = last.of(item).is_none();
+        put(item.as_table_like_mut()?, last.key()?, value);
+        if is_new {
+            respace(item);
+        }
+        Some(())
+    })
+}
+
+/// Removes a key or a table. `None` if it is not there.
+pub(super) fn remove(document: &mut DocumentMut, path: &[Segment]) -> Option<()> {
+    get(document, path)?;
+    let (last, tables) = path.split_last()?;
+    keeping_comments(document, |document| {
+        let item = tables
+            .iter()
+            .try_fold(document.as_item_mut(), |item, it| it.of_mut(item))?;
+        match (last, &mut *item) {
+            (Segment::Key(key), item) => drop(item.as_table_like_mut()?.remove(key)),
+            (Segment::Index(at), Item::ArrayOfTables(tables)) => drop(tables.remove(*at)),
+            (Segment::Index(at), item) => drop(item.as_array_mut()?.remove(*at)),
+        }
+        respace(item);
+        Some(())
+    })
+}
+
+/// Sets a key of `table`. The blanks and the comment around an old value stay.
+pub(super) fn put(table: &mut dyn TableLike, key: &str, mut value: Value) {
+    let is_dotted = |it: &Value| it.as_inline_table().is_some_and(InlineTable::is_dotted);
+    match table
+        .get_mut(key)
+        .and_then(Item::as_value_mut)
+        .filter(|it| !is_dotted(it))
+    {
+        Some(old) if old.is_str() && old.as_str() == value.as_str() => {}
+        Some(old) => {
+            value.decor_mut().clone_from(old.decor());
+            *old = value;
+        }
+        None => drop(table.insert(key, Item::Value(value))),
+    }
+}
+
+/// The blank before the brace of a table on one line belongs to its last value, which may be another one now.
+fn respace(item: &mut Item) {
+    if let Some(table) = item.as_inline_table_mut()
+        && !table.to_string().trim().contains('\n')
+    {
+        InlineTable::fmt(table);
+    }
+}
+
+fn keeping_comments(
+    document: &mut DocumentMut,
+    edit: impl FnOnce(&mut DocumentMut) -> Option<()>,
+) -> Option<()> {
+    let before = document.to_string();
+    edit(document)?;
+    restore_comments(document, &before);
+    Some(())
+}
+
+/// Puts the comment lines back that only the text `before` has, where the two begin to differ: they may be about anything.
+pub(super) fn restore_comments(document: &mut DocumentMut, before: &str) {
+    let after = document.to_string();
+    let [before, after] = [before, &after].map(|it| Vec::from_iter(it.split_inclusive('\n')));
+    let same = before.iter().zip(&after).take_while(|(a, b)| a == b);
+    let (head, tail) = after.split_at(same.count());
+    let is_lost = |line: &&&str| line.trim_start().starts_with('#') && !tail.contains(line);
+    let lost = before[head.len()..].iter().filter(is_lost);
+    if let Ok(restored) = String::from_iter(head.iter().chain(lost).chain(tail).copied()).parse() {
+        *document = restored;
+    }
+}

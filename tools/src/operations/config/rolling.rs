@@ -1,0 +1,304 @@
+//! Restarts the daemons of several nodes, one after the other.
+//!
+//! Invariant: a daemon is restarted only while all nodes hear each other, each served resource is in sync, and each
+//! guest runs as it did at the beginning. The host that serves less goes first, since a bad program or file costs least
+//! there. The arbitrator goes last: one that other clusters share refuses.
+
+use std::time::Duration;
+
+use replicator::admin::{ConfigChange, ErrorId, ErrorReport, OperationKind, Status, exit};
+use replicator::types::{ConnectionState, Role};
+use serde_json::json;
+
+use super::adjust::apply_files;
+use super::reexec::{self, Restarted, served_by};
+use crate::client::orders::{put_plan, snapshot};
+use crate::context::clock::{Deadline, POLL, pause};
+use crate::context::{Context, Failure, Output};
+use crate::operations::task::{self, Intent};
+
+/// How long trouble from before the first restart may take to end.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for the resync after a restart, if `--timeout` was not given.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Why the next daemon must not be restarted.
+#[derive(Debug, PartialEq, Eq)]
+enum Trouble {
+    Unheard {
+        node: String,
+        by: String,
+    },
+    NotInSync(String),
+    /// The guest of this resource does not run.
+    GuestDown(String),
+    /// It runs as another process.
+    GuestRestarted(String),
+}
+
+impl Trouble {
+    fn report(&self) -> ErrorReport {
+        let (what, why, next) = match self {
+            Self::Unheard { node, by } => (
+                format!("{by} does not hear {node}"),
+                "a restart would cost the quorum",
+                "twinadm quorum show".to_owned(),
+            ),
+            Self::NotInSync(name) => (
+                format!("{name} is not served with both replicas in sync"),
+                "no host could take over if a daemon did not come back",
+                format!("twinadm status {name}"),
+            ),
+            Self::GuestDown(name) => (
+                format!("the guest of {name} does not run"),
+                "it ran before",
+                format!("twinadm status {name}"),
+            ),
+            Self::GuestRestarted(name) => (
+                format!("the guest of {name} was restarted"),
+                "that may happen to others, too",
+                format!("twinadm history {name}"),
+            ),
+        };
+        ErrorReport::new(ErrorId::RestartRefused, what, why).next(next)
+    }
+}
+
+/// `reexec --all`.
+pub(crate) fn reexec_all(context: &Context) -> Result<u8, Failure> {
+    if context.dry_run {
+        return put_plan(context, &plan(context, |_| true)?);
+    }
+    let restarted = restart(context, |_| true)?;
+    if context.output == Output::Json {
+        context.put_json(&json!({ "restarted": restarted }), true)?;
+    }
+    Ok(exit::OK)
+}
+
+/// What [`restart`] would do.
+pub(crate) fn plan(
+    context: &Context,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<String>, Failure> {
+    task::run(context, Intent::new(OperationKind::Reexec, ""), |_| {
+        let nodes = survey(context)?;
+        let wanted = nodes.iter().filter(|it| is_wanted(&it.node));
+        wanted
+            .map(|it| Ok(reexec::plan(&on(context, &it.node))?))
+            .collect()
+    })
+}
+
+/// Restarts the wanted nodes while no other task runs, and stops at the first trouble.
+pub(crate) fn restart(
+    context: &Context,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<Vec<Restarted>, Failure> {
+    task::run(context, Intent::new(OperationKind::Reexec, ""), |_| {
+        let before = survey(context)?;
+        let order: Vec<_> = before
+            .iter()
+            .map(|it| it.node.as_str())
+            .filter(|it| is_wanted(it))
+            .collect();
+        let mut restarted = Vec::new();
+        for (nr, node) in order.iter().enumerate() {
+            context.tell(&format!(
+                "restarting the daemon of {node} ({} of {})",
+                nr + 1,
+                order.len()
+            ));
+            let stopped = |report: ErrorReport| ErrorReport {
+                what: format!("the restart has stopped at {node}: {}", report.what),
+                why: match &order[nr + 1..] {
+                    [] => report.why,
+                    left => format!("{}; not restarted: {}", report.why, left.join(", ")),
+                },
+                ..report
+            };
+            restarted.push(reexec::restart(&on(context, node)).map_err(stopped)?);
+            settle(context, &before, SETTLE_TIMEOUT).map_err(stopped)?;
+        }
+        Ok(restarted)
+    })
+}
+
+/// The context for requests to `node`.
+pub(crate) fn on(context: &Context, node: &str) -> Context {
+    Context {
+        node: Some(node.to_owned()),
+        ..context.clone()
+    }
+}
+
+/// The status of each node, in the order of their restarts. Refuses unless the first one may begin.
+fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
+    let refused = |report: ErrorReport| {
+        let what = format!("no daemon is restarted: {}", report.what);
+        ErrorReport { what, ..report }.next("when that has ended, run the command again; or for one node: twinadm reexec --node NODE")
+    };
+    let own = snapshot(context, None)?;
+    let others = own
+        .cluster
+        .other_nodes
+        .iter()
+        .map(|it| snapshot(&on(context, &it.node), None));
+    let mut nodes = others.collect::<Result<Vec<_>, _>>().map_err(refused)?;
+    nodes.push(own);
+    let arbitrator = nodes
+        .iter()
+        .find_map(|it| Some(it.cluster.arbitrator.as_ref()?.node.clone()));
+    nodes.sort_by_key(|it| (Some(&it.node) == arbitrator.as_ref(), served_by(it).len()));
+    for node in &nodes {
+        // Files that only the newer program can read are judged by that program, before its start.
+        let changes = apply_files(&on(context, &node.node), None, true).unwrap_or_default();
+        if let Some(change) = changes.iter().find(|it| splits_cluster(it)) {
+            let why = format!(
+                "nodes with the old and the new {} cannot reach each other",
+                change.key
+            );
+            return Err(ErrorReport::new(ErrorId::RestartRefused, "no daemon is restarted", why)
+                .next("stop the guests and the daemons of all nodes, then start them; or set the old value again"));
+        }
+    }
+    settle(context, &nodes, READY_TIMEOUT).map_err(refused)?;
+    Ok(nodes)
+}
+
+/// Whether a node that starts with the change loses the nodes that run without it.
+fn splits_cluster(change: &ConfigChange) -> bool {
+    let (key, new) = (
+        change.key.as_str(),
+        change.to.as_deref().unwrap_or_default(),
+    );
+    let old = change
+        .from
+        .as_ref()
+        .and_then(|it| it.parse::<toml_edit::Value>().ok());
+    let mut addresses = old.iter().filter_map(|it| it.as_array());
+    let loses_all = addresses.any(|all| all.iter().all(|it| !new.contains(it.to_string().trim())));
+    matches!(key, "net.tls" | "cluster.name")
+        || key.starts_with("node.") && key.ends_with(".address") && loses_all
+}
+
+/// Waits until there is no trouble.
+fn settle(context: &Context, before: &[Status], timeout: Duration) -> Result<(), ErrorReport> {
+    let deadline = Deadline::after(Some(context.timeout.unwrap_or(timeout)));
+    let mut notice = Deadline::after(Some(READY_TIMEOUT / 2));
+    loop {
+        let now: Result<Vec<_>, _> = before
+            .iter()
+            .map(|it| snapshot(&on(context, &it.node), None))
+            .collect();
+        let report = match now.map(|now| trouble(before, &now)) {
+            Ok(None) => return Ok(()),
+            Ok(Some(lasting @ Trouble::GuestRestarted(_))) => return Err(lasting.report()),
+            Ok(Some(trouble)) => trouble.report(),
+            Err(report) => report,
+        };
+        if deadline.is_over() {
+            return Err(report);
+        }
+        if notice.is_over() {
+            context.tell(&format!("waiting: {}", report.what));
+            notice = Deadline::after(Some(READY_TIMEOUT));
+        }
+        pause(POLL);
+    }
+}
+
+/// Compares the status of all nodes with that from `before` the first restart. A node that the files add does not count.
+fn trouble(before: &[Status], now: &[Status]) -> Option<Trouble> {
+    for status in now {
+        let mut others = status.cluster.other_nodes.iter();
+        if let Some(other) =
+            others.find(|other| !other.seen && now.iter().any(|it| it.node == other.node))
+        {
+            return Some(Trouble::Unheard {
+                node: other.node.clone(),
+                by: status.node.clone(),
+            });
+        }
+    }
+    let mut served = before
+        .iter()
+        .flat_map(|it| &it.resources)
+        .filter(|it| it.role == Some(Role::Primary));
+    served.find_map(|was| {
+        let name = was.name.clone();
+        let mut replicas = now
+            .iter()
+            .flat_map(|it| &it.resources)
+            .filter(|it| it.name == was.name && it.role.is_some());
+        let is_mirrored = replicas.clone().all(|it| {
+            it.in_sync.len() == 2
+                && it
+                    .peers
+                    .iter()
+                    .all(|it| it.connection == ConnectionState::Connected)
+        });
+        let Some(primary) = replicas
+            .find(|it| is_mirrored && it.role == Some(Role::Primary) && it.suspended.is_none())
+        else {
+            return Some(Trouble::NotInSync(name));
+        };
+        let (ran, guest) = (
+            was.guest.as_ref().filter(|it| it.state == "running")?,
+            primary.guest.as_ref()?,
+        );
+        match guest.state == "running" {
+            true => (guest.pid != ran.pid).then_some(Trouble::GuestRestarted(name)),
+            false => Some(Trouble::GuestDown(name)),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::{ChangeEffect, ResourceStatus};
+
+    use super::*;
+    use crate::render::samples::healthy;
+
+    #[test]
+    fn a_guest_or_replica_that_has_not_come_back_is_trouble() {
+        let after = |change: fn(&mut ResourceStatus)| {
+            let mut now = healthy();
+            change(&mut now.resources[1]);
+            trouble(&[healthy()], &[now])
+        };
+        let web = || "vm-web".to_owned();
+        assert_eq!(after(|_| ()), None);
+        assert_eq!(
+            after(|it| it.in_sync.truncate(1)),
+            Some(Trouble::NotInSync(web()))
+        );
+        assert_eq!(after(|it| it.role = None), Some(Trouble::NotInSync(web())));
+        assert_eq!(
+            after(|it| it.guest.as_mut().unwrap().state = "paused-io".to_owned()),
+            Some(Trouble::GuestDown(web()))
+        );
+        assert_eq!(
+            after(|it| it.guest.as_mut().unwrap().pid = Some(1)),
+            Some(Trouble::GuestRestarted(web()))
+        );
+    }
+
+    #[test]
+    fn a_node_has_to_keep_one_of_its_addresses() {
+        let splits = |from: Option<&str>, to: &str| {
+            splits_cluster(&ConfigChange {
+                key: "node.a.address".to_owned(),
+                from: from.map(str::to_owned),
+                to: Some(to.to_owned()),
+                effect: ChangeEffect::WaitsForRestart,
+            })
+        };
+        let old = Some(r#"["10.0.0.1:1", "10.1.0.1:1"]"#);
+        assert!(splits(old, r#"["10.0.0.1:11"]"#));
+        assert!(!splits(old, r#"["10.2.0.1:1", "10.1.0.1:1"]"#));
+        assert!(!splits(None, r#"["10.0.0.1:1"]"#));
+    }
+}

@@ -1,0 +1,103 @@
+//! Why a key or a value on the command line is not understood.
+
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::config::did_you_mean;
+
+use super::schema::Schema;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum KeyError {
+    Malformed,
+    NoValue,
+    /// `word` is none of the `known` ones at its place.
+    Unknown {
+        kind: Part,
+        word: String,
+        known: Vec<String>,
+    },
+    NotToml(String),
+    /// It names a table with these keys, and the value is no table.
+    IsTable(Vec<&'static str>),
+    WholeResource,
+    /// The file has a plain value where the key needs a table.
+    Obstructed,
+    /// Another argument has changed the same key.
+    Repeated,
+}
+
+/// What a word of a key names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    Key,
+    Node,
+    Resource,
+    /// A volume, or a mount or address of a service.
+    Entry,
+}
+
+impl KeyError {
+    pub(super) fn report(&self, key: &str) -> ErrorReport {
+        use ErrorId::{BadCommandLine, BadValue, UnknownKey};
+        let (id, why, next) = match self {
+            Self::Unknown { kind, word, known } => return unknown(key, *kind, word, known),
+            Self::Malformed => (
+                UnknownKey,
+                "a key consists of names with dots between them".to_owned(),
+                "see the examples: twinadm help set",
+            ),
+            Self::NoValue => (
+                BadCommandLine,
+                "no value follows it".to_owned(),
+                "write KEY VALUE, with quotes around a value that has blanks; to see the values: twinadm dump --show-defaults",
+            ),
+            Self::NotToml(why) => (
+                BadValue,
+                format!("its value is not TOML: {why}"),
+                "write a list as a,b or '[\"a\", \"b\"]', and a table as '{ key = \"value\" }'",
+            ),
+            Self::IsTable(keys) => (
+                BadValue,
+                format!("it is a table, with the keys {}", keys.join(", ")),
+                "append a dot and one of them",
+            ),
+            Self::WholeResource => (
+                BadValue,
+                "set changes the keys of a resource, not the resource as a whole".to_owned(),
+                "name a key; or use twinadm create or twinadm remove",
+            ),
+            Self::Obstructed => (
+                BadValue,
+                "its file has a plain value in the place of its table".to_owned(),
+                "twinadm check",
+            ),
+            Self::Repeated => (
+                BadCommandLine,
+                "it is given twice".to_owned(),
+                "name each key once; write a list as a,b",
+            ),
+        };
+        ErrorReport::new(id, format!("`{key}` is not changed"), why).next(next)
+    }
+}
+
+fn unknown(key: &str, kind: Part, word: &str, known: &[String]) -> ErrorReport {
+    let (id, noun) = match kind {
+        Part::Key => (ErrorId::UnknownKey, "key"),
+        Part::Node => (ErrorId::NoSuchNode, "node"),
+        Part::Resource => (ErrorId::NoSuchResource, "resource"),
+        Part::Entry => (ErrorId::NoSuchPart, "entry"),
+    };
+    let why = match known {
+        [] => format!("there is no {noun} `{word}` at that place"),
+        _ => format!("there is no {noun} `{word}`, only {}", known.join(", ")),
+    };
+    let elsewhere = Schema::root().find(key.rsplit('.').next().unwrap_or(key));
+    let next = match did_you_mean(word, known.iter().map(String::as_str)) {
+        Some(meant) if kind != Part::Entry => format!("did you mean `{meant}`?"),
+        _ if kind == Part::Key && !elsewhere.is_empty() => {
+            format!("did you mean {}?", elsewhere.join(" or "))
+        }
+        _ => "to see what is configured: twinadm dump --show-defaults".to_owned(),
+    };
+    ErrorReport::new(id, format!("unknown {noun} in `{key}`"), why).next(next)
+}

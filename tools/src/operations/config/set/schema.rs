@@ -1,0 +1,118 @@
+//! Which keys there are and what type their values have, by the schema of the files. Pure.
+
+use std::sync::LazyLock;
+
+use serde_json::Value as Json;
+use toml_edit::{Array, Value};
+
+static ROOT: LazyLock<Json> = LazyLock::new(|| {
+    serde_json::from_str(include_str!("../../../commands/schema/config.json"))
+        .expect("the schema is JSON")
+});
+
+/// The part of the schema that describes one key or table.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Schema(&'static Json);
+
+impl Schema {
+    pub(super) fn root() -> Self {
+        Self(&ROOT)
+    }
+
+    fn of(part: &'static Json) -> Option<Self> {
+        part.is_object().then_some(Self(part))
+    }
+
+    fn definition(self) -> Option<&'static str> {
+        self.0["$ref"].as_str()?.strip_prefix("#/$defs/")
+    }
+
+    fn field(self, name: &str) -> &'static Json {
+        match self.definition() {
+            Some(definition) if self.0[name].is_null() => {
+                &Self::root().0["$defs"][definition][name]
+            }
+            _ => &self.0[name],
+        }
+    }
+
+    fn allows(self, kind: &str) -> bool {
+        let kinds = self.field("type");
+        kinds == kind
+            || kinds
+                .as_array()
+                .is_some_and(|all| all.iter().any(|it| it == kind))
+    }
+
+    pub(super) fn keys(self) -> Vec<&'static str> {
+        let all = self.field("properties").as_object().into_iter().flatten();
+        all.map(|(key, _)| key.as_str()).collect()
+    }
+
+    pub(super) fn key(self, name: &str) -> Option<Self> {
+        Self::of(&self.field("properties")[name])
+    }
+
+    /// An entry of a table whose keys are names of nodes or resources.
+    pub(super) fn named(self) -> Option<Self> {
+        Self::of(self.field("additionalProperties"))
+    }
+
+    /// An entry of an array of tables.
+    pub(super) fn repeated(self) -> Option<Self> {
+        Self::of(self.field("items")).filter(|it| it.allows("object"))
+    }
+
+    /// The full names of the keys below this one that are called `wanted`.
+    pub(super) fn find(self, wanted: &str) -> Vec<String> {
+        let keys = self.keys().into_iter().map(|it| (it, self.key(it)));
+        let mut found = Vec::new();
+        for (name, inner) in keys.chain([("NAME", self.named()), ("0", self.repeated())]) {
+            let Some(inner) = inner else { continue };
+            found.extend((name == wanted).then(|| name.to_owned()));
+            found.extend(inner.find(wanted).iter().map(|it| format!("{name}.{it}")));
+        }
+        found
+    }
+
+    /// The value that somebody means by `text`. One of a wrong type is left to the check of the files, which explains it.
+    ///
+    /// # Errors
+    /// If it begins as a TOML array or table, and is none.
+    pub(super) fn value(self, text: &str) -> Result<Value, toml_edit::TomlError> {
+        let trimmed = text.trim();
+        let is_array = self.allows("array");
+        // An IPv6 address begins with a bracket, too.
+        let begins_array =
+            trimmed.starts_with('[') && (trimmed.ends_with(']') || !trimmed.contains("]:"));
+        if is_array && begins_array || self.allows("object") && trimmed.starts_with('{') {
+            return trimmed.parse();
+        }
+        if is_array {
+            // The commas of a table, or of a certificate's subject, are its own.
+            let items = trimmed.split(|it: char| it == ',' && !text.contains('='));
+            let items = items.map(str::trim).filter(|it| !it.is_empty());
+            let items: Result<Array, _> = items
+                .map(|it| Self(self.field("items")).value(it))
+                .collect();
+            return items.map(Value::Array);
+        }
+        Ok(
+            match (trimmed.to_lowercase().as_str(), trimmed.parse::<i64>()) {
+                ("true" | "yes" | "on", _) if self.allows("boolean") => true.into(),
+                ("false" | "no" | "off", _) if self.allows("boolean") => false.into(),
+                (_, Ok(number)) if self.allows("integer") || self.field("const").is_number() => {
+                    number.into()
+                }
+                (_, Ok(seconds)) if self.definition() == Some("duration") => {
+                    format!("{seconds}s").into()
+                }
+                _ => trimmed
+                    .parse()
+                    .ok()
+                    .filter(Value::is_str)
+                    .unwrap_or_else(|| text.into()),
+            },
+        )
+    }
+}

@@ -1,0 +1,138 @@
+//! The definition of a guest with another transport for its volumes. Pure.
+
+use std::path::PathBuf;
+
+use replicator::admin::ErrorReport;
+use replicator::admin::text::quoted;
+use twinblk::config::ResourceConfig;
+use twinblk::guests::definition::{
+    Inventory, Source, disk_of, vhost_user_obstacle, with_shared_memory,
+};
+
+use crate::cli::selector::VolumeName;
+use crate::operations::guest::disk::unfit;
+use crate::operations::guest::{
+    EXPORT_TUNING, backing_of_export, driver, vhost_user, with_storage,
+};
+
+/// Where the guest is to find its volumes.
+pub(super) enum Sockets {
+    Nbd {
+        socket: PathBuf,
+        reconnects: bool,
+    },
+    /// In the order of the volumes.
+    VhostUser(Vec<PathBuf>),
+}
+
+/// A disk that is a volume on a Unix socket.
+pub(super) struct VolumeDisk {
+    target: String,
+    export: String,
+    /// Its place among the volumes of its resource.
+    index: usize,
+    is_vhost_user: bool,
+}
+
+/// Why a disk cannot be switched.
+#[derive(Debug)]
+pub(super) enum Unfit {
+    Bus(String),
+    Format(String, String),
+    Element(String, &'static str),
+    Unreadable,
+}
+
+impl Unfit {
+    pub(super) fn report(&self, domain: &str) -> ErrorReport {
+        let why = match self {
+            Self::Bus(target) => {
+                format!("{target} is no virtio disk, and only those can use vhost-user")
+            }
+            Self::Format(target, format) => {
+                format!("{target} is {format}, and over vhost-user the guest sees the raw volume")
+            }
+            Self::Element(target, name) => {
+                format!("{target} has <{name}>, which libvirt refuses for vhost-user")
+            }
+            Self::Unreadable => "its definition cannot be edited".to_owned(),
+        };
+        let next = match self {
+            Self::Format(..) | Self::Element(_, "encryption" | "slices") => {
+                "keep NBD for this guest".to_owned()
+            }
+            _ => format!(
+                "change that, then run the command again: virsh edit {}",
+                quoted(domain)
+            ),
+        };
+        unfit(&format!("{domain} stays as it is"), &why).next(next)
+    }
+}
+
+pub(super) fn volumes_in(definition: &str, resource: &ResourceConfig) -> Vec<VolumeDisk> {
+    let disks = Inventory::of(definition)
+        .unwrap_or_default()
+        .disks
+        .into_iter();
+    let volumes = disks.filter_map(|disk| {
+        let Source::Export {
+            name,
+            socket: Some(_),
+        } = disk.source?
+        else {
+            return None;
+        };
+        let named = VolumeName::parse(&name)
+            .ok()
+            .filter(|it| it.resource == resource.name)?;
+        Some(VolumeDisk {
+            index: named
+                .index_in(resource.volumes.iter().map(|it| it.id.0))
+                .ok()?,
+            export: name,
+            target: disk.target,
+            is_vhost_user: disk.is_vhost_user,
+        })
+    });
+    volumes.collect()
+}
+
+/// `None` if all its volumes use these sockets already. Shared memory stays on the way back: other devices may need it.
+pub(super) fn switched(
+    definition: &str,
+    resource: &ResourceConfig,
+    sockets: &Sockets,
+) -> Result<Option<String>, Unfit> {
+    let mut new = definition.to_owned();
+    for disk in volumes_in(definition, resource) {
+        let backing = match (sockets, disk.is_vhost_user) {
+            (Sockets::Nbd { socket, reconnects }, true) => backing_of_export(
+                socket,
+                &disk.export,
+                driver("raw", EXPORT_TUNING),
+                *reconnects,
+            ),
+            (Sockets::VhostUser(all), false) => {
+                check_disk(definition, disk.target.clone())?;
+                new = with_shared_memory(&new).ok_or(Unfit::Unreadable)?;
+                vhost_user::backing(all.get(disk.index).ok_or(Unfit::Unreadable)?)
+            }
+            _ => continue,
+        };
+        new = with_storage(&new, &disk.target, &backing).ok_or(Unfit::Unreadable)?;
+    }
+    Ok(Some(new).filter(|it| it != definition))
+}
+
+fn check_disk(definition: &str, target: String) -> Result<(), Unfit> {
+    let disk = disk_of(definition, &target).ok_or(Unfit::Unreadable)?;
+    match disk
+        .source_needs
+        .or_else(|| vhost_user_obstacle(definition, &target))
+    {
+        _ if disk.top.format != "raw" => Err(Unfit::Format(target, disk.top.format)),
+        Some(element) => Err(Unfit::Element(target, element)),
+        None => vhost_user::check_target(&target).map_err(|_| Unfit::Bus(target)),
+    }
+}
