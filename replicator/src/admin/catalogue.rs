@@ -177,7 +177,7 @@ catalogue! {
     AutomationFrozen = "W0144", exit::DEGRADED, ["twinadm freeze-automation off"];
     /// The data nodes run with different timing profiles.
     OtherTiming = "W0154", exit::OK, [
-        "write the same [quorum] timing on both nodes, then restart the daemon that still has the old one",
+        "on the node whose file has the right [quorum] timing: twinadm apply --restart",
     ];
     /// The arbitrator does not answer.
     ArbitratorLost = "W0137", exit::DEGRADED, ["bring back the arbitrator or the link to it"];
@@ -204,7 +204,7 @@ catalogue! {
     /// Guests' writes wait, because an operator suspended them.
     WritesSuspended = "W0150", exit::UNAVAILABLE, ["once the snapshots are taken: twinadm resume-io RES"];
     /// A volume was resized, and the files still have the old `size`.
-    SizeDiffers = "W0151", exit::OK, ["write the volume's new size into its file, then: twinadm apply"];
+    SizeDiffers = "W0151", exit::OK, ["twinadm set RES.volume.VOL.size SIZE"];
     /// Degraded: one of several paths to the peer does not work.
     PathAway = "W0152", exit::DEGRADED, ["repair that link; traffic returns to it automatically"];
     /// A DRBD configuration file has a syntax error.
@@ -214,7 +214,7 @@ catalogue! {
     /// The nodes run with different configuration files.
     ConfigDrift = "W0162", exit::DEGRADED, [
         "on the node with the right files: twinadm apply",
-        "if twinadm adjust --dry-run says that a change needs a restart: twinadm reexec on that node",
+        "if a change needs a restart: twinadm apply --restart",
     ];
     /// A configuration file was edited on both data nodes, so neither gets the other's.
     FileConflict = "W0280", exit::DEGRADED, [
@@ -236,12 +236,13 @@ catalogue! {
     ];
     /// No watchdog is armed, so a host that hangs while it runs guests is not reset.
     NoWatchdog = "W0170", exit::OK, [
-        "to arm it: [quorum] timing = \"relaxed\", and load the driver of its watchdog (iTCO_wdt, sp5100_tco, hpwdt, ipmi_watchdog)",
+        "to arm it, load the driver of its watchdog (iTCO_wdt, sp5100_tco, hpwdt, ipmi_watchdog), then: twinadm set \
+         quorum.timing relaxed --restart",
         "to load it at each boot: systemctl edit twinblkd, and below [Service] write ExecStartPre=-+/sbin/modprobe \
          DRIVER (Ubuntu skips these drivers in /etc/modules)",
         "with other timings: watchdog = \"required\", which may also reset a host that is only busy \
          (/usr/share/doc/twinblk/guests.md)",
-        "to run without one and hide this warning: watchdog = \"off\"",
+        "to run without one and hide this warning: twinadm set quorum.watchdog off --restart",
     ];
     /// The peer is heard and connects, but data do not get through.
     LinkStalled = "W0270", exit::DEGRADED, [
@@ -287,8 +288,7 @@ catalogue! {
     PathsShared = "W0204", exit::OK, ["give the second path an interface, a cable and a switch of its own"];
     /// The peer answers so late that the nodes nearly lose each other.
     LeaseNarrow = "W0205", exit::DEGRADED, [
-        "write the [quorum] timing that twinadm doctor names on every node, then restart the daemons one after the \
-         other",
+        "with the profile that doctor names: twinadm set quorum.timing PROFILE --restart",
     ];
     /// The arbitrator runs on the machine of a data node, or in a guest there.
     ArbitratorBeside = "W0214", exit::DEGRADED, [
@@ -296,8 +296,7 @@ catalogue! {
     ];
     /// A node records votes so slowly that guests may be killed when the other host dies.
     VotesSlow = "W0215", exit::DEGRADED, [
-        "put that node's state directory on a faster disk, such as an SSD; or write [quorum] timing = \"relaxed\" on every \
-         node, then restart the daemons one after the other",
+        "put that node's state directory on a faster disk, such as an SSD; or: twinadm set quorum.timing relaxed --restart",
     ];
     /// A vote that a node has recorded may not survive a power cut or a reboot.
     VotesNotDurable = "W0216", exit::DEGRADED, [
@@ -321,7 +320,7 @@ catalogue! {
         "echo 'write back' > /sys/block/DISK/queue/write_cache: then the kernel flushes it",
     ];
     /// The nodes run different versions.
-    VersionsDiffer = "W0213", exit::DEGRADED, ["install the same version on every node, then on each: twinadm reexec"];
+    VersionsDiffer = "W0213", exit::DEGRADED, ["install the same version on every node, then: twinadm reexec --all"];
     /// QEMU does not reconnect a guest's disk automatically.
     NoReconnectDelay = "W0222", exit::OK, [
         "put <reconnect delay='30'/> into its disk's <source> (twinadm guest xml RES prints all of it), then shut \

@@ -17,7 +17,7 @@ const IMPLIED: &[(&str, &str)] = &[
 
 const EQUAL_DISKS: &str =
     "if both disks hold the same data, on both nodes: twinadm create-md RES --assume-clean";
-const IN_THE_FILES: &str = "write the setting into the files, then: twinadm adjust";
+const IN_THE_FILES: &str = "settings are in the files: twinadm set KEY VALUE";
 
 /// Words of `drbdadm` and `drbdsetup` that this program does not know, and what to do instead. Options begin with `-`.
 const INSTEAD: &[(&[&str], &str)] = &[
@@ -64,7 +64,7 @@ const INSTEAD: &[(&[&str], &str)] = &[
     ),
     (
         &["sh-b-pri"],
-        "write `prefer` into the resource's file; to promote now: twinadm primary RES",
+        "twinadm set RES.prefer NODE; to promote now: twinadm primary RES",
     ),
     (&["new-current-uuid", "--clear-bitmap"], EQUAL_DISKS),
     (
@@ -118,7 +118,7 @@ const INSTEAD: &[(&[&str], &str)] = &[
     ),
     (
         &["proxy-up", "proxy-down", "sh-lr-of", "-S", "--stacked"],
-        "there are no proxies and no stacked resources; for a slow link, write protocol = \"A\" into the resource's file",
+        "there are no proxies and no stacked resources; for a slow link: twinadm set RES.protocol A RES.failover bounded",
     ),
     (
         &[

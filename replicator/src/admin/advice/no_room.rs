@@ -10,7 +10,7 @@ impl GuestStatus {
         let (lacks, domain) = (size(self.lacks_memory_bytes?), &self.domain);
         Some(format!(
             "free {lacks} on {node}: shut another guest down or move it, or give {domain} less memory; or raise \
-             `guest-memory` of {node} in the file of every node, then there: twinadm reexec"
+             the limit: twinadm set node.{node}.guest-memory SIZE"
         ))
     }
 }

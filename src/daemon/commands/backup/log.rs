@@ -9,7 +9,6 @@ use replicator::admin::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_secon
 use serde::{Deserialize, Serialize};
 
 use crate::config::Schedule;
-use crate::config::canonical::key_text;
 
 /// A table's backup is overdue this long after its time. A time further in the future comes from a wrong clock.
 const DAY_SECONDS: u64 = 24 * 3600;
@@ -186,10 +185,7 @@ impl BackupLog {
                 .iter()
                 .fold(guard, |line, it| line + " " + &quoted(it)),
             check: "it needs a Primary, and waits for other backups: twinadm tasks".to_owned(),
-            give_up: format!(
-                "write schedule = \"\" into [resource.{}.backup], then: twinadm apply",
-                key_text(resource)
-            ),
+            give_up: format!("twinadm set {resource}.backup.schedule="),
         };
         self.stale(
             resource,

@@ -256,7 +256,7 @@ pub(super) fn check_ends(
     let what = format!("{name} cannot get another volume");
     let than = if is_less { "less" } else { "more" };
     let why = format!("volume {last} is {size}, but its file says {than}");
-    let next = format!("write size = \"{size}\" for volume {last}, on both nodes");
+    let next = format!("twinadm set {name}.volume.{last}.size {size}");
     Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why).next(next))
 }
 

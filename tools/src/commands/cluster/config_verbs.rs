@@ -65,7 +65,7 @@ fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
                 let larger = written > is;
                 let (written, is) = (size_text(written), size_text(is));
                 let message = format!("{name}/{nr} is {is}, but `size` in the files is {written}");
-                let mut next = format!("size = \"{is}\" in the files of both nodes");
+                let mut next = format!("twinadm set {name}.volume.{nr}.size {is}");
                 if larger {
                     next += &format!("; or twinadm resize {name} --size {written}");
                 }

@@ -109,7 +109,7 @@ fn too_quick(node: &str, leases: &LeasesStatus) -> Option<ErrorReport> {
              lose each other, and guests stall"
         );
         ErrorReport::new(ErrorId::LeaseNarrow, what, why).next(format!(
-            "[quorum] timing = \"{suggested}\" on every node, then restart the daemons one after the other"
+            "twinadm set quorum.timing {suggested} --restart"
         ))
     })
 }
