@@ -26,6 +26,13 @@ struct Group {
     verbs: &'static [&'static str],
 }
 
+/// The verbs of daily use, with which the list of all verbs begins.
+const DAILY: &[&str] = &[
+    "status", "top", "why", "history", "tasks", "doctor", "guest", "start", "stop", "restart",
+    "move", "node", "set", "apply", "create", "resize", "volume", "snapshot", "backup", "restore",
+    "reexec",
+];
+
 const GROUPS: &[Group] = &[
     Group {
         title: "try it",
@@ -76,8 +83,17 @@ const GROUPS: &[Group] = &[
         ],
     },
     Group {
-        title: "daily work",
-        common: &["move", "node drain|resume", "resize", "verify", "apply"],
+        title: "operate",
+        common: &[
+            "start",
+            "stop",
+            "move",
+            "node drain",
+            "set",
+            "resize",
+            "snapshot",
+            "backup",
+        ],
         verbs: &[
             "move",
             "node",
@@ -86,6 +102,7 @@ const GROUPS: &[Group] = &[
             "unmap",
             "snapshot",
             "verify",
+            "set",
             "apply",
             "backup",
             "restore",
@@ -248,9 +265,13 @@ pub fn overview() -> String {
 pub fn all() -> String {
     let cli = CommandLine::command();
     let mut text = String::from("Usage: twinadm [OPTIONS] VERB ...\n");
-    for group in GROUPS {
-        _ = writeln!(text, "\n{}", group.title);
-        for name in group.verbs {
+    let others = GROUPS.iter().map(|group| {
+        let verbs = group.verbs.iter().filter(|it| !DAILY.contains(it));
+        (group.title, verbs.copied().collect())
+    });
+    for (title, verbs) in [("daily use", DAILY.to_vec())].into_iter().chain(others) {
+        _ = writeln!(text, "\n{title}");
+        for name in verbs {
             let verb = cli.find_subcommand(name);
             let about = verb.and_then(Command::get_about);
             let about = about.map(ToString::to_string).unwrap_or_default();
@@ -325,6 +346,12 @@ mod tests {
         verbs.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(verbs, grouped);
+        assert!(DAILY.iter().all(|it| verbs.contains(it)));
+        let page = all();
+        assert!(page.find("\n  restore ") < page.find("\n  demo "), "{page}");
+        for verb in verbs {
+            assert_eq!(page.matches(&format!("\n  {verb} ")).count(), 1, "{verb}");
+        }
     }
 
     /// A page that names what cannot be typed is worse than none.
