@@ -101,7 +101,7 @@ impl Reference {
                 let (kind, applies) = (kind(&part), self.applies(&path));
                 writeln!(
                     rows,
-                    "| `{key}` | {kind} | {default} | {applies} | {meaning} |"
+                    "| `{key}` | {kind} | {default} | {meaning}{applies} |"
                 )
                 .unwrap();
             }
@@ -112,34 +112,33 @@ impl Reference {
             (_, false) => format!("`[{path}]`"),
         };
         format!(
-            "\n### {title}\n\n| key | type | default | applies | meaning |\n|---|---|---|---|---|\n{rows}{within}"
+            "\n### {title}\n\n| key | type | default | meaning |\n|---|---|---|---|\n{rows}{within}"
         )
     }
 
-    /// When a change of the key at `path` takes effect.
+    /// When a change of the key at `path` takes effect, unless that is at once.
     fn applies(&self, path: &str) -> &'static str {
         let Some(own) = path.strip_prefix("resource.NAME.") else {
-            let is_live = path == "net.protocol"
-                || path.starts_with("resync.")
-                || path.starts_with("backup.");
-            return if is_live { "adjust" } else { "restart" };
+            let is_live = twinblk::config::is_live_cluster_key(path);
+            return if is_live { "" } else { " *Restart.*" };
         };
         match own {
             _ if own == "service.units"
                 || own.starts_with("service.") && own.matches('.').count() == 2 =>
             {
-                "adjust, where it does not run"
+                " *Stopped.*"
             }
-            "volume.id" => "`volume add`",
-            "volume.size" | "layout" => "`resize`",
-            "volume.disk" | "volume.meta" => "`replace-disk`",
+            "volume.id" => " Use `volume add`.",
+            "layout" => "",
+            "volume.size" => " Use `resize`.",
+            "volume.disk" | "volume.meta" => " Use `replace-disk`.",
             _ if self
                 .resource
                 .is_live(&format!("{}.{own}", self.resource.name)) =>
             {
-                "adjust"
+                ""
             }
-            _ => "restart",
+            _ => " *Restart.*",
         }
     }
 }
@@ -189,9 +188,9 @@ fn the_configuration_page_is_what_the_schema_says() {
         );
     }
     for row in [
-        "| `timing` | `\"fast\"`, `\"default\"`, `\"relaxed\"` | `\"default\"` | restart |",
-        "| `hold-down` | duration | `\"10m\"` | adjust |",
-        "| `al-extents` | 0 or 67 to 65534 | `16416` | restart |",
+        "| `timing` | `\"fast\"`, `\"default\"`, `\"relaxed\"` | `\"default\"` | A takeover takes about 0.7 s, 3 s or 10 s. *Restart.* |",
+        "| `hold-down` | duration | `\"10m\"` | How long the preferred node must be in sync before a failback. |",
+        "| `al-extents` | 0 or 67 to 65534 | `16416` |",
         "| `address` | list of strings | required |",
     ] {
         assert!(wanted.contains(row), "{row}");
