@@ -262,6 +262,16 @@ fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> E
     match ConfigEditor::lock(&context.config_dir) {
         Ok(editor) if edits.iter().all(|it| restore(&editor, it)) => ErrorReport {
             what: format!("no key is changed: {}", refusal.what),
+            // The daemon advises on files that still have the edits.
+            next: Vec::from_iter(refusal.next.iter().map(|step| {
+                match step.strip_suffix("then: twinadm apply") {
+                    Some(first) => format!(
+                        "{}then run the command again",
+                        first.replace("the file", "the value")
+                    ),
+                    None => step.clone(),
+                }
+            })),
             ..refusal
         },
         _ => left_edited(refusal),
