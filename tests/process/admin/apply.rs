@@ -266,7 +266,11 @@ fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
 
     // The first daemon refuses, so the second one is left alone.
     append(&cluster, 1 - primary, CLUSTER, "nonsense\n");
-    let stopped = run(&cluster, A, "reexec --all --timeout 2m").exits(4);
+    assert_contains!(
+        run(&cluster, A, "reexec --all").exits(3),
+        "no daemon is restarted"
+    );
+    let stopped = run(&cluster, A, "reexec --all --yes --timeout 2m").exits(4);
     assert_contains!(
         stopped,
         "has stopped at",

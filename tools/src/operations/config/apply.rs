@@ -88,9 +88,15 @@ impl Outcome {
         match (nodes.iter().any(waits), restart) {
             (true, true) if dry_run => self.would = rolling::plan(context, is_wanted)?,
             (true, true) => self.restarted = rolling::restart(context, is_wanted)?,
-            (true, false) => context.tell(
-                "to restart the daemons one by one, while guests run: twinadm apply --restart",
-            ),
+            (true, false) => match nodes
+                .iter()
+                .try_for_each(|it| rolling::check_rollable(&it.changes))
+            {
+                Ok(()) => context.tell(
+                    "to restart the daemons one by one, while guests run: twinadm apply --restart",
+                ),
+                Err(report) => context.tell_warning(&report),
+            },
             _ if nodes.iter().all(|it| is_done(it) && !changes(it)) => {
                 context.tell("all nodes run with these files already")
             }

@@ -152,19 +152,37 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         .find_map(|it| Some(it.cluster.arbitrator.as_ref()?.node.clone()));
     nodes.sort_by_key(|it| (Some(&it.node) == arbitrator.as_ref(), served_by(it).len()));
     for node in &nodes {
-        // Files that only the newer program can read are judged by that program, before its start.
-        let changes = apply_files(&on(context, &node.node), None, true).unwrap_or_default();
-        if let Some(change) = changes.iter().find(|it| splits_cluster(it)) {
-            let why = format!(
-                "nodes with the old and the new {} cannot reach each other",
-                change.key
-            );
-            return Err(ErrorReport::new(ErrorId::RestartRefused, "no daemon is restarted", why)
-                .next("stop the guests and the daemons of all nodes, then start them; or set the old value again"));
-        }
+        let changes = match apply_files(&on(context, &node.node), None, true) {
+            Ok(changes) => changes,
+            Err(_) if context.yes => continue,
+            Err(report) => {
+                let what = format!("no daemon is restarted: on {}, {}", node.node, report.what);
+                return Err(ErrorReport { what, ..report }
+                    .next("if only the new version can read the files, add --yes"));
+            }
+        };
+        check_rollable(&changes)?;
     }
     settle(context, &nodes, READY_TIMEOUT).map_err(refused)?;
     Ok(nodes)
+}
+
+/// Refuses changes for which all daemons have to stop together.
+pub(super) fn check_rollable(changes: &[ConfigChange]) -> Result<(), ErrorReport> {
+    let Some(ConfigChange { key, .. }) = changes.iter().find(|it| splits_cluster(it)) else {
+        return Ok(());
+    };
+    let why = format!(
+        "a node that starts with the new {key}, also by a reboot, is cut off from the others"
+    );
+    Err(ErrorReport::new(
+        ErrorId::RestartRefused,
+        "the daemons cannot be restarted one by one",
+        why,
+    )
+    .next(
+        "stop the guests and the daemons of all nodes, then start them; or set the old value again",
+    ))
 }
 
 /// Whether a node that starts with the change loses the nodes that run without it.
