@@ -147,6 +147,13 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         .map(|it| snapshot(&on(context, &it.node), None));
     let mut nodes = others.collect::<Result<Vec<_>, _>>().map_err(refused)?;
     nodes.push(own);
+    if nodes.iter().any(Status::is_cluster_stopped) {
+        let why = "the cluster is stopped, and a restart would start its guests";
+        return Err(
+            ErrorReport::new(ErrorId::RestartRefused, "no daemon is restarted", why)
+                .next("if they may run: twinadm cluster start"),
+        );
+    }
     let arbitrator = nodes
         .iter()
         .find_map(|it| Some(it.cluster.arbitrator.as_ref()?.node.clone()));
