@@ -3,7 +3,7 @@
 //! They work on this node's state directory; only `join` speaks to another node, the one that issued the
 //! token. The only secrets that are printed are the tokens, on stdout.
 
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use replicator::types::NodeId;
 use serde_json::json;
 use twinblk::config::{Config, Scope, load};
 use twinblk::host::input_file;
-use twinblk::identity::authority::{Authority, IssueError, NodeKey, fingerprint};
+use twinblk::identity::authority::fingerprint;
 use twinblk::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
 use twinblk::identity::joining::{JoinError, Joiner, fetch_configuration, join as join_cluster};
 use twinblk::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
@@ -21,6 +21,7 @@ use twinblk::identity::tokens::{self, TOKEN_LIFE};
 
 use crate::cli;
 use crate::client::ask_within;
+use crate::client::keys::{keys_report, new_keys, no_randomness, random_bytes};
 use crate::client::local;
 use crate::client::orders::put_plan;
 use crate::context::clock::{Deadline, POLL, pause, unix_millis};
@@ -160,7 +161,7 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
     if let Some(text) = new_file {
         first_file::write(context, &text)?;
     }
-    let (keys, authority) = new_keys(&place, u128::from_le_bytes(random_bytes()?))?;
+    let (keys, authority) = new_keys(cluster, u128::from_le_bytes(random_bytes()?), &place.name)?;
     keys.write(state_dir, Some(&authority))
         .map_err(|error| keys_report(&error))?;
     let tokens = others
@@ -196,29 +197,6 @@ fn described(context: &Context, text: String) -> Result<(Place, Option<String>),
             .into());
     }
     Ok((known, None))
-}
-
-/// Creates an authority, the keys that it gives this node, and a secret for the cluster. Writes nothing.
-fn new_keys(place: &Place, cluster_id: u128) -> Result<(NodeKeys, Authority), ErrorReport> {
-    let cluster = &place.config.cluster;
-    let failed = |error: IssueError| no_randomness(&error.to_string());
-    let (first, second) = (random_bytes()?, random_bytes()?);
-    let mut secret = [0; twinblk::identity::SECRET_LEN];
-    secret[..16].copy_from_slice(&first);
-    secret[16..].copy_from_slice(&second);
-    let authority = Authority::new(cluster, cluster_id).map_err(failed)?;
-    let key = NodeKey::new().map_err(failed)?;
-    let certificate = authority.issue(&place.name, &key.public());
-    let keys = NodeKeys {
-        cluster: cluster.clone(),
-        cluster_id,
-        node: place.name.clone(),
-        secret,
-        authority: authority.certificate().clone(),
-        certificate: certificate.map_err(failed)?,
-        key: key.private().to_vec(),
-    };
-    Ok((keys, authority))
 }
 
 fn one_token(
@@ -579,40 +557,6 @@ fn refuse_existing(state_dir: &Path) -> Result<(), ErrorReport> {
     match files_exist(&keys_dir)? {
         true => Err(keys_report(&KeysError::Exist(keys_dir))),
         false => Ok(()),
-    }
-}
-
-fn no_randomness(why: &str) -> ErrorReport {
-    ErrorReport::new(ErrorId::SystemRefused, "no key can be created", why)
-}
-
-fn random_bytes() -> Result<[u8; 16], ErrorReport> {
-    let mut bytes = [0; 16];
-    let source = std::fs::File::open("/dev/urandom");
-    let read = source.and_then(|mut source| source.read_exact(&mut bytes));
-    read.map_err(|error| no_randomness(&error.to_string()))?;
-    Ok(bytes)
-}
-
-fn keys_report(error: &KeysError) -> ErrorReport {
-    let text = error.to_string();
-    match error {
-        KeysError::Missing(_) => {
-            let what = "this node has no keys";
-            ErrorReport::new(ErrorId::TlsKeysMissing, what, text)
-        }
-        KeysError::Exist(_) => {
-            let what = "this node has keys already, and they are never overwritten";
-            ErrorReport::new(ErrorId::KeysExist, what, text)
-        }
-        KeysError::System { error, .. } => {
-            let id = match error.kind() {
-                io::ErrorKind::PermissionDenied => ErrorId::Permission,
-                _ => ErrorId::DirectoryUnusable,
-            };
-            ErrorReport::new(id, "the keys cannot be read or written", text)
-        }
-        _ => ErrorReport::new(ErrorId::KeysUnusable, "the keys cannot be used", text),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8,
         return put_plan(context, &[step]);
     }
     // The id stays: it says which cluster a token is for, and names the nodes in certificates.
-    let (next, authority) = new_keys(&place, keys.cluster_id)?;
+    let (next, authority) = new_keys(&keys.cluster, keys.cluster_id, &place.name)?;
     next.write_next(state_dir, Some(&authority))
         .map_err(|error| keys_report(&error))?;
     let tokens = others

@@ -1,0 +1,67 @@
+//! Creates the keys of this node, and explains failures with them.
+
+use std::io::{self, Read};
+
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk::identity::authority::{Authority, IssueError, NodeKey};
+use twinblk::identity::files::{KeysError, NodeKeys};
+
+/// Creates an authority, the keys that it gives this node, and a secret for the cluster. Writes nothing.
+pub(crate) fn new_keys(
+    cluster: &str,
+    cluster_id: u128,
+    node: &str,
+) -> Result<(NodeKeys, Authority), ErrorReport> {
+    let failed = |error: IssueError| no_randomness(&error.to_string());
+    let (first, second) = (random_bytes()?, random_bytes()?);
+    let mut secret = [0; twinblk::identity::SECRET_LEN];
+    secret[..16].copy_from_slice(&first);
+    secret[16..].copy_from_slice(&second);
+    let authority = Authority::new(cluster, cluster_id).map_err(failed)?;
+    let key = NodeKey::new().map_err(failed)?;
+    let certificate = authority.issue(node, &key.public());
+    let keys = NodeKeys {
+        cluster: cluster.to_owned(),
+        cluster_id,
+        node: node.to_owned(),
+        secret,
+        authority: authority.certificate().clone(),
+        certificate: certificate.map_err(failed)?,
+        key: key.private().to_vec(),
+    };
+    Ok((keys, authority))
+}
+
+pub(crate) fn no_randomness(why: &str) -> ErrorReport {
+    ErrorReport::new(ErrorId::SystemRefused, "no key can be created", why)
+}
+
+pub(crate) fn random_bytes() -> Result<[u8; 16], ErrorReport> {
+    let mut bytes = [0; 16];
+    let source = std::fs::File::open("/dev/urandom");
+    let read = source.and_then(|mut source| source.read_exact(&mut bytes));
+    read.map_err(|error| no_randomness(&error.to_string()))?;
+    Ok(bytes)
+}
+
+pub(crate) fn keys_report(error: &KeysError) -> ErrorReport {
+    let text = error.to_string();
+    match error {
+        KeysError::Missing(_) => {
+            let what = "this node has no keys";
+            ErrorReport::new(ErrorId::TlsKeysMissing, what, text)
+        }
+        KeysError::Exist(_) => {
+            let what = "this node has keys already, and they are never overwritten";
+            ErrorReport::new(ErrorId::KeysExist, what, text)
+        }
+        KeysError::System { error, .. } => {
+            let id = match error.kind() {
+                io::ErrorKind::PermissionDenied => ErrorId::Permission,
+                _ => ErrorId::DirectoryUnusable,
+            };
+            ErrorReport::new(id, "the keys cannot be read or written", text)
+        }
+        _ => ErrorReport::new(ErrorId::KeysUnusable, "the keys cannot be used", text),
+    }
+}
