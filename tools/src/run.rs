@@ -19,7 +19,7 @@ use crate::commands::cluster::{config_verbs, identity, nodes, verify, voter};
 use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
 use crate::commands::observe::{doctor, events, explain, status, support, top};
-use crate::commands::role::{drill, force, split_brain};
+use crate::commands::role::{accept_loss, drill, force, split_brain};
 use crate::commands::{bench, demo, drbd, guest, manual, metadata, schema, tasks};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
@@ -70,6 +70,9 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::Set(it) => set::set(context, it),
         cli::Command::GuestTransport(it) => crate::operations::transport::transport(context, it),
         cli::Command::Restore(it, flags) => crate::operations::backup::restore(context, it, flags),
+        cli::Command::NodeReplace(it) => replace::replace_node(context, it),
+        cli::Command::ReplaceDiskInPool(it) => replace::replace_disk_in_pool(context, it),
+        cli::Command::AcceptLoss(it) => accept_loss::accept_loss(context, it),
         cli::Command::VolumeAdd(it, flags) if flags.attach => protect::attach_volume(context, it),
         cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
         cli::Command::Tasks(it) => tasks::tasks(context, it),

@@ -404,12 +404,16 @@ fn local_disk_away(node: &str, resource: &ResourceStatus) -> Option<Advice> {
     let name = &resource.name;
     let action = match disk {
         DiskState::Attaching => format!(
-            "fix that; it is then attached automatically. On a new disk: twinadm create-md {name}"
+            "fix that; it is then attached automatically. On a new disk: twinadm create-md {name}; to create one: \
+             twinadm replace-disk {name} --pool PLACE"
         ),
         // `attach` is refused until it is up again.
         _ if volume.disk_error.as_deref() == Some(STILL_LEAVING) => {
             format!("{mend}; to use {name} again after that: twinadm up {name}")
         }
+        DiskState::Failed if !no_space => format!(
+            "{mend}, then: twinadm attach {name}; for a new disk instead: twinadm replace-disk {name} --pool PLACE"
+        ),
         _ => format!("{mend}, then: twinadm attach {name}"),
     };
     Some(Advice {
@@ -459,7 +463,9 @@ fn local_disk_silent(node: &str, resource: &ResourceStatus) -> Option<Advice> {
 fn voter_forgot(resource: &ResourceStatus) -> Option<Advice> {
     let voter = resource.without_vote.first()?;
     let mut status = format!("the voter store of {voter} is new, so {voter} has no vote");
-    let mut action = format!("twinadm voter readmit {voter}");
+    let mut action = format!(
+        "twinadm voter readmit {voter}; for a new machine instead: twinadm node replace {voter}"
+    );
     if resource.too_few_votes {
         status += ", and too few other voters are left to readmit it";
         action = format!(
@@ -711,7 +717,8 @@ fn peer_away(
         (None, ConnectionState::Connecting) => (
             format!("{name} does not answer, so there is at most one up-to-date copy"),
             format!(
-                "bring back {name} or the link to it; it then rejoins and resyncs automatically"
+                "bring back {name} or the link to it; it then rejoins and resyncs automatically. If it is lost for good: \
+                 twinadm node replace {name}"
             ),
         ),
     };

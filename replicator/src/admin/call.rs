@@ -10,6 +10,7 @@ use super::content::{ContentQuery, ContentReport};
 use super::libvirt_hook::LibvirtAction;
 use super::operation::{OperationList, OperationRequest};
 use super::readiness::{GuestDescription, ReadinessReport, ReadinessStep};
+use super::replace::ReplaceStep;
 use super::request::{Request, Response, Verb};
 
 /// One request: one line.
@@ -45,6 +46,11 @@ pub enum Command {
         resource: Option<String>,
         force: bool,
     },
+    /// Ends the warning about a lossy view, and its hold on failback.
+    #[allow(missing_docs, reason = "explained above")]
+    AcceptLoss { resource: String },
+    /// A node's part in `node replace`.
+    Replace(ReplaceStep),
     /// Asks what a replica or snapshot holds.
     #[allow(missing_docs, reason = "explained above")]
     Content {

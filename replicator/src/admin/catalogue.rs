@@ -380,7 +380,7 @@ catalogue! {
     /// The last writes before the present Primary began to serve may have been lost (`lossy:yes`). After a power cut of
     /// both hosts these are only writes that guests had not flushed.
     Lossy = "W0245", exit::OK, [
-        "once all clients from before have been restarted and their data is fine, on the Primary: twinadm reexec",
+        "once all clients from before have been restarted and their data is fine: twinadm primary RES --accept-loss",
     ];
     /// A resource was up on this node, but no usable file defines it any more. The other node has the only copy.
     FileMissing = "W0246", exit::DEGRADED, ["put its file back, then: twinadm up RES"];
@@ -604,7 +604,7 @@ catalogue! {
     /// Only the Primary can map a volume.
     NotServedHere = "E0564", exit::REFUSED, ["run the command on the Primary"];
     /// A disk is neither a logical volume nor a file on a filesystem with reflinks.
-    SnapshotUnsupported = "E0575", exit::REFUSED, ["move the replica to LVM, XFS or btrfs: twinadm replace-disk RES NODE:PATH"];
+    SnapshotUnsupported = "E0575", exit::REFUSED, ["move the replica to LVM, XFS or btrfs: twinadm replace-disk RES --pool PLACE"];
     /// A snapshot, or a file or logical volume with its name, is in the way.
     SnapshotExists = "E0576", exit::REFUSED, ["choose another name, or remove what is there"];
     /// A snapshot could not be taken, read or removed.
@@ -660,7 +660,7 @@ catalogue! {
         "copy all of it, from tbj1. to its end, or read it from a file: twinadm join - < FILE",
     ];
     /// Only the node with the cluster's authority can do this.
-    NotTheAuthority = "E0443", exit::REFUSED, ["run it on the node where twinadm init was run"];
+    NotTheAuthority = "E0443", exit::REFUSED, ["run it on the node where twinadm init was run", "if that node is lost: twinadm node replace NODE"];
     /// The node that answers is not the one that issued the token.
     IssuerNotTrusted = "E0444", exit::REFUSED, [
         "check which machine has that address now; then make another token: twinadm init --token NODE",
@@ -767,6 +767,8 @@ catalogue! {
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
     /// A backup has met damage in earlier ones, or could not freeze the guest.
     BackupDegraded = "W0326", exit::DEGRADED, ["fix what the message names; twinadm backup verify DIR shows which backups are good"];
+    /// A new node has joined, but something still prevents a failover.
+    NotProtected = "E0556", exit::FAILED, ["fix what the message names, then: twinadm node replace NODE"];
     /// A replica would not attach with a changed resource file, so `apply` refuses that.
     FileMisfit = "E0551", exit::REFUSED, ["correct the file, then: twinadm apply"];
     /// A node refuses configuration files that were applied on another one.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::BackupPlan;
 use super::operation::Operation;
 use super::provision::{DiskOrder, PartOrder, RemoveStep};
+use super::replace::ReplicaOrder;
 use super::snapshot::StorageOrder;
 
 /// Work that may hang in LVM, libvirt or a filesystem, and so gets a process of its own.
@@ -19,6 +20,8 @@ pub enum Job {
     Part(PartOrder),
     /// Create or extend disks.
     Disks(DiskOrder),
+    /// Create the disks and metadata of a replaced host.
+    Replica(ReplicaOrder),
     /// Remove this node's part of a resource.
     Remove { resource: String, step: RemoveStep },
     /// Work on the snapshots that preserve these disks during a resync.

@@ -34,6 +34,7 @@ mod operation;
 mod problem;
 mod provision;
 mod readiness;
+mod replace;
 mod report;
 mod request;
 #[doc(hidden)]
@@ -74,6 +75,7 @@ pub use provision::{
     RemoveStep, SizedDisk,
 };
 pub use readiness::{GuestDescription, GuestFile, ReadinessReport, ReadinessStep};
+pub use replace::{ReplaceStep, ReplicaOrder};
 pub use report::{ErrorReport, exit};
 pub use request::{
     ChangeEffect, ConfigChange, ConfigDigest, DRILL_DELAY, MaxRate, NewDisk, Request, Response,

@@ -152,7 +152,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         }
         Stay::Maintenance => format!("maintenance is on at {node}: twinadm maintenance off"),
         Stay::Lossy => format!(
-            "acknowledged writes may be missing: once you have checked that, twinadm move {resource} {peer}"
+            "acknowledged writes may be missing: once you have checked that, twinadm primary {resource} --accept-loss"
         ),
         Stay::PeerNotWell => {
             format!("{peer} is preferred, but is not connected, in sync and ready to take it over")

@@ -30,6 +30,7 @@ use crate::daemon::commands::node::maintenance::{
     confirm_fenced, freeze_automation, maintenance, node_resume,
 };
 use crate::daemon::commands::node::reexec::reexec;
+use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
 use crate::daemon::commands::query::events::stream_events;
 use crate::daemon::commands::query::host::describe_host;
@@ -43,6 +44,7 @@ use crate::daemon::commands::resource::reserve::reserve;
 use crate::daemon::commands::resync::control::target_elsewhere;
 use crate::daemon::commands::resync::invalidate::invalidate_remote;
 use crate::daemon::commands::resync::verify::primary_elsewhere;
+use crate::daemon::commands::role::accept_loss::accept_loss;
 use crate::daemon::commands::role::first_primary::check_first_primary;
 use crate::daemon::commands::role::manual_placement::{begin_choice, end_choice, end_choice_by_up};
 use crate::daemon::commands::role::move_resource::{
@@ -435,6 +437,14 @@ impl Dispatcher {
                 let (settings, resource) = (&self.settings, resource.as_deref());
                 check_files(settings, &self.board, &self.peers, resource, force, asker)
                     .map(Reply::Response)
+            }
+            Command::AcceptLoss { resource } => {
+                let (settings, board, peers) = (&self.settings, &self.board, &self.peers);
+                accept_loss(settings, board, peers, &self.history, &resource, asker)
+                    .map(Reply::Response)
+            }
+            Command::Replace(step) => {
+                answer_replace(&self.settings, step, asker).map(Reply::Response)
             }
             Command::Content { resource, query } => {
                 let subject = Subject {

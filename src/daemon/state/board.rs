@@ -170,6 +170,8 @@ pub struct ResourceBoard {
     /// When the peer last reported that both copies are equal, or were repaired. Differences that this node found
     /// earlier no longer count.
     pub settled: Option<Instant>,
+    /// The lossy view in which an operator has accepted the loss.
+    pub(crate) loss_accepted: Option<ViewNumber>,
     /// How fast the running resync or verify is.
     pub rate: RateMeter,
     /// Since when it is unserved, degraded or unchanged.
@@ -392,6 +394,17 @@ impl BoardState {
 }
 
 impl ResourceBoard {
+    /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.
+    pub(crate) fn unaccepted_loss(&self) -> Option<replicator::types::View> {
+        let controller = self.controller.as_ref()?;
+        let view = controller.view.filter(|it| it.lossy)?;
+        let activation = self.guest.activation.filter(|_| controller.activated);
+        let since = activation.map_or(view.number, |it| it.view);
+        self.loss_accepted
+            .is_none_or(|it| it < since)
+            .then_some(view)
+    }
+
     /// Records a new snapshot of the shard; `None`: the shard no longer has the resource.
     pub fn note_shard(&mut self, snapshot: Option<ShardSnapshot>) {
         if let Some(snapshot) = &snapshot {

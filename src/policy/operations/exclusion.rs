@@ -25,6 +25,8 @@ fn access(kind: &OperationKind) -> Access {
         Kind::Snapshot | Kind::SnapshotRemove | Kind::Clone | Kind::Backup => Access::Read,
         Kind::Apply | Kind::Set => Access::Files,
         Kind::Move => Access::Role,
+        // It may take hours, during which the only copy needs its backups.
+        Kind::ReplaceNode => Access::Files,
         Kind::Cleanup => Access::None,
         // The strictest access also suits the kinds of later versions.
         _ => Access::Layout,
@@ -39,7 +41,7 @@ fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
         return true;
     }
     // Edits on both hosts at once would be a conflict.
-    if pair == [&OperationKind::Set; 2] {
+    if pair == [&OperationKind::Set; 2] || pair == [&OperationKind::ReplaceNode; 2] {
         return true;
     }
     let (one, other) = (access(one), access(other));

@@ -12,26 +12,27 @@ use super::merge::{Authority, covers, merge};
 const NODES: [&str; 2] = ["a", "b"];
 
 /// Each kind, and which of the kinds in this order it excludes.
-const TABLE: [(&str, &str); 19] = [
-    ("create", "xxxxxxxxxxxxxxxxxx."),
-    ("remove", "xxxxxxxxxxxxxxxxxx."),
-    ("resize", "xxxxxxxxxxxxxxxxxx."),
-    ("volume-add", "xxxxxxxxxxxxxxxxxx."),
-    ("volume-del", "xxxxxxxxxxxxxxxxxx."),
-    ("protect", "xxxxxxxxxxxxxxxxxx."),
-    ("release", "xxxxxxxxxxxxxxxxxx."),
-    ("of-a-later-version", "xxxxxxxxxxxxxxxxxx."),
-    ("replace-disk", "xxxxxxxxxxxxxxxxxx."),
-    ("undo-resync", "xxxxxxxxxxxxxxxxxx."),
-    ("rollback", "xxxxxxxxxxxxxxxx.x."),
-    ("restore", "xxxxxxxxxxxxxxxx.x."),
-    ("snapshot", "xxxxxxxxxxxx......."),
-    ("snapshot-remove", "xxxxxxxxxxxx..x...."),
-    ("clone", "xxxxxxxxxxxx.x....."),
-    ("backup", "xxxxxxxxxxxx......."),
-    ("apply", "xxxxxxxxxx........."),
-    ("move", "xxxxxxxxxxxx......."),
-    ("cleanup", "..................."),
+const TABLE: [(&str, &str); 20] = [
+    ("create", "xxxxxxxxxxxxxxxxxx.x"),
+    ("remove", "xxxxxxxxxxxxxxxxxx.x"),
+    ("resize", "xxxxxxxxxxxxxxxxxx.x"),
+    ("volume-add", "xxxxxxxxxxxxxxxxxx.x"),
+    ("volume-del", "xxxxxxxxxxxxxxxxxx.x"),
+    ("protect", "xxxxxxxxxxxxxxxxxx.x"),
+    ("release", "xxxxxxxxxxxxxxxxxx.x"),
+    ("of-a-later-version", "xxxxxxxxxxxxxxxxxx.x"),
+    ("replace-disk", "xxxxxxxxxxxxxxxxxx.x"),
+    ("undo-resync", "xxxxxxxxxxxxxxxxxx.x"),
+    ("rollback", "xxxxxxxxxxxxxxxx.x.."),
+    ("restore", "xxxxxxxxxxxxxxxx.x.."),
+    ("snapshot", "xxxxxxxxxxxx........"),
+    ("snapshot-remove", "xxxxxxxxxxxx..x....."),
+    ("clone", "xxxxxxxxxxxx.x......"),
+    ("backup", "xxxxxxxxxxxx........"),
+    ("apply", "xxxxxxxxxx.........."),
+    ("move", "xxxxxxxxxxxx........"),
+    ("cleanup", "...................."),
+    ("replace-node", "xxxxxxxxxx.........x"),
 ];
 
 fn operation(id: usize, node: usize, kind: &str, resource: &str) -> Operation {

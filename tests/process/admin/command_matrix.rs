@@ -102,6 +102,7 @@ const LOOKS: &[&str] = &[
     "set vm-web.priority 3 -n",
     "guest transport 7 nbd -n",
     "replace-disk vm-web kvm-a:DIR/kvm-a.img -n",
+    "node replace arb -n",
 ];
 
 /// Commands that may change the pair. Those that a later one undoes stand directly before it.

@@ -189,11 +189,15 @@ fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     require!(am_root());
     let mut cluster = Cluster::new(&Setup::default());
     let lvm = [A, B].map(|node| FakeLvm::new(&cluster.dir, node));
-    for node in [ARBITRATOR, A, B] {
+    fs::remove_file(cluster.resource_file()).unwrap();
+    let start = |cluster: &mut Cluster, node: usize| {
         let programs = lvm.get(node).map(|it| it.programs.display().to_string());
         let path = std::env::var("PATH").unwrap();
         let path = programs.map_or(path.clone(), |programs| format!("{programs}:{path}"));
         cluster.start_with(node, |command| command.env("PATH", path));
+    };
+    for node in [ARBITRATOR, A, B] {
+        start(&mut cluster, node);
     }
     wait_until_all_are_met(&cluster);
     let groups = [A, B].map(|node| format!("{}:{}", NAMES[node], lvm[node].group));
@@ -227,6 +231,23 @@ fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     // Old data at both ends of the volume, where a guest looks for a partition table, are zeroed.
     assert!(copies[A][..1 << 20].iter().all(|byte| *byte == 0));
     assert!(copies[A][15 << 20..].iter().all(|byte| *byte == 0));
+
+    // A new host has an empty volume group.
+    cluster.kill(B);
+    fs::remove_file(cluster.state_dir(B).join("voter-store")).unwrap();
+    for directory in [
+        &lvm[B].volumes,
+        &lvm[B].devices(),
+        &cluster.dir.join(format!("tags-{B}")),
+    ] {
+        fs::remove_dir_all(directory).unwrap();
+        fs::create_dir(directory).unwrap();
+    }
+    start(&mut cluster, B);
+    cluster
+        .adm(A, &["node", "replace", NAMES[B], "--timeout=90s"])
+        .ok();
+    assert!(fs::read(lvm[B].volumes.join(NEW)).unwrap() == copies[A]);
     for node in [A, B] {
         let tags = cluster.dir.join(format!("tags-{node}"));
         for volume in [NEW.to_owned(), format!("{NEW}.md")] {

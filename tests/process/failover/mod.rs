@@ -5,6 +5,7 @@ mod fencing;
 mod forced_promotion;
 mod impaired_links;
 pub(crate) mod node_drain;
+mod node_replace;
 mod packet_loss;
 mod placement;
 mod planned_move;

@@ -8,6 +8,7 @@ use clap::{ArgMatches, Args, FromArgMatches, Parser, Subcommand};
 
 use super::backup::{BackupCreate, BackupFlags, BackupPrune};
 use super::configuring::{ApplyFlags, GuestTransport, ReexecFlags, Set};
+use super::replacing::{NodeReplace, ReplaceDiskInPool, with_accept_loss};
 use super::restore::RestoreFlags;
 use super::volumes::VolumeAddFlags;
 use super::{EXIT_CODES, Globals, OneResource, Tasks, Verb, VolumeAdd, Worker};
@@ -28,6 +29,9 @@ const EXTENSIONS: &[(&[&str], Extension)] = &[
         )))
     }),
     (&["restore"], RestoreFlags::augment_args),
+    (&["node"], NodeReplace::extend),
+    (&["replace-disk"], ReplaceDiskInPool::extend),
+    (&["primary"], with_accept_loss),
     (&["volume", "add"], VolumeAddFlags::augment_args),
     (&["backup"], BackupFlags::augment_args),
     (&["backup", "prune"], BackupPrune::extend),
@@ -58,6 +62,9 @@ pub(crate) enum Command {
     Set(Set),
     GuestTransport(GuestTransport),
     Restore(super::Restore, RestoreFlags),
+    NodeReplace(NodeReplace),
+    ReplaceDiskInPool(ReplaceDiskInPool),
+    AcceptLoss(super::Primary),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
     BackupCreate(BackupCreate, BackupFlags),
     BackupPrune(BackupPrune),
@@ -88,6 +95,9 @@ impl FromArgMatches for Command {
             ["set"] => Self::Set(read(own)?),
             ["guest", "transport"] => Self::GuestTransport(read(own)?),
             ["restore"] => Self::Restore(read(own)?, read(own)?),
+            ["node", "replace"] => Self::NodeReplace(read(own)?),
+            ["replace-disk"] if own.contains_id("pool") => Self::ReplaceDiskInPool(read(own)?),
+            ["primary"] if own.get_flag("accept_loss") => Self::AcceptLoss(read(own)?),
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["backup"] => Self::BackupCreate(read(own)?, read(own)?),
             ["backup", "prune"] => Self::BackupPrune(read(own)?),

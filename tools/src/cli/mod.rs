@@ -33,6 +33,7 @@ pub use self::migrating::{
 pub use self::replacing::{
     KeepReplica, KeepStep, NodeDisk, ReplaceDisk, UndoResync, VoterVerb, WhichVoter,
 };
+pub(crate) use self::replacing::{NodeReplace, ReplaceDiskInPool};
 pub(crate) use self::restore::RestoreFlags;
 pub use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
 pub use self::serving::{

@@ -1,8 +1,11 @@
-//! Arguments of the verbs that replace a disk or a voter.
+//! Arguments of the verbs that replace a disk, a node or a voter.
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
+use replicator::admin::text::quoted;
+
+use super::migrating::{Pool, pool};
 
 /// `replace-disk`.
 #[derive(Clone, Debug, Args)]
@@ -20,6 +23,81 @@ pub struct ReplaceDisk {
     /// Confirms that what was found on this new disk may be overwritten: its path, as printed
     #[arg(long, value_name = "/dev/...", require_equals = true)]
     pub yes_overwrite: Vec<PathBuf>,
+}
+
+/// `replace-disk --pool`. Its other arguments are defined by [`ReplaceDisk`].
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ReplaceDiskInPool {
+    pub(crate) resource: String,
+    #[arg(value_parser = pool)]
+    pub(crate) pool: Pool,
+    pub(crate) yes_discard: Option<u64>,
+}
+
+impl ReplaceDiskInPool {
+    pub(super) fn extend(verb: clap::Command) -> clap::Command {
+        let flag = Arg::new("pool")
+            .long("pool")
+            .value_name("VG|VG/THINPOOL|/DIR")
+            .value_parser(pool)
+            .conflicts_with_all(["disk", "yes_overwrite"])
+            .help("Create the new disks there, and write them into the files of both hosts");
+        verb.mut_arg("disk", |it| {
+            it.required(false).required_unless_present("pool")
+        })
+        .arg(flag)
+    }
+}
+
+/// Set up a new machine in the place of a lost host or arbitrator
+///
+/// Run it on a remaining host. It prints the `join` command for the new machine, which has the name and addresses of the
+/// old one, and waits for it. The machine then gets the files, disks, vote, guests and data. If the CA key was lost, all
+/// keys are replaced. The same command resumes an interrupted one.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NodeReplace {
+    /// A data node or the arbitrator
+    #[arg(value_name = "NODE")]
+    pub(crate) which: String,
+    /// Create its disks there instead of at their old paths, and write that into the files
+    #[arg(long, value_name = "VG|VG/THINPOOL|/DIR", value_parser = pool)]
+    pub(crate) pool: Option<Pool>,
+    /// Confirms that what was found on this disk of the new host may be overwritten: its path, as printed
+    #[arg(long, value_name = "/dev/...", require_equals = true)]
+    pub(crate) yes_overwrite: Vec<PathBuf>,
+}
+
+impl NodeReplace {
+    pub(super) fn extend(node: clap::Command) -> clap::Command {
+        node.subcommand(Self::augment_args(clap::Command::new("replace")))
+    }
+
+    pub(crate) fn command_line(&self) -> String {
+        let pool = self
+            .pool
+            .iter()
+            .map(|it| format!(" --pool {}", quoted(&it.place)));
+        let disks = self
+            .yes_overwrite
+            .iter()
+            .map(|it| format!(" --yes-overwrite={}", quoted(&it.to_string_lossy())));
+        format!(
+            "twinadm node replace {}{}",
+            self.which,
+            String::from_iter(pool.chain(disks))
+        )
+    }
+}
+
+/// Adds `--accept-loss` to `primary`.
+pub(super) fn with_accept_loss(primary: clap::Command) -> clap::Command {
+    let flag = Arg::new("accept_loss")
+        .long("accept-loss")
+        .action(ArgAction::SetTrue)
+        .conflicts_with("force");
+    primary.arg(flag.help(
+        "Change no role, but end `lossy:yes` on the present Primary, which allows failback again",
+    ))
 }
 
 /// A disk of a node.

@@ -203,7 +203,7 @@ pub enum Verb {
     /// The resource's guest or service is stopped, and started on NODE. A guest with `migrate-to` is migrated
     /// live instead. Ctrl-C does not end a migration; `virsh domjobabort` does.
     Move(Move),
-    /// Take a node out of service, or put it back
+    /// Take a node out of service, put it back, or replace it
     #[command(subcommand)]
     Node(NodeVerb),
     /// Stop both data nodes from taking over automatically, or allow it again
@@ -227,7 +227,7 @@ pub enum Verb {
     ConfirmFenced(ConfirmFenced),
     /// Replace a disk of this node, dead or not; the peer copies everything to the new one
     ///
-    /// Write the new disk into the resource's file first, on every node. Guests of a Primary continue on the
+    /// Without --pool, write the new disk into the resource's file first. Guests of a Primary continue on the
     /// peer's disk. The old replica is given up; this is refused if it is the only up-to-date copy.
     /// Everything on the new disk is overwritten; if the disk that you name is in use and works, this needs
     /// --yes.

@@ -43,6 +43,7 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
             steps_in,
         } => backup::run_due(context, &plan, due_unix_seconds, steps_in),
         Job::Disks(order) => provision::run_disks_part(context, &order),
+        Job::Replica(order) => provision::new_replica::run_replica_part(context, &order),
         Job::Remove { resource, step } => {
             let step = match step {
                 RemoveStep::Erase => RemoveHalfStep::Erase,

@@ -93,7 +93,8 @@ impl ClusterStatus {
         (self.arbitrator_lost() && !is_blocked).then(|| {
             let what = format!("the arbitrator {name} does not answer");
             Problem::new(ErrorId::ArbitratorLost, what).steps([
-                "bring back the arbitrator or the link to it; until then the loss of a node holds I/O",
+                "bring back the arbitrator or the link to it; until then the loss of a node holds I/O".to_owned(),
+format!("if it is lost for good: twinadm node replace {name}"),
             ])
         })
     }
@@ -168,8 +169,7 @@ impl ClusterStatus {
     }
 }
 
-/// Explains `lossy:yes`, once for all resources of one Primary. The mark belongs to an activation (R17), and the next
-/// one that loses nothing does not have it: a restart of the daemon in place is the gentlest way to get one.
+/// Explains `lossy:yes`, once for all resources of one Primary.
 pub(super) fn lossy(resources: &[ResourceStatus]) -> Vec<Problem> {
     let marked = resources.iter().filter(|it| it.up && it.lossy && !it.held);
     let marked: Vec<_> = marked
@@ -196,7 +196,7 @@ pub(super) fn lossy(resources: &[ResourceStatus]) -> Vec<Problem> {
             )
             .steps([format!(
                 "once all clients from before have been restarted and their data is fine, clear the mark (guests keep \
-                 running): twinadm reexec --node {primary}"
+                 running): twinadm primary {} --accept-loss", if names.len() > NAMES_MAX { "all".to_owned() } else { names.join(" ") }
             )])
     };
     primaries.into_iter().map(explain).collect()

@@ -175,7 +175,11 @@ impl<'a> Transfer<'a> {
     pub(crate) fn pull(&self, history: &History) -> Outcome {
         self.check_private()?;
         let table = self.resource.guest.as_ref();
-        if table.is_some_and(|it| it.domain != self.domain || !it.replicate_state) {
+        // A replaced host gets its first definition even so.
+        let is_undefined = || matches!(self.local().definition(), Ok(None));
+        if table
+            .is_some_and(|it| it.domain != self.domain || !it.replicate_state && !is_undefined())
+        {
             let node = self.settings.name();
             let why = format!("the guest table on {node} does not have `replicate-state` for it");
             return Err(self.refusal(why));

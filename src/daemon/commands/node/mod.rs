@@ -9,4 +9,5 @@ pub(crate) mod evacuate;
 pub(crate) mod hung_disk;
 pub(crate) mod maintenance;
 pub(crate) mod reexec;
+pub(crate) mod replace;
 pub(crate) mod voter;

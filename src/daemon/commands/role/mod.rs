@@ -1,5 +1,6 @@
 //! Commands that change which node is Primary.
 
+pub(crate) mod accept_loss;
 pub(crate) mod assumed_clean;
 pub(crate) mod catch_up;
 pub(crate) mod change_role;

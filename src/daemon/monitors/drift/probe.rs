@@ -12,6 +12,7 @@ use replicator::types::{Failover, Instant, NodeId, Role};
 
 use super::PATIENCE;
 use crate::daemon::commands::query::status::Reporter;
+use crate::daemon::commands::role::accept_loss::follow_accepted_losses;
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, Probed};
@@ -123,6 +124,9 @@ fn probe_if_due(
     let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
     if !has_changed && clock::now() < series.next_at {
         return;
+    }
+    if seen && other.is_data() && settings.node().is_data() {
+        follow_accepted_losses(settings, board, peers);
     }
     let is_confirmed = series.confirms(probe(settings, board, peers, reporter, other));
     let pause = match other.is_data() {

@@ -494,7 +494,7 @@ fn facts(board: &BoardState, resource: &ResourceConfig, by_hand: bool, own: bool
         serves: serves(board, resource),
         by_hand,
         maintenance: board.automation.keeps_places(),
-        lossy: controller.is_some_and(|it| it.view.is_some_and(|view| view.lossy)),
+        lossy: known.is_some_and(|it| it.unaccepted_loss().is_some()),
         peer_well_since: controller.and_then(|it| it.peer_well_since),
         blocker: controller.and_then(|it| it.move_blocker),
         busy: match known

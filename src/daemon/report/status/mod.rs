@@ -190,7 +190,7 @@ fn resource_status(
             taken: kept.taken.map(|taken| rfc3339_seconds(taken * 1000)),
             why: kept.why.clone(),
         }),
-        lossy: view.is_some_and(|view| view.lossy),
+        lossy: known.unaccepted_loss().is_some(),
         forced: view.is_some_and(|view| view.forced),
         data_generation: view.map(|view| format!("{:032x}", view.data_generation.0)),
         replica: view

@@ -394,7 +394,7 @@ fn the_lossy_mark_after_a_power_cut_of_all_hosts_is_explained_and_ends() {
     );
     watched
         .cluster
-        .follow(1 - primary, &advice, "twinadm reexec");
+        .follow(1 - primary, &advice, "twinadm primary");
     watched.expect_healthy();
     let primary = watched.cluster.wait_any_primary();
     assert_eq!(

@@ -481,7 +481,7 @@ fn not_done(why: &str) -> ErrorReport {
     ErrorReport::new(ErrorId::PartFailed, "the resource is not up", why)
 }
 
-fn failure_report(failure: Failure) -> ErrorReport {
+pub(super) fn failure_report(failure: Failure) -> ErrorReport {
     match failure {
         Failure::Report(report) => *report,
         Failure::Told(code) => not_done(&format!("a step ended with exit code {code}")),

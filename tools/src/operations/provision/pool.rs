@@ -46,6 +46,13 @@ impl Store {
 }
 
 impl Place {
+    pub(super) fn named(node: &str, pool: &str) -> Self {
+        Self {
+            node: node.to_owned(),
+            store: Store::named(pool),
+        }
+    }
+
     pub(super) fn allocation(&self) -> Allocation {
         match &self.store {
             Store::Group(_, allocation) => allocation.clone(),

@@ -31,6 +31,8 @@ pub(super) struct Target {
     /// The thin pool of a new logical volume.
     thin_pool: Option<String>,
     is_meta: bool,
+    /// Where internal metadata begin.
+    meta_origin: Option<u64>,
 }
 
 /// What exists at the path.
@@ -60,6 +62,7 @@ impl Target {
             volume: Volume::of(path),
             thin_pool: None,
             is_meta: false,
+            meta_origin: None,
         }
     }
 
@@ -67,6 +70,15 @@ impl Target {
         Self {
             is_meta: true,
             ..Self::disk(path, size)
+        }
+    }
+
+    /// The same, with `len` more bytes for metadata.
+    pub(super) fn with_internal_meta(self, len: u64) -> Self {
+        Self {
+            size: self.size.saturating_add(len),
+            meta_origin: Some(self.size),
+            ..self
         }
     }
 
@@ -141,7 +153,7 @@ impl Target {
     }
 
     /// A command that ends between creating a file and setting its length leaves such a file.
-    fn is_empty_file(&self) -> bool {
+    pub(super) fn is_empty_file(&self) -> bool {
         let found = fs::symlink_metadata(&self.path);
         self.is_sparse_file() && found.is_ok_and(|it| it.is_file() && it.len() == 0)
     }
@@ -266,7 +278,7 @@ impl Target {
         // A metadata area is small, and is zeroed completely.
         let spans = match self.is_meta {
             true => [(0, len), (len, len)],
-            false => [(0, from), (until, len)],
+            false => [(0, from), (until.min(self.meta_origin.unwrap_or(len)), len)],
         };
         let zeroes = vec![0; 1 << 16];
         for (mut at, end) in spans {

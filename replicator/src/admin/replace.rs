@@ -1,0 +1,44 @@
+//! What `node replace` asks of the other nodes.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// A request of `node replace`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ReplaceStep {
+    /// Succeeds if this node has the CA key; E0443 otherwise.
+    FindAuthority,
+    /// Get the successors of this node's keys from the asking host.
+    RenewKeys {
+        /// A join token of that host.
+        token: String,
+    },
+    /// Answered by [`Response::Part`](super::Response::Part).
+    Replica(ReplicaOrder),
+}
+
+/// An order to create the configured disks and metadata of a replica, as far as they are missing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ReplicaOrder {
+    /// Name of the resource.
+    pub resource: String,
+    /// Number and bytes of each volume, as the Primary serves it.
+    pub sizes: Vec<(u16, u64)>,
+    /// The thin pool for new logical volumes.
+    pub thin_pool: Option<String>,
+    /// Without `thin_pool`: use that of the volume group, if it has exactly one.
+    pub prefers_thin: bool,
+    /// Thin volumes and sparse files may be larger than the free space.
+    pub overcommits: bool,
+    /// Existing disks whose data may be overwritten.
+    pub yes_overwrite: Vec<PathBuf>,
+    /// The typed command, for advice.
+    pub command: String,
+    /// Only check.
+    pub dry_run: bool,
+}

@@ -1,0 +1,118 @@
+//! This node's part in `node replace`.
+//!
+//! Invariant: no request yields a token or key, or disturbs a rotation, which may be locking the asker out.
+
+use replicator::admin::{ErrorId, ErrorReport, Job, ReplaceStep};
+use replicator::types::NodeId;
+
+use crate::daemon::commands::checks::{asker_words, holds_no_data};
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::operations::worker;
+use crate::daemon::state::settings::Settings;
+use crate::identity::authority::fingerprint;
+use crate::identity::files::{self, KeysError, NodeKeys};
+use crate::identity::joining::{JoinError, Joiner, join};
+use crate::identity::token::{Token, TokenError};
+
+#[derive(Debug, thiserror::Error)]
+enum RenewalError {
+    #[error("the token is not one of the asking host")]
+    OtherIssuer,
+    #[error("it has the CA key, or takes part in another rotation")]
+    OtherAuthority,
+    #[error("the token is for keys that were replaced")]
+    Replaced,
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error(transparent)]
+    Keys(#[from] KeysError),
+    #[error(transparent)]
+    Join(#[from] JoinError),
+}
+
+pub(crate) fn answer_replace(settings: &Settings, step: ReplaceStep, asker: Asker) -> Outcome {
+    let node = settings.name();
+    let refusal = |id, why: String| ErrorReport::new(id, format!("{node} cannot do its part"), why);
+    if asker.relayed_by.is_some_and(|it| !it.is_data()) {
+        return Err(refusal(
+            ErrorId::Permission,
+            "the arbitrator replaces no node".to_owned(),
+        ));
+    }
+    match step {
+        ReplaceStep::FindAuthority => match has_newest_authority(settings) {
+            true => done(false, format!("{node} has the CA key")),
+            false => Err(refusal(
+                ErrorId::NotTheAuthority,
+                "it lacks the CA key".to_owned(),
+            )),
+        },
+        ReplaceStep::RenewKeys { token } => match renew_keys(settings, &token, asker.relayed_by) {
+            Ok(changed) => done(changed, format!("{node} has the new keys")),
+            Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
+        },
+        ReplaceStep::Replica(_) if !settings.node().is_data() => Err(holds_no_data(settings)),
+        ReplaceStep::Replica(order) => {
+            if !order.dry_run {
+                let by = asker_words(settings, asker);
+                tracing::info!(
+                    resource = order.resource,
+                    "creating a new replica, requested by {by}"
+                );
+            }
+            worker::start(settings, &Job::Replica(order))
+                .and_then(worker::answer_of)
+                .map_err(|error| refusal(ErrorId::PartFailed, format!("twinadm: {error}")))
+        }
+        _ => Err(refusal(
+            ErrorId::BadRequest,
+            "the request is not known".to_owned(),
+        )),
+    }
+}
+
+fn has_newest_authority(settings: &Settings) -> bool {
+    let state_dir = settings.state_dir();
+    let authority = NodeKeys::open_newest(state_dir).and_then(|it| it.authority(state_dir));
+    matches!(authority, Ok(Some(_)))
+}
+
+/// Returns whether the keys are new.
+fn renew_keys(
+    settings: &Settings,
+    token: &str,
+    asker: Option<NodeId>,
+) -> Result<bool, RenewalError> {
+    let (config, state_dir) = (settings.config(), settings.state_dir());
+    let (mut token, keys) = (Token::parse(token)?, NodeKeys::open_newest(state_dir)?);
+    let issuer = asker
+        .filter(|it| settings.node_name(*it) == token.issuer && token.cluster == keys.cluster_id)
+        .ok_or(RenewalError::OtherIssuer)?;
+    if fingerprint(&keys.authority) == token.authority {
+        return Ok(false);
+    }
+    if has_newest_authority(settings) || NodeKeys::open_next(state_dir)?.is_some() {
+        return Err(RenewalError::OtherAuthority);
+    }
+    if files::was_replaced(state_dir, &token.authority)? {
+        return Err(RenewalError::Replaced);
+    }
+    // A request does not choose where this daemon connects to.
+    token.addresses = config
+        .node(issuer)
+        .map(|it| it.addresses.clone())
+        .unwrap_or_default();
+    let joiner = Joiner {
+        cluster: &config.cluster,
+        node: settings.name(),
+        id: settings.node(),
+        issuer,
+    };
+    join(&token, joiner)?.write_next(state_dir, None)?;
+    tracing::warn!(
+        "the CA key is lost; this node has new keys from {}",
+        token.issuer
+    );
+    Ok(true)
+}

@@ -1,0 +1,116 @@
+//! `primary --accept-loss`: ends the warning about a lossy activation, and its hold on failback.
+//!
+//! The view keeps its mark, so clients from before the loss stay locked out (R17). Nothing is stored: a restart of the
+//! Primary ends the activation, and a Secondary asks the Primary.
+
+use std::time::Duration;
+
+use replicator::admin::{Command, ErrorId, ErrorReport, Reply};
+use replicator::types::{ResourceId, Role};
+
+use crate::daemon::commands::checks::{asker_words, find_resource};
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::net::request::Asker;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::history::History;
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) fn accept_loss(
+    settings: &Settings,
+    board: &Board,
+    peers: &PeerClient,
+    history: &History,
+    name: &str,
+    asker: Asker,
+) -> Outcome {
+    let resource = find_resource(settings, name)?;
+    let id = resource.id();
+    let lossy = board.read(|board| {
+        Some((
+            board.resources.get(&id)?.unaccepted_loss()?,
+            serves(board, &resource),
+        ))
+    });
+    let not_served = || {
+        ErrorReport::new(
+            ErrorId::NobodyServes,
+            format!("{name} stays marked lossy"),
+            "no node serves it",
+        )
+        .next(format!("twinadm why {name}"))
+    };
+    match lossy {
+        None => done(false, format!("{name} is not marked lossy")),
+        Some((view, true)) => {
+            board.update(|board| board.resource(id).loss_accepted = Some(view.number));
+            let text = format!("{name} is no longer marked lossy");
+            let by = Some(asker_words(settings, asker));
+            note_history(
+                settings,
+                history,
+                id,
+                "order",
+                None,
+                by,
+                format!("primary --accept-loss: {text}"),
+            );
+            done(true, text)
+        }
+        Some((view, false)) if view.primary == settings.peer() && asker.relayed_by.is_none() => {
+            let resource = name.to_owned();
+            let reply = peers.ask_peer(Command::AcceptLoss { resource }, PEER_TIMEOUT)?;
+            follow_accepted_losses(settings, board, peers);
+            match reply {
+                Reply::Response(response) => Ok(response),
+                _ => Err(not_served()),
+            }
+        }
+        Some((view, false)) if view.primary == settings.peer() => {
+            let what = format!("{name} stays marked lossy");
+            Err(
+                ErrorReport::new(ErrorId::NobodyServes, what, "that node is not its Primary").next(
+                    format!(
+                        "twinadm primary {name} --accept-loss --node {}",
+                        settings.peer_name()
+                    ),
+                ),
+            )
+        }
+        Some(_) => Err(not_served()),
+    }
+}
+
+/// Learns which losses were accepted on the peer. Asks only while a view of the peer is shown as lossy here.
+pub(crate) fn follow_accepted_losses(settings: &Settings, board: &Board, peers: &PeerClient) {
+    let lossy: Vec<_> = board.read(|board| {
+        let views = board
+            .resources
+            .iter()
+            .filter_map(|(id, it)| Some((*id, it.unaccepted_loss()?)));
+        views
+            .filter(|(_, view)| view.primary == settings.peer())
+            .collect()
+    });
+    let Some(theirs) = (!lossy.is_empty())
+        .then(|| peers.peer_status(None))
+        .flatten()
+    else {
+        return;
+    };
+    for (id, view) in lossy {
+        let shown = theirs
+            .resources
+            .iter()
+            .find(|it| ResourceId::of_name(&it.name) == id);
+        if shown.is_some_and(|it| {
+            it.role == Some(Role::Primary) && it.view == Some(view.number.0) && !it.lossy
+        }) {
+            board.update(|board| board.resource(id).loss_accepted = Some(view.number));
+        }
+    }
+}

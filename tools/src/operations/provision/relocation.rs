@@ -1,0 +1,139 @@
+//! Gives one node's replica other paths in the files.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::NodeId;
+use twinblk::config::{Config, ResourceConfig};
+
+use super::pool::Place;
+use crate::cli::Pool;
+use crate::context::Context;
+use crate::operations::config::apply::apply_resource;
+use crate::operations::config::edit::{ConfigFile, Table, per_node};
+
+/// A pool of one node.
+pub(crate) struct NodePool {
+    place: Place,
+    node: NodeId,
+}
+
+impl NodePool {
+    pub(crate) fn new(config: &Config, node: NodeId, pool: &Pool) -> Result<Self, ErrorReport> {
+        let name = config.node_name(node);
+        let why = match &pool.node {
+            _ if !node.is_data() => "the arbitrator has no disks".to_owned(),
+            Some(other) if other != name => format!("it names {other}"),
+            _ => {
+                let place = Place::named(name, &pool.place);
+                return Ok(Self { place, node });
+            }
+        };
+        Err(ErrorReport::new(
+            ErrorId::BadCommandLine,
+            format!("--pool is no place for the disks of {name}"),
+            why,
+        ))
+    }
+
+    pub(crate) fn thin_pool(&self) -> Option<String> {
+        self.place.thin_pool().map(str::to_owned)
+    }
+
+    /// The resource with one `volume`, or all, in this pool. External metadata follow volume 0. Each `attempt` from 1 on
+    /// gives other names. Pure.
+    pub(crate) fn relocated(
+        &self,
+        resource: &ResourceConfig,
+        volume: Option<u16>,
+        attempt: u8,
+    ) -> ResourceConfig {
+        let mut new = resource.clone();
+        let stem = match attempt {
+            1 => resource.name.clone(),
+            _ => format!("{}.r{attempt}", resource.name),
+        };
+        for moved in new
+            .volumes
+            .iter_mut()
+            .filter(|it| volume.is_none_or(|id| id == it.id.0))
+        {
+            let disk = self.place.disk(&stem, moved.id.0);
+            let paths = &mut moved.replicas[self.node.index()];
+            if moved.id.0 == 0 && paths.meta.is_some() {
+                paths.meta = Some(format!("{disk}.md").into());
+            }
+            paths.disk = disk.into();
+        }
+        new
+    }
+
+    /// The paths of `new` that [`Self::relocated`] has set.
+    pub(crate) fn paths(&self, new: &ResourceConfig, volume: Option<u16>) -> Vec<PathBuf> {
+        let moved = new
+            .volumes
+            .iter()
+            .filter(|it| volume.is_none_or(|id| id == it.id.0));
+        let paths = moved.flat_map(|it| {
+            let paths = it.replica(self.node);
+            [
+                Some(paths.disk.clone()),
+                paths.meta.clone().filter(|_| it.id.0 == 0),
+            ]
+        });
+        paths.flatten().collect()
+    }
+}
+
+/// The file of the resource, edited from the paths of `old` to those of `new`.
+pub(crate) fn file_with_paths(
+    context: &Context,
+    config: &Config,
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+) -> Result<ConfigFile, ErrorReport> {
+    let mut file = ConfigFile::of_resource(&context.config_dir, &new.name)?;
+    let value = |paths: [Option<&Path>; 2]| {
+        let [a, b] =
+            paths.map(|it| it.map_or("internal".to_owned(), |it| it.display().to_string()));
+        per_node([
+            (config.node_name(NodeId::A), &a),
+            (config.node_name(NodeId::B), &b),
+        ])
+    };
+    for (old, volume) in old.volumes.iter().zip(&new.volumes) {
+        if old.replicas == volume.replicas {
+            continue;
+        }
+        let (table, replicas) = (
+            Table::Volume(&new.name, volume.id.0),
+            volume.replicas.each_ref(),
+        );
+        file.set(
+            table,
+            "disk",
+            value(replicas.map(|it| Some(it.disk.as_path()))),
+        )?;
+        if volume.id.0 == 0 {
+            file.set(table, "meta", value(replicas.map(|it| it.meta.as_deref())))?;
+        }
+    }
+    file.check().map(|_| file)
+}
+
+/// Writes and applies the new paths. If a node refuses them, the file gets the old ones again.
+pub(crate) fn apply_paths(
+    context: &Context,
+    config: &Config,
+    old: &ResourceConfig,
+    new: &ResourceConfig,
+) -> Result<(), ErrorReport> {
+    file_with_paths(context, config, old, new)?.save()?;
+    match apply_resource(context, &new.name) {
+        Err(report) if report.exit == replicator::admin::exit::REFUSED => {
+            file_with_paths(context, config, new, old)?.save()?;
+            Err(report)
+        }
+        applied => applied.map(drop),
+    }
+}

@@ -1,0 +1,540 @@
+//! `replace-disk`: puts a new disk in the place of one that died or will soon, on the node where it runs.
+//!
+//! Each step could be done by hand, and may have been done already: the command is repeated after a failure.
+//!
+//! The resource stays where it is. Guests of a Primary use the peer's disk until everything is copied to the new one.
+//!
+//! Invariant: the metadata of the old replica are given up only while the peer reports that it has everything, or if
+//! they never held anything; and no disk is taken from guests for one that cannot be used.
+
+mod plan;
+mod pool;
+
+use std::path::PathBuf;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    ChangeEffect, ConfigChange, ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb,
+    VolumeStatus, exit,
+};
+use replicator::types::{ConnectionState, DiskState, ReplicationProtocol, Role};
+use twinblk::config::{Config, ResourceConfig, size_text};
+
+use self::plan::{Step, plan};
+pub(crate) use self::pool::replace_disk_in_pool;
+use crate::cli;
+use crate::cli::selector::{Selector, VolumeName};
+use crate::client::local;
+use crate::client::orders::{give_one, snapshot};
+use crate::context::{Context, Failure};
+use crate::operations::config::adjust::apply_files;
+use crate::operations::provision::new_replica::{check_sizes, order_like};
+use crate::operations::replica::create_md;
+use crate::operations::replica::create_md::Forget;
+use crate::operations::replica::metadata::{Worth, worth};
+use crate::operations::task::{self, Executed, Intent, Task};
+
+/// Replaces a disk.
+///
+/// # Errors
+/// If the disk is another node's, the files name another one, data would be lost, or a step fails.
+pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> Result<u8, Failure> {
+    let named = VolumeName::parse(&arguments.resource)?;
+    let intent =
+        Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&arguments.disk.node);
+    task::run(context, intent, |task| run(context, task, named, arguments))
+}
+
+fn run(
+    context: &Context,
+    task: &Task,
+    named: VolumeName<'_>,
+    arguments: &cli::ReplaceDisk,
+) -> Result<u8, Failure> {
+    let (name, new) = (&named.resource.to_owned(), &arguments.disk);
+    let config = context.load_config()?.config;
+    let here = local::node_name(context, "replace-disk")?;
+    if new.node != here {
+        let what = format!("the disk of {} cannot be replaced from {here}", new.node);
+        let why = "its metadata must be created on the node that has it";
+        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
+        let again = format!("twinadm replace-disk {name} {}", quoted(&new.text()));
+        return Err(report.next(format!("on {}: {again}", new.node)).into());
+    }
+    let resource = config.resources.iter().find(|it| it.name == *name);
+    let resource = resource.ok_or_else(|| {
+        let what = format!("no resource {name} on {here}");
+        ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
+    })?;
+    named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    check_files(&config, resource, named.number, new)?;
+    let there = Context {
+        node: Some(here.clone()),
+        ..context.clone()
+    };
+    let old = Old {
+        replica: worth(&config, resource, &here)?,
+        yes_discard: arguments.yes_discard,
+        again: format!("twinadm replace-disk {name} {}", quoted(&new.text())),
+    };
+    let may_forget = check_given_up(&there, name, &here, &old)?;
+    let status = snapshot(&there, Some(name))?;
+    let known = status.resources.first();
+    check_sizes(resource, &known.map(order_like).unwrap_or_default())?;
+    let selectors = [Selector {
+        resource: Some(name.clone()),
+        volume: None,
+        peer: None,
+    }];
+    let typed = (old.again.as_str(), arguments.yes_overwrite.as_slice());
+    create_md::judge(context, &selectors, may_forget, &held_disks(known), typed)?;
+    let peer = known.and_then(|it| it.peers.first()).map(|it| &it.node);
+    let serves = known.is_some_and(|it| it.role == Some(Role::Primary));
+    if let Some(known) = known.filter(|it| !context.dry_run && works(it, new)) {
+        check_is_meant(&there, known, new)?;
+    }
+    let forget = || {
+        // The daemon may still know the old path.
+        let changes = apply_files(&there, Some(name.clone()), false)?;
+        check_taken(name, &changes)?;
+        // Much may have happened since the first check, and from here on there is no way back.
+        let may_forget = check_given_up(&there, name, &here, &old)?;
+        create_md::make(context, &selectors, may_forget, create_md::Holds::Unknown)
+    };
+    let state = if serves { "without its disk" } else { "down" };
+    let steps = plan(serves).map(|it| (it, it.text(name, new)));
+    let executed = task.execute(&steps, |(step, _)| {
+        let (resource, volume, force) = (name.clone(), None, false);
+        let verb = match step {
+            Step::Detach => Verb::Detach { resource, volume },
+            Step::Down => Verb::Down { resource, force },
+            Step::CreateMetadata => {
+                forget().map_err(|failure| while_down(failure, name, state, &old))?;
+                return Ok(());
+            }
+            Step::Attach => Verb::Attach { resource, volume },
+            Step::Up => Verb::Up { resource },
+        };
+        give_one(&there, name, verb).map(drop)
+    })?;
+    if let Executed::DryRun(code) = executed {
+        return Ok(code);
+    }
+    let from = peer.map_or("the peer", String::as_str);
+    context.tell_result(&format!(
+        "{name}: {from} copies everything to the new disk; to wait for that: twinadm wait-sync {name}"
+    ));
+    Ok(exit::OK)
+}
+
+/// Refuses a disk that the files do not name for this node.
+fn check_files(
+    config: &Config,
+    resource: &ResourceConfig,
+    number: Option<u16>,
+    new: &cli::NodeDisk,
+) -> Result<(), ErrorReport> {
+    let node = local::data_node(config, &new.node)?;
+    let disks: Vec<PathBuf> = resource
+        .volumes
+        .iter()
+        .filter(|volume| number.is_none_or(|it| it == volume.id.0))
+        .map(|volume| volume.replica(node).disk.clone())
+        .collect();
+    if disks.contains(&new.path) {
+        return Ok(());
+    }
+    let name = number.map_or(resource.name.clone(), |it| {
+        format!("{}/{it}", resource.name)
+    });
+    let what = format!(
+        "{} is not the disk of {name} on {}",
+        new.path.display(),
+        new.node
+    );
+    let named: Vec<_> = disks.iter().map(|it| it.display().to_string()).collect();
+    let why = format!("the files say {}", named.join(", "));
+    Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+        .next(format!(
+            "twinadm set {}.volume.{}.disk.{} {}",
+            resource.name,
+            number.unwrap_or(0),
+            new.node,
+            quoted(&new.path.to_string_lossy())
+        ))
+        .next(format!(
+            "then: twinadm replace-disk {name} {}",
+            quoted(&new.text())
+        ))
+        .next(format!(
+            "or have a disk created: twinadm replace-disk {name} --pool PLACE"
+        )))
+}
+
+/// Whether `disk` is in use and up to date. Then the other node's failing disk may be meant. Pure.
+fn works(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
+    let mut volumes = known.volumes.iter();
+    volumes.any(|it| {
+        let path = it.disk_path.as_ref().map(PathBuf::from);
+        it.disk == Some(DiskState::UpToDate) && path.as_ref() == Some(&disk.path)
+    })
+}
+
+/// Refuses if the daemon did not take the new path from the files: it would attach the old disk with the new metadata.
+fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> {
+    let is_kept = |it: &&ConfigChange| {
+        let waits = [
+            ChangeEffect::WaitsForReplaceDisk,
+            ChangeEffect::WaitsForDown,
+        ];
+        (it.key.ends_with(".disk") || it.key.ends_with(".meta")) && waits.contains(&it.effect)
+    };
+    let Some(kept) = changes.iter().find(is_kept) else {
+        return Ok(());
+    };
+    let what = format!("the new disk of {name} is not used yet");
+    let why = format!(
+        "the daemon still has the old {}: another command is changing {name}, or the daemon is of an earlier version",
+        kept.key
+    );
+    Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
+}
+
+/// Asks whether a disk should be given up although it works; `there` is this node.
+fn check_is_meant(
+    there: &Context,
+    known: &ResourceStatus,
+    disk: &cli::NodeDisk,
+) -> Result<(), ErrorReport> {
+    let (name, text) = (&known.name, disk.text());
+    if there.agrees(&format!("{text} works; give up its copy of {name}")) {
+        return Ok(());
+    }
+    let peer = known.peers.first().map_or("NODE", |it| it.node.as_str());
+    let at_peer = Context {
+        node: Some(peer.to_owned()),
+        ..there.clone()
+    };
+    let theirs = snapshot(&at_peer, Some(name)).ok();
+    let volumes = theirs.iter().flat_map(|it| &it.resources);
+    let mut counted = volumes
+        .flat_map(|it| &it.volumes)
+        .filter_map(|it| it.statistics);
+    let fails = match counted.any(|it| it.read_errors > 0) {
+        true => ", whose disk has had read errors",
+        false => "",
+    };
+    let what = format!("{text} is not given up: it works, and is up to date");
+    let why = format!("until everything is copied again, the only copy would be on {peer}{fails}");
+    Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
+        .next(format!(
+            "if the disk of {peer} is meant, on {peer}: twinadm replace-disk {name} {peer}:DISK"
+        ))
+        .next("if this one is meant: repeat the command with --yes"))
+}
+
+/// The replica that is given up.
+struct Old {
+    /// What its metadata say about its data, if they can be read.
+    replica: Option<Worth>,
+    /// How many bytes may be lost of what only this replica has.
+    yes_discard: Option<u64>,
+    /// The command, to be typed again.
+    again: String,
+}
+
+/// The disks that this node's daemon has in use for the resource.
+fn held_disks(known: Option<&ResourceStatus>) -> Vec<PathBuf> {
+    let volumes = known
+        .filter(|it| it.up)
+        .into_iter()
+        .flat_map(|it| &it.volumes);
+    volumes
+        .filter_map(|volume| volume.disk_path.clone().map(PathBuf::from))
+        .collect()
+}
+
+/// Adds to an error in which `state` the resource is now, and how to continue.
+fn while_down(failure: Failure, name: &str, state: &str, old: &Old) -> Failure {
+    match failure {
+        Failure::Report(report) => {
+            let again = format!(
+                "{name} is {state} on this node now; fix the cause, then: {}",
+                old.again
+            );
+            (*report).next(again).into()
+        }
+        other => other,
+    }
+}
+
+/// Which metadata may be lost now, according to this node and to the peer itself.
+fn check_given_up(
+    there: &Context,
+    name: &str,
+    here: &str,
+    old: &Old,
+) -> Result<Forget, ErrorReport> {
+    let status = snapshot(there, Some(name))?;
+    let Some(known) = status.resources.first().filter(|it| it.view.is_some()) else {
+        // Nothing here says what the old replica is worth, so only one that never held data may go.
+        return Ok(Forget::Blank);
+    };
+    let Some(peer) = known.peers.first() else {
+        return Ok(Forget::Blank);
+    };
+    let at_peer = Context {
+        node: Some(peer.node.clone()),
+        ..there.clone()
+    };
+    // The view may count on a peer that is dead, so the peer itself is asked.
+    let theirs = snapshot(&at_peer, Some(name)).ok();
+    let theirs = theirs.as_ref().and_then(|it| it.resources.first());
+    let apart = is_apart(known, theirs, old);
+    check_peer_has_all(known, here, &peer.node, theirs, apart)?;
+    if apart {
+        check_discard(name, here, &peer.node, old)?;
+    }
+    Ok(Forget::Own)
+}
+
+/// Whether both replicas were served separately: the peer then has all of its own history, but may never have had
+/// this one's.
+fn is_apart(known: &ResourceStatus, theirs: Option<&ResourceStatus>, old: &Old) -> bool {
+    let own = old
+        .replica
+        .as_ref()
+        .and_then(|it| it.data_generation.as_ref());
+    let other = theirs.and_then(|it| it.data_generation.as_ref());
+    let peers = known
+        .peers
+        .iter()
+        .chain(theirs.iter().flat_map(|it| &it.peers));
+    peers.into_iter().any(|peer| peer.diverged)
+        || matches!((own, other), (Some(own), Some(other)) if own != other)
+}
+
+fn check_discard(name: &str, here: &str, peer: &str, old: &Old) -> Result<(), ErrorReport> {
+    let bytes = old.replica.as_ref().map_or(u64::MAX, |it| it.marked_bytes);
+    if bytes == 0 || old.yes_discard.is_some_and(|most| bytes <= most) {
+        return Ok(());
+    }
+    let size = match bytes {
+        u64::MAX => "all".to_owned(),
+        bytes => size_text(bytes),
+    };
+    let what = format!("the disk of {name} on {here} is not given up");
+    let why = format!(
+        "{here} and {peer} have different histories, and {here} holds {size} that {peer} may never have had"
+    );
+    Err(ErrorReport::new(ErrorId::WouldDiscard, what, why)
+        .next(format!("look first: twinadm split-brain show {name}"))
+        .next(format!("discard them: {} --yes-discard={size}", old.again)))
+}
+
+/// Refuses if, as far as is known, no other node has what the old replica holds. `theirs`: the peer's own status, if
+/// it answers. `apart`: the replicas refuse each other, so they will not connect.
+fn check_peer_has_all(
+    known: &ResourceStatus,
+    here: &str,
+    peer: &str,
+    theirs: Option<&ResourceStatus>,
+    apart: bool,
+) -> Result<(), ErrorReport> {
+    let name = &known.name;
+    let what = format!("the disk of {name} on {here} is not given up");
+    if !known.in_sync.iter().any(|node| node == peer) {
+        return Err(only_copy(known, what, peer));
+    }
+    let again = "then run the command again";
+    let connected = known
+        .peers
+        .iter()
+        .any(|it| it.connection == ConnectionState::Connected);
+    let Some(theirs) = theirs.filter(|it| it.up && (connected || apart || !known.up)) else {
+        let why =
+            format!("{peer} is not connected, so it is not known whether its copy still exists");
+        return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why)
+            .next(format!("on {peer}: twinadm up {name}"))
+            .next(again));
+    };
+    let up_to_date = |it: &VolumeStatus| it.disk == Some(DiskState::UpToDate);
+    if theirs.volumes.is_empty() || !theirs.volumes.iter().all(up_to_date) {
+        let why = format!("{peer} has no disk that is up to date: there may be no other copy");
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("on {peer}: twinadm status {name}"))
+            .next(again));
+    }
+    // Under protocol A, acknowledged writes may be on the Primary's disk alone; `detach` waits until they are not.
+    let ahead = known.protocol == ReplicationProtocol::A
+        && known.role != Some(Role::Primary)
+        && theirs.view_primary.as_deref() == Some(here);
+    if ahead {
+        let why =
+            format!("{here} was the last Primary, and with protocol A {peer} may lack writes");
+        return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(format!("twinadm primary {name} --node {peer}"))
+            .next(again));
+    }
+    Ok(())
+}
+
+fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
+    let name = &known.name;
+    let missing = known
+        .peers
+        .iter()
+        .flat_map(|it| &it.volumes)
+        .filter_map(|volume| volume.out_of_sync_bytes)
+        .sum::<u64>();
+    let lacks = match missing {
+        0 => "the latest writes".to_owned(),
+        bytes => format!("at least {}", replicator::admin::text::size(bytes)),
+    };
+    let why = format!("it is the only up-to-date copy: {peer} lacks {lacks}");
+    // No node is promoted, not even by force, while another one serves.
+    let first = match known.role {
+        Some(Role::Primary) => format!("twinadm secondary {name}, and then "),
+        _ => String::new(),
+    };
+    ErrorReport::new(ErrorId::OnlyCopyMissing, what, why)
+        .next(format!(
+            "if the old disk still works, let {peer} catch up first: twinadm wait-sync {name}"
+        ))
+        .next(format!(
+            "if the old disk is lost permanently, or cannot be read in some place: {first}see what force would lose: \
+             twinadm primary {name} --force --node {peer}"
+        ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::render::samples::{down, healthy};
+
+    /// The id of the refusal if the peer reports `theirs`; `None` if nothing is refused.
+    fn refusal(known: &ResourceStatus, theirs: Option<&ResourceStatus>) -> Option<String> {
+        let checked = check_peer_has_all(known, "kvm-a", "kvm-b", theirs, false);
+        checked.err().map(|report| report.id)
+    }
+
+    #[test]
+    fn a_disk_is_given_up_only_beside_a_peer_that_has_everything_now() {
+        let known = healthy().resources.remove(1);
+        let mut theirs = known.clone();
+        assert_eq!(refusal(&known, Some(&theirs)), None);
+        // After `down` there is no connection to judge by.
+        assert_eq!(refusal(&down(), Some(&theirs)), None);
+        let unreachable = ErrorId::NodeUnreachable.code();
+        assert_eq!(refusal(&known, None).as_deref(), Some(unreachable));
+        assert_eq!(
+            refusal(&down(), Some(&down())).as_deref(),
+            Some(unreachable)
+        );
+        let mut cut_off = known.clone();
+        cut_off.peers[0].connection = ConnectionState::Connecting;
+        assert_eq!(
+            refusal(&cut_off, Some(&theirs)).as_deref(),
+            Some(unreachable)
+        );
+        let mut alone = known.clone();
+        alone.in_sync = vec!["kvm-a".to_owned()];
+        let only_copy = ErrorId::OnlyCopyMissing.code();
+        assert_eq!(refusal(&alone, Some(&theirs)).as_deref(), Some(only_copy));
+        theirs.volumes[0].disk = Some(DiskState::Failed);
+        let last = ErrorId::LastGoodCopy.code();
+        assert_eq!(refusal(&known, Some(&theirs)).as_deref(), Some(last));
+    }
+
+    #[test]
+    fn a_disk_works_while_it_is_in_use_and_up_to_date() {
+        let mut known = healthy().resources.remove(1);
+        let disk = |path: &str| cli::NodeDisk {
+            node: "kvm-a".to_owned(),
+            path: path.into(),
+        };
+        known.volumes[0].disk_path = Some("/dev/vg0/vm-web".to_owned());
+        assert!(works(&known, &disk("/dev/vg0/vm-web")));
+        assert!(!works(&known, &disk("/dev/vg0/new")));
+        known.volumes[0].disk = Some(DiskState::Failed);
+        assert!(!works(&known, &disk("/dev/vg0/vm-web")));
+    }
+
+    #[test]
+    fn a_resource_is_served_while_its_disk_is_replaced() {
+        let disk = cli::NodeDisk {
+            node: "kvm-a".to_owned(),
+            path: "/dev/vg1/new".into(),
+        };
+        let first = |serves| plan(serves)[0].text("vm-web", &disk);
+        assert_eq!(first(true), "vm-web: detach on kvm-a");
+        assert_eq!(first(false), "vm-web: down on kvm-a");
+    }
+
+    /// Story: another command holds the resource while `replace-disk` has the files read.
+    #[test]
+    fn no_metadata_are_made_for_a_disk_that_the_daemon_does_not_take() {
+        let check = |key: &str, effect| {
+            let change = ConfigChange {
+                key: key.to_owned(),
+                from: None,
+                to: None,
+                effect,
+            };
+            check_taken("vm-web", &[change]).is_ok()
+        };
+        let (disk, meta) = ("vm-web.volume[0].disk", "vm-web.volume[0].meta");
+        assert!(check(disk, ChangeEffect::Live) && check(meta, ChangeEffect::Live));
+        assert!(!check(disk, ChangeEffect::WaitsForReplaceDisk));
+        assert!(!check(meta, ChangeEffect::WaitsForDown));
+        assert!(
+            check("vm-web.forward", ChangeEffect::WaitsForDown),
+            "no disk"
+        );
+    }
+
+    #[test]
+    fn what_only_this_replica_has_is_given_up_only_by_its_size() {
+        let mut old = Old {
+            replica: Some(Worth {
+                data_generation: Some("1".to_owned()),
+                marked_bytes: 8 << 20,
+            }),
+            yes_discard: None,
+            again: "twinadm replace-disk vm-web kvm-a:/dev/x".to_owned(),
+        };
+        let (known, mut theirs) = (down(), healthy().resources.remove(1));
+        // An older daemon does not report its data generation.
+        assert!(!is_apart(&known, Some(&theirs), &old));
+        theirs.data_generation = Some("1".to_owned());
+        assert!(!is_apart(&known, Some(&theirs), &old));
+        theirs.data_generation = Some("2".to_owned());
+        assert!(is_apart(&known, Some(&theirs), &old));
+        for (said, is_enough) in [(None, false), (Some(8 << 19), false), (Some(8 << 20), true)] {
+            old.yes_discard = said;
+            let checked = check_discard("vm-web", "kvm-a", "kvm-b", &old);
+            let report = match checked {
+                Ok(()) => {
+                    assert!(is_enough, "{said:?}");
+                    continue;
+                }
+                Err(report) => report,
+            };
+            assert!(
+                !is_enough && report.next[1].ends_with("--yes-discard=8MiB"),
+                "{report:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn under_protocol_a_the_last_primary_is_ahead_until_another_one_serves() {
+        let mut known = down();
+        known.protocol = ReplicationProtocol::A;
+        let mut theirs = healthy().resources.remove(1);
+        let last = ErrorId::LastGoodCopy.code();
+        assert_eq!(refusal(&known, Some(&theirs)).as_deref(), Some(last));
+        theirs.view_primary = Some("kvm-b".to_owned());
+        assert_eq!(refusal(&known, Some(&theirs)), None);
+    }
+}

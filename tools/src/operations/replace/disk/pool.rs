@@ -1,0 +1,171 @@
+//! `replace-disk --pool`: creates the new disks, and writes them into the files. The old ones are left as they are.
+
+use std::path::Path;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, OperationKind};
+use replicator::types::Role;
+
+use super::plan::plan;
+use super::{Old, check_given_up, check_is_meant, run, works};
+use crate::cli::selector::VolumeName;
+use crate::cli::{self, NodeDisk};
+use crate::client::local;
+use crate::client::orders::{put_plan, snapshot};
+use crate::context::{Context, Failure};
+use crate::operations::config::apply::check_resource;
+use crate::operations::provision::at;
+use crate::operations::provision::new_replica::{ReplicaDisks, order_like};
+use crate::operations::provision::relocation::{NodePool, apply_paths, file_with_paths};
+use crate::operations::replica::metadata::worth;
+use crate::operations::task::{self, Intent, Task};
+
+/// How many names are tried for the new disks.
+const ATTEMPTS_MAX: u8 = 20;
+
+enum Step {
+    CreateDisks,
+    ApplyPaths,
+}
+
+pub(crate) fn replace_disk_in_pool(
+    context: &Context,
+    arguments: &cli::ReplaceDiskInPool,
+) -> Result<u8, Failure> {
+    let named = VolumeName::parse(&arguments.resource)?;
+    let here = local::node_name(context, "replace-disk")?;
+    let intent = Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&here);
+    task::run(context, intent, |task| {
+        replace(&at(context, &here), task, named, arguments)
+    })
+}
+
+fn replace(
+    context: &Context,
+    task: &Task,
+    named: VolumeName<'_>,
+    arguments: &cli::ReplaceDiskInPool,
+) -> Result<u8, Failure> {
+    let (name, here, config) = (
+        named.resource,
+        context.local_node(),
+        context.load_config()?.config,
+    );
+    let resource = config
+        .resource(name)
+        .ok_or_else(|| local::no_such_resource(name))?;
+    named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
+    let node = local::data_node(&config, &here)?;
+    let pool = NodePool::new(&config, node, &arguments.pool)?;
+    let old = Old {
+        replica: worth(&config, resource, &here)?,
+        yes_discard: arguments.yes_discard,
+        again: format!(
+            "twinadm replace-disk {} --pool {}",
+            arguments.resource,
+            quoted(&arguments.pool.place)
+        ),
+    };
+    check_given_up(context, name, &here, &old)?;
+    check_resource(context, name)?;
+    let known = snapshot(context, Some(name))?.resources.remove(0);
+    let mut order = order_like(&known);
+    (order.thin_pool, order.overcommits) = (pool.thin_pool(), context.yes);
+    let candidate = |attempt| {
+        let new = pool.relocated(resource, named.number, attempt);
+        let paths = pool.paths(&new, named.number);
+        let disks =
+            ReplicaDisks::of(&new, node, &order)?.only(|path| paths.iter().any(|it| it == path));
+        Ok::<_, ErrorReport>((new, paths, disks))
+    };
+    // Once the disks exist, their names look taken.
+    let attempt = match task.data(&old.again)? {
+        Some(attempt) => attempt,
+        None => first_free(name, |attempt| candidate(attempt)?.2.are_free())?,
+    };
+    let (new, paths, disks) = candidate(attempt)?;
+    let file = file_with_paths(context, &config, resource, &new)?;
+    let advice = |disk: &Path| {
+        format!(
+            "if nothing on {} is needed, remove it; then: {}",
+            disk.display(),
+            old.again
+        )
+    };
+    // Disks that the files name may have got data already; `run` checks them.
+    let missing = disks.missing(|_| new == *resource, advice)?;
+    let on_node = |path: &Path| NodeDisk {
+        node: here.clone(),
+        path: path.to_owned(),
+    };
+    let (old_paths, disk) = (pool.paths(resource, named.number), on_node(&paths[0]));
+    let steps = [
+        (Step::CreateDisks, missing.commands().join("\n")),
+        (
+            Step::ApplyPaths,
+            format!(
+                "{name}: write the new paths into {}, and apply it",
+                file.path().display()
+            ),
+        ),
+    ];
+    if context.dry_run {
+        let first = steps.iter().flat_map(|it| it.1.lines()).map(str::to_owned);
+        let rest = plan(known.role == Some(Role::Primary)).map(|it| it.text(name, &disk));
+        return put_plan(context, &first.chain(rest).collect::<Vec<_>>());
+    }
+    if works(&known, &on_node(&old_paths[0])) {
+        check_is_meant(context, &known, &on_node(&old_paths[0]))?;
+    }
+    task.set_data(&old.again, &attempt)?;
+    task.execute(&steps, |(step, text)| {
+        text.lines().for_each(|it| context.tell(it));
+        Ok(match step {
+            Step::CreateDisks => missing.create(),
+            Step::ApplyPaths => {
+                apply_paths(context, &config, resource, &new).and_then(|()| disks.finish())
+            }
+        }?)
+    })?;
+    let by_path = cli::ReplaceDisk {
+        resource: arguments.resource.clone(),
+        disk,
+        // The metadata at the new path do not say how much only the old replica has, which was checked above.
+        yes_discard: old
+            .replica
+            .as_ref()
+            .filter(|_| new.meta(node) != resource.meta(node))
+            .map_or(arguments.yes_discard, |_| Some(u64::MAX)),
+        yes_overwrite: Vec::new(),
+    };
+    let confirmed = Context {
+        yes: true,
+        ..context.clone()
+    };
+    let code = run(&confirmed, task, named, &by_path)?;
+    for path in old_paths.iter().filter(|it| !paths.contains(it)) {
+        context.tell(&format!(
+            "{name}: {} is no longer used; remove it once the copy has ended",
+            path.display()
+        ));
+    }
+    Ok(code)
+}
+
+fn first_free(
+    name: &str,
+    is_free: impl Fn(u8) -> Result<bool, ErrorReport>,
+) -> Result<u8, ErrorReport> {
+    for attempt in 1..=ATTEMPTS_MAX {
+        if is_free(attempt)? {
+            return Ok(attempt);
+        }
+    }
+    let what = format!("there is no free name for a disk of {name}");
+    Err(ErrorReport::new(
+        ErrorId::DiskExists,
+        what,
+        format!("{ATTEMPTS_MAX} are taken"),
+    )
+    .next("remove its earlier disks from the pool"))
+}

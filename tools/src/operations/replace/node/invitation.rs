@@ -1,0 +1,193 @@
+//! Lets the new machine join. If the CA key was lost with the old one, this host becomes the authority of new keys.
+
+use std::path::{Path, PathBuf};
+
+use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep, Response, Verb};
+use serde_json::json;
+use twinblk::config::Tls;
+use twinblk::identity::authority::fingerprint;
+use twinblk::identity::files::NodeKeys;
+use twinblk::identity::tokens::{self, TOKEN_LIFE};
+
+use super::nodes::{Nodes, POLL_INTERVAL};
+use crate::client::keys::{keys_report, new_keys};
+use crate::client::orders::unexpected;
+use crate::context::clock::{Deadline, pause, unix_millis};
+use crate::context::{Failure, Output};
+use crate::operations::task::Task;
+
+/// Key of the task's data: the fingerprint of the authority that it has created.
+const AUTHORITY: &str = "authority";
+
+/// Where the new machine gets its keys.
+pub(super) enum Invitation {
+    /// It needs none, or runs this command.
+    Needless,
+    /// The CA key is in this state directory.
+    FromHere(PathBuf),
+    /// The same, once it was created.
+    FromNewAuthority(PathBuf),
+    FromNode(String),
+}
+
+impl Invitation {
+    pub(super) fn survey(nodes: &Nodes<'_>) -> Result<Self, ErrorReport> {
+        if nodes.config.net.tls == Tls::Off || nodes.here == nodes.new {
+            return Ok(Self::Needless);
+        }
+        let Response::Host(host) = nodes.ask(nodes.here, Verb::Host)? else {
+            return Err(unexpected());
+        };
+        let state_dir = PathBuf::from(host.state_dir);
+        if newest_keys(&state_dir)?
+            .authority(&state_dir)
+            .map_err(|it| keys_report(&it))?
+            .is_some()
+        {
+            return Ok(Self::FromHere(state_dir));
+        }
+        if let Some(third) = nodes.third {
+            match nodes.call(third, Command::Replace(ReplaceStep::FindAuthority)) {
+                Ok(_) => return Ok(Self::FromNode(third.to_owned())),
+                Err(report) if report.id == ErrorId::NotTheAuthority.code() => {}
+                Err(report) => {
+                    let why = format!(
+                        "{} lacks the CA key, and {third} cannot be asked for it: {}",
+                        nodes.here, report.why
+                    );
+                    return Err(ErrorReport::new(
+                        ErrorId::NotTheAuthority,
+                        format!("{} cannot get a token", nodes.new),
+                        why,
+                    )
+                    .next(format!(
+                        "start {third}, or upgrade it; then run the command again"
+                    ))
+                    .next("if it is lost, too, first: twinadm identity rotate"));
+                }
+            }
+        }
+        if NodeKeys::open_next(&state_dir)
+            .map_err(|it| keys_report(&it))?
+            .is_some()
+        {
+            let what = format!("{} was lost in the middle of its key rotation", nodes.new);
+            return Err(ErrorReport::new(
+                ErrorId::KeysExist,
+                what,
+                "the other nodes may have different keys",
+            )
+            .next(
+                "on each node, delete keys.next in the state directory; then run the command again",
+            ));
+        }
+        Ok(Self::FromNewAuthority(state_dir))
+    }
+
+    pub(super) fn describe(&self, nodes: &Nodes<'_>) -> String {
+        let Nodes { here, new, .. } = nodes;
+        match self {
+            Self::Needless => format!(
+                "{new}: wait until its daemon runs, with the twinblk.toml of {}",
+                nodes.remaining
+            ),
+            Self::FromHere(_) => format!("{new}: wait until it has joined with a new token"),
+            Self::FromNewAuthority(_) => {
+                format!(
+                    "{new}: replace all keys from {here}, since the CA key is lost; wait until it has joined"
+                )
+            }
+            Self::FromNode(issuer) => {
+                format!(
+                    "{new}: wait until it has joined; for its token, on {issuer}: twinadm init --token {new}"
+                )
+            }
+        }
+    }
+
+    /// Returns once the new node answers.
+    pub(super) fn carry_out(&self, nodes: &Nodes<'_>, task: &Task) -> Result<(), Failure> {
+        if let Self::FromNewAuthority(state_dir) = self {
+            let old = newest_keys(state_dir)?;
+            let (keys, authority) = new_keys(&old.cluster, old.cluster_id, nodes.here)?;
+            task.set_data(AUTHORITY, &fingerprint(&keys.authority))?;
+            keys.write_next(state_dir, Some(&authority))
+                .map_err(|it| keys_report(&it))?;
+        }
+        if let Self::FromHere(state_dir) | Self::FromNewAuthority(state_dir) = self {
+            renew_third(nodes, task, state_dir)?;
+            put_token(nodes, &token_for(nodes, state_dir, nodes.new)?)?;
+        }
+        let (new, deadline) = (
+            nodes.new,
+            Deadline::after(nodes.context.timeout.or(Some(TOKEN_LIFE))),
+        );
+        while nodes.survey()?.1.is_none() {
+            if deadline.is_over() {
+                let why = format!(
+                    "its daemon does not answer {} by both UDP and TCP",
+                    nodes.remaining
+                );
+                return Err(ErrorReport::new(
+                    ErrorId::TimedOut,
+                    format!("{new} has not joined yet"),
+                    why,
+                )
+                .next(format!(
+                    "if `join` has succeeded, start the daemon on {new}, and check its firewall"
+                ))
+                .next("then run the command again")
+                .into());
+            }
+            pause(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+fn newest_keys(state_dir: &Path) -> Result<NodeKeys, ErrorReport> {
+    NodeKeys::open_newest(state_dir).map_err(|it| keys_report(&it))
+}
+
+/// Only for the rotation of this task. An operator's may follow a theft, so its tokens never travel under the old keys.
+fn renew_third(nodes: &Nodes<'_>, task: &Task, state_dir: &Path) -> Result<(), ErrorReport> {
+    let is_own = task.data(AUTHORITY)? == Some(fingerprint(&newest_keys(state_dir)?.authority));
+    let Some(third) = nodes.third.filter(|_| is_own) else {
+        return Ok(());
+    };
+    let token = token_for(nodes, state_dir, third)?;
+    let renewed = nodes.call(third, Command::Replace(ReplaceStep::RenewKeys { token }));
+    renewed.map(drop).map_err(|report| {
+        ErrorReport { next: Vec::new(), ..report }
+            .next(format!("if {third} is away, start it; otherwise: twinadm init --token {third}, and there: twinadm join TOKEN"))
+            .next("then run the command again")
+    })
+}
+
+fn token_for(nodes: &Nodes<'_>, state_dir: &Path, node: &str) -> Result<String, ErrorReport> {
+    let own = nodes.config.nodes.iter().find(|it| it.name == nodes.here);
+    let addresses = own.map(|it| it.addresses.as_slice()).unwrap_or_default();
+    let token = tokens::add(
+        state_dir,
+        &newest_keys(state_dir)?,
+        node,
+        addresses,
+        unix_millis() / 1000,
+    );
+    token.map(|it| it.encode()).map_err(|it| keys_report(&it))
+}
+
+fn put_token(nodes: &Nodes<'_>, token: &str) -> Result<(), Failure> {
+    let (context, new, seconds) = (nodes.context, nodes.new, TOKEN_LIFE.as_secs());
+    context.tell(&format!(
+        "keep the old {new} off; on the new one, install the packages, and run within {} minutes:",
+        seconds / 60
+    ));
+    match context.output {
+        Output::Plain => context.put(&format!("twinadm join {token}\n")),
+        Output::Json => context.put_json(
+            &json!({ "node": new, "token": token, "valid_seconds": seconds }),
+            true,
+        ),
+    }
+}

@@ -1,0 +1,106 @@
+//! The nodes of a replacement, and requests to them.
+
+use std::time::Duration;
+
+use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
+use replicator::types::NodeId;
+use twinblk::config::Config;
+
+use crate::client::orders::{snapshot, unexpected};
+use crate::client::{call, local};
+use crate::context::Context;
+use crate::operations::provision::at;
+
+/// A node reads an existing disk completely before it takes it for blank.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3600);
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+pub(super) struct Nodes<'a> {
+    pub(super) context: &'a Context,
+    /// On the new host it may lack the resources.
+    pub(super) config: &'a Config,
+    pub(super) here: &'a str,
+    /// The node that is replaced.
+    pub(super) new: &'a str,
+    pub(super) new_id: NodeId,
+    /// A host that stays: this one, unless it is the new one.
+    pub(super) remaining: &'a str,
+    /// The node that is neither.
+    pub(super) third: Option<&'a str>,
+}
+
+impl<'a> Nodes<'a> {
+    pub(super) fn new(
+        context: &'a Context,
+        config: &'a Config,
+        here: &'a str,
+        new: &'a str,
+    ) -> Result<Self, ErrorReport> {
+        let new_id = config
+            .node_id(new)
+            .ok_or_else(|| local::no_such_node(config, new))?;
+        let remaining = match config.node_id(here).filter(|it| it.is_data()) {
+            Some(id) if id == new_id => config.node_name(id.peer()),
+            Some(_) => here,
+            None => {
+                let what = format!("{new} cannot be replaced from {here}");
+                return Err(ErrorReport::new(
+                    ErrorId::ArbitratorHoldsNoData,
+                    what,
+                    "only a host has the files and data",
+                )
+                .next(format!("on a host: twinadm node replace {new}")));
+            }
+        };
+        let third = config
+            .nodes
+            .iter()
+            .map(|it| it.name.as_str())
+            .find(|it| ![new, remaining].contains(it));
+        Ok(Self {
+            context,
+            config,
+            here,
+            new,
+            new_id,
+            remaining,
+            third,
+        })
+    }
+
+    pub(super) fn status(&self, node: &str) -> Result<Status, ErrorReport> {
+        snapshot(&at(self.context, node), None)
+    }
+
+    /// The status of the remaining host, and of the new node if that answers beacons and requests.
+    pub(super) fn survey(&self) -> Result<(Status, Option<Status>), ErrorReport> {
+        let remaining = self.status(self.remaining)?;
+        let is_seen = remaining
+            .cluster
+            .other_node(self.new)
+            .is_some_and(|it| it.seen);
+        Ok((
+            remaining,
+            is_seen.then(|| self.status(self.new).ok()).flatten(),
+        ))
+    }
+
+    pub(super) fn call(&self, node: &str, command: Command) -> Result<Reply, ErrorReport> {
+        call(self.context, &Call::new(command, Some(node)), REPLY_TIMEOUT).map_err(|report| {
+            match report.id == ErrorId::BadRequest.code() {
+                true => report.next(format!(
+                    "install this version of twinblk on {node}, and restart its daemon"
+                )),
+                false => report,
+            }
+        })
+    }
+
+    pub(super) fn ask(&self, node: &str, verb: Verb) -> Result<Response, ErrorReport> {
+        match self.call(node, Command::Verb(verb))? {
+            Reply::Response(response) => Ok(response),
+            _ => Err(unexpected()),
+        }
+    }
+}

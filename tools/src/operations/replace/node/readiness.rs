@@ -1,0 +1,167 @@
+//! Prepares the new host for the guests, and finds what still keeps the cluster from surviving the next failure.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    Code, Command, ErrorReport, GuestStateStep, Problem, ReadinessReport, ReadinessStep, Reply,
+    Status, Verb,
+};
+use replicator::types::Role;
+
+use super::nodes::{Nodes, POLL_INTERVAL};
+use super::plan::{Facts, Replica, Stage, find};
+use crate::client::orders::unexpected;
+use crate::context::Failure;
+use crate::context::clock::{Deadline, pause};
+
+/// Time for the daemons to learn of the last step.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// A remedy can bring up the next one, as the copy of an image does for its backing file.
+const ROUNDS_MAX: usize = 16;
+
+/// Gives the new host the networks, read-only files, definition, UEFI variables and TPM state of a libvirt guest.
+pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure> {
+    let config = nodes.context.load_config()?.config;
+    let guest = config.resource(name).and_then(|it| it.guest.as_ref());
+    let Some(guest) = guest.filter(|it| it.qemu.is_none()) else {
+        return Ok(());
+    };
+    let mut agreed = Vec::new();
+    for _ in 0..ROUNDS_MAX {
+        let (domain, home) = (guest.domain.clone(), nodes.remaining.to_owned());
+        let left = ask(
+            nodes,
+            ReadinessStep::Prepare {
+                domain,
+                home,
+                agreed: agreed.clone(),
+            },
+        )?
+        .remedies;
+        if left.is_empty() || left == agreed {
+            break;
+        }
+        agreed = left;
+    }
+    let deadline = Deadline::after(Some(SETTLE_TIMEOUT));
+    loop {
+        let (resource, domain) = (name.to_owned(), guest.domain.clone());
+        let serves =
+            find(&nodes.status(nodes.new)?, name).is_some_and(|it| it.role == Some(Role::Primary));
+        let describe = Command::Readiness(ReadinessStep::Describe {
+            domain: domain.clone(),
+        });
+        // Without `replicate-state` a host keeps its own definition.
+        if serves || !guest.replicate_state && nodes.call(nodes.new, describe).is_ok() {
+            return Ok(());
+        }
+        match nodes.ask(
+            nodes.remaining,
+            Verb::GuestState {
+                resource,
+                step: GuestStateStep::Send { domain },
+            },
+        ) {
+            // A transfer is refused if the view changes meanwhile.
+            Err(_) if !deadline.is_over() => pause(POLL_INTERVAL * 4),
+            sent => return Ok(sent.map(drop)?),
+        }
+    }
+}
+
+fn ask(nodes: &Nodes<'_>, step: ReadinessStep) -> Result<ReadinessReport, ErrorReport> {
+    match nodes.call(nodes.new, Command::Readiness(step))? {
+        Reply::Readiness(report) => Ok(report),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Everything that is left to an operator, except for the `failed` resources.
+pub(super) fn gaps(nodes: &Nodes<'_>, failed: &[String]) -> Result<Vec<Problem>, ErrorReport> {
+    let deadline = Deadline::after(
+        nodes
+            .context
+            .timeout
+            .or(Some(SETTLE_TIMEOUT))
+            .min(Some(SETTLE_TIMEOUT)),
+    );
+    loop {
+        let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
+        let mut replicas = Facts::of(nodes.new, &remaining, Some(&new)).replicas;
+        replicas.retain(|it| !failed.contains(&it.name));
+        let mut gaps = status_gaps(&remaining, &new, &replicas);
+        if !gaps.is_empty() && !deadline.is_over() {
+            pause(POLL_INTERVAL);
+            continue;
+        }
+        for Replica { name, .. } in replicas {
+            if find(&new, &name).is_some_and(|it| it.guest.is_some()) {
+                gaps.extend(ask(nodes, ReadinessStep::Assess { resource: name })?.obstacles);
+            }
+        }
+        return Ok(gaps);
+    }
+}
+
+/// Pure.
+fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Problem> {
+    let (node, is_host) = (&new.node, !new.resources.is_empty());
+    let gap = |what: String, next: String| Problem::new(Code::NotProtected, what).steps([next]);
+    let mut gaps = Vec::new();
+    for Replica { name, .. } in replicas.iter().filter(|it| it.stage < Stage::Mirrored) {
+        gaps.push(gap(
+            format!("{name} is not in sync on {node}"),
+            format!("for the reason: twinadm status {name} --node {node}"),
+        ));
+    }
+    let concerns = |name: &String| !is_host || replicas.iter().any(|it| it.name == *name);
+    for resource in remaining.resources.iter().filter(|it| concerns(&it.name)) {
+        let name = &resource.name;
+        gaps.extend(resource.without_vote.iter().map(|it| {
+            gap(
+                format!("{it} has no vote on {name}"),
+                format!("twinadm why {name}"),
+            )
+        }));
+    }
+    for status in [remaining, new]
+        .into_iter()
+        .filter(|it| it.cluster.voters_seen < it.cluster.voters)
+    {
+        let asker = &status.node;
+        gaps.push(gap(
+            format!("{asker} does not hear all nodes"),
+            format!("twinadm status --node {asker}"),
+        ));
+    }
+    for other in &remaining.cluster.without_new_keys {
+        let next = format!("twinadm init --token {other}; then, on {other}: twinadm join TOKEN");
+        gaps.push(gap(format!("{other} lacks the new keys"), next));
+    }
+    for hook in remaining
+        .cluster
+        .veto_hooks
+        .iter()
+        .filter(|it| is_host && !new.cluster.veto_hooks.contains(it))
+    {
+        gaps.push(gap(
+            format!("{node} lacks the hook {hook}"),
+            format!("copy it from {}, and adapt it", remaining.node),
+        ));
+    }
+    let blockers = [
+        Code::Standby,
+        Code::NoWatchdog,
+        Code::HookUnusable,
+        Code::GuestTrouble,
+        Code::StoreUnwritable,
+    ];
+    let blocks = |it: &Problem| {
+        it.is_alarm()
+            && blockers.iter().any(|id| it.is(*id))
+            && it.resource.as_ref().is_none_or(concerns)
+    };
+    gaps.extend(new.problems().into_iter().filter(blocks));
+    gaps
+}

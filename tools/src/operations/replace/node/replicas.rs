@@ -1,0 +1,193 @@
+//! Gives the new host the files and a replica of each resource, and waits for the data.
+
+use std::path::Path;
+use std::time::Duration;
+
+use replicator::admin::{
+    ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, Reply, ResourceStatus, Response,
+    ResyncStatus, Verb,
+};
+use replicator::types::DiskState;
+use twinblk::host::lvm::Volume;
+
+use super::nodes::{Nodes, POLL_INTERVAL};
+use super::plan::{find, is_mirrored};
+use crate::cli;
+use crate::client::local::no_such_resource;
+use crate::client::orders::unexpected;
+use crate::context::Failure;
+use crate::context::clock::{Deadline, pause};
+use crate::context::progress::CopyProgress;
+use crate::operations::provision::new_replica::order_like;
+use crate::operations::provision::relocation::{NodePool, apply_paths};
+
+/// How long a replica may be outdated while no resync runs.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Refuses edits that would take effect on the remaining host merely because its files are sent.
+pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let (resource, remaining) = (None, nodes.remaining);
+    let Response::Adjusted { changes, .. } = nodes.ask(
+        remaining,
+        Verb::Adjust {
+            resource,
+            dry_run: true,
+        },
+    )?
+    else {
+        return Err(unexpected());
+    };
+    let immediate = [
+        ChangeEffect::Live,
+        ChangeEffect::Added,
+        ChangeEffect::Removed,
+    ];
+    changes
+        .iter()
+        .find(|it| immediate.contains(&it.effect))
+        .map_or(Ok(()), |change| {
+            let what = format!("the files of {remaining} have edits that are not applied");
+            Err(
+                ErrorReport::new(ErrorId::FilesConflict, what, change.to_string())
+                    .next(format!("undo them, or, on {remaining}: twinadm apply"))
+                    .next("then run the command again"),
+            )
+        })
+}
+
+pub(super) fn send_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let verb = Verb::Apply {
+        resource: None,
+        dry_run: false,
+        force: false,
+    };
+    nodes.ask(nodes.remaining, verb).map(drop)
+}
+
+/// Has the new host create disks and metadata like those of `source`. Returns its steps.
+pub(super) fn provide(
+    nodes: &Nodes<'_>,
+    source: &ResourceStatus,
+    pool: Option<&NodePool>,
+    arguments: &cli::NodeReplace,
+) -> Result<Vec<String>, Failure> {
+    let context = nodes.context;
+    let mut order = order_like(source);
+    (order.overcommits, order.dry_run) = (context.yes, context.dry_run);
+    (order.command, order.yes_overwrite) =
+        (arguments.command_line(), arguments.yes_overwrite.clone());
+    match pool {
+        Some(_) if context.dry_run => return Ok(Vec::new()),
+        Some(pool) => {
+            let config = context.load_config()?.config;
+            let old = config
+                .resource(&source.name)
+                .ok_or_else(|| no_such_resource(&source.name))?;
+            apply_paths(context, &config, old, &pool.relocated(old, None, 1))?;
+            order.thin_pool = pool.thin_pool();
+        }
+        None => order.prefers_thin = nodes.here != nodes.remaining || !is_thick(source),
+    }
+    match nodes.call(nodes.new, Command::Replace(ReplaceStep::Replica(order))) {
+        Ok(Reply::Response(Response::Part(report))) => Ok(report
+            .steps
+            .iter()
+            .map(|it| format!("{}: {it}", nodes.new))
+            .collect()),
+        Ok(_) => Err(unexpected().into()),
+        Err(report) => Err(report
+            .next(format!(
+                "or use another place: twinadm node replace {} --pool PLACE",
+                nodes.new
+            ))
+            .into()),
+    }
+}
+
+/// Whether this host's first disk is a thick logical volume.
+fn is_thick(own: &ResourceStatus) -> bool {
+    let volume = own
+        .volumes
+        .first()
+        .and_then(|it| Volume::of(Path::new(it.disk_path.as_ref()?)));
+    volume.is_some_and(|it| matches!(it.thin_pool(), Ok(None)))
+}
+
+fn resyncs(it: &ResourceStatus) -> impl Iterator<Item = &ResyncStatus> {
+    it.peers
+        .iter()
+        .flat_map(|it| &it.volumes)
+        .filter_map(|it| it.resync.as_ref())
+}
+
+/// Whether waiting does not help.
+fn is_stuck(it: &ResourceStatus) -> bool {
+    matches!(
+        it.disk(0),
+        None | Some(DiskState::Failed | DiskState::Diskless)
+    ) || it.peers.iter().any(|it| it.diverged)
+        || resyncs(it).any(|it| it.unreadable_byte().is_some())
+}
+
+/// Bytes that are copied, and all.
+fn progress_of(source: &ResourceStatus) -> (u64, u64) {
+    let size: u64 = source.volumes.iter().filter_map(|it| it.size_bytes).sum();
+    let left = resyncs(source)
+        .map(|it| it.total_bytes.saturating_sub(it.done_bytes))
+        .max();
+    let left = if is_mirrored(source) {
+        0
+    } else {
+        left.unwrap_or(size)
+    };
+    (size.saturating_sub(left), size)
+}
+
+/// Waits until each replica is in sync, or needs an operator.
+pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let (deadline, mut stall) = (
+        Deadline::after(nodes.context.timeout),
+        Deadline::after(Some(STALL_TIMEOUT)),
+    );
+    let (mut progress, mut shown, mut was_paused) = (CopyProgress::new(nodes.context), None, false);
+    loop {
+        let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
+        let pairs = remaining
+            .resources
+            .iter()
+            .filter_map(|it| Some([it, find(&new, &it.name)?]));
+        let pairs: Vec<_> = pairs
+            .filter(|pair| !pair.iter().any(|it| is_stuck(it)))
+            .collect();
+        let all = || pairs.iter().flatten().copied();
+        let bytes = pairs.iter().map(|[source, _]| progress_of(source));
+        let (done, total) = bytes.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+        // No resync is shown between its end and the new view.
+        let done = done.max(shown.unwrap_or(0)).min(total);
+        if total > 0 && shown.replace(done) != Some(total) {
+            progress.show(done, total);
+        }
+        if all().any(|it| {
+            resyncs(it).next().is_some() || it.peers.iter().any(|it| it.hold_off_seconds.is_some())
+        }) {
+            stall = Deadline::after(Some(STALL_TIMEOUT));
+        }
+        if all().all(is_mirrored) || stall.is_over() {
+            return Ok(());
+        }
+        if !was_paused && all().any(|it| it.sync_paused) {
+            was_paused = true;
+            nodes.context.tell(
+                "a resync is paused; on the node that has paused it: twinadm resume-sync all",
+            );
+        }
+        if deadline.is_over() {
+            let what = format!("{} is not in sync yet", nodes.new);
+            return Err(
+                ErrorReport::new(ErrorId::TimedOut, what, "the resync continues")
+                    .next("to wait for it, run the command again"),
+            );
+        }
+        pause(POLL_INTERVAL);
+    }
+}
