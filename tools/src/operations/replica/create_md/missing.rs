@@ -1,11 +1,12 @@
-//! Reports logical volumes that are configured but missing on this host: all at once, since a host with a new disk
-//! has none of them.
+//! Reports logical volumes and images that are configured but missing on this host, with the commands that create them.
 
 use std::path::Path;
 
+use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 
 use super::decide::Wanted;
+use super::is_device;
 use crate::operations::replica::beside::{lvcreate, metadata_len};
 
 /// The commands that create the missing volumes, for each resource those with data before the one with metadata.
@@ -29,27 +30,46 @@ pub(super) fn commands<'w>(
             None => volumes.push((&wanted.meta.path, Some(meta_len))),
         }
         volumes.retain(|(path, _)| !exists(path));
+        // `create-md` makes a file for metadata itself.
+        let is_image =
+            |path: &Path| !is_device(path) && wanted.volumes.iter().any(|it| it.disk == path);
         let made = volumes.into_iter();
-        made.filter_map(|(path, len)| lvcreate(&path.display().to_string(), len))
-            .collect::<Vec<_>>()
+        made.filter_map(|(path, len)| match is_image(path) {
+            true => Some(truncate(path, len)),
+            false => lvcreate(&path.display().to_string(), len),
+        })
+        .collect::<Vec<_>>()
     };
     wanted.flat_map(of).collect()
 }
 
+fn truncate(image: &Path, len: Option<u64>) -> String {
+    let [directory, image] = [image.parent().unwrap_or(image), image].map(Path::to_string_lossy);
+    let len = len.map_or("SIZE".to_owned(), |it| it.to_string());
+    format!(
+        "mkdir -p {} && (umask 077; truncate -s {len} {})",
+        quoted(&directory),
+        quoted(&image)
+    )
+}
+
 pub(super) fn refusal(node: &str, commands: &[String]) -> ErrorReport {
     let what = match commands.len() {
-        1 => format!("a logical volume is missing on {node}"),
-        count => format!("{count} logical volumes are missing on {node}"),
+        1 => format!("a disk is missing on {node}"),
+        count => format!("{count} disks are missing on {node}"),
     };
     let why = "the resources' files name them, and metadata is created only once they exist";
     let report = ErrorReport::new(ErrorId::DeviceUnusable, what, why);
     let report = commands
         .iter()
         .fold(report, |report, it| report.next(it.clone()));
-    match commands.iter().any(|it| it.contains(" SIZE ")) {
-        true => report.next("SIZE: as large as on the other node, see `lvs` there"),
+    let report = match commands.iter().any(|it| it.contains(" SIZE ")) {
+        true => report.next("SIZE: as large as on the other node, see `lvs` or `ls -l` there"),
         false => report,
-    }
+    };
+    report.next(format!(
+        "on a new host, this does everything: twinadm node replace {node}"
+    ))
 }
 
 #[cfg(test)]
@@ -97,6 +117,6 @@ mod tests {
         );
         assert!(made(|_| true).is_empty());
         let told = refusal("kvm-b", &made(|_| false));
-        assert_eq!(told.next.len(), 6, "{told:?}");
+        assert_eq!(told.next.len(), 7, "{told:?}");
     }
 }

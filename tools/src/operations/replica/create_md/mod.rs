@@ -107,7 +107,9 @@ pub(crate) fn make(
 fn make_all(context: &Context, volumes: &[Selector], terms: Terms<'_>) -> Result<u8, Failure> {
     let config = context.load_config_for(volumes)?.config;
     let all = wanted_of(context, &config, volumes)?;
-    let lacking = missing::commands(all.iter().map(|it| &it.wanted), Path::exists);
+    // A missing image stops only its own resource.
+    let is_there = |path: &Path| !is_missing(path) || !context.dry_run && !is_device(path);
+    let lacking = missing::commands(all.iter().map(|it| &it.wanted), is_there);
     if let Some(first) = all.first().filter(|_| !lacking.is_empty()) {
         return match context.dry_run {
             true => put_plan(context, &lacking),
@@ -212,8 +214,16 @@ fn wanted_of<'c>(
         .collect())
 }
 
+fn is_missing(path: &Path) -> bool {
+    path.try_exists().is_ok_and(|exists| !exists)
+}
+
 fn create_one(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Result<u8, Failure> {
     let wanted = &to.wanted;
+    let lacking = missing::commands([wanted].into_iter(), |path| !is_missing(path));
+    if !lacking.is_empty() {
+        return Err(missing::refusal(&wanted.node_name, &lacking).into());
+    }
     let found = Found::look(context, to, terms)?;
     if to.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
         return Err(covers_all(&wanted.label).into());
