@@ -374,21 +374,10 @@ impl GuestConfig {
         }
     }
 
-    /// The command that starts it by hand. Without `setsid -f`, a plain QEMU would end with the operator's terminal.
+    /// The command that starts it by hand.
     #[must_use]
     pub fn start_command(&self) -> String {
-        match &self.qemu {
-            None if self.service.is_some() => {
-                format!("twinadm secondary {0} && twinadm primary {0}", self.domain)
-            }
-            None => format!("virsh start {}", quoted(&self.domain)),
-            Some(qemu) => {
-                format!(
-                    "systemd-run --scope setsid -f {}",
-                    quoted(&qemu.program.to_string_lossy())
-                )
-            }
-        }
+        format!("twinadm start {}", quoted(&self.domain))
     }
 }
 

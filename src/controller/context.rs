@@ -31,6 +31,8 @@ pub(super) struct Me {
     pub(super) automation: Automation,
     /// This node needs the consent of the site before it takes a resource.
     pub(super) asks: bool,
+    /// See `Controller::set_parked`.
+    pub(super) is_parked: bool,
 }
 
 impl Me {

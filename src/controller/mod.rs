@@ -222,6 +222,7 @@ impl Controller {
             starting_until: settings.starting_until,
             automation: Automation::default(),
             asks: false,
+            is_parked: false,
         };
         let mut random = Random::new(settings.seed);
         let mut records: BTreeMap<_, _> = settings.stored.into_iter().collect();
@@ -282,6 +283,13 @@ impl Controller {
         self.send_beacons(&mut outlet);
         self.settle();
         self.flush(outlet, out);
+    }
+
+    /// A parked node begins to serve nothing, and its [`Order::HandOver`] steps down after the flush without calling on
+    /// the peer: the view stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
+    #[cfg(feature = "daemon")]
+    pub(crate) fn set_parked(&mut self, is_parked: bool) {
+        self.me.is_parked = is_parked;
     }
 
     /// State of one resource as of `now`, `None` if it is neither configured nor recorded.

@@ -272,6 +272,21 @@ impl Stop {
     }
 }
 
+/// Why a guest is not started although its resource stays here.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(
+    not(feature = "daemon"),
+    allow(dead_code, reason = "only the daemon holds guests")
+)]
+pub(crate) enum Hold {
+    #[default]
+    None,
+    /// For a restart or a cluster stop.
+    Temporary,
+    /// An operator has stopped it.
+    Stopped,
+}
+
 /// How far a live migration of the guest to this node has come, by what the other node has said.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Arrival {

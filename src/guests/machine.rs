@@ -22,8 +22,8 @@ use core::time::Duration;
 use replicator::types::Instant;
 
 use super::facts::{
-    ActivationFacts, Arrival, DomainState, Fault, Fence, KillReason, Order, OrderId, PrimaryChange,
-    ProcessId, ResourceRole, Seen, State, Stop, StopStep,
+    ActivationFacts, Arrival, DomainState, Fault, Fence, Hold, KillReason, Order, OrderId,
+    PrimaryChange, ProcessId, ResourceRole, Seen, State, Stop, StopStep,
 };
 use super::timing::GuestTiming;
 use authority::Authority;
@@ -44,6 +44,9 @@ use stopping::{Action, Stopping};
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const LOOK_EVERY_AWAY: Duration = Duration::from_secs(10);
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+
+/// Replaces `on-demote` for `stop` and `restart`, which have their own timeout.
+const KEEP_ASKING: [StopStep; 1] = [StopStep::Shutdown(Duration::from_secs(3600))];
 
 /// The configuration of a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +72,7 @@ struct Conditions {
     waits: bool,
     /// Guests that it depends on do not run yet.
     held: bool,
+    hold: Hold,
     /// Automation is frozen: a guest that ended stays off.
     still: bool,
     /// This node is in standby.
@@ -248,6 +252,25 @@ impl Guest {
         }
     }
 
+    /// Sets whether it is kept off. That stops nothing. Takes effect with the next [`Self::handle_role`].
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) fn set_hold(&mut self, hold: Hold) {
+        self.conditions.hold = hold;
+        if hold == Hold::Stopped {
+            self.starts.reset(false);
+        }
+    }
+
+    /// Takes an operator's command to start it, however it has ended or failed before. Takes effect with the next
+    /// [`Self::handle_role`].
+    #[cfg(any(feature = "daemon", test))]
+    pub(crate) fn request_start(&mut self) {
+        if self.process.is_none() {
+            self.downtime.reset();
+            self.starts.reset(true);
+        }
+    }
+
     /// Takes the settings of a changed table, which count from the next start or stop on.
     #[cfg(feature = "daemon")]
     pub(crate) fn reconfigure(&mut self, settings: GuestSettings) {
@@ -370,6 +393,7 @@ impl Guest {
     fn note_away(&mut self) {
         self.downtime.note_away(self.process.is_some());
         self.migration.end_departure();
+        self.starts.withdraw_request();
     }
 
     /// Has the guest checked at once if the target of a migration was not found yet: a small guest arrives between
@@ -613,6 +637,7 @@ impl Guest {
         // Not a guest: libvirt's hooks and devices are at work as soon as it is created.
         let may_create = may_run || self.conditions.is_service && self.authority.gate_is_open(now);
         let may_resume = may_run && !self.is_created_early();
+        let starts = self.is_started_here();
         match &mut self.process {
             Some(process) if !process.takes_orders(now) => {}
             Some(process) if !process.is_guarded() => {
@@ -622,7 +647,7 @@ impl Guest {
             // If it went on after its last page was sent, the target's memory would be outdated.
             Some(_) if self.stopping.stop() == Stop::Migrates => {}
             Some(process) => {
-                let (starts, departs) = (self.settings.starts, self.migration.departs());
+                let departs = self.migration.departs();
                 if may_resume && process.begin_resume(now, starts, departs) {
                     self.probe.end_doubts();
                     self.orders.ask(Order::Resume, out);
@@ -636,7 +661,7 @@ impl Guest {
     /// Starts a guest that is off on the Primary and may be created, if that is due.
     fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, Order)>) {
         let waits = self.starts.pauses(self.now) || self.downtime.holds_back(self.now);
-        let wanted = self.settings.starts
+        let wanted = self.is_started_here()
             && !self.is_left_off()
             && !self.may_have_incoming()
             && !self.authority.is_fence_owed()
@@ -657,14 +682,20 @@ impl Guest {
         if !self.process.as_ref().is_some_and(is_ours) {
             return;
         }
-        let is_astray = self.probe.astray().is_some();
-        match self
-            .stopping
-            .next_action(self.now, &self.settings.on_demote, is_astray)
-        {
+        let hold = self.conditions.hold;
+        // What it has written past the mirror matters only if the resource leaves.
+        let is_astray = self.probe.astray().is_some() && hold == Hold::None;
+        let steps = match hold != Hold::None && self.stopping.stop() == Stop::Wished {
+            true => &KEEP_ASKING[..],
+            false => &self.settings.on_demote[..],
+        };
+        match self.stopping.next_action(self.now, steps, is_astray) {
             Some(Action::Inspect) => self.orders.ask(Order::Inspect, out),
             Some(Action::Shutdown) => {
-                self.downtime.note_asked_to_go(self.now);
+                // If it follows `stop` too late, it counts as switched off by hand.
+                if hold != Hold::Stopped {
+                    self.downtime.note_asked_to_go(self.now);
+                }
                 self.orders.ask(Order::Shutdown, out);
             }
             Some(Action::Destroy) => self.orders.ask(Order::Destroy, out),

@@ -30,6 +30,8 @@ mod timing;
 mod watchdog;
 mod way_back;
 
+#[cfg(feature = "daemon")]
+pub(crate) use facts::Hold;
 pub use facts::{
     ActivationFacts, Arrival, Blocked, DomainState, Ended, Fault, Fence, KillReason, Order,
     OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage, State, Stop,

@@ -1,5 +1,7 @@
 //! Decisions about safety that lie outside the engine and the controller. Pure: the daemon and the simulator both run them.
 
+#[cfg(feature = "daemon")]
+pub(crate) mod cluster_stop;
 pub mod fencing;
 pub mod first_promotion;
 #[cfg(feature = "daemon")]

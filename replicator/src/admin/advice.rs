@@ -60,8 +60,9 @@ impl Status {
     /// rest of the document. The daemon calls it last.
     #[must_use]
     pub fn concluded(mut self) -> Self {
+        let is_stopped = self.is_cluster_stopped();
         for resource in &mut self.resources {
-            let advice = advise(&self.node, &self.cluster, resource);
+            let advice = advise(&self.node, &self.cluster, resource).filter(|_| !is_stopped);
             let problem = advice.as_ref().and_then(|advice| advice.problem);
             resource.problem = problem.map(|id| id.code().to_owned());
             (resource.status, resource.action) =
@@ -251,9 +252,7 @@ fn guest_trouble(node: &str, resource: &ResourceStatus) -> Option<Advice> {
     }
     let (domain, word) = (&guest.domain, quoted(&guest.domain));
     let action = match guest.phase() {
-        GuestPhase::Blocked => format!(
-            "fix that, then run `virsh start {word}` on {node}: twinblk manages it again from then on"
-        ),
+        GuestPhase::Blocked => format!("fix that on {node}, then: twinadm start {}", resource.name),
         GuestPhase::WaitingToRetry => "none; twinblk tries again automatically".to_owned(),
         GuestPhase::Unguarded => {
             format!(
@@ -267,8 +266,9 @@ fn guest_trouble(node: &str, resource: &ResourceStatus) -> Option<Advice> {
         GuestPhase::PausedIo if guest.why.is_some() => {
             let others = for_paused_guest(node, resource);
             format!(
-                "{others}; or, to pass the error on to {domain}: rerror_policy='report' in its definition, then shut it \
-                 down and start it again"
+                "{others}; or, to pass the error on to {domain}: rerror_policy='report' in its definition, then: \
+                 twinadm restart {} --force",
+                resource.name
             )
         }
         GuestPhase::Unmirrored => format!(

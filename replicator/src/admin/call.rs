@@ -9,6 +9,7 @@ use super::backup::BackupEvent;
 use super::content::{ContentQuery, ContentReport};
 use super::libvirt_hook::LibvirtAction;
 use super::operation::{OperationList, OperationRequest};
+use super::power::{PowerReport, PowerRequest};
 use super::readiness::{GuestDescription, ReadinessReport, ReadinessStep};
 use super::replace::ReplaceStep;
 use super::request::{Request, Response, Verb};
@@ -62,6 +63,8 @@ pub enum Command {
     /// List or change the records of operations.
     #[allow(missing_docs, reason = "explained above")]
     Operation { request: OperationRequest },
+    /// Start or stop a guest, a service or the cluster.
+    Power(PowerRequest),
     /// Check or prepare a host for a guest or service.
     Readiness(ReadinessStep),
     /// A request that version 0.2.0 knows.
@@ -76,6 +79,8 @@ pub enum Command {
 pub enum Reply {
     /// The answer to [`Command::Operation`].
     Operations(Box<OperationList>),
+    /// What runs and what is stopped, for the other host.
+    Power(Box<PowerReport>),
     /// Whether a host could run a guest or service.
     Readiness(ReadinessReport),
     /// The answer to [`ReadinessStep::Fingerprints`].

@@ -777,6 +777,10 @@ catalogue! {
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
     /// A command that paused a guest was interrupted, and the daemon has not resumed the guest yet.
     GuestLeftPaused = "W0323", exit::DEGRADED, ["twinadm tasks shows the cause"];
+    /// `cluster stop` is in effect: no guest or service runs, and nothing fails over.
+    ClusterStopped = "W0328", exit::OK, ["to start it now: twinadm cluster start"];
+    /// The cluster is stopped, or the peer's version cannot take part in a stop.
+    PowerRefused = "E0552", exit::REFUSED, ["use the command that the message names"];
     /// A command that changes disks or files was interrupted halfway.
     OperationInterrupted = "W0324", exit::DEGRADED, ["resume or abandon it: twinadm tasks"];
     /// A conflicting operation is running on the resource, on this host or the other.

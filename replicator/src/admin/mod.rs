@@ -31,6 +31,7 @@ mod libvirt_hook;
 mod metrics;
 mod net_bench;
 mod operation;
+mod power;
 mod problem;
 mod provision;
 mod readiness;
@@ -68,6 +69,10 @@ pub use net_bench::{NetCase, NetEnd, NetReport};
 pub use operation::{
     OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationList, OperationProgress,
     OperationRequest, OperationState, Undo, UndoAction,
+};
+pub use power::{
+    PowerAction, PowerReport, PowerRequest, RunIntent, StopLeftovers, StopPhase, StopReport,
+    WorkloadStatus,
 };
 pub use problem::{Problem, Severity};
 pub use provision::{

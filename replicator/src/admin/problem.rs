@@ -144,9 +144,25 @@ impl Status {
         of_resources.chain(self.node_problems()).collect()
     }
 
+    /// Whether `cluster stop` is in effect. Its note is then the only problem, since hosts and links are expected to go.
+    #[must_use]
+    pub fn is_cluster_stopped(&self) -> bool {
+        self.cluster_stop().is_some()
+    }
+
+    fn cluster_stop(&self) -> Option<&Problem> {
+        self.cluster
+            .self_check
+            .iter()
+            .find(|it| it.is(Code::ClusterStopped))
+    }
+
     /// The problems that are not the `problem` of a resource.
     #[must_use]
     pub fn node_problems(&self) -> Vec<Problem> {
+        if let Some(note) = self.cluster_stop() {
+            return vec![note.clone()];
+        }
         let mut all = self.cluster.problems_of(&self.node);
         all.extend(node::lossy(&self.resources));
         let resources = self.resources.iter();

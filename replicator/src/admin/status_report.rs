@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::operation::Operation;
+use super::power::WorkloadStatus;
 use super::status::Status;
+use crate::types::GuestPhase;
 
 /// The state of the cluster and its resources, as one node knows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -20,6 +22,30 @@ pub struct StatusReport {
     /// The running and interrupted operations of both hosts; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<Operation>,
+    /// The guests and services of both hosts; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub workloads: Vec<WorkloadStatus>,
+}
+
+impl StatusReport {
+    /// The status for people: each guest has its state from `workloads`, or `stopped`.
+    #[must_use]
+    pub fn for_display(&self) -> Status {
+        let mut status = self.status.clone();
+        for resource in &mut status.resources {
+            let workload = self
+                .workloads
+                .iter()
+                .find(|it| it.resource == resource.name);
+            if let (Some(guest), Some(workload)) = (&mut resource.guest, workload) {
+                guest.state.clone_from(&workload.state);
+                if workload.stopped && (guest.is_unknown() || guest.phase() == GuestPhase::Off) {
+                    "stopped".clone_into(&mut guest.state);
+                }
+            }
+        }
+        status
+    }
 }
 
 impl From<Status> for StatusReport {
@@ -27,6 +53,7 @@ impl From<Status> for StatusReport {
         Self {
             status,
             operations: Vec::new(),
+            workloads: Vec::new(),
         }
     }
 }

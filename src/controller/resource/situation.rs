@@ -20,7 +20,7 @@ impl Resource {
             node: cx.me.node,
             voter: cx.me.voter,
             up: cx.me.node.is_data() && self.is_up(),
-            leaving: self.orders.wants_down() || self.role.is_stopping(),
+            leaving: self.orders.wants_down() || self.role.is_stopping() || cx.me.is_parked,
             ordered,
             ends_hold: self.orders.ends_hold(),
             view: self.record().standing(),

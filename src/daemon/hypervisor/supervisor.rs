@@ -44,6 +44,7 @@ use crate::daemon::state::board::{Board, BoardState, GuestShown};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in};
 use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::power::recall_intents;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::guests::definition::Build;
@@ -130,6 +131,7 @@ pub(crate) fn start(
         warden_process: None,
         followed: None,
     };
+    recall_intents(settings, board);
     run.release_unconfigured();
     run.follow_configuration(Since::DaemonStart);
     let waker = Arc::clone(&mailbox);
@@ -178,6 +180,8 @@ struct Watched {
     /// What the guest is made of, as its driver last read it.
     build: Build,
     shown: Option<GuestShown>,
+    /// It has got a request to start since `shown`.
+    has_start: bool,
 }
 
 struct Guests {
@@ -372,6 +376,7 @@ impl Guests {
             one.guest.set_standby(board.automation.standby);
             one.guest
                 .set_held(is_held(board, resource, config.as_deref()));
+            one.guest.set_hold(board.power.hold(resource, &one.name));
             one.guest.set_moves(board.moves.is_some());
             if let Some(known) = board.resources.get(&one.resource) {
                 one.guest.set_fence(&known.guest.fence);
@@ -392,6 +397,10 @@ impl Guests {
         let (stop, wish) = (requests.stops.stop, requests.stops.serial);
         if requests.recheck {
             one.guest.recheck();
+        }
+        if requests.start {
+            one.guest.request_start();
+            one.has_start = true;
         }
         if requests.has_started {
             one.guest.note_started();
@@ -422,7 +431,7 @@ impl Guests {
         let again = match one.guest.is_tried_on() {
             true if one.guest.lacks_room() => "; it starts as soon as there is room".to_owned(),
             true => format!(
-                "; twinblk tries again every few minutes, until: twinadm down {}",
+                "; twinblk tries again every few minutes, until: twinadm stop {}",
                 one.name
             ),
             false => String::new(),
@@ -466,7 +475,8 @@ impl Guests {
             activation: one.guest.activation(),
             given_up: one.guest.given_up().map(|it| errors::given_up(it) + &cause),
         };
-        if one.shown.as_ref() == Some(&shown) {
+        let has_start = core::mem::take(&mut one.has_start);
+        if one.shown.as_ref() == Some(&shown) && !has_start {
             return;
         }
         if one.shown.as_ref().is_none_or(|it| it.word != shown.word) {
@@ -476,9 +486,15 @@ impl Guests {
                 None => tracing::info!(message_id, resource, new, "{noun} {new}"),
             }
         }
-        one.shown = Some(shown.clone());
-        self.board
-            .update(|board| board.resource(resource).guest.shown = Some(shown));
+        let before = one.shown.replace(shown.clone());
+        let is_news = before.is_none_or(|it| it.word != shown.word || it.why != shown.why);
+        self.board.update(|board| {
+            board.resource(resource).guest.shown = Some(shown);
+            board.power.news += u64::from(is_news);
+            if has_start {
+                board.power.starts.remove(&resource);
+            }
+        });
     }
 }
 
@@ -646,6 +662,7 @@ impl Watched {
             hands: Hands::default(),
             build: Build::default(),
             shown: None,
+            has_start: false,
         })
     }
 

@@ -181,8 +181,12 @@ impl BackupMonitor {
     }
 
     /// Whether this host has become Primary, and the resource's users may not have opened it yet. On disks without
-    /// snapshots, a backup that began now would keep them out until its end.
+    /// snapshots, a backup that began now would keep them out until its end. A cluster stop counts, too.
     fn awaits_users(&mut self, resource: &ResourceConfig, is_new_table: bool) -> bool {
+        if self.board.read(|board| board.power.is_stopped()) {
+            self.settled_at.remove(&resource.name);
+            return true;
+        }
         if !self.board.read(|board| serves(board, resource)) {
             self.settled_at.remove(&resource.name);
             return self.board.engine(resource, |it| it.role == Role::Primary);

@@ -13,6 +13,7 @@ pub(crate) mod mapping;
 pub(crate) mod operations;
 pub(crate) mod ping;
 pub(crate) mod placement;
+pub(crate) mod power;
 pub(crate) mod problems;
 pub(crate) mod readiness;
 pub(crate) mod resync;

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::store;
 use crate::daemon::net::request::Answers;
+use crate::daemon::report::status::power::workloads;
 use crate::daemon::state::board::Board;
 
 /// A client of version 0.2.0 reads this as `Response::Status`.
@@ -31,6 +32,7 @@ pub(crate) fn with_operations(
     resource: Option<&str>,
 ) -> StatusReport {
     let mut report = StatusReport::from(status);
+    report.workloads = board.read(|board| workloads(&board.power, &report.status));
     report.operations = records_of(board, resource);
     report.operations.retain(Operation::is_unfinished);
     report

@@ -31,6 +31,8 @@ pub(crate) enum ControllerRequest {
     Persisted(Vec<(OpId, bool)>),
     /// A question to the controller. Its answer goes to a queue with room for one.
     Ask(Question, SyncSender<Answer>),
+    /// Whether this node is parked for a cluster stop.
+    Parked(bool),
     /// End the thread.
     Stop,
 }
@@ -113,6 +115,10 @@ impl QuorumHandle {
     /// Hands an input to the controller.
     pub(crate) fn tell(&self, input: Input) {
         self.request(ControllerRequest::Input(input));
+    }
+
+    pub(crate) fn set_parked(&self, is_parked: bool) {
+        self.request(ControllerRequest::Parked(is_parked));
     }
 
     fn request(&self, request: ControllerRequest) {

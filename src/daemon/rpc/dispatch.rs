@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, OperationRequest, Reply, Request, Response, Verb,
+    Call, Command, ErrorId, ErrorReport, OperationRequest, PowerRequest, Reply, Request, Response,
+    Verb,
 };
 use replicator::protocol::ForwardPreamble;
 use replicator::types::NodeId;
@@ -32,6 +33,7 @@ use crate::daemon::commands::node::maintenance::{
 use crate::daemon::commands::node::reexec::reexec;
 use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
+use crate::daemon::commands::power::{self, Power};
 use crate::daemon::commands::query::events::stream_events;
 use crate::daemon::commands::query::host::describe_host;
 use crate::daemon::commands::query::quorum::show_quorum;
@@ -460,6 +462,14 @@ impl Dispatcher {
                 answer_hook(&self.settings, &self.board, &self.history, &action)
                     .map(Reply::Response)
             }
+            Command::Power(request) => {
+                let it = Power {
+                    settings: &self.settings,
+                    board: &self.board,
+                    peers: &self.peers,
+                };
+                power::answer(it, &self.history, &request, timeout, asker, answers)
+            }
             Command::Readiness(step) => answer_readiness(
                 &self.settings,
                 &self.board,
@@ -492,7 +502,13 @@ impl ControlHandler for Dispatcher {
         }
     }
 
-    fn handle_call(&self, call: Call, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
+    fn handle_call(
+        &self,
+        mut call: Call,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        power::route(&self.settings, &self.board, &mut call, asker);
         let reply = match check(&self.settings, &call, asker) {
             Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
             Ok(None) => self.carry_out_call(call, asker, answers),
@@ -557,7 +573,7 @@ fn check(settings: &Settings, request: &Call, asker: Asker) -> Result<Option<Nod
                 | Verb::History { .. }
         ) | Command::Operation {
             request: OperationRequest::List | OperationRequest::Refresh
-        }
+        } | Command::Power(PowerRequest::Report | PowerRequest::Refresh)
     );
     if !reads && !asker.may_change {
         return Err(not_permitted(settings, asker));

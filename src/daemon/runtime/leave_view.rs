@@ -41,9 +41,9 @@ fn tie(board: &BoardState, resource: ResourceId, node: NodeId) -> Tie {
         return Tie::None;
     };
     // After a recent hand-over the view names the peer, though its last beacon may not say yet that it serves. If the
-    // peer has handed over, too, no node serves: both are stopping.
+    // peer has handed over, too, or the cluster is stopped, no node serves.
     let served = |view: &View| {
-        let named = view.primary == node.peer() && !view.held;
+        let named = view.primary == node.peer() && !view.held && !board.power.is_stopped();
         known
             .peer
             .is_some_and(|claim| claim.active || (named && !claim.handed_over))

@@ -43,6 +43,8 @@ use crate::daemon::monitors::operations::recovery::OperationRecovery;
 use crate::daemon::monitors::operations::sync::OperationSync;
 use crate::daemon::monitors::ping::PingMonitor;
 use crate::daemon::monitors::placement::PlacementMonitor;
+use crate::daemon::monitors::power::cluster_stop::ClusterStopMonitor;
+use crate::daemon::monitors::power::sync::PowerSync;
 use crate::daemon::monitors::problems::ProblemMonitor;
 use crate::daemon::monitors::problems::domains::DomainMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
@@ -537,6 +539,14 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.board,
             &node.peers,
             &node.history,
+        )),
+        Box::new(PowerSync::new(&node.settings, &node.board, &node.peers)),
+        Box::new(ClusterStopMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.quorum,
+            &node.peers,
+            &node.automation_file,
         )),
         Box::new(StartOrderMonitor::new(
             &node.settings,

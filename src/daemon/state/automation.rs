@@ -35,6 +35,8 @@ pub(crate) struct AutomationFile {
     now: Mutex<Automation>,
     /// A standby that ends with this process. Changed only while `now` is locked.
     transient_standby: AtomicBool,
+    /// The same for maintenance.
+    transient_maintenance: AtomicBool,
 }
 
 impl AutomationFile {
@@ -50,6 +52,7 @@ impl AutomationFile {
             dir: Some(dir.to_owned()),
             now: Mutex::new(now),
             transient_standby: AtomicBool::new(false),
+            transient_maintenance: AtomicBool::new(false),
         }
     }
 
@@ -59,6 +62,7 @@ impl AutomationFile {
             dir: None,
             now: Mutex::default(),
             transient_standby: AtomicBool::new(false),
+            transient_maintenance: AtomicBool::new(false),
         }
     }
 
@@ -68,13 +72,23 @@ impl AutomationFile {
 
     fn in_effect(&self, mut stored: Automation) -> Automation {
         stored.standby |= self.transient_standby.load(Ordering::Relaxed);
+        stored.maintenance |= self.transient_maintenance.load(Ordering::Relaxed);
         stored
     }
 
     /// Like [`Self::change`], for a standby that is not written to the file.
     pub(crate) fn set_transient_standby(&self, on: bool, told: impl FnOnce(Automation)) -> bool {
+        self.set_transient(&self.transient_standby, on, told)
+    }
+
+    /// The same for maintenance.
+    pub(crate) fn set_transient_maintenance(&self, on: bool, told: impl FnOnce(Automation)) {
+        self.set_transient(&self.transient_maintenance, on, told);
+    }
+
+    fn set_transient(&self, flag: &AtomicBool, on: bool, told: impl FnOnce(Automation)) -> bool {
         let stored = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = self.transient_standby.swap(on, Ordering::Relaxed) != on;
+        let changed = flag.swap(on, Ordering::Relaxed) != on;
         if changed {
             told(self.in_effect(*stored));
         }

@@ -22,6 +22,7 @@ use super::lease_margin::LeaseMargin;
 use super::operations::OperationBoard;
 use super::outcomes::Outcomes;
 use super::passage::Passage;
+use super::power::PowerBoard;
 use super::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
 use super::snapshot_board::SnapshotBoard;
 use super::snapshots::{Kept, Question};
@@ -92,6 +93,8 @@ pub struct BoardState {
     pub(crate) self_check: Vec<Problem>,
     /// The operations of both hosts.
     pub(crate) operations: OperationBoard,
+    /// Stopped workloads, and the cluster stop.
+    pub(crate) power: PowerBoard,
     /// Managed guests that were renamed or undefined in libvirt.
     pub(crate) lost_domains: Vec<Problem>,
     /// Grows whenever the records of named snapshots may have changed.

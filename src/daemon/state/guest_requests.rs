@@ -21,6 +21,8 @@ pub(crate) struct Requests {
     pub(crate) recheck: bool,
     /// libvirt's hook has reported a start.
     pub(crate) has_started: bool,
+    /// An operator wants it started.
+    pub(crate) start: bool,
 }
 
 /// The commands that want a guest stopped.
@@ -75,6 +77,10 @@ impl GuestRequests {
         self.send(board, id, |it, guest| it.stops.end(guest));
     }
 
+    pub(crate) fn start(&self, board: &Board, id: ResourceId) {
+        self.send(board, id, |it, _| it.start = true);
+    }
+
     pub(crate) fn recheck(&self, board: &Board, id: ResourceId) {
         self.send(board, id, |it, _| it.recheck = true);
     }
@@ -88,7 +94,7 @@ impl GuestRequests {
     pub(crate) fn receive<T>(&self, id: ResourceId, read: impl FnOnce() -> T) -> (Requests, T) {
         self.with(id, |it| {
             let taken = *it;
-            (it.recheck, it.has_started) = (false, false);
+            (it.recheck, it.has_started, it.start) = (false, false, false);
             (taken, read())
         })
     }

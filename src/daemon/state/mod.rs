@@ -20,6 +20,7 @@ pub(crate) mod operations;
 pub(crate) mod outcomes;
 pub(crate) mod passage;
 pub(crate) mod placement;
+pub(crate) mod power;
 pub(crate) mod readiness;
 pub(crate) mod replicas;
 pub(crate) mod resources;

@@ -13,6 +13,7 @@ use replicator::types::{Instant, ResourceId};
 use super::claims::Claims;
 use super::guardian_links::GuardLinks;
 use super::guest_requests::GuestRequests;
+use super::operations::Guarded;
 use crate::config::ResourceConfig;
 
 /// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
@@ -26,6 +27,8 @@ pub(crate) struct Resources {
     pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,
     pub(crate) claims: Claims,
     pub(crate) guests: GuestRequests,
+    /// Held while the file of stopped workloads is changed.
+    pub(crate) intent_writer: Guarded<()>,
 }
 
 #[derive(Debug, Default)]

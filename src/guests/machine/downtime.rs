@@ -80,8 +80,8 @@ pub(super) struct Downtime {
     /// It ended after the order that had asked it to shut down had given up. It is started here again only after a
     /// pause.
     late: Option<Late>,
-    /// The guest has not run here since its volume was on the other node, or was new. So how it once ended here does
-    /// not keep it off.
+    /// The guest has not run here since its volume was on the other node, or was new, or since `start`. So how it once
+    /// ended here does not keep it off.
     was_away: bool,
     /// Since when a tool that uses its volume keeps it from being started again.
     used_since: Option<Instant>,
@@ -134,6 +134,15 @@ impl Downtime {
         self.by_hand = false;
         self.in_hand = false;
         self.was_away |= !has_process;
+    }
+
+    /// Forgets why it is off, for an operator's command to start it.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn reset(&mut self) {
+        *self = Self {
+            was_away: true,
+            ..Self::default()
+        };
     }
 
     /// Notes that the guest is being created.

@@ -35,6 +35,8 @@ pub(super) struct Starts {
     late_create: Option<u64>,
     /// Why the last process has ended before it ran.
     late_failure: Option<Fault>,
+    /// An operator has commanded a start, and it has not run since.
+    is_requested: bool,
 }
 
 impl Starts {
@@ -47,6 +49,22 @@ impl Starts {
         self.tries = 0;
         self.retry = None;
         self.blocked = None;
+    }
+
+    /// Forgets all failures, for an operator's command to start or to stop.
+    #[cfg(any(feature = "daemon", test))]
+    pub(super) fn reset(&mut self, is_requested: bool) {
+        self.begin_activation();
+        self.crashes.clear();
+        self.is_requested = is_requested;
+    }
+
+    pub(super) fn withdraw_request(&mut self) {
+        self.is_requested = false;
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.is_requested
     }
 
     /// Begins a try in this activation.
@@ -72,6 +90,7 @@ impl Starts {
 
     /// Notes that the guest runs.
     pub(super) fn succeed(&mut self) {
+        self.is_requested = false;
         self.tries = 0;
     }
 

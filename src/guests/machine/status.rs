@@ -6,7 +6,7 @@ use replicator::types::Instant;
 
 use super::process::Process;
 use super::{Guest, Memo};
-use crate::guests::facts::{Blocked, Fault, OrderId, PauseReason, ProcessId, State, Stop};
+use crate::guests::facts::{Blocked, Fault, Hold, OrderId, PauseReason, ProcessId, State, Stop};
 
 /// A guest that should run and has not for this long is reported as a problem: the pause for a backup, or a slow
 /// start, is over by then.
@@ -57,6 +57,11 @@ impl Guest {
         if !self.authority.is_primary() || self.stopping.stop() != Stop::No {
             return State::Off;
         }
+        match self.conditions.hold {
+            Hold::Stopped if !self.is_made() => return State::OffByHand,
+            Hold::Temporary if !self.is_made() => return State::Off,
+            _ => {}
+        }
         if let Some(blocked) = self.starts.blocked() {
             return State::Blocked(blocked.clone());
         }
@@ -64,7 +69,7 @@ impl Guest {
             return state;
         }
         let until = self.authority.fence_until();
-        match (self.starts.retry(), self.settings.starts) {
+        match (self.starts.retry(), self.is_started_here()) {
             // People start it in any case, and should know first that this gives data up.
             (_, false) => match self.probe.astray() {
                 Some(newer @ Fault::NewerThere(_)) => {
@@ -205,7 +210,7 @@ impl Guest {
             return Need::Now;
         }
         let is_ours = self.authority.is_primary();
-        let is_wanted = is_ours && self.settings.starts && !self.is_left_off();
+        let is_wanted = is_ours && self.is_started_here() && !self.is_left_off();
         let is_due =
             self.starts.blocked().is_none() || self.is_tried_on() && !self.starts.pauses(self.now);
         match self.is_made() || is_wanted && is_due {
@@ -273,7 +278,13 @@ impl Guest {
 
     /// Whether it is left to people to start it here.
     pub(super) fn is_left_off(&self) -> bool {
-        self.downtime.left_off(self.conditions.still).is_some()
+        self.conditions.hold != Hold::None
+            || self.downtime.left_off(self.conditions.still).is_some()
+    }
+
+    /// Whether twinblk starts it, by its table or by a command.
+    pub(super) fn is_started_here(&self) -> bool {
+        self.settings.starts || self.starts.is_requested()
     }
 
     /// Whether no change is expected, and nothing waits for the next check.

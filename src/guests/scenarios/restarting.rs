@@ -141,3 +141,19 @@ fn who_was_asked_to_go_by_the_previous_daemon_starts_again() {
         );
     }
 }
+
+#[test]
+fn a_stopped_guest_is_not_started_by_a_new_activation_but_by_a_command() {
+    use crate::guests::facts::Hold;
+    let mut host = Host::running();
+    host.guest.set_hold(Hold::Stopped);
+    host.ends(Ended::Crashed);
+    host.answers(Order::Look);
+    host.becomes(INACTIVE);
+    host.becomes(activation(2, PrimaryChange::Planned, None));
+    assert_eq!((host.guest.state(), host.asked), (State::OffByHand, None));
+    host.guest.set_hold(Hold::None);
+    host.guest.request_start();
+    host.becomes(activation(2, PrimaryChange::Planned, None));
+    host.starts();
+}

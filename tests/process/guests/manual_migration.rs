@@ -87,7 +87,7 @@ fn a_guest_is_migrated_live_and_its_volume_follows() {
     // Who forgets the migration finds the guest off, and is told so.
     hosts.cluster.wait_both_up_to_date(B);
     let drained = hosts.cluster.adm(B, &["node", "drain", NAMES[B]]).exits(0);
-    assert_contains!(drained, "on kvm-a: virsh start web");
+    assert_contains!(drained, "on kvm-a: twinadm start web");
 }
 
 /// Story: the link is cut when the guest has been migrated, but not its volume. The guest waits for its disk, and

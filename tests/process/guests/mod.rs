@@ -35,6 +35,7 @@ mod manual_migration;
 mod node_drain;
 mod pause;
 pub(crate) mod plain;
+mod power;
 mod protection;
 mod readiness;
 mod replicated_state;
@@ -566,8 +567,10 @@ fn a_guest_that_was_shut_down_for_nothing_is_named() {
         hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
         drain.join().unwrap().exits(4)
     });
-    assert_contains!(drained, "on kvm-a: virsh start web");
+    assert_contains!(drained, "on kvm-a: twinadm start web");
     assert_eq!(hosts.process(A), None);
+    hosts.cluster.adm(A, &["start", DOMAIN]).ok();
+    hosts.wait_guest(A, "running");
 }
 
 /// A daemon is killed and started again while its peer is away: the guest runs on in the same process. It ignores a

@@ -270,6 +270,13 @@ fn a_service_follows_its_volume_and_is_never_on_both_hosts() {
     hosts.wait_served(B);
     assert_eq!(hosts.take_log(), moved.replace("kvm-a", "kvm-b"));
 
+    // The other host stops and starts it.
+    hosts.cluster.adm(A, &["stop", RES]).ok();
+    assert!(!hosts.has_address(B));
+    hosts.cluster.adm(A, &["start", RES]).ok();
+    hosts.wait_served(B);
+    assert_eq!(hosts.take_log(), moved.replace("kvm-a", "kvm-b"));
+
     // The daemon hangs: its guardian fences the service, and systemd restarts nothing.
     hosts.cluster.wait_both_up_to_date(B);
     let old = hosts.process(B);

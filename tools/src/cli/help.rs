@@ -95,8 +95,12 @@ const GROUPS: &[Group] = &[
             "backup",
         ],
         verbs: &[
+            "start",
+            "stop",
+            "restart",
             "move",
             "node",
+            "cluster",
             "resize",
             "map",
             "unmap",

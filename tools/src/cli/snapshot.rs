@@ -20,7 +20,7 @@ pub enum SnapshotVerb {
     Remove(SnapshotName),
     /// Put both replicas back to a snapshot; everything written since is lost
     ///
-    /// Shut the guest down first, and run this on the Primary. The snapshot stays. Until the rollback has ended,
+    /// Stop the guest first (`twinadm stop`), and run this on the Primary. The snapshot stays. Until the rollback has ended,
     /// neither host lets a guest or a client use the resource. If it is interrupted, the Primary finishes it, also
     /// after a failover.
     Rollback(SnapshotRollback),

@@ -164,6 +164,15 @@ pub fn ask_within(
 
 /// Like [`ask`] for a status, which keeps the fields that [`Response::Status`] lacks.
 pub(crate) fn ask_status(context: &Context, verb: Verb) -> Result<StatusReport, ErrorReport> {
+    ask_status_within(context, CONNECT_PATIENCE, verb)
+}
+
+/// Like [`ask_status`], but waits for a missing socket as long as `patience` says.
+pub(crate) fn ask_status_within(
+    context: &Context,
+    patience: Duration,
+    verb: Verb,
+) -> Result<StatusReport, ErrorReport> {
     #[derive(serde::Deserialize)]
     #[serde(tag = "reply", rename_all = "kebab-case")]
     enum Line {
@@ -171,7 +180,7 @@ pub(crate) fn ask_status(context: &Context, verb: Verb) -> Result<StatusReport, 
         Error(ErrorReport),
         Progress { message: String },
     }
-    let mut conversation = begin_question(context, CONNECT_PATIENCE, verb)?;
+    let mut conversation = begin_question(context, patience, verb)?;
     loop {
         match conversation.next_line()? {
             Line::Status(report) => return Ok(*report),

@@ -91,7 +91,11 @@ fn at_once(verb: &Verb) -> usize {
 }
 
 /// The exit code after one more order, whose error is printed.
-fn after(context: &Context, code: u8, ended: Result<u8, Failure>) -> Result<u8, Failure> {
+pub(crate) fn after(
+    context: &Context,
+    code: u8,
+    ended: Result<u8, Failure>,
+) -> Result<u8, Failure> {
     let this = match ended {
         Ok(code) => code,
         Err(Failure::Report(report)) => {

@@ -10,9 +10,8 @@ pub(super) fn trouble(node: &str, resource: &ResourceStatus) -> Option<Advice> {
     let (service, name) = (resource.guest.as_ref()?, &resource.name);
     let why = service.why.as_ref()?;
     let action = match service.phase() {
-        GuestPhase::Blocked => hooks::step_to_fence(node, resource).unwrap_or_else(|| {
-            format!("fix that, then on {node}: twinadm secondary {name} && twinadm primary {name}")
-        }),
+        GuestPhase::Blocked => hooks::step_to_fence(node, resource)
+            .unwrap_or_else(|| format!("fix that on {node}, then: twinadm start {name}")),
         GuestPhase::WaitingToRetry => "none; twinblk tries again automatically".to_owned(),
         GuestPhase::StopFailed => "run the command with --force".to_owned(),
         GuestPhase::Unguarded => format!(

@@ -1,7 +1,6 @@
 //! What to do about a guest that is a plain QEMU process (docs/design.md#guests): `virsh` does not know it.
 
 use super::super::status::{GuestObstacle, ResourceStatus};
-use super::super::text::quoted;
 use super::bad_place::for_paused_guest;
 use crate::types::GuestPhase;
 
@@ -11,15 +10,10 @@ pub(super) fn step(node: &str, resource: &ResourceStatus) -> Option<String> {
     let (domain, program) = (&guest.domain, guest.program.as_ref()?);
     let is_full = guest.obstacle() == Some(GuestObstacle::NoSpace);
     match guest.phase() {
-        GuestPhase::Blocked => Some(format!(
-            "fix that, then run `systemd-run --scope setsid -f {}` on {node}: twinblk manages {domain} again \
-             from then on",
-            quoted(program)
-        )),
         GuestPhase::PausedIo if guest.why.is_some() && !is_full => Some(format!(
-            "{}; or, to pass the error on to {domain}: rerror=report in {program}, then shut it down and start it \
-             again",
-            for_paused_guest(node, resource)
+            "{}; or, to pass the error on to {domain}: rerror=report in {program}, then: twinadm restart {} --force",
+            for_paused_guest(node, resource),
+            resource.name
         )),
         GuestPhase::Paused | GuestPhase::Starting | GuestPhase::WaitingForDisk => Some(format!(
             "see the log of {node}; if somebody paused {domain}: `cont` in a monitor of its QEMU"
@@ -63,7 +57,7 @@ mod tests {
             said(Role::Primary, state, Some("it lasts"));
         }
         let blocked = said(Role::Primary, "blocked", Some("no bridge"));
-        let command = "`systemd-run --scope setsid -f /etc/twinblk/guests/web` on kvm-a";
+        let command = "on kvm-a, then: twinadm start vm-";
         assert!(blocked.contains(command), "{blocked}");
         let missing = said(Role::Secondary, "unknown", None);
         assert!(missing.ends_with("provide /etc/twinblk/guests/web as on the other node"));

@@ -48,6 +48,8 @@ struct Pending {
     quiesce: QuiesceId,
     /// Every acknowledged write is durable on all replicas in `in_sync`.
     quiesced: bool,
+    /// It is the hand-over of a parked node, which has no successor.
+    parks: bool,
 }
 
 /// How far an order is.
@@ -259,6 +261,7 @@ impl Resource {
                     vote: self.vote_to_end(what),
                     quiesce: QuiesceId::default(),
                     quiesced: false,
+                    parks: what == Order::HandOver && cx.me.is_parked,
                 });
                 if what == Order::Force || self.has_ended() {
                     // The lineage at hand may be that of the view which this order gives up.
@@ -287,6 +290,7 @@ impl Resource {
             Order::ReadmitVoter(_) | Order::ReplaceVoter(_) => {
                 (!self.has_changed_voter(cx, what)).then_some(Stage::ChangingVoter)
             }
+            Order::HandOver if cx.me.is_parked => active.then_some(Stage::AwaitingQuorum),
             Order::HandOver => {
                 let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_return(cx));
                 let moves = follows && !cx.me.automation.keeps_places();
@@ -346,6 +350,8 @@ impl Resource {
             return;
         };
         match order.stage {
+            _ if order.parks && !self.role.is_active() => self.end_order(cx, true),
+            Stage::AwaitingQuorum if order.parks => self.begin_quiesce(cx),
             Stage::Promoting => self.progress_promotion(cx),
             Stage::AwaitingQuorum | Stage::Quiescing if order.what == Order::Move => {
                 self.progress_move(cx, order.stage);
@@ -464,6 +470,10 @@ impl Resource {
         };
         let Some(view) = self.role.view() else { return };
         match order.what {
+            _ if order.parks => {
+                self.step_down(cx, StepDownReason::Ordered);
+                self.end_order(cx, true);
+            }
             Order::HandOver | Order::Move => self.leave_to_peer(cx, &view, order.what),
             _ => {
                 self.step_down(cx, StepDownReason::Ordered);

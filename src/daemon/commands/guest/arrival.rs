@@ -149,7 +149,7 @@ impl Awaited<'_> {
         let again = format!("fix that on {there}, then: twinadm move {name} {there}");
         let guest = self.resource.guest.as_ref();
         let command = guest.map_or_else(String::new, GuestConfig::start_command);
-        let start = |node| format!("fix that on {node}, then there: {command}");
+        let start = |node| format!("fix that on {node}, then: {command}");
         let report = |what, why: &str| ErrorReport::new(ErrorId::GuestNotStarted, what, why);
         match fate {
             Fate::Back => {
@@ -216,7 +216,7 @@ pub(crate) fn await_guest<'a>(
     guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
     let is_wanted = board.read(|board| {
         let known = board.resources.get(&resource.id());
-        known.is_some_and(|it| it.guest.is_wanted())
+        known.is_some_and(|it| it.guest.is_wanted()) && !board.power.stays_off(&resource.name)
     });
     if !is_wanted {
         return None;

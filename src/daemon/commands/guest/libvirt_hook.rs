@@ -5,10 +5,11 @@
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, LibvirtAction};
+use replicator::admin::{Code, ErrorReport, LibvirtAction, LibvirtOperation};
 use replicator::types::{NodeId, ResourceId, Role};
 
 use crate::config::{self, Config, Earlier, ResourceConfig};
+use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, BoardState, Presence};
@@ -35,6 +36,15 @@ pub(crate) fn answer_hook(
             is_awaited: (board.resources.get(&id)).is_some_and(|it| it.guest.incoming.is_some()),
             ..facts
         });
+        if action.operation == LibvirtOperation::Prepare && facts.is_named && facts.has_volume {
+            check_not_stopped(board, || {
+                format!("twinblk refuses to start {}", action.domain)
+            })
+            .map_err(|report| ErrorReport {
+                id: Code::LibvirtActionRefused.code().to_owned(),
+                ..report
+            })?;
+        }
         match decide(action.operation, facts) {
             Verdict::Allow => {}
             Verdict::Guard => settings.resources().guests.note_started(board, id),
@@ -42,7 +52,14 @@ pub(crate) fn answer_hook(
                 let report = report(refusal, &resource.name, &action.domain);
                 let text = format!("{}: {}", report.what, report.why);
                 note_history(settings, history, id, "guest", None, None, text);
-                return Err(report.next(next_step(settings, &resource, &action.domain, facts)));
+                let stays_off = board.read(|board| board.power.stays_off(&resource.name));
+                return Err(report.next(next_step(
+                    settings,
+                    &resource,
+                    &action.domain,
+                    facts,
+                    stays_off,
+                )));
             }
         }
     }
@@ -155,12 +172,18 @@ fn report(refusal: Refusal, resource: &str, domain: &str) -> ErrorReport {
 }
 
 /// How to get the domain running on this host.
-fn next_step(settings: &Settings, resource: &ResourceConfig, domain: &str, facts: Facts) -> String {
+fn next_step(
+    settings: &Settings,
+    resource: &ResourceConfig,
+    domain: &str,
+    facts: Facts,
+    stays_off: bool,
+) -> String {
     let (name, here, boot) = (&resource.name, settings.name(), boot_command(domain));
     let starts = (resource.guest.as_ref()).is_some_and(|it| it.start_on_failover);
-    let then = match starts {
+    let then = match starts && !stays_off {
         true => String::new(),
-        false => format!(" && {boot}"),
+        false => format!(" && twinadm start {name}"),
     };
     match facts.served {
         Served::Here | Served::Unknown => format!("to boot it from its disks, on {here}: {boot}"),

@@ -195,7 +195,7 @@ fn still_runs_report(
                 "bring its data back into the volume: virsh blockcommit {domain} DISK --active --pivot"
             ))
             .next(format!(
-                "or shut it down first: virsh shutdown {domain}; --force kills it, and the data that is only \
+                "or shut it down first: twinadm stop {name}; --force kills it, and the data that is only \
                  there stays there"
             ));
     }
@@ -255,7 +255,7 @@ pub(crate) fn time_to_stop(resource: &ResourceConfig) -> Duration {
 }
 
 /// How long `on-demote` gives a guest to shut down, in total.
-fn time_to_shut_down(steps: &[DemoteStep]) -> Duration {
+pub(crate) fn time_to_shut_down(steps: &[DemoteStep]) -> Duration {
     steps.iter().fold(Duration::ZERO, |sum, step| match step {
         DemoteStep::Shutdown(time) => sum.saturating_add(*time),
         DemoteStep::Destroy => sum,

@@ -13,6 +13,7 @@ use super::drain::{Drain, peer_is_drained};
 use super::maintenance::tell_automation;
 use crate::config::ResourceConfig;
 use crate::daemon::commands::guest::migrate::migrate_or;
+use crate::daemon::commands::power::cluster::await_stop;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::commands::{Outcome, done};
@@ -23,6 +24,17 @@ use crate::guests::Stop;
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());
+    let is_cluster_stop = node.board.update(|board| {
+        board.power.stop.note_host_shutdown();
+        board.power.stop.is_on()
+    });
+    if is_cluster_stop {
+        await_stop(node.settings, node.board, &mut Voice::new(answers))?;
+        return done(
+            false,
+            format!("{name} moves nothing: the cluster is stopped"),
+        );
+    }
     if node.automation_file.now().keeps_places() {
         let why = "maintenance is on, or automation is frozen";
         return done(false, format!("{name} keeps its guests: {why}"));

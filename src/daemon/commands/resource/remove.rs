@@ -28,6 +28,7 @@ use crate::daemon::report::errors::{self, names_for};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_rules::forget_departure;
 use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::power::clear_intent;
 use crate::daemon::state::settings::Settings;
 
 /// How long to wait for news of a committed view: the next beacon of the other node repeats it.
@@ -78,6 +79,9 @@ impl RemovePart<'_> {
             GuestState::discard_copies(self.settings, name);
             backup::forget(self.settings, name);
             forget_departure(self.settings, name);
+            if let Err(error) = clear_intent(self.settings, self.board, name) {
+                tracing::warn!(%error, resource = name, "a new guest with this name would count as stopped");
+            }
             generations::forget(self.settings, name);
         }
         operations::forget(self.settings, self.board, name);

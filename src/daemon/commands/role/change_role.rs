@@ -14,6 +14,7 @@ use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::checks::{check_running, order_result};
 use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
+use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::resource::idle_clients::{
     forget_idle_clients, idle_clients, idle_passed_on,
@@ -57,6 +58,7 @@ impl Promote<'_> {
         answers: &mut dyn Answers,
     ) -> Outcome {
         check_running(self.settings, self.board, resource)?;
+        check_not_stopped(self.board, || format!("{} is not promoted", resource.name))?;
         check_said_equal(self.settings, self.board, resource)?;
         let timeout = timeout.unwrap_or(PRIMARY_TIMEOUT);
         let deadline = clock::now().plus(timeout);

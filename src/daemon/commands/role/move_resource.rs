@@ -28,6 +28,7 @@ use crate::daemon::commands::guest::readiness::check_ready_to_move;
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
 use crate::daemon::commands::node::drain::peer_is_drained;
+use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
@@ -212,6 +213,7 @@ impl Mover {
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let name = &resource.name;
+        check_not_stopped(&self.board, || format!("{name} was not moved to {to}"))?;
         if successor(&self.settings, to)? == self.settings.node() {
             // This node is the target: either it serves by now, or no node does.
             return match who_serves(&self.settings, &self.board, resource)
@@ -475,8 +477,8 @@ fn check_guest_follows(
         return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
             .next(format!("bring its data back into the volume: {merge}"))
             .next(format!(
-                "or give that data up: shut {domain} down, then: twinadm guest bind {domain} DISK --into {name}; \
-                 and start it again"
+                "or give that data up: twinadm stop {name}, then: twinadm guest bind {domain} DISK --into {name}; \
+                 then: twinadm start {name}"
             )));
     }
     if !runs {
@@ -492,7 +494,7 @@ fn check_guest_follows(
         format!("{name} stays on {here}: its guest {domain} could not be started on {there}");
     if let Some(qemu) = &guest.qemu {
         return Err(cannot_start_qemu(qemu, what, [here, there])
-            .next(format!("or shut {domain} down first, then move {name}")));
+            .next(format!("or move it while it is off: twinadm stop {name}")));
     }
     let silent = || "libvirt there does not know it, or does not answer".to_owned();
     let (to_room, obstacle) = (said.step_to_room(there), said.obstacle());
@@ -500,7 +502,7 @@ fn check_guest_follows(
     if let Some(step) = to_room {
         return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
             .next(step)
-            .next(format!("or shut {domain} down first, then move {name}")));
+            .next(format!("or move it while it is off: twinadm stop {name}")));
     }
     if obstacle == Some(GuestObstacle::NewerDataElsewhere) {
         // That was so a moment ago, and is over.
@@ -514,7 +516,7 @@ fn check_guest_follows(
         .next(format!(
             "virsh dumpxml --inactive --security-info {domain} | ssh {there} virsh define /dev/stdin"
         ))
-        .next(format!("or shut {domain} down first, then move {name}")))
+        .next(format!("or move it while it is off: twinadm stop {name}")))
 }
 
 /// Refuses to stop a service that the other host could not start, or does not know.
@@ -750,9 +752,7 @@ mod tests {
             ..web.clone()
         };
         let said = starts_by_hand(&[web, db], "kvm-b");
-        // In the foreground, QEMU would keep the next guest waiting, and end with the terminal.
-        let steps = ": web, db; on kvm-b: virsh start web; systemd-run --scope setsid -f \
-                     /etc/twinblk/guests/db";
+        let steps = ": web, db; on kvm-b: twinadm start web; twinadm start db";
         assert!(said.ends_with(steps), "{said}");
     }
 }

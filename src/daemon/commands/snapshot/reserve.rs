@@ -136,16 +136,14 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
     if let Some(guest) = &it.resource.guest
         && it.board.wait(LEAVE_TIMEOUT, is_off).is_none()
     {
-        let (why, next) = match guest.service {
-            Some(_) => (
-                format!("its service runs on {node}"),
-                "see /usr/share/doc/twinblk/services.md",
-            ),
-            None => (
-                format!("its guest {} runs on {node}", guest.domain),
-                "shut the guest down, then run the command again",
-            ),
+        let why = match guest.service {
+            Some(_) => format!("its service runs on {node}"),
+            None => format!("its guest {} runs on {node}", guest.domain),
         };
+        let next = format!(
+            "twinadm stop {}, then run the command again",
+            it.resource.name
+        );
         return Err(refusal(it, ErrorId::NotReplaced, why).next(next));
     }
     it.check_no_overlay(format!("{} is not available on {node}", it.resource.name))?;

@@ -157,9 +157,10 @@ fn report(settings: &Settings, selector: &str, what: String, error: &MapError) -
         MapError::NoDriver | MapError::OldDriver => report(ErrorId::NoNbdDriver),
         MapError::NotPermitted => report(ErrorId::NoNbdDriver).next("run twinblkd as root"),
         MapError::Refused(DeviceRefusal::Taken(_)) => report(ErrorId::VolumeTaken),
-        MapError::Service => report(ErrorId::VolumeTaken).next(
-            "the service maps and unmaps it itself; more: /usr/share/doc/twinblk/services.md",
-        ),
+        MapError::Service => report(ErrorId::VolumeTaken).next(format!(
+            "the service maps and unmaps it itself; to stop that: twinadm stop {}",
+            selector.split('/').next().unwrap_or(selector)
+        )),
         MapError::Refused(DeviceRefusal::NoSuchVolume) => report(ErrorId::NoSuchPart),
         MapError::Refused(DeviceRefusal::NotServed | DeviceRefusal::NotClaimed) => {
             report(ErrorId::NotServedHere)

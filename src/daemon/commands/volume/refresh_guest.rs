@@ -57,8 +57,10 @@ pub(crate) fn refresh_guest(
     let domain = &guest.domain;
     let failed = |fault: Fault| {
         let what = format!("{name}/{volume} has its new size, but {domain} does not see that yet");
-        ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))
-            .next("run the command again, or shut the guest down and start it")
+        ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(format!(
+            "run the command again, or: twinadm restart {}",
+            resource.name
+        ))
     };
     let monitor = GuestMonitor {
         guest,

@@ -192,6 +192,10 @@ impl Beacon {
                     self.step(input);
                     self.renew_concerned();
                 }
+                ControllerRequest::Parked(is_parked) => {
+                    self.controller.set_parked(is_parked);
+                    self.step(Input::Tick);
+                }
                 ControllerRequest::Persisted(answers) => {
                     let input = |(op, ok)| Input::Persisted { op, ok };
                     self.step_all(answers.into_iter().map(input));

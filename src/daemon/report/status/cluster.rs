@@ -45,6 +45,7 @@ pub(super) fn cluster_status(
             )
             .chain(readiness::problems(board))
             .cloned()
+            .chain(super::power::cluster_stop(&board.power))
             .collect(),
         resources: u32::try_from(context.resources.len()).ok(),
         arbitrator: config.arbitrator().map(|node| ArbitratorStatus {

@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 mod compared;
 mod guest;
+pub(crate) mod power;
 mod votes;
 
 use std::num::NonZeroU64;

@@ -81,7 +81,7 @@ fn detail(context: &Context, arguments: &cli::Status) -> Detail {
 }
 
 fn text(report: &StatusReport, detail: Detail) -> String {
-    let mut text = status_text(&report.status, detail);
+    let mut text = status_text(&report.for_display(), detail);
     text.extend(shown_tasks(report, detail.problems_only).map(task_status));
     text
 }
@@ -193,8 +193,8 @@ impl Shown {
         status: &StatusReport,
         problems_only: bool,
     ) -> Result<(), Failure> {
-        let shown = status
-            .status
+        let displayed = status.for_display();
+        let shown = displayed
             .resources
             .iter()
             .filter(|r| !problems_only || r.problem.is_some());

@@ -277,16 +277,8 @@ fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<
         let what = format!("{name} is not removed");
         let mut report = ErrorReport::new(ErrorId::StillServed, what, why);
         let is_used = clients > 0 || !idle.is_empty();
-        let guest = status.guest.as_ref().filter(|_| is_used);
-        if guest.is_some_and(|it| it.service) {
-            report = report.next(format!(
-                "stop its service: twinadm down {name} --node {node}"
-            ));
-        } else if let Some(guest) = guest {
-            report = report.next(format!(
-                "on {node}: virsh shutdown {}",
-                quoted(&guest.domain)
-            ));
+        if let Some(guest) = status.guest.as_ref().filter(|_| is_used) {
+            report = report.next(format!("stop its {}: twinadm stop {name}", guest.noun()));
         } else if is_used {
             report = report.next("shut down the guest that uses it");
         }

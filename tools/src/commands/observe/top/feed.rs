@@ -7,7 +7,7 @@ use replicator::admin::{ErrorReport, HistoryReport, Response, Status, Verb};
 use replicator::types::Role;
 
 use super::Happened;
-use crate::client::ask_within;
+use crate::client::{ask_status_within, ask_within};
 use crate::context::Context;
 use crate::context::clock::now;
 
@@ -65,13 +65,7 @@ type Looked = (Box<Status>, Option<Box<Status>>);
 
 fn look(context: &Context) -> Result<Looked, ErrorReport> {
     let everything = || Verb::Status { resource: None };
-    let Response::Status(status) = ask(context, everything())? else {
-        return Err(ErrorReport::new(
-            replicator::admin::ErrorId::BadRequest,
-            "the answer is not understood",
-            "it belongs to another request",
-        ));
-    };
+    let status = Box::new(ask_status_within(context, Duration::ZERO, everything())?.for_display());
     // Only the node that serves a guest knows how long its writes take.
     let peers = status.resources.iter().flat_map(|it| &it.peers);
     let mut peers = peers.filter(|peer| peer.role == Role::Primary);

@@ -1,0 +1,137 @@
+//! Requests that start and stop guests, services and the whole cluster, and what the hosts tell each other about that.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// A request about what runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "step", rename_all = "kebab-case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the fields are the arguments of the verbs")]
+pub enum PowerRequest {
+    /// `start`, `stop` or `restart`. A dry run answers with the step that it would take.
+    Workload {
+        resource: String,
+        action: PowerAction,
+        force: bool,
+        dry_run: bool,
+    },
+    /// `cluster stop`.
+    ClusterStop {
+        within_ms: u64,
+        resume_after_ms: u64,
+        dry_run: bool,
+    },
+    /// `cluster start`.
+    ClusterStart { dry_run: bool },
+    /// Between hosts: asks for a [`PowerReport`].
+    Report,
+    /// The same, after the asked host has fetched and stored that of its peer.
+    Refresh,
+}
+
+/// What is done with a guest or service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "named after their verbs")]
+pub enum PowerAction {
+    Start,
+    Stop,
+    Restart,
+}
+
+/// The state of a guest or service, on whichever host has it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct WorkloadStatus {
+    /// Its resource.
+    pub resource: String,
+    /// Its host.
+    pub node: String,
+    /// As `guest.state` on that host; `unknown` if that does not answer.
+    pub state: String,
+    /// The reason for that state.
+    pub why: Option<String>,
+    /// It stays off until `twinadm start`.
+    pub stopped: bool,
+}
+
+/// An operator's last `start` or `stop` of a workload. Of two, the greater one counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RunIntent {
+    stamp: u64,
+    /// The workload stays off.
+    pub stopped: bool,
+}
+
+impl RunIntent {
+    /// Its successor. The clock orders only those that were made without knowledge of each other.
+    #[must_use]
+    pub fn next(self, stopped: bool, unix_millis: u64) -> Self {
+        let stamp = self.stamp.saturating_add(1).max(unix_millis);
+        Self { stamp, stopped }
+    }
+}
+
+/// How far a host is in a cluster stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum StopPhase {
+    /// There is none.
+    #[default]
+    Running,
+    /// Its workloads are being stopped.
+    Stopping,
+    /// They are off, and it takes nothing over.
+    Idle,
+    /// It has done all that it can.
+    Stopped,
+}
+
+/// A host's part in the newest cluster stop that it knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StopReport {
+    /// Grows with each stop.
+    pub epoch: u64,
+    /// How far the host is.
+    pub phase: StopPhase,
+    /// Time left until the deadline.
+    pub within_ms: u64,
+    /// How long the host stays stopped.
+    pub resume_after_ms: u64,
+}
+
+/// What a cluster stop could not do in order on one host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StopLeftovers {
+    /// Workloads that did not shut down in time.
+    pub killed: Vec<String>,
+    /// Resources that are still served for clients which twinblk does not manage.
+    pub in_use: Vec<String>,
+    /// Resources that are still served for another reason.
+    pub unfinished: Vec<String>,
+}
+
+/// What one host tells the other.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PowerReport {
+    /// Identifies the daemon's process, and orders its reports.
+    pub version: (u64, u64),
+    /// By resource; all are durable.
+    pub intents: BTreeMap<String, RunIntent>,
+    /// Their states on this host.
+    pub workloads: Vec<WorkloadStatus>,
+    /// Its part in a cluster stop.
+    pub stop: StopReport,
+    /// What that has left.
+    pub leftovers: StopLeftovers,
+}

@@ -1,0 +1,246 @@
+//! `cluster stop` and `cluster start`. They only set the goal and report; a monitor on each host does the work, so it goes
+//! on without the client and without the other host.
+
+use std::time::Duration;
+
+use replicator::admin::text::duration;
+use replicator::admin::{Code, ErrorId, ErrorReport, StopLeftovers, StopPhase};
+use replicator::io::clock;
+use replicator::types::{GuestPhase, InSync};
+
+use super::Power;
+use super::exchange::{exchange, pull};
+use crate::config::ResourceConfig;
+use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice};
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+use crate::policy::cluster_stop::ClusterStop;
+
+/// How long after the deadline the reports of both hosts are waited for.
+const REPORT_GRACE: Duration = Duration::from_secs(1);
+
+/// Refuses during a cluster stop.
+pub(crate) fn check_not_stopped(
+    board: &Board,
+    what: impl FnOnce() -> String,
+) -> Result<(), ErrorReport> {
+    match board.read(|board| board.power.stop.is_on()) {
+        true => Err(
+            ErrorReport::new(Code::PowerRefused, what(), "the cluster is stopped")
+                .next("twinadm cluster start"),
+        ),
+        false => Ok(()),
+    }
+}
+
+/// Whether the resource's workload may be on this host.
+pub(crate) fn is_on_here(board: &BoardState, resource: &ResourceConfig) -> bool {
+    let shown = board
+        .resources
+        .get(&resource.id())
+        .and_then(|it| it.guest.shown.as_ref());
+    shown.is_some_and(|it| !it.looked || it.is_made || it.here && it.stopped.is_none())
+}
+
+/// Whether it may be on either host.
+pub(crate) fn is_on(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
+    let mut theirs = board.power.peer.workloads.iter();
+    let is_there =
+        theirs.any(|it| it.resource == resource.name && it.state != GuestPhase::Off.word());
+    is_on_here(board, resource) || is_there && is_peer_seen(settings, board)
+}
+
+pub(super) fn stop(
+    it: Power<'_>,
+    within: Duration,
+    resume_after: Duration,
+    dry_run: bool,
+    record: impl FnOnce(&str),
+    voice: &mut Voice<'_>,
+) -> Outcome {
+    let (
+        Power {
+            settings, board, ..
+        },
+        began,
+    ) = (it, clock::now());
+    if matches!(pull(it), Err(PeerError::Older)) {
+        let peer = settings.peer_name();
+        let why = format!("{peer} runs an older version, which would take the guests over");
+        return Err(
+            ErrorReport::new(Code::PowerRefused, "the cluster is not stopped", why)
+                .next(format!(
+                    "upgrade twinblk on {peer}, then there: twinadm reexec"
+                ))
+                .next("or, until both hosts are back: twinadm maintenance on"),
+        );
+    }
+    let changes = !board.read(|board| board.power.stop.is_on());
+    let step = format!("stop the cluster within {}", duration(within.as_secs()));
+    if dry_run {
+        return done(changes, step);
+    }
+    record(&step);
+    let begin =
+        |stop: &mut ClusterStop| stop.begin(began, clock::unix_millis(), within, resume_after);
+    board.update(|board| board.power.change_stop(begin));
+    done(changes, await_stop(settings, board, voice)?)
+}
+
+/// Waits until both hosts have stopped, or the time is up, and says how that went.
+pub(crate) fn await_stop(
+    settings: &Settings,
+    board: &Board,
+    voice: &mut Voice<'_>,
+) -> Result<String, ErrorReport> {
+    let resources = settings.resources().all();
+    let running = |board: &BoardState| {
+        let on = resources.iter().filter(|it| is_on(settings, board, it));
+        on.filter_map(|it| Some(it.guest.as_ref()?.domain.as_str()))
+            .collect::<Vec<_>>()
+    };
+    let is_over = |board: &BoardState| {
+        let stop = &board.power.stop;
+        !stop.is_on()
+            || !stop.is_under_way() && (has_peer_stopped(board) || !is_peer_seen(settings, board))
+    };
+    loop {
+        let (deadline, names) = board.read(|board| (board.power.stop.deadline(), running(board)));
+        let left = deadline.plus(REPORT_GRACE).since(clock::now());
+        // In one read: a second command may begin the stop anew at any moment.
+        let result = board.read(|board| {
+            (left.is_zero() || is_over(board))
+                .then(|| summary(settings, board, resources.iter().map(|it| &**it)))
+        });
+        if let Some(result) = result {
+            return result;
+        }
+        let awaited = if names.is_empty() {
+            "the replicas".to_owned()
+        } else {
+            names.join(", ")
+        };
+        voice.tell(format!(
+            "waiting for {awaited}, {} s left",
+            deadline.since(clock::now()).as_secs()
+        ));
+        board.wait(left.min(SPEAKS_EVERY), |board| {
+            (is_over(board) || running(board) != names).then_some(())
+        });
+    }
+}
+
+fn has_peer_stopped(board: &BoardState) -> bool {
+    board.power.stop.phase_of(&board.power.peer.stop) == Some(StopPhase::Stopped)
+}
+
+fn summary<'a>(
+    settings: &Settings,
+    board: &BoardState,
+    resources: impl Iterator<Item = &'a ResourceConfig>,
+) -> Result<String, ErrorReport> {
+    let (power, node, peer) = (&board.power, settings.name(), settings.peer_name());
+    if !power.stop.is_on() {
+        let report = ErrorReport::new(
+            Code::PowerRefused,
+            "the cluster is not stopped",
+            "it was started again meanwhile",
+        );
+        return Err(report.next("twinadm status"));
+    }
+    let has_peer = has_peer_stopped(board);
+    let of_both = |list: fn(&StopLeftovers) -> &[String]| {
+        let theirs = if has_peer {
+            list(&power.peer.leftovers)
+        } else {
+            &[]
+        };
+        [list(&power.leftovers), theirs].concat()
+    };
+    let unfinished = of_both(|it| &it.unfinished);
+    let late = if !has_peer && is_peer_seen(settings, board) {
+        Some(format!("{peer} has not confirmed its part"))
+    } else if !unfinished.is_empty() {
+        Some(format!(
+            "a process or the last flush has not ended for {}",
+            unfinished.join(", ")
+        ))
+    } else {
+        power
+            .stop
+            .is_under_way()
+            .then(|| format!("{node} has not finished its part"))
+    };
+    if let Some(why) = late {
+        return Err(ErrorReport::new(
+            ErrorId::TimedOut,
+            "the cluster has not stopped in time",
+            why,
+        )
+        .next("power the hosts off all the same; both may be needed for the next start")
+        .next("or: twinadm cluster start"));
+    }
+    let is_degraded = |resource: &&ResourceConfig| {
+        let view = board.controller_state(resource.id()).and_then(|it| it.view);
+        view.is_some_and(|it| it.in_sync != InSync::BOTH)
+    };
+    let degraded = resources
+        .filter(is_degraded)
+        .map(|it| it.name.clone())
+        .collect();
+    let subject = match has_peer {
+        true => "the cluster is stopped".to_owned(),
+        false => format!("{peer} does not answer; {node} is stopped"),
+    };
+    let time = duration(power.stop.resume_after().as_secs());
+    let mut lines = vec![format!(
+        "{subject}, and starts again at the next boot, in {time}, or with: twinadm cluster start"
+    )];
+    for (names, text) in [
+        (
+            of_both(|it| &it.killed),
+            "killed for not shutting down in time",
+        ),
+        (
+            of_both(|it| &it.in_use),
+            "still served, for clients that twinblk does not manage",
+        ),
+        (degraded, "up to date on one host only, which has to return"),
+    ] {
+        if !names.is_empty() {
+            lines.push(format!("warning: {text}: {}", names.join(", ")));
+        }
+    }
+    Ok(lines.join("\n"))
+}
+
+pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> Outcome {
+    const STEP: &str = "start the cluster";
+    let changes = it.board.read(|board| board.power.stop.is_on());
+    if dry_run {
+        return done(changes, STEP);
+    }
+    if !changes {
+        return done(false, "the cluster is not stopped");
+    }
+    record(STEP);
+    it.board
+        .update(|board| board.power.change_stop(ClusterStop::end));
+    let has_peer = exchange(it).is_ok() && !it.board.read(has_peer_stopped);
+    it.board.wait(ORDER_TIMEOUT, |board| {
+        (!board.power.is_stopped()).then_some(())
+    });
+    let (node, peer) = (it.settings.name(), it.settings.peer_name());
+    match has_peer {
+        true => done(
+            true,
+            "the cluster is started; guests and services follow in their order",
+        ),
+        false => done(
+            true,
+            format!("{node} is started; {peer} does not answer, or shuts down"),
+        ),
+    }
+}

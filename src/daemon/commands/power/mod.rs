@@ -1,0 +1,115 @@
+//! `start`, `stop` and `restart` of a guest or service, and `cluster stop` and `cluster start`.
+
+pub(crate) mod cluster;
+pub(crate) mod exchange;
+mod workload;
+
+use std::time::Duration;
+
+use replicator::admin::{Call, Command, ErrorId, ErrorReport, PowerRequest, Reply};
+
+use self::workload::Workload;
+use super::checks::{asker_words, find_resource, holds_no_data};
+use super::progress::Voice;
+use crate::config::ResourceConfig;
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::decisions::note_history;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::history::History;
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+
+/// The handles that these commands need.
+#[derive(Clone, Copy)]
+pub(crate) struct Power<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) peers: &'a PeerClient,
+}
+
+/// Readdresses a call about a workload to the host that has it.
+pub(crate) fn route(settings: &Settings, board: &Board, call: &mut Call, asker: Asker) {
+    if let Command::Power(PowerRequest::Workload { resource, .. }) = &call.command
+        && let Some(resource) = settings
+            .resources()
+            .named(resource)
+            .filter(|it| it.guest.is_some())
+        && settings.node().is_data()
+        && asker.relayed_by.is_none()
+    {
+        let is_there = board.read(|board| is_on_peer(settings, board, &resource));
+        call.node = is_there.then(|| settings.peer_name().to_owned());
+    }
+}
+
+/// Whether the peer serves the resource, or would without a command.
+fn is_on_peer(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
+    let known = board.controller_state(resource.id());
+    !serves(board, resource)
+        && known.is_some_and(|it| {
+            it.peer.is_some_and(|it| it.active)
+                || it
+                    .view
+                    .is_some_and(|it| it.primary == settings.peer() && !it.held)
+        })
+}
+
+pub(crate) fn answer(
+    it: Power<'_>,
+    history: &History,
+    request: &PowerRequest,
+    timeout: Option<Duration>,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> Result<Reply, ErrorReport> {
+    let settings = it.settings;
+    let voice = &mut Voice::new(answers);
+    let record = |resource: &ResourceConfig, text: &str| {
+        let by = Some(asker_words(settings, asker));
+        note_history(
+            settings,
+            history,
+            resource.id(),
+            "order",
+            None,
+            by,
+            text.to_owned(),
+        );
+    };
+    let record_all = |text: &str| {
+        for resource in settings.resources().all() {
+            record(&resource, text);
+        }
+    };
+    let outcome = match *request {
+        _ if !settings.node().is_data() => Err(holds_no_data(settings)),
+        PowerRequest::Report => return Ok(exchange::report(it)),
+        PowerRequest::Refresh => return exchange::refresh(it),
+        PowerRequest::Workload {
+            ref resource,
+            action,
+            force,
+            dry_run,
+        } => {
+            let resource = find_resource(settings, resource)?;
+            let workload = Workload::of(it, &resource, action, force, timeout)?;
+            workload.run(dry_run, |text| record(&resource, text), voice)
+        }
+        PowerRequest::ClusterStop {
+            within_ms,
+            resume_after_ms,
+            dry_run,
+        } => {
+            let [within, resume_after] = [within_ms, resume_after_ms].map(Duration::from_millis);
+            cluster::stop(it, within, resume_after, dry_run, record_all, voice)
+        }
+        PowerRequest::ClusterStart { dry_run } => cluster::start(it, dry_run, record_all),
+        _ => Err(ErrorReport::new(
+            ErrorId::BadRequest,
+            "the request is not understood",
+            "it is of a later version",
+        )),
+    };
+    outcome.map(Reply::Response)
+}

@@ -1,0 +1,439 @@
+//! `start`, `stop` and `restart`, on the host that has the workload.
+//!
+//! Both hosts store a stop before the workload is asked to shut down, so a failover meanwhile does not start it.
+
+use std::time::Duration;
+
+use replicator::admin::text::{duration, quoted};
+use replicator::admin::{Code, ErrorId, ErrorReport, GuestObstacle, PowerAction};
+use replicator::io::clock;
+use replicator::types::{GuestPhase, ResourceId};
+
+use super::cluster::check_not_stopped;
+use super::exchange::{exchange, pull};
+use super::{Power, is_on_peer};
+use crate::config::{GuestConfig, ResourceConfig};
+use crate::controller::Order;
+use crate::daemon::commands::guest::stop::{ask_guest, has_guest, time_to_shut_down, time_to_stop};
+use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice};
+use crate::daemon::commands::role::change_role::clients_leave;
+use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::operations::reconcile::PeerError;
+use crate::daemon::operations::undo::wait_until_thawed;
+use crate::daemon::operations::{incomplete, store};
+use crate::daemon::report::errors::directory_refusal;
+use crate::daemon::state::board::{Board, BoardState, GuestShown};
+use crate::daemon::state::power::{clear_intent, set_intent};
+use crate::daemon::state::replicas::serves;
+use crate::guests::Stop;
+use crate::policy::operations::exclusion::pins_primary;
+
+/// Longer than `after` delays a start.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// So that the client's connection slot becomes free some day.
+const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+
+/// One command about one guest or service.
+pub(super) struct Workload<'a> {
+    power: Power<'a>,
+    resource: &'a ResourceConfig,
+    guest: &'a GuestConfig,
+    action: PowerAction,
+    force: bool,
+    timeout: Option<Duration>,
+}
+
+/// Excludes other such commands on the resource.
+struct Turn<'a>(&'a Board, ResourceId);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.0.update(|board| {
+            board.power.commands.remove(&self.1);
+            board.power.news += 1;
+        });
+    }
+}
+
+impl<'a> Workload<'a> {
+    pub(super) fn of(
+        power: Power<'a>,
+        resource: &'a ResourceConfig,
+        action: PowerAction,
+        force: bool,
+        timeout: Option<Duration>,
+    ) -> Result<Self, ErrorReport> {
+        let guest = resource.guest.as_ref().ok_or_else(|| {
+            let what = format!("{} has no managed guest or service", resource.name);
+            ErrorReport::new(
+                ErrorId::NoSuchGuest,
+                what,
+                "it has no [guest] or [service] table",
+            )
+            .next("to manage a guest, on its host: twinadm guest protect DOMAIN")
+        })?;
+        let timeout = timeout.map(|it| it.min(TIMEOUT_MAX));
+        Ok(Self {
+            power,
+            resource,
+            guest,
+            action,
+            force,
+            timeout,
+        })
+    }
+
+    pub(super) fn run(
+        &self,
+        dry_run: bool,
+        record: impl FnOnce(&str),
+        voice: &mut Voice<'_>,
+    ) -> Outcome {
+        let Power {
+            settings, board, ..
+        } = self.power;
+        let (domain, node) = (&self.guest.domain, settings.name());
+        let _turn = (!dry_run).then(|| self.take_turn()).transpose()?;
+        self.check()?;
+        let shown = self.shown();
+        let stays_off = board.read(|board| board.power.stays_off(&self.resource.name));
+        let (verb, changes) = match self.action {
+            PowerAction::Start => ("start", stays_off || !shown.runs),
+            PowerAction::Stop => ("stop", !stays_off || shown.here),
+            _ => ("restart", true),
+        };
+        let step = format!(
+            "{verb} {domain} on {node}{}",
+            if self.force { " by force" } else { "" }
+        );
+        if dry_run {
+            return done(changes, step);
+        }
+        if changes {
+            record(&step);
+        }
+        let result = match self.action {
+            PowerAction::Start => self.start(voice),
+            PowerAction::Stop => self.stop(voice),
+            _ => self.shut_down(voice).and_then(|()| self.start(voice)),
+        };
+        // So that `status` on the peer has the result when the command returns.
+        let shared = exchange(self.power);
+        result?;
+        let mut message = match (self.action, changes) {
+            (PowerAction::Stop, true) => format!(
+                "{domain} is stopped until: twinadm start {}",
+                self.resource.name
+            ),
+            (PowerAction::Stop, false) => format!("{domain} is stopped already"),
+            (_, true) => format!("{domain} runs on {node}"),
+            (_, false) => format!("{domain} runs on {node} already"),
+        };
+        if let Err(error) = shared
+            && (stays_off || self.action == PowerAction::Stop)
+        {
+            message += &format!(
+                "; {} learns that when it answers ({error})",
+                settings.peer_name()
+            );
+        }
+        done(changes, message)
+    }
+
+    /// Waits for an earlier command. With `force`, the workload is killed for one that waits for its shutdown.
+    fn take_turn(&self) -> Result<Turn<'a>, ErrorReport> {
+        let (
+            Power {
+                settings, board, ..
+            },
+            id,
+        ) = (self.power, self.resource.id());
+        if self.force && board.read(|board| board.power.commands.get(&id) == Some(&true)) {
+            ask_guest(settings, board, self.resource, Stop::Forced).is_off_within(ORDER_TIMEOUT);
+        }
+        let taken = board.wait(SPEAKS_EVERY, |board| {
+            let commands = &mut board.power.commands;
+            (!commands.contains_key(&id)).then(|| commands.insert(id, false))
+        });
+        let busy = || {
+            self.refusal(
+                ErrorId::OrderUnderWay,
+                "another command is starting or stopping it",
+            )
+        };
+        taken.map(|_| Turn(board, id)).ok_or_else(busy)
+    }
+
+    fn check(&self) -> Result<(), ErrorReport> {
+        let Power {
+            settings, board, ..
+        } = self.power;
+        let (name, id, peer) = (
+            &self.resource.name,
+            self.resource.id(),
+            settings.peer_name(),
+        );
+        if board.read(|board| is_on_peer(settings, board, self.resource)) {
+            let report = self.refusal(ErrorId::OrderUnderWay, format!("{peer} has {name} now"));
+            return Err(report.next("run the command again"));
+        }
+        let (stop, is_incoming) = board.read(|board| {
+            let guest = board.resources.get(&id).map(|it| &it.guest);
+            guest.map_or((Stop::No, false), |it| (it.stop, it.incoming.is_some()))
+        });
+        if stop == Stop::Migrates || is_incoming {
+            return Err(self.refusal(ErrorId::OrderUnderWay, "it is being migrated"));
+        }
+        let is_stop = self.action == PowerAction::Stop;
+        let is_harmless = is_stop && (self.force || !self.shown().here);
+        if !is_harmless && pins_primary(&store::records(board), name) {
+            return Err(self.refusal(Code::OperationRunning, format!("a task is changing {name}")));
+        }
+        let is_peer_older = matches!(pull(self.power), Err(PeerError::Older));
+        if self.resource.forward && board.read(|board| self.runs_on_peer(board)) {
+            let report = self.refusal(
+                ErrorId::GuestStays,
+                format!("it runs on {peer}, apart from its volume"),
+            );
+            return Err(report.next(format!("first: twinadm move {name} {peer}")));
+        }
+        if is_stop && is_peer_older {
+            let why =
+                format!("{peer} runs an older version, which would start it after a failover");
+            return Err(self
+                .refusal(Code::PowerRefused, why)
+                .next(format!(
+                    "upgrade twinblk on {peer}, then there: twinadm reexec"
+                ))
+                .next(format!(
+                    "or stop it together with its volume: twinadm secondary {name} --node {}",
+                    settings.name()
+                )));
+        }
+        if is_stop {
+            Ok(())
+        } else {
+            self.check_start(stop)
+        }
+    }
+
+    fn runs_on_peer(&self, board: &BoardState) -> bool {
+        let mut theirs = board.power.peer.workloads.iter();
+        theirs.any(|it| {
+            it.resource == self.resource.name && GuestPhase::of_word(&it.state).is_running()
+        }) && board
+            .controller_state(self.resource.id())
+            .is_some_and(|it| it.peer.is_some())
+    }
+
+    fn check_start(&self, stop: Stop) -> Result<(), ErrorReport> {
+        let Power {
+            settings, board, ..
+        } = self.power;
+        let (name, shown) = (&self.resource.name, self.shown());
+        check_not_stopped(board, || self.not_done())?;
+        if !board.read(|board| serves(board, self.resource)) {
+            let report = self.refusal(ErrorId::NobodyServes, format!("no host serves {name}"));
+            return Err(report
+                .next(format!("twinadm why {name}"))
+                .next(format!("twinadm primary {name}")));
+        }
+        if incomplete(board, name).is_some() {
+            return Err(self.refusal(Code::VolumesIncomplete, format!("{name} is half written")));
+        }
+        if stop != Stop::No {
+            return Err(self.refusal(
+                ErrorId::OrderUnderWay,
+                "a move, a backup or another command keeps it off",
+            ));
+        }
+        if let Some(why) = shown
+            .astray
+            .filter(|_| shown.here && self.action == PowerAction::Restart)
+        {
+            let report = self.refusal(
+                ErrorId::GuestStays,
+                format!("it could not be started again: {why}"),
+            );
+            return Err(report.next(format!("twinadm status {name} --node {}", settings.name())));
+        }
+        // The client of a workload that is starting is its own.
+        if shown.here || shown.is_made || GuestPhase::of_word(shown.word) == GuestPhase::Starting {
+            return Ok(());
+        }
+        clients_leave(
+            settings,
+            board,
+            self.resource,
+            Order::Secondary,
+            false,
+            ORDER_TIMEOUT,
+        )
+        .map_err(|report| {
+            self.refusal(
+                ErrorId::ClientsAttached,
+                format!("{name} is in use: {}", report.why),
+            )
+            .next(format!(
+                "on {}, end that client, or: twinadm unmap {name}",
+                settings.name()
+            ))
+        })
+    }
+
+    fn stop(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+        let (
+            Power {
+                settings, board, ..
+            },
+            name,
+        ) = (self.power, &self.resource.name);
+        let unwritten = |error| directory_refusal(settings.state_dir(), &error);
+        set_intent(settings, board, name, true, |_| true).map_err(unwritten)?;
+        exchange(self.power).ok();
+        let result = self.shut_down(voice);
+        if result.is_err() && !self.force {
+            // It runs on, so it has to fail over.
+            clear_intent(settings, board, name).map_err(unwritten)?;
+        }
+        result
+    }
+
+    fn shut_down(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+        let (
+            Power {
+                settings, board, ..
+            },
+            id,
+        ) = (self.power, self.resource.id());
+        let (name, domain) = (&self.resource.name, &self.guest.domain);
+        if !self.force {
+            wait_until_thawed(settings, board, name)?;
+        }
+        let given = time_to_shut_down(&self.guest.on_demote);
+        let (stop, timeout) = match self.force || given.is_zero() {
+            true => (Stop::ordered(self.force), time_to_stop(self.resource)),
+            false => (Stop::Wished, given),
+        };
+        let timeout = self.timeout.unwrap_or(timeout);
+        let deadline = clock::now().plus(timeout);
+        board.update(|board| board.power.commands.insert(id, true));
+        let request = ask_guest(settings, board, self.resource, stop);
+        while !request.is_off_within(deadline.since(clock::now()).min(SPEAKS_EVERY)) {
+            let left = deadline.since(clock::now());
+            if !left.is_zero() {
+                voice.tell(format!(
+                    "waiting for {domain} to shut down, {} s left",
+                    left.as_secs()
+                ));
+                continue;
+            }
+            if !board.read(|board| has_guest(board, id)) && !self.shown().is_made {
+                // Only the hypervisor's confirmation is missing.
+                break;
+            }
+            let (node, time) = (settings.name(), duration(timeout.as_secs()));
+            let report = self.refusal(
+                ErrorId::GuestStays,
+                format!("it still runs on {node} after {time}"),
+            );
+            return Err(match self.force {
+                true => report.next(format!(
+                    "it was killed, but waits for a disk: check which disk hangs on {node}"
+                )),
+                false => report
+                    .next("give it more time: the same command with --timeout 10m")
+                    .next("or kill it: the same command with --force"),
+            });
+        }
+        Ok(())
+    }
+
+    fn start(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
+        let (
+            Power {
+                settings, board, ..
+            },
+            id,
+        ) = (self.power, self.resource.id());
+        let (name, domain) = (&self.resource.name, &self.guest.domain);
+        clear_intent(settings, board, name)
+            .map_err(|error| directory_refusal(settings.state_dir(), &error))?;
+        board.update(|board| {
+            board.power.commands.insert(id, false);
+            board.power.starts.insert(id);
+        });
+        settings.resources().guests.start(board, id);
+        let deadline = clock::now().plus(self.timeout.unwrap_or(START_TIMEOUT));
+        loop {
+            let left = deadline.since(clock::now());
+            let settled = board.wait(left.min(SPEAKS_EVERY), |board| {
+                use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
+                let shown = board.resources.get(&id)?.guest.shown.as_ref()?;
+                let is_over =
+                    shown.runs || matches!(shown.phase(), Blocked | Off | Paused | WaitingToRetry);
+                (is_over && !board.power.starts.contains(&id)).then(|| shown.clone())
+            });
+            match settled {
+                Some(shown) if shown.runs => return Ok(()),
+                Some(shown) => return Err(self.not_running(ErrorId::GuestNotStarted, &shown)),
+                None if left.is_zero() || voice.is_unheard() => {
+                    return Err(self.not_running(ErrorId::TimedOut, &self.shown()));
+                }
+                None => voice.tell(format!(
+                    "waiting for {domain}, which is {}",
+                    self.shown().word
+                )),
+            }
+        }
+    }
+
+    fn not_running(&self, id: ErrorId, shown: &GuestShown) -> ErrorReport {
+        let (name, domain, node) = (
+            &self.resource.name,
+            &self.guest.domain,
+            self.power.settings.name(),
+        );
+        let why = shown
+            .why
+            .clone()
+            .unwrap_or_else(|| format!("it is {}", shown.word));
+        let is_fault = shown.why.is_some() && GuestObstacle::named_by(&why).is_none();
+        let report = ErrorReport::new(id, format!("{domain} does not run on {node}"), why);
+        match shown.phase() {
+            GuestPhase::Paused if self.guest.qemu.is_none() => {
+                report.next(format!("on {node}: virsh resume {}", quoted(domain)))
+            }
+            _ if is_fault => report
+                .next(format!("fix that on {node}, then: twinadm start {name}"))
+                .next(format!("or end the retries: twinadm stop {name}")),
+            _ => report.next(format!("twinadm status {name} --node {node}")),
+        }
+    }
+
+    fn shown(&self) -> GuestShown {
+        let shown = self.power.board.read(|board| {
+            board
+                .resources
+                .get(&self.resource.id())?
+                .guest
+                .shown
+                .clone()
+        });
+        shown.unwrap_or_default()
+    }
+
+    fn not_done(&self) -> String {
+        let done = match self.action {
+            PowerAction::Start => "started",
+            PowerAction::Stop => "stopped",
+            _ => "restarted",
+        };
+        format!("{} is not {done}", self.guest.domain)
+    }
+
+    fn refusal(&self, id: impl Into<Code>, why: impl Into<String>) -> ErrorReport {
+        ErrorReport::new(id, self.not_done(), why)
+    }
+}

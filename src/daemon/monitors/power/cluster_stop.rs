@@ -1,0 +1,254 @@
+//! Carries out this host's part of a cluster stop, and undoes it.
+//!
+//! Once the workloads are off, each Primary is *parked*: it flushes both replicas and steps down without a new view. That
+//! needs no quorum, and leaves no Primary that would drop a host from `in_sync` when it goes off. So the hosts may go in
+//! any order, and either may serve after its boot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{StopLeftovers, StopPhase};
+use replicator::io::clock;
+use replicator::types::{ConnectionState, DiskState, InSync, Instant, Role};
+
+use super::workloads::Shutdowns;
+use crate::config::ResourceConfig;
+use crate::controller::Order;
+use crate::daemon::commands::guest::state::Transfer;
+use crate::daemon::commands::node::maintenance::tell_automation;
+use crate::daemon::commands::power::cluster::is_on_here;
+use crate::daemon::commands::progress::{Nobody, Voice};
+use crate::daemon::commands::resource::idle_clients::idle_clients;
+use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::operations::reconcile::is_peer_seen;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::state::automation::AutomationFile;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+use crate::guests::Stop;
+use crate::policy::cluster_stop::ClusterStop;
+
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// One attempt to flush and step down.
+const PARK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the connection of a workload may outlast its process.
+const CLIENT_GRACE: Duration = Duration::from_secs(2);
+
+/// How long the last Primaries get to serve again before failover is on.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) struct ClusterStopMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    quorum: Arc<QuorumHandle>,
+    peers: Arc<PeerClient>,
+    automation_file: Arc<AutomationFile>,
+    /// `Some` during a stop.
+    shutdowns: Option<Shutdowns>,
+    /// When a workload was last on here.
+    busy_at: Instant,
+}
+
+/// Why a Primary is not parked yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Obstacle {
+    Workload,
+    Clients,
+    Resync,
+}
+
+impl ClusterStopMonitor {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        quorum: &Arc<QuorumHandle>,
+        peers: &Arc<PeerClient>,
+        automation_file: &Arc<AutomationFile>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            quorum: Arc::clone(quorum),
+            peers: Arc::clone(peers),
+            automation_file: Arc::clone(automation_file),
+            shutdowns: None,
+            busy_at: Instant::ZERO,
+        }
+    }
+
+    fn set_maintenance(&self, on: bool) {
+        let told = |automation| tell_automation(&self.board, &self.quorum, automation);
+        self.automation_file.set_transient_maintenance(on, told);
+    }
+
+    fn advance(&mut self, stop: &ClusterStop) {
+        if self.shutdowns.is_none() {
+            tracing::info!("the cluster is being stopped");
+            self.board
+                .update(|board| board.power.is_failover_off = true);
+            self.set_maintenance(true);
+        }
+        let shutdowns = self.shutdowns.get_or_insert_default();
+        let are_off = shutdowns.advance(&self.settings, &self.board, stop);
+        let (mut leftovers, now) = (StopLeftovers::default(), clock::now());
+        leftovers.killed = shutdowns.killed();
+        if !are_off {
+            self.busy_at = now;
+        }
+        let may_park = (are_off || now >= stop.kill_at())
+            && self.board.read(|board| {
+                stop.may_park(
+                    now,
+                    is_peer_seen(&self.settings, board),
+                    &board.power.peer.stop,
+                )
+            });
+        if may_park {
+            self.park(stop);
+        }
+        for resource in self.served() {
+            let list = match self.obstacle(&resource, stop) {
+                Some(Obstacle::Clients) if now.since(self.busy_at) >= CLIENT_GRACE => {
+                    &mut leftovers.in_use
+                }
+                _ => &mut leftovers.unfinished,
+            };
+            list.push(resource.name.clone());
+        }
+        let phase = match are_off {
+            _ if now >= stop.deadline() => StopPhase::Stopped,
+            true if may_park && leftovers.unfinished.is_empty() => StopPhase::Stopped,
+            true => StopPhase::Idle,
+            false => StopPhase::Stopping,
+        };
+        self.board.update(|board| {
+            board.power.leftovers = leftovers;
+            board
+                .power
+                .change_stop(|it| it.advance(clock::now(), stop, phase));
+        });
+    }
+
+    fn served(&self) -> Vec<Arc<ResourceConfig>> {
+        let mut all = self.settings.resources().all();
+        self.board.read(|board| {
+            all.retain(|it| {
+                serves(board, it)
+                    || board
+                        .controller_state(it.id())
+                        .is_some_and(|it| it.activated)
+            });
+        });
+        all
+    }
+
+    fn obstacle(&self, resource: &ResourceConfig, stop: &ClusterStop) -> Option<Obstacle> {
+        let has_idle = !idle_clients(&self.settings, &self.board, resource).is_empty();
+        self.board.read(|board| {
+            let shard = board.shard_state(resource.id())?;
+            let view = board.controller_state(resource.id())?.view?;
+            let catches_up = view.in_sync != InSync::BOTH
+                && shard.engine.connection == ConnectionState::Connected
+                && shard.engine.peer_disk != DiskState::Diskless;
+            if is_on_here(board, resource) {
+                Some(Obstacle::Workload)
+            } else if has_idle || shard.nbd_clients.iter().any(|it| !it.only_reads) {
+                Some(Obstacle::Clients)
+            } else {
+                (catches_up && clock::now() < stop.kill_at()).then_some(Obstacle::Resync)
+            }
+        })
+    }
+
+    fn park(&self, stop: &ClusterStop) {
+        self.quorum.set_parked(true);
+        let mut ready = self.served();
+        ready.retain(|it| self.obstacle(it, stop).is_none());
+        let begin = |resource: &Arc<ResourceConfig>| {
+            self.send_guest_state(resource, stop);
+            self.quorum
+                .begin_order(resource, Order::HandOver, PARK_TIMEOUT)
+        };
+        let orders: Vec<_> = ready.iter().map(begin).collect();
+        for (resource, order) in ready.iter().zip(orders) {
+            if matches!(self.quorum.end_order(order, || true), Some(Ok(_))) {
+                self.board
+                    .wait_engine(resource, INTERVAL, |it| it.role != Role::Primary);
+            }
+        }
+    }
+
+    /// A guest writes UEFI variables and TPM state while it shuts down, and may boot next on the peer.
+    fn send_guest_state(&self, resource: &ResourceConfig, stop: &ClusterStop) {
+        if clock::now() < stop.deadline()
+            && self.board.read(|board| is_peer_seen(&self.settings, board))
+            && let Some(transfer) = Transfer::of(&self.settings, &self.board, &self.peers, resource)
+            && let Err(report) = transfer.before_move(Stop::Asked, &mut Voice::new(&mut Nobody))
+        {
+            tracing::warn!(
+                resource = resource.name,
+                "the peer may lack the last state of its guest: {}",
+                report.why
+            );
+        }
+    }
+
+    /// All leases have expired, so with failover on at once the faster host would take everything.
+    fn resume(&self) {
+        tracing::info!("the cluster starts again");
+        self.quorum.set_parked(false);
+        self.board.wait(RESUME_TIMEOUT, |board| {
+            let mut all = board
+                .resources
+                .values()
+                .filter_map(|it| it.controller.as_ref());
+            let is_settled = all.all(|it| {
+                !it.up
+                    || it.view.is_none_or(|it| it.held)
+                    || it.activated
+                    || it.peer.is_some_and(|it| it.active)
+            });
+            (is_settled || board.power.stop.is_on() || !is_peer_seen(&self.settings, board))
+                .then_some(())
+        });
+        if !self.board.read(|board| board.power.stop.is_on()) {
+            self.set_maintenance(false);
+            self.board
+                .update(|board| board.power.is_failover_off = false);
+        }
+    }
+}
+
+impl Monitor for ClusterStopMonitor {
+    fn name(&self) -> &'static str {
+        "cluster-stop"
+    }
+
+    fn interval(&self) -> Duration {
+        if self.shutdowns.is_some() {
+            INTERVAL
+        } else {
+            IDLE
+        }
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        self.shutdowns.is_none() && board.power.is_stopped()
+    }
+
+    fn run(&mut self) {
+        let (stop, is_failover_off) = self
+            .board
+            .read(|board| (board.power.stop, board.power.is_failover_off));
+        if stop.is_on() {
+            self.advance(&stop);
+        } else if is_failover_off {
+            self.shutdowns = None;
+            self.resume();
+        }
+    }
+}

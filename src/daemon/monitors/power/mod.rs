@@ -1,0 +1,5 @@
+//! Keeps both hosts agreed on what runs, and carries out a cluster stop.
+
+pub(crate) mod cluster_stop;
+pub(crate) mod sync;
+mod workloads;

@@ -1,0 +1,109 @@
+//! Shuts down this host's workloads for a cluster stop, in the reverse of the start order of both hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use replicator::io::clock;
+use replicator::types::{Instant, ResourceId};
+
+use crate::config::{DemoteStep, GuestConfig, ResourceConfig, Workloads};
+use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
+use crate::daemon::commands::power::cluster::{is_on, is_on_here};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::guests::Stop;
+use crate::policy::cluster_stop::ClusterStop;
+
+/// Dropping this withdraws its requests.
+#[derive(Default)]
+pub(super) struct Shutdowns {
+    /// For the workloads that were on at the last pass.
+    requests: BTreeMap<ResourceId, Request>,
+    killed: BTreeSet<String>,
+}
+
+struct Request {
+    since: Instant,
+    _asked: GuestStopped,
+    forced: Option<GuestStopped>,
+}
+
+impl Shutdowns {
+    /// Asks or kills those whose time has come. Returns whether all are off.
+    pub(super) fn advance(
+        &mut self,
+        settings: &Settings,
+        board: &Board,
+        stop: &ClusterStop,
+    ) -> bool {
+        let (all, now) = (settings.resources().all(), clock::now());
+        let ranked = ranked(&all);
+        let states: Vec<_> = board.read(|board| {
+            ranked
+                .iter()
+                .map(|(rank, resource, _)| (*rank, is_on(settings, board, resource)))
+                .collect()
+        });
+        let due = stop.due_rank(now, &states);
+        let mut are_off = true;
+        for (rank, resource, guest) in ranked {
+            let id = resource.id();
+            if !board.read(|board| is_on_here(board, resource)) {
+                if self
+                    .requests
+                    .remove(&id)
+                    .is_some_and(|it| it.has_killed(now, guest))
+                {
+                    self.killed.insert(guest.domain.clone());
+                }
+                continue;
+            }
+            are_off = false;
+            if due.is_some_and(|due| rank >= due) {
+                let ask = |how| ask_guest(settings, board, resource, how);
+                let new = || Request {
+                    since: now,
+                    _asked: ask(Stop::Asked),
+                    forced: None,
+                };
+                let request = self.requests.entry(id).or_insert_with(new);
+                if now >= stop.kill_at() {
+                    request.forced.get_or_insert_with(|| ask(Stop::Forced));
+                }
+            }
+        }
+        are_off
+    }
+
+    pub(super) fn killed(&self) -> Vec<String> {
+        self.killed.iter().cloned().collect()
+    }
+}
+
+impl Request {
+    fn has_killed(&self, now: Instant, guest: &GuestConfig) -> bool {
+        let given = time_to_shut_down(&guest.on_demote);
+        let is_late = !given.is_zero() && now.since(self.since) >= given;
+        self.forced.is_some() || is_late && guest.on_demote.contains(&DemoteStep::Destroy)
+    }
+}
+
+/// A place in the start order: the highest `priority` of a workload and its predecessors, and how many those are.
+type Rank = (u32, usize);
+
+fn ranked(all: &[Arc<ResourceConfig>]) -> Vec<(Rank, &ResourceConfig, &GuestConfig)> {
+    let rules = Workloads::of(all.iter().map(|it| &**it));
+    let workloads = || {
+        all.iter()
+            .filter_map(|it| Some((&**it, it.guest.as_ref()?)))
+    };
+    let ranked = workloads().map(|(resource, guest)| {
+        let names = rules.predecessors(&guest.domain);
+        let earlier = workloads().filter(|(_, it)| names.contains(&it.domain.as_str()));
+        let priority = earlier
+            .map(|(it, _)| it.priority)
+            .fold(resource.priority, u32::max);
+        ((priority, names.len()), resource, guest)
+    });
+    ranked.collect()
+}

@@ -1,0 +1,152 @@
+//! `start`, `stop`, `restart` and `cluster stop`, with guests that ignore a request to shut down.
+
+use std::thread;
+
+use super::{BOOT, DOMAIN, Hosts, LIMIT};
+use crate::admin::adjust::write_resource;
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
+use crate::support::programs::wait_until;
+
+const ON_DEMOTE: &str = "on-demote = \"shutdown:1s,destroy\"\n";
+const SHOP: &str = "shop";
+
+#[track_caller]
+fn wait_shown(hosts: &Hosts, node: usize, word: &str) {
+    wait_until(word, 3 * LIMIT, || {
+        let status = hosts.cluster.adm(node, &["status"]).stdout;
+        status.split_whitespace().any(|it| it == word)
+    });
+}
+
+/// Waits until `node` serves, and shows the guest as stopped: one that it meant to start would have another state.
+#[track_caller]
+fn assert_stays_off(hosts: &Hosts, node: usize) {
+    hosts.cluster.wait_primary(node);
+    wait_shown(hosts, node, &format!("guest:web@{}(stopped)", NAMES[node]));
+    assert_eq!([hosts.process(A), hosts.process(B)], [None; 2]);
+}
+
+#[test]
+fn a_stopped_guest_stays_off_through_a_move_a_failover_and_a_restart() {
+    let Some(mut hosts) = Hosts::running(&Setup::default().timing("default"), ON_DEMOTE) else {
+        return;
+    };
+    wait_shown(&hosts, B, "guest:web@kvm-a");
+    let first = hosts.process(A);
+    hosts
+        .cluster
+        .adm(B, &["stop", RES, "nobody", "--force"])
+        .exits(7);
+    hosts
+        .cluster
+        .adm(B, &["stop", RES, "--force", "-n"])
+        .exits(14);
+    assert_contains!(
+        hosts.cluster.adm(B, &["stop", DOMAIN]).exits(4),
+        "still runs on kvm-a",
+        "--force"
+    );
+    assert_eq!(hosts.process(A), first);
+    assert_eq!(
+        hosts.cluster.ask_status(A).unwrap()["workloads"][0]["stopped"],
+        false
+    );
+
+    hosts.cluster.adm(B, &["restart", RES, "--force"]).ok();
+    hosts.wait_boots(A, 2);
+    hosts.cluster.adm(B, &["stop", "all", "--force"]).ok();
+    wait_shown(&hosts, B, "guest:web@kvm-a(stopped)");
+    hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.cluster.wait_both_up_to_date(B);
+    assert_stays_off(&hosts, B);
+    hosts.cluster.kill_all(&[A, B]);
+    hosts.cluster.start(A);
+    assert_stays_off(&hosts, A);
+
+    // The host that was away does not bring the stop back.
+    hosts.cluster.adm(A, &["start", DOMAIN]).ok();
+    hosts.wait_boots(A, 3);
+    hosts.cluster.start(B);
+    let wait_not_stopped = || {
+        wait_until("kvm-b would start it", LIMIT, || {
+            let status = hosts.cluster.ask_status(B);
+            status.is_some_and(|it| it["workloads"][0]["stopped"] == false)
+        });
+    };
+    wait_not_stopped();
+
+    hosts.cluster.adm(A, &["stop", RES, "--force"]).ok();
+    wait_shown(&hosts, B, "guest:web@kvm-a(stopped)");
+    hosts.libvirt(A).virsh(&["start", DOMAIN]).ok();
+    wait_not_stopped();
+}
+
+#[test]
+fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first() {
+    let setup = Setup::default().timing("default");
+    let Some(mut hosts) = Hosts::running(&setup, "on-demote = \"destroy\"\n") else {
+        return;
+    };
+    write_resource(&hosts.cluster, SHOP);
+    hosts.serve(
+        B,
+        SHOP,
+        &format!("{ON_DEMOTE}after = [\"web\"]\n"),
+        Some(BOOT),
+    );
+    let wait_running = |hosts: &Hosts| {
+        wait_shown(hosts, B, "guest:web@kvm-a");
+        wait_shown(hosts, A, "guest:shop@kvm-b");
+        hosts.cluster.adm_on_both(&["wait-sync", "all"]);
+    };
+    wait_running(&hosts);
+
+    // The power returns, and the hosts stay on.
+    let stop = ["cluster", "stop", "--within", "5m", "--resume-after", "1s"];
+    let (web, old) = (hosts.process(A), hosts.processes(B, SHOP));
+    thread::scope(|scope| {
+        scope.spawn(|| hosts.cluster.adm(A, &stop));
+        wait_until("web has ended", 3 * LIMIT, || hosts.process(A) != web);
+        assert_ne!(hosts.processes(B, SHOP), old, "shop goes first");
+    });
+    hosts.wait_boots(A, 2);
+    wait_running(&hosts);
+
+    // The arbitrator has no UPS, and both hosts notice the power cut.
+    hosts.cluster.kill(ARBITRATOR);
+    let cluster = &hosts.cluster;
+    thread::scope(|scope| {
+        for node in [A, B] {
+            scope.spawn(move || {
+                assert_contains!(
+                    cluster.adm(node, &stop[..4]).exits(0),
+                    "the cluster is stopped",
+                    "in time: shop"
+                )
+            });
+        }
+    });
+    assert_eq!(
+        [hosts.processes(A, ""), hosts.processes(B, "")].concat(),
+        [0; 0]
+    );
+    assert_contains!(cluster.adm(A, &["status", "--check"]).ok(), "W0328");
+    assert_contains!(
+        cluster.adm(B, &["start", RES]).exits(4),
+        "twinadm cluster start"
+    );
+    for node in [B, A] {
+        hosts.cluster.adm(node, &["node", "evacuate"]).ok();
+        hosts.cluster.terminate(node, LIMIT);
+        assert!(hosts.cluster.reboot(node), "its replica is closed");
+    }
+    hosts.cluster.compare_disks();
+
+    hosts.cluster.start_all(&[ARBITRATOR, B]);
+    wait_shown(&hosts, B, "guest:shop@kvm-b");
+    hosts.wait_boots(B, 3);
+    assert_eq!(
+        hosts.cluster.ask_status(B).unwrap()["cluster"]["maintenance"],
+        false
+    );
+}

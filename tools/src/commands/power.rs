@@ -1,0 +1,111 @@
+//! `start`, `stop`, `restart` and `cluster`.
+
+use std::time::Duration;
+
+use replicator::admin::{
+    Call, Command, ErrorId, ErrorReport, PowerAction, PowerRequest, Reply, Response, exit,
+};
+use serde_json::json;
+
+use crate::cli::{ClusterVerb, PowerVerb};
+use crate::client::call;
+use crate::client::orders::{after, put_plan, snapshot, unexpected};
+use crate::context::{Context, Failure, Output};
+
+/// Longest silence of the daemon, which reports while it waits.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(crate) fn power(context: &Context, verb: &PowerVerb) -> Result<u8, Failure> {
+    let dry_run = context.dry_run;
+    let (action, names, force) = match verb {
+        PowerVerb::Start(it) => (PowerAction::Start, &it.names, false),
+        PowerVerb::Stop(it) => (PowerAction::Stop, &it.workloads.names, it.force),
+        PowerVerb::Restart(it) => (PowerAction::Restart, &it.workloads.names, it.force),
+        PowerVerb::Cluster(ClusterVerb::Start) => {
+            return send(context, None, PowerRequest::ClusterStart { dry_run });
+        }
+        PowerVerb::Cluster(ClusterVerb::Stop {
+            within,
+            resume_after,
+        }) => {
+            let (within_ms, resume_after_ms) = (millis(*within), millis(*resume_after));
+            return send(
+                context,
+                None,
+                PowerRequest::ClusterStop {
+                    within_ms,
+                    resume_after_ms,
+                    dry_run,
+                },
+            );
+        }
+    };
+    let mut code = exit::OK;
+    for name in resources(context, names)? {
+        let request = PowerRequest::Workload {
+            resource: name.clone(),
+            action,
+            force,
+            dry_run,
+        };
+        code = after(context, code, send(context, Some(&name), request))?;
+    }
+    Ok(code)
+}
+
+/// The resources that `names` stand for. A wrong name is refused before anything is stopped.
+fn resources(context: &Context, names: &[String]) -> Result<Vec<String>, ErrorReport> {
+    let all = snapshot(context, None)?.resources;
+    let managed = || {
+        all.iter()
+            .filter_map(|it| Some((&it.name, &it.guest.as_ref()?.domain)))
+    };
+    let mut found = Vec::new();
+    for name in names {
+        let named = managed()
+            .find(|it| it.0 == name)
+            .or_else(|| managed().find(|it| it.1 == name));
+        match named {
+            _ if name == "all" => found.extend(managed().map(|it| it.0.clone())),
+            Some((resource, _)) => found.push(resource.clone()),
+            None => found.push(snapshot(context, Some(name)).map(|_| name.clone())?),
+        }
+    }
+    Ok(found)
+}
+
+fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Result<u8, Failure> {
+    let mut request = Call::new(Command::Power(request), context.node.as_deref());
+    request.timeout_ms = context.timeout.map(millis);
+    let reply = call(context, &request, ANSWER_TIMEOUT).map_err(explain_older)?;
+    let Reply::Response(Response::Done { changed, message }) = reply else {
+        return Err(unexpected().into());
+    };
+    if context.dry_run {
+        return put_plan(context, changed.then_some(message).as_slice());
+    }
+    match context.output {
+        Output::Plain => message.lines().for_each(|line| context.tell(line)),
+        Output::Json => {
+            let mut done = json!({ "changed": changed, "message": message });
+            if let Some(resource) = resource {
+                done["resource"] = resource.into();
+            }
+            context.put_json(&done, true)?;
+        }
+    }
+    Ok(exit::OK)
+}
+
+fn explain_older(report: ErrorReport) -> ErrorReport {
+    if report.id != ErrorId::BadRequest.code() {
+        return report;
+    }
+    let why = "the daemon that would carry it out runs an older version";
+    ErrorReport::new(ErrorId::BadRequest, "the command has changed nothing", why)
+        .next("upgrade twinblk on both hosts, then on each: twinadm reexec")
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
