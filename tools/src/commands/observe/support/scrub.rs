@@ -8,7 +8,8 @@ const REMOVED: &str = "[removed]";
 const TOKEN: &str = "tbj1.";
 
 /// Parts of names whose values are secret; `_` counts as `-`.
-const SECRET_NAMES: [&str; 8] = [
+const SECRET_NAMES: [&str; 9] = [
+    "authorization",
     "password",
     "passwd",
     "passphrase",
@@ -40,7 +41,7 @@ pub(super) fn scrub(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn scrub_line(line: &str) -> String {
-    let line = without_tokens(line);
+    let line = without_urls(&without_tokens(line));
     match SECRET_NAMES
         .iter()
         .filter_map(|name| value_of(&line, name))
@@ -68,6 +69,23 @@ fn value_of(line: &str, name: &str) -> Option<usize> {
             false => is_option.then_some(end),
         }
     })
+}
+
+/// Any part of a webhook's URL may be its secret.
+fn without_urls(line: &str) -> String {
+    let mut out = String::new();
+    for word in line.split_inclusive(char::is_whitespace) {
+        let lower = word.to_ascii_lowercase();
+        match ["http://", "https://"]
+            .iter()
+            .filter_map(|it| lower.find(it))
+            .min()
+        {
+            Some(at) => out.extend([&word[..at], REMOVED, &word[word.trim_end().len()..]]),
+            None => out.push_str(word),
+        }
+    }
+    out
 }
 
 fn without_tokens(line: &str) -> String {
@@ -110,6 +128,8 @@ mod tests {
         for told in [
             "# password = \"hunter2\"\n",
             "Nov 21 20:04:11 kvm-a twinblkd[7]: + SMTP_PASSWORD=hunter2\n",
+            "webhooks = ['https://example.org/hooks/hunter2']\n",
+            "# Authorization: Bearer hunter2\n",
             "export DB_PASSWORD=hunter2\n",
             "{\"user\":\"a\",\"password\":\"hunter2\"}\n",
             "ran mail --smtp-password hunter2 --to root\n",
