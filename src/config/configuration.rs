@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::backup::BackupTable;
 use super::canonical::{Table, toml_of};
 use super::diagnostic::{Diagnostic, Findings};
+use super::notify::NotifyTable;
 use super::reader::Section;
 use super::source::{SourceFile, Span};
 use super::types::Config;
@@ -60,6 +61,7 @@ impl Configuration {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extensions {
     backup: BTreeMap<Option<String>, BackupTable>,
+    pub(crate) notify: NotifyTable,
 }
 
 /// [`Extensions`] while files are read.
@@ -77,6 +79,11 @@ impl DraftExtensions {
         parent: &mut Section<'_>,
         found: &mut Findings,
     ) {
+        if resource.is_none()
+            && let Some(section) = parent.section("notify", "`[notify]`".to_owned(), found)
+        {
+            self.read.notify = NotifyTable::read(section, found);
+        }
         let what = match resource {
             Some(_) => format!("backup of {}", parent.what()),
             None => "`[backup]`".to_owned(),
@@ -122,8 +129,26 @@ impl Extensions {
                 entries: backup.entries(),
             }
         };
-        self.backup.iter().map(table).collect()
+        let notify = (self.notify != NotifyTable::default()).then(|| Table {
+            path: vec!["notify".to_owned()],
+            repeated: false,
+            entries: self.notify.entries(),
+        });
+        self.backup.iter().map(table).chain(notify).collect()
     }
+}
+
+/// Like [`load`](super::load) for an arbitrator, and keeps the file, from which its extensions are read.
+#[cfg(feature = "daemon")]
+pub(crate) fn load_cluster(directory: &std::path::Path) -> Result<super::Usable, Vec<Diagnostic>> {
+    let file = super::read_source(super::FileKind::Cluster, &directory.join("twinblk.toml"));
+    let files = vec![file.map_err(|error| vec![*error])?];
+    Ok(super::Usable {
+        checked: super::parse(&files)?,
+        files,
+        refused: Vec::new(),
+        ignored: Vec::new(),
+    })
 }
 
 #[cfg(feature = "daemon")]
@@ -141,7 +166,7 @@ impl Extensions {
             top.contains_key(*name)
                 || resources.is_some_and(|all| all.values().any(|it| it.get(*name).is_some()))
         };
-        ["backup"].into_iter().find(is_written)
+        ["backup", "notify"].into_iter().find(is_written)
     }
 
     /// These tables, with those of `new` for the selected owners.
@@ -156,6 +181,7 @@ impl Extensions {
             .map(|(owner, table)| (owner.clone(), table.clone()));
         Self {
             backup: backup.collect(),
+            notify: if is_selected(None) { new } else { self }.notify.clone(),
         }
     }
 

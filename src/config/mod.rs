@@ -26,6 +26,7 @@ mod log_level;
 mod meta_place;
 mod metrics;
 mod nbd;
+mod notify;
 mod quantity;
 mod reader;
 mod rules;
@@ -47,6 +48,8 @@ use toml::de::DeTable;
 pub use address::NodeAddress;
 pub use configuration::Configuration;
 pub(crate) use configuration::Extensions;
+#[cfg(feature = "daemon")]
+pub(crate) use configuration::load_cluster;
 pub use diagnostic::Diagnostic;
 use diagnostic::Findings;
 pub use difference::{Difference, UsedTwice, device_used_twice, is_live_cluster_key};
@@ -60,6 +63,8 @@ pub use load::{
 pub use log_level::parse_log_level;
 pub use meta_place::MetaPlace;
 pub use nbd::sparse_marker;
+#[cfg(feature = "daemon")]
+pub(crate) use notify::NotifyTable;
 pub use quantity::{parse_duration, parse_rate, parse_size};
 pub use schedule::Schedule;
 pub use service::ServiceConfig;

@@ -12,6 +12,8 @@ pub(crate) mod libvirt_hook;
 pub(crate) mod mapping;
 pub mod newer_data;
 #[cfg(feature = "daemon")]
+pub(crate) mod notify;
+#[cfg(feature = "daemon")]
 pub(crate) mod operations;
 pub mod ownership;
 pub mod preconditions;

@@ -80,6 +80,7 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::BackupCreate(it, flags) => {
             crate::operations::backup::create(context, it, flags)
         }
+        cli::Command::Notify(it) => crate::commands::cluster::notify::notify(context, it),
         cli::Command::Power(it) => crate::commands::power::power(context, it),
         cli::Command::BackupPrune(it) => crate::operations::backup::prune(context, it),
         cli::Command::Backup(cli::BackupCommand::Boot(it)) => {

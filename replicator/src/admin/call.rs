@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::BackupEvent;
 use super::content::{ContentQuery, ContentReport};
 use super::libvirt_hook::LibvirtAction;
+use super::notify::{NodeIntent, NotifyDigest, TestDelivery};
 use super::operation::{OperationList, OperationRequest};
 use super::power::{PowerReport, PowerRequest};
 use super::readiness::{GuestDescription, ReadinessReport, ReadinessStep};
@@ -60,6 +61,11 @@ pub enum Command {
     },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
+    /// Between daemons: announces the intent of the asking host, and asks what this node reports.
+    #[allow(missing_docs, reason = "explained above")]
+    NotifySync { intent: NodeIntent },
+    /// Send a test message to each receiver of `[notify]`.
+    NotifyTest,
     /// List or change the records of operations.
     #[allow(missing_docs, reason = "explained above")]
     Operation { request: OperationRequest },
@@ -87,6 +93,13 @@ pub enum Reply {
     Fingerprints {
         /// In the order of the question; `None` for a file that cannot be read.
         files: Vec<Option<(u64, u32)>>,
+    },
+    /// The answer to [`Command::NotifySync`].
+    NotifyDigest(NotifyDigest),
+    /// The answer to [`Command::NotifyTest`].
+    NotifyTested {
+        /// One for each receiver.
+        deliveries: Vec<TestDelivery>,
     },
     /// The answer to [`Command::Content`].
     Content(ContentReport),

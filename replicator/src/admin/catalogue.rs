@@ -773,6 +773,10 @@ catalogue! {
     FileMisfit = "E0551", exit::REFUSED, ["correct the file, then: twinadm apply"];
     /// A node refuses configuration files that were applied on another one.
     FilesNotTaken = "W0327", exit::DEGRADED, ["correct the files, then: twinadm apply"];
+    /// A node could not deliver a notification, or lacks a program or file to do so.
+    NotificationFailed = "W0329", exit::DEGRADED, ["fix what the message names, then: twinadm notify test"];
+    /// A test notification was not sent.
+    NotNotified = "E0553", exit::FAILED, ["fix that on the node that is named, then: twinadm notify test"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
     /// A command that paused a guest was interrupted, and the daemon has not resumed the guest yet.

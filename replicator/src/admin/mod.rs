@@ -30,6 +30,7 @@ mod latency;
 mod libvirt_hook;
 mod metrics;
 mod net_bench;
+mod notify;
 mod operation;
 mod power;
 mod problem;
@@ -66,6 +67,7 @@ pub use latency::{LatencyStatus, WaitsStatus};
 pub use libvirt_hook::{LibvirtAction, LibvirtOperation};
 pub use metrics::{METRICS, Metric, MetricKind};
 pub use net_bench::{NetCase, NetEnd, NetReport};
+pub use notify::{NodeIntent, NotifyDigest, TestDelivery, Topic, Urgency};
 pub use operation::{
     OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationList, OperationProgress,
     OperationRequest, OperationState, Undo, UndoAction,

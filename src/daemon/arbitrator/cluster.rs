@@ -56,6 +56,7 @@ impl Cluster {
         ports: &mut Ports,
         program_path: PathBuf,
     ) -> Result<(Self, Beacon), ErrorReport> {
+        let extensions = files.extensions().clone();
         let (config, id) = (log_warnings(files.checked, &files.notes), files.node);
         let addresses = prepare::own_addresses(&config, id);
         let ports = ports.bind_all(addresses)?;
@@ -81,6 +82,7 @@ impl Cluster {
             )
             .map_err(failed("eventfd"))?,
         );
+        node.settings.set_extensions(extensions);
         let beacon = Beacon::new(node.for_beacon(), make_controller(settings)?, carrier);
         let entrance = Entrance::new(&node, further.clone())
             .map_err(|error| errors::directory_refusal(&flags.run_dir, &error))?;

@@ -31,6 +31,8 @@ use crate::daemon::report::errors;
 use crate::daemon::runtime::args::Flags;
 use crate::daemon::runtime::running::{log_running, read_files_again};
 use crate::daemon::runtime::start::{Failure, NodeFiles};
+use crate::policy::notify::findings;
+use crate::policy::notify::incidents::Observation;
 
 /// How often the directories and the keys are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -214,6 +216,11 @@ impl Keeper {
                 if is_hangup {
                     read_files_again(&cluster.node);
                 }
+                let notifier = &cluster.node.notifier;
+                notifier.pass(|| Observation {
+                    findings: findings::of_arbitrator(&notifier.silent_nodes()),
+                    ..Observation::default()
+                });
                 if let Some(security) = &cluster.node.security {
                     key_rotation::check(
                         &cluster.node.settings,

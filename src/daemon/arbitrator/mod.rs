@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   main ── signals, the end of the process
-//!   clusters ── opens and closes clusters, checks their keys (`keeper`)
+//!   clusters ── opens and closes clusters, checks their keys, notifies (`keeper`)
 //!   control ── accepts clients of all control sockets, and calls of all hosts (`control`)
 //!   beacon ── UDP, all controllers (`voting`) ── records ──▶ store × up to 16 (`stores`)
 //! ```

@@ -33,6 +33,7 @@ use crate::daemon::commands::node::maintenance::{
 use crate::daemon::commands::node::reexec::reexec;
 use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
+use crate::daemon::commands::notify::Notifier;
 use crate::daemon::commands::power::{self, Power};
 use crate::daemon::commands::query::events::stream_events;
 use crate::daemon::commands::query::host::describe_host;
@@ -82,6 +83,7 @@ pub(crate) struct Dispatcher {
     pub(crate) peers: Arc<PeerClient>,
     pub(crate) mapper: Arc<Mapper>,
     pub(crate) mover: Arc<Mover>,
+    pub(crate) notifier: Arc<Notifier>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) history: Arc<History>,
     pub(crate) placement_file: Arc<PlacementFile>,
@@ -458,6 +460,8 @@ impl Dispatcher {
                 };
                 content::answer(subject, query, asker).map(Reply::Content)
             }
+            Command::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
+            Command::NotifyTest => self.notifier.test(),
             Command::LibvirtHook(action) => {
                 answer_hook(&self.settings, &self.board, &self.history, &action)
                     .map(Reply::Response)

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::args::Flags;
 use crate::config::{Config, WatchdogMode};
 use crate::controller::{ControllerSettings, Timing};
+use crate::daemon::commands::notify::Notifier;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::hypervisor::watchdog::Warden;
@@ -40,6 +41,7 @@ pub(crate) struct Handles {
     pub(crate) peers: Arc<PeerClient>,
     pub(crate) mapper: Arc<Mapper>,
     pub(crate) mover: Arc<Mover>,
+    pub(crate) notifier: Arc<Notifier>,
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) history: Arc<History>,
     pub(crate) placement_file: Arc<PlacementFile>,
@@ -104,6 +106,7 @@ impl Handles {
         let mover = Mover::new(&settings, &board, &quorum, &shards, &peers, &placement_file);
         let reporter = Reporter::new(&settings, &board, &placement_file, &warden);
         Ok(Self {
+            notifier: Notifier::open(&settings, &board, &peers),
             mapper: Arc::new(Mapper::new(&settings, &board, &shards)),
             settings,
             board,
@@ -151,6 +154,7 @@ impl Handles {
             peers: Arc::clone(&self.peers),
             mapper: Arc::clone(&self.mapper),
             mover: Arc::clone(&self.mover),
+            notifier: Arc::clone(&self.notifier),
             reporter: Arc::clone(&self.reporter),
             history: Arc::clone(&self.history),
             placement_file: Arc::clone(&self.placement_file),

@@ -47,6 +47,7 @@ use crate::daemon::monitors::power::cluster_stop::ClusterStopMonitor;
 use crate::daemon::monitors::power::sync::PowerSync;
 use crate::daemon::monitors::problems::ProblemMonitor;
 use crate::daemon::monitors::problems::domains::DomainMonitor;
+use crate::daemon::monitors::problems::notify::NotifyMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
 use crate::daemon::monitors::readiness::ReadinessMonitor;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
@@ -291,6 +292,7 @@ impl Running {
         if !again {
             // First of all: the other host may be shutting down, too, and hand over at any moment.
             self.node.quorum.tell(Input::Stopping);
+            self.node.notifier.announce_stop();
         }
         drop(control);
         self.node.board.update(|board| board.stopping = true);
@@ -559,6 +561,11 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
             &node.peers,
         )),
         Box::new(MappingMonitor::new(&node.board, &node.mapper)),
+        Box::new(NotifyMonitor::new(
+            &node.settings,
+            &node.board,
+            &node.notifier,
+        )),
         Box::new(ProblemMonitor::new(&node.board, &node.reporter)),
     ];
     if let Some(security) = node.security.clone() {

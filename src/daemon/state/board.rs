@@ -97,6 +97,8 @@ pub struct BoardState {
     pub(crate) power: PowerBoard,
     /// Managed guests that were renamed or undefined in libvirt.
     pub(crate) lost_domains: Vec<Problem>,
+    /// Receivers that this node cannot notify.
+    pub(crate) notify_failures: Vec<Problem>,
     /// Grows whenever the records of named snapshots may have changed.
     pub(crate) snapshot_changes: u64,
     /// Resources that were up before this process started, but had no configuration file then: id and name.

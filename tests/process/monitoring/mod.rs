@@ -5,4 +5,5 @@ mod dashboard;
 mod diagnostics;
 mod explain;
 mod metrics;
+mod notifications;
 mod operations_page;

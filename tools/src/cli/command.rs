@@ -34,6 +34,9 @@ const EXTENSIONS: &[(&[&str], Extension)] = &[
     (&["primary"], with_accept_loss),
     (&["volume", "add"], VolumeAddFlags::augment_args),
     (&[], super::PowerVerb::augment_subcommands),
+    (&[], |top| {
+        top.subcommand(super::Notify::augment_args(clap::Command::new("notify")))
+    }),
     (&["backup"], BackupFlags::augment_args),
     (&["backup", "prune"], BackupPrune::extend),
     (&["backup"], BackupCommand::augment_subcommands),
@@ -67,6 +70,7 @@ pub(crate) enum Command {
     ReplaceDiskInPool(ReplaceDiskInPool),
     AcceptLoss(super::Primary),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
+    Notify(super::Notify),
     BackupCreate(BackupCreate, BackupFlags),
     BackupPrune(BackupPrune),
     Power(super::PowerVerb),
@@ -102,6 +106,9 @@ impl FromArgMatches for Command {
             ["primary"] if own.get_flag("accept_loss") => Self::AcceptLoss(read(own)?),
             ["volume", "add"] => Self::VolumeAdd(read(own)?, read(own)?),
             ["start" | "stop" | "restart"] | ["cluster", _] => Self::Power(read(matches)?),
+            ["notify", "test"] => Self::Notify(super::Notify {
+                verb: super::NotifyVerb::Test,
+            }),
             ["backup"] => Self::BackupCreate(read(own)?, read(own)?),
             ["backup", "prune"] => Self::BackupPrune(read(own)?),
             ["backup", "boot"] => Self::Backup(BackupCommand::Boot(read(own)?)),

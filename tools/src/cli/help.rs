@@ -73,6 +73,7 @@ const GROUPS: &[Group] = &[
             "join",
             "leave",
             "identity",
+            "notify",
             "create",
             "adopt",
             "import-drbd",

@@ -30,6 +30,7 @@ pub use self::metadata::{CreateMd, RepairMd, WipeMd};
 pub use self::migrating::{
     Adopt, Create, ImportDrbd, Pool, Remove, RemoveHalf, RemoveHalfStep, Source, VolumeSize,
 };
+pub(crate) use self::notify::{Notify, NotifyVerb};
 pub(crate) use self::power::{ClusterVerb, PowerVerb};
 pub use self::replacing::{
     KeepReplica, KeepStep, NodeDisk, ReplaceDisk, UndoResync, VoterVerb, WhichVoter,
@@ -63,6 +64,7 @@ mod identity;
 mod looking;
 mod metadata;
 mod migrating;
+mod notify;
 mod power;
 mod replacing;
 mod restore;

@@ -35,7 +35,7 @@ const PACKAGES: &[Package] = &[
         ],
         service: Some(("twinblkd.service", "twinadm reexec")),
         depends: "twinblk-tools",
-        recommends: "lvm2, thin-provisioning-tools, libvirt-clients, qemu-utils",
+        recommends: "lvm2, thin-provisioning-tools, libvirt-clients, qemu-utils, curl",
     },
     Package {
         name: "twinblk-arbitrator",
@@ -46,7 +46,7 @@ const PACKAGES: &[Package] = &[
             "systemctl try-restart twinblk-arbitrator",
         )),
         depends: "twinblk-tools",
-        recommends: "",
+        recommends: "curl",
     },
     Package {
         name: "twinblk-tools",
@@ -83,6 +83,18 @@ const SETTINGS: &[(&str, &str, &str, u32)] = &[
 
 /// Other files of a package: its name, the file here, its place, and its mode.
 const FILES: &[(&str, &str, &str, u32)] = &[
+    (
+        "twinblk-arbitrator",
+        "systemd/twinblk-sendmail.socket",
+        "lib/systemd/system/twinblk-sendmail.socket",
+        0o644,
+    ),
+    (
+        "twinblk-arbitrator",
+        "systemd/twinblk-sendmail@.service",
+        "lib/systemd/system/twinblk-sendmail@.service",
+        0o644,
+    ),
     (
         "twinblk",
         "systemd/twinblk-drain.service",

@@ -16,8 +16,7 @@ use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
 use crate::config::{
-    self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Scope,
-    Usable,
+    self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
 };
 use crate::controller::{Configured, Input};
 use crate::daemon::commands::Outcome;
@@ -377,12 +376,7 @@ pub(crate) fn load_usable(settings: &Settings) -> Result<Usable, Vec<config::Dia
     if settings.node().is_data() {
         return Record::read(settings.state_dir()).load(settings.config_dir());
     }
-    config::load(settings.config_dir(), Scope::Cluster).map(|checked| Usable {
-        checked,
-        files: Vec::new(),
-        refused: Vec::new(),
-        ignored: Vec::new(),
-    })
+    config::load_cluster(settings.config_dir())
 }
 
 fn read_usable(settings: &Settings) -> Result<Usable, ErrorReport> {

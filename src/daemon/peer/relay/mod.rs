@@ -204,7 +204,7 @@ impl PeerClient {
         }
     }
 
-    fn exchange<T: serde::de::DeserializeOwned>(
+    pub(crate) fn exchange<T: serde::de::DeserializeOwned>(
         &self,
         asker: Asker,
         other: NodeId,

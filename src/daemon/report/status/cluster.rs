@@ -37,6 +37,7 @@ pub(super) fn cluster_status(
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
             .chain(&board.operations.problems)
+            .chain(&board.notify_failures)
             .chain(
                 board
                     .resources

@@ -16,7 +16,7 @@ use replicator::types::NodeId;
 use super::args::Flags;
 use super::running::{End, Prepared, Running};
 use crate::config::canonical::key_text;
-use crate::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Scope, Tls};
+use crate::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
 use crate::daemon::Program;
 use crate::daemon::commands::node::reexec::{HELD_PORTS, collect_children};
 use crate::daemon::hypervisor::watchdog::stop_orphan;
@@ -69,6 +69,10 @@ struct ResourceFiles {
 }
 
 impl NodeFiles {
+    pub(crate) fn extensions(&self) -> &config::Extensions {
+        &self.resources.extensions
+    }
+
     /// Reads them, and checks that `program` may run with them.
     pub(crate) fn read(program: Program, flags: &Flags) -> Result<Self, Failure> {
         let (mut checked, resources) = load_config(program, flags).map_err(|it| refusal(&it))?;
@@ -229,10 +233,12 @@ fn load_config(
     flags: &Flags,
 ) -> Result<(Checked, ResourceFiles), Vec<Diagnostic>> {
     if program == Program::Arbitrator {
-        return Ok((
-            config::load(&flags.config, Scope::Cluster)?,
-            ResourceFiles::default(),
-        ));
+        let usable = config::load_cluster(&flags.config)?;
+        let resources = ResourceFiles {
+            extensions: config::Extensions::of(&usable.files),
+            ..ResourceFiles::default()
+        };
+        return Ok((usable.checked, resources));
     }
     let record = Record::read(&flags.state_dir);
     let usable = record.load(&flags.config)?;

@@ -3,5 +3,6 @@
 pub(crate) mod config_verbs;
 pub(crate) mod identity;
 pub(crate) mod nodes;
+pub(crate) mod notify;
 pub(crate) mod verify;
 pub(crate) mod voter;

@@ -1,0 +1,134 @@
+//! Formats a message as mail, and hands it to sendmail.
+//!
+//! Exim and Postfix need their setuid or setgid programs and a writable spool, which the arbitrator's sandbox denies.
+//! Its unit therefore names a socket behind which systemd runs sendmail (`twinblk-sendmail@.service`).
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::Shutdown;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::message::{Message, one_line};
+use super::receiver::{ATTEMPT_TIMEOUT, DeliveryError, OUTPUT_LEN_MAX, run};
+
+const SOCKET_VARIABLE: &str = "TWINBLK_SENDMAIL_SOCKET";
+
+/// Characters in an encoded word, which may have 75 bytes (RFC 2047).
+const WORD_CHARS_MAX: usize = 9;
+
+/// Bytes that fill a line of base64 (RFC 2045).
+const BASE64_LINE_BYTES: usize = 57;
+
+/// Addresses that the configuration has checked.
+#[derive(Debug)]
+pub(super) struct Envelope {
+    pub(super) from: Option<String>,
+    pub(super) to: Vec<String>,
+}
+
+pub(super) fn send(envelope: &Envelope, message: &Message) -> Result<(), DeliveryError> {
+    let (text, from) = (format(envelope, message), envelope.from.as_deref());
+    if let Some(socket) = std::env::var_os(SOCKET_VARIABLE) {
+        return submit(Path::new(&socket), from.unwrap_or_default(), &text);
+    }
+    let mut arguments = vec!["-i", "-t"];
+    arguments.extend(from.into_iter().flat_map(|it| ["-f", it]));
+    let output = run("sendmail", &arguments, text)?;
+    match output.status.success() {
+        true => Ok(()),
+        false => Err(DeliveryError::Sendmail(one_line(&output.message()))),
+    }
+}
+
+/// Sends a line with the sender, and the mail. The answer is the output of sendmail, and a line with its exit code.
+fn submit(socket: &Path, from: &str, text: &str) -> Result<(), DeliveryError> {
+    let failed = |error: io::Error| match error.kind() {
+        io::ErrorKind::WouldBlock => DeliveryError::TimedOut,
+        _ => DeliveryError::MailSocket(error),
+    };
+    let mut stream = UnixStream::connect(socket).map_err(failed)?;
+    stream.set_read_timeout(Some(ATTEMPT_TIMEOUT))?;
+    stream.set_write_timeout(Some(ATTEMPT_TIMEOUT))?;
+    stream
+        .write_all(format!("{from}\n{text}").as_bytes())
+        .map_err(failed)?;
+    stream.shutdown(Shutdown::Write)?;
+    let mut output = String::new();
+    // A background delivery may keep the socket open.
+    for line in BufReader::new(stream.take(OUTPUT_LEN_MAX as u64)).split(b'\n') {
+        let line = line.map_err(failed)?;
+        output += &format!("{} ", String::from_utf8_lossy(&line));
+        match line.strip_prefix(b"exit code ") {
+            Some(b"0") => return Ok(()),
+            Some(_) => break,
+            None => {}
+        }
+    }
+    Err(DeliveryError::Sendmail(one_line(output.trim())))
+}
+
+/// sendmail adds `Date`, and `From` if that is missing.
+fn format(envelope: &Envelope, message: &Message) -> String {
+    let Message {
+        id,
+        node,
+        event,
+        title,
+        ..
+    } = message;
+    let from = (envelope.from.as_ref()).map_or_else(String::new, |it| format!("From: {it}\n"));
+    let (to, subject) = (envelope.to.join(",\n "), header_text(title));
+    let (encoding, body) = match message.message.is_ascii() {
+        true => ("7bit", message.message.clone()),
+        false => {
+            let lines = message.message.replace('\n', "\r\n");
+            let lines = lines.as_bytes().chunks(BASE64_LINE_BYTES);
+            (
+                "base64",
+                lines.map(|it| STANDARD.encode(it) + "\n").collect(),
+            )
+        }
+    };
+    format!(
+        "{from}To: {to}\nSubject: {subject}\nMessage-ID: <{id}@{node}>\nAuto-Submitted: auto-generated\n\
+         X-Twinblk-Event: {event}\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\n\
+         Content-Transfer-Encoding: {encoding}\n\n{body}"
+    )
+}
+
+fn header_text(text: &str) -> String {
+    if text.bytes().all(|it| matches!(it, b' '..=b'~')) && !text.contains("=?") {
+        return text.to_owned();
+    }
+    let word = |it: &[char]| format!("=?utf-8?B?{}?=", STANDARD.encode(String::from_iter(it)));
+    Vec::from_iter(
+        Vec::from_iter(text.chars())
+            .chunks(WORD_CHARS_MAX)
+            .map(word),
+    )
+    .join("\n ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_stays_within_its_header(text in "(\\PC|\r|\n|=\\?|Bcc: ){1,40}") {
+            let header = header_text(&text);
+            let mut decoded = String::new();
+            for word in header.split("\n ") {
+                assert!(word.is_ascii() && !word.contains(['\r', '\n']));
+                match word.strip_prefix("=?utf-8?B?").and_then(|it| it.strip_suffix("?=")) {
+                    Some(it) => decoded += &String::from_utf8(STANDARD.decode(it).unwrap()).unwrap(),
+                    None => decoded += word,
+                }
+            }
+            assert_eq!(decoded, text);
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Puts a notice into words. The result is the body of a webhook, and the source of a mail.
+
+use replicator::admin::{Code, Problem, Severity, Topic, rfc3339_seconds};
+use replicator::io::clock;
+use replicator::types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::daemon::state::settings::Settings;
+use crate::policy::notify::incidents::{Incident, Notice};
+
+const SCHEMA: &str = "twinblk.notification/1";
+
+// These keep a line within the 998 bytes of mail, and a message within the 100 KiB of an option of curl.
+const LINE_LEN_MAX: usize = 500;
+const PROBLEMS_MAX: usize = 10;
+const FAILOVERS_MAX: usize = 100;
+const TITLE_NAMES_MAX: usize = 3;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Message {
+    schema: String,
+    /// The same in every attempt.
+    pub(super) id: String,
+    pub(super) event: String,
+    severity: Severity,
+    time: String,
+    cluster: String,
+    pub(super) node: String,
+    pub(super) title: String,
+    pub(super) message: String,
+    /// The title, with the markup of chat services escaped.
+    text: String,
+    problems: Vec<Problem>,
+    failovers: Vec<String>,
+}
+
+impl Message {
+    pub(super) fn new(settings: &Settings, notice: &Notice) -> Self {
+        let (node, cluster) = (settings.name(), &settings.config().cluster);
+        let (event, incidents, mut failovers): (_, &[Incident], Vec<String>) = match notice {
+            Notice::Problem {
+                incidents,
+                failovers,
+            } => ("problem", incidents, failovers.iter().cloned().collect()),
+            Notice::Resolved(incidents) => ("resolved", incidents, Vec::new()),
+            Notice::Test => ("test", &[], Vec::new()),
+        };
+        let is_resolved = matches!(notice, Notice::Resolved(_));
+        let mut problems = Vec::from_iter(incidents.iter().map(|it| describe(settings, it)));
+        let severity = problems
+            .iter()
+            .map(|it| it.severity)
+            .fold(Severity::Note, Ord::max);
+        let mut summary = match incidents.first().map(|it| &it.topic).zip(problems.first()) {
+            Some((Topic::Node(it), _)) if is_resolved => {
+                format!("{} is back", settings.node_name(*it))
+            }
+            Some((Topic::Hosts, _)) if is_resolved => "a host answers again".to_owned(),
+            Some((_, problem)) => problem.what.clone(),
+            None => format!("{node} can notify you"),
+        };
+        match failovers.len() {
+            0 => {}
+            1..=TITLE_NAMES_MAX => {
+                summary += &format!("; {} failed over to {node}", failovers.join(", "))
+            }
+            count => summary += &format!("; {count} resources failed over to {node}"),
+        }
+        if problems.len() > 1 {
+            summary += &format!(" (and {} more)", problems.len() - 1);
+        }
+        problems.truncate(PROBLEMS_MAX);
+        failovers.truncate(FAILOVERS_MAX);
+        let title = format!("[twinblk {cluster}] {}: {summary}", event.to_uppercase());
+        let time = rfc3339_seconds(clock::unix_millis());
+        let mut message = details(&problems, is_resolved);
+        for name in &failovers {
+            message += &format!("{name} failed over to {node}.\n");
+        }
+        message += &format!(
+            "\nSent by {node} of cluster {cluster} at {time}.\nFor the current state, on a host: twinadm status\n"
+        );
+        Self {
+            schema: SCHEMA.to_owned(),
+            id: format!("{:x}.{:x}", clock::unix_millis(), clock::now().0),
+            event: event.to_owned(),
+            severity,
+            time,
+            cluster: cluster.clone(),
+            node: node.to_owned(),
+            text: title
+                .replace('&', "&amp;")
+                .replace('<', "&lt;")
+                .replace('>', "&gt;"),
+            title,
+            message: message.trim_start().to_owned(),
+            problems,
+            failovers,
+        }
+    }
+}
+
+fn details(problems: &[Problem], is_resolved: bool) -> String {
+    let mut text = String::new();
+    for Problem {
+        id,
+        severity,
+        what,
+        why,
+        next,
+        ..
+    } in problems
+    {
+        if is_resolved {
+            text += &format!("no longer applies [{id}]: {what}\n");
+            continue;
+        }
+        text += &format!("{} [{id}]: {what}\n", severity.word());
+        text.extend(why.iter().map(|it| format!("  why    {it}\n")));
+        text.extend(next.iter().map(|it| format!("  next   {it}\n")));
+    }
+    text
+}
+
+fn describe(settings: &Settings, incident: &Incident) -> Problem {
+    let name = |node| settings.node_name(node);
+    match (&incident.problem, &incident.topic) {
+        (Some(problem), _) => Problem {
+            what: one_line(&problem.what),
+            why: problem.why.as_deref().map(one_line),
+            next: problem.next.iter().map(|it| one_line(it)).collect(),
+            ..problem.clone()
+        },
+        (None, Topic::Node(NodeId::ARBITRATOR)) => Problem::new(
+            Code::ArbitratorLost,
+            format!(
+                "the arbitrator {} does not answer",
+                name(NodeId::ARBITRATOR)
+            ),
+        )
+        .why("until it is back, the loss of a host holds I/O"),
+        (None, Topic::Node(host)) if incident.began_alone => {
+            Problem::new(Code::PeerAway, format!("{} does not answer", name(*host)))
+                .why("each resource has at most one up-to-date copy")
+                .steps([format!(
+                    "bring back {} or the link to it; it then resyncs automatically",
+                    name(*host)
+                )])
+        }
+        (None, Topic::Node(host)) => {
+            Problem::new(Code::PeerAway, format!("{} was unreachable", name(*host)))
+                .steps([format!("look for the cause in the log of {}", name(*host))])
+        }
+        (None, _) => Problem::new(
+            Code::Unserved,
+            format!(
+                "neither {} nor {} answers",
+                name(NodeId::A),
+                name(NodeId::B)
+            ),
+        )
+        .why("all guests are down, unless only the arbitrator is cut off")
+        .steps(["check power and network of both hosts"]),
+    }
+}
+
+/// Text of a guest or another program as one line of limited length.
+pub(super) fn one_line(text: &str) -> String {
+    let kept = text.char_indices().take_while(|(at, _)| *at < LINE_LEN_MAX);
+    let line: String = kept
+        .map(|(_, it)| if it.is_control() { ' ' } else { it })
+        .collect();
+    if text.len() > LINE_LEN_MAX {
+        line + "..."
+    } else {
+        line
+    }
+}

@@ -1,0 +1,117 @@
+//! The receivers of `[notify]`, and why a delivery fails.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, io};
+
+use super::mail::{self, Envelope};
+use super::message::Message;
+use super::webhook::{Webhook, curl_failure};
+use crate::config::NotifyTable;
+use crate::daemon::os::subprocess::tied_command;
+use crate::host::input_file::ReadError;
+use crate::host::program::{Output, Program, ProgramError};
+
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const OUTPUT_LEN_MAX: usize = 4096;
+
+#[derive(Debug)]
+pub(super) enum Receiver {
+    Mail(Envelope),
+    Webhook { name: String, file: PathBuf },
+}
+
+/// These reach the log and the status, so none quotes a webhook's file or response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DeliveryError {
+    #[error("{0} is not installed")]
+    NotInstalled(&'static str),
+    #[error("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("sendmail failed: {0}")]
+    Sendmail(String),
+    #[error("twinblk-sendmail.socket does not answer: {0}")]
+    MailSocket(io::Error),
+    #[error(transparent)]
+    Unreadable(#[from] ReadError),
+    #[error("other users have access to {}; it needs mode 600", .0.display())]
+    NotPrivate(PathBuf),
+    #[error("{} does not begin with an HTTP or HTTPS URL", .0.display())]
+    NoUrl(PathBuf),
+    #[error("line {line} of {} is not a header of the form `Name: value`", file.display())]
+    BadHeader { file: PathBuf, line: usize },
+    #[error("{} (curl exit code {code})", curl_failure(*code))]
+    Curl { code: i32 },
+    #[error("it answers with HTTP status {0}")]
+    Http(u16),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Receiver {
+    pub(super) fn all(table: &NotifyTable, config_dir: &Path) -> Vec<Self> {
+        let mail = (!table.mail.is_empty()).then(|| {
+            Self::Mail(Envelope {
+                from: table.from.clone(),
+                to: table.mail.clone(),
+            })
+        });
+        let webhooks = table.webhooks.iter().map(|name| Self::Webhook {
+            name: name.clone(),
+            file: config_dir.join("webhooks").join(name),
+        });
+        mail.into_iter().chain(webhooks).collect()
+    }
+
+    /// Finds what this node lacks, without sending anything.
+    pub(super) fn check(&self) -> Result<(), DeliveryError> {
+        match self {
+            Self::Mail(_) => locate("sendmail").map(drop),
+            Self::Webhook { file, .. } => Webhook::read(file).and(locate("curl")).map(drop),
+        }
+    }
+
+    pub(super) fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
+        self.check()?;
+        match self {
+            Self::Mail(envelope) => mail::send(envelope, message),
+            Self::Webhook { file, .. } => Webhook::read(file)?.post(message),
+        }
+    }
+}
+
+impl fmt::Display for Receiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Mail(_) => f.write_str("mail"),
+            Self::Webhook { name, .. } => write!(f, "webhook {name}"),
+        }
+    }
+}
+
+fn locate(program: &'static str) -> Result<PathBuf, DeliveryError> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
+    dirs.map(|it| it.join(program))
+        .find(|it| it.is_file())
+        .ok_or(DeliveryError::NotInstalled(program))
+}
+
+pub(super) fn run(
+    program: &'static str,
+    arguments: &[&str],
+    input: String,
+) -> Result<Output, DeliveryError> {
+    let program = Program::from(tied_command(locate(program)?))
+        .c_locale()
+        .args(arguments)
+        .input(input);
+    program
+        .keep_tail(OUTPUT_LEN_MAX)
+        .process_group()
+        .run(ATTEMPT_TIMEOUT)
+        .map_err(|error| match error {
+            ProgramError::TimedOut { .. } => DeliveryError::TimedOut,
+            error => io::Error::other(error).into(),
+        })
+}

@@ -1,0 +1,115 @@
+//! Feeds a host's problems and failovers to its notifier.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::Urgency;
+use replicator::types::{NodeId, ResourceId};
+
+use crate::config::Extensions;
+use crate::daemon::commands::notify::{Notifier, is_cluster_stopping};
+use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::report::current::board_status;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+use crate::policy::notify::findings;
+use crate::policy::notify::incidents::Observation;
+
+const PASSES_PER_DELAY: u32 = 4;
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct NotifyMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    notifier: Arc<Notifier>,
+    /// These three are as of the last pass.
+    tables: Arc<Extensions>,
+    failovers: BTreeMap<ResourceId, u64>,
+    is_cluster_stopping: bool,
+}
+
+impl NotifyMonitor {
+    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, notifier: &Arc<Notifier>) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            notifier: Arc::clone(notifier),
+            tables: Arc::default(),
+            failovers: BTreeMap::new(),
+            is_cluster_stopping: false,
+        }
+    }
+
+    fn observe(&self, failovers: Vec<String>) -> Observation {
+        self.notifier.exchange(NodeId::ARBITRATOR);
+        let peer = self.notifier.exchange(self.settings.peer());
+        let status = board_status(&self.settings, &self.board, None);
+        let operations = self
+            .board
+            .read(|board| Arc::clone(&board.operations.records));
+        let silent = self.notifier.silent_nodes();
+        let mut findings = findings::of_host(self.settings.node(), &silent, &status, &operations);
+        // In a drill this host plays dead.
+        for finding in findings.values_mut().filter(|_| status.cluster.cut_off) {
+            finding.urgency = Urgency::Transient;
+        }
+        Observation {
+            findings,
+            failovers,
+            peer,
+            ..Observation::default()
+        }
+    }
+}
+
+/// How often this host has taken each resource over from a peer that did not hand it over.
+fn failover_counts(board: &BoardState) -> BTreeMap<ResourceId, u64> {
+    let counts = board.resources.iter().map(|(id, it)| {
+        let unplanned = ["silence", "fenced"]
+            .into_iter()
+            .filter_map(|reason| it.tally.failovers.get(reason));
+        (
+            *id,
+            unplanned
+                .flat_map(|it| it.buckets())
+                .map(|(_, count)| count)
+                .sum::<u64>(),
+        )
+    });
+    counts.filter(|(_, count)| *count > 0).collect()
+}
+
+impl Monitor for NotifyMonitor {
+    fn name(&self) -> &'static str {
+        "notify"
+    }
+
+    fn interval(&self) -> Duration {
+        match self.notifier.is_enabled() {
+            true => (self.tables.notify.delay / PASSES_PER_DELAY).min(INTERVAL_MAX),
+            false => IDLE,
+        }
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        !Arc::ptr_eq(&self.tables, &self.settings.extensions())
+            || self.is_cluster_stopping != is_cluster_stopping(board)
+    }
+
+    fn run(&mut self) {
+        let old = std::mem::replace(&mut self.tables, self.settings.extensions());
+        self.is_cluster_stopping = self.board.read(is_cluster_stopping);
+        let before = std::mem::replace(&mut self.failovers, self.board.read(failover_counts));
+        // Failovers from before the first receiver was configured are history.
+        let was_enabled = !(old.notify.mail.is_empty() && old.notify.webhooks.is_empty());
+        let new = self
+            .failovers
+            .iter()
+            .filter(|(id, count)| was_enabled && before.get(*id) != Some(*count));
+        let failovers = new
+            .map(|(id, _)| self.settings.resource_name(*id))
+            .collect();
+        self.notifier.pass(|| self.observe(failovers));
+    }
+}

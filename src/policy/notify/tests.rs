@@ -1,0 +1,311 @@
+//! Three nodes go through random episodes, and each episode must cause exactly its messages.
+
+use core::time::Duration;
+
+use proptest::prelude::*;
+use replicator::admin::{Code, NodeIntent, Topic, Urgency, samples};
+use replicator::types::{Instant, NodeId};
+
+use super::findings::{Findings, of_arbitrator, of_host};
+use super::incidents::{Incidents, Ledger, Notice, Observation};
+use super::outbox::{ATTEMPTS_MAX, Outbox, QUEUE_LEN_MAX};
+
+const TICK: Duration = Duration::from_secs(5);
+const DELAY: Duration = Duration::from_secs(30);
+const DOWNTIME: Duration = Duration::from_secs(900);
+/// Ticks within which everything unplanned is reported.
+const SETTLE: usize = 90;
+const HOSTS: [usize; 2] = [0, 1];
+const ARBITRATOR: usize = 2;
+const GUESTS: [&str; 3] = ["db", "mail", "web"];
+
+struct World {
+    now: Instant,
+    nodes: [Incidents; 3],
+    is_up: [bool; 3],
+    findings: [Findings; 3],
+    failovers: [Vec<String>; 3],
+    sent: Vec<Notice>,
+    choices: std::vec::IntoIter<usize>,
+}
+
+impl World {
+    fn choose(&mut self, count: usize) -> usize {
+        self.choices.next().unwrap_or(0) % count
+    }
+
+    fn announce(&mut self, host: usize, intent: NodeIntent) {
+        for node in (0..3).filter(|it| self.is_up[*it]) {
+            self.nodes[node].note_intent(NodeId::ALL[host], intent);
+        }
+    }
+
+    fn start(&mut self, node: usize) {
+        let stored = serde_json::to_string(self.nodes[node].ledger()).unwrap();
+        self.nodes[node] = Incidents::new(
+            NodeId::ALL[node],
+            serde_json::from_str(&stored).unwrap(),
+            self.now,
+        );
+        self.is_up[node] = true;
+    }
+
+    fn pass(&mut self, node: usize) {
+        let silent = Vec::from_iter(NodeId::ALL.into_iter().filter(|it| !self.is_up[it.index()]));
+        let mut seen = Observation {
+            delay: DELAY,
+            downtime: DOWNTIME,
+            ..Observation::default()
+        };
+        if node == ARBITRATOR {
+            seen.findings = of_arbitrator(&silent);
+        } else {
+            self.announce(node, NodeIntent::Run);
+            seen.findings = self.findings[node].clone();
+            seen.findings.extend(
+                silent
+                    .iter()
+                    .map(|it| (Topic::Node(*it), Urgency::Fault.into())),
+            );
+            seen.failovers = std::mem::take(&mut self.failovers[node]);
+            seen.peer = self.is_up[1 - node].then(|| self.nodes[1 - node].digest());
+        }
+        self.sent.extend(self.nodes[node].observe(self.now, &seen));
+    }
+
+    fn run(&mut self, ticks: usize) {
+        let (first, is_up) = (self.choose(3), self.is_up);
+        for _ in 0..ticks {
+            self.now = self.now.plus(TICK);
+            for node in (first..first + 3).map(|it| it % 3).filter(|it| is_up[*it]) {
+                self.pass(node);
+            }
+        }
+    }
+
+    fn run_below(&mut self, ticks: usize) {
+        let ticks = self.choose(ticks);
+        self.run(ticks);
+    }
+
+    /// Restarts some daemon at some time, and checks how many problems and recoveries were reported.
+    #[track_caller]
+    fn expect(&mut self, problems: usize, resolved: usize) -> Vec<Notice> {
+        self.run_below(20);
+        let node = self.choose(4);
+        if self.is_up.get(node) == Some(&true) {
+            self.start(node);
+        }
+        self.run(SETTLE);
+        let sent = std::mem::take(&mut self.sent);
+        let ends = sent
+            .iter()
+            .filter(|it| matches!(it, Notice::Resolved(_)))
+            .count();
+        assert_eq!((sent.len() - ends, ends), (problems, resolved), "{sent:?}");
+        sent
+    }
+
+    fn set(&mut self, hosts: &[usize], topic: &Topic, urgency: Option<Urgency>) {
+        for host in hosts {
+            self.findings[*host].remove(topic);
+            self.findings[*host].extend(urgency.map(|it| (topic.clone(), it.into())));
+        }
+    }
+
+    fn degrade(&mut self, hosts: &[usize], urgency: Urgency) {
+        for name in GUESTS {
+            self.set(hosts, &Topic::Degraded(name.to_owned()), Some(urgency));
+        }
+    }
+
+    fn resync(&mut self) {
+        self.degrade(&HOSTS, Urgency::Transient);
+        for name in GUESTS {
+            self.expect(0, 0);
+            self.set(&HOSTS, &Topic::Degraded(name.to_owned()), None);
+        }
+    }
+
+    fn power_cut(&mut self, host: usize) {
+        self.is_up[host] = false;
+        self.degrade(&HOSTS, Urgency::Transient);
+        let guests = self.choose(GUESTS.len() + 1);
+        for name in &GUESTS[..guests] {
+            self.failovers[1 - host].push((*name).to_owned());
+            self.run(1);
+        }
+        if guests > 0 && self.choose(3) == 0 {
+            // A failover is reported however soon the host is back.
+            self.start(host);
+        }
+        let sent = self.expect(1, 0);
+        assert!(matches!(&sent[0], Notice::Problem { failovers, .. } if failovers.len() == guests));
+        self.start(host);
+        self.degrade(&[1 - host], Urgency::Symptom);
+        self.expect(0, 0);
+    }
+
+    fn episode(&mut self) {
+        let host = self.choose(2);
+        let backup = Topic::Problem("W0315".to_owned(), Some("web".to_owned()));
+        match self.choose(8) {
+            0 => {
+                for _ in 0..=self.choose(2) {
+                    self.power_cut(host);
+                }
+                self.resync();
+            }
+            // A disk fails, and the hosts notice at different times.
+            1 => {
+                self.degrade(&[host], Urgency::Fault);
+                self.run_below(10);
+                self.degrade(&HOSTS, Urgency::Fault);
+                self.expect(1, 0);
+                self.resync();
+            }
+            // A lasting problem neither hides an outage nor is repeated after it.
+            2 => {
+                let finders = [host, self.choose(2)];
+                self.set(&finders, &backup, Some(Urgency::Fault));
+                self.expect(1, 0);
+                let victim = self.choose(2);
+                self.power_cut(victim);
+                self.resync();
+                self.expect(0, 1);
+                self.set(&HOSTS, &backup, None);
+            }
+            // A problem flaps.
+            3 => {
+                for urgency in [Some(Urgency::Fault), None].repeat(20) {
+                    self.set(&[host], &backup, urgency);
+                    self.run(3);
+                }
+                self.set(&[host], &backup, Some(Urgency::Fault));
+                self.expect(1, 0);
+                self.set(&[host], &backup, None);
+            }
+            4 => {
+                self.is_up[ARBITRATOR] = false;
+                self.expect(1, 0);
+                self.start(ARBITRATOR);
+            }
+            5 => {
+                self.is_up = [false, false, true];
+                self.expect(1, 0);
+                self.start(host);
+                self.run_below(20);
+                self.start(1 - host);
+            }
+            // A reboot, and then a shutdown that lasts too long.
+            6 => {
+                for is_late in [false, true] {
+                    self.announce(host, NodeIntent::Stop);
+                    self.is_up[host] = false;
+                    self.expect(0, 0);
+                    if is_late {
+                        self.run(3 * SETTLE);
+                        self.expect(1, 0);
+                    }
+                    self.start(host);
+                    self.resync();
+                }
+            }
+            // A cluster stop, after which one host comes late.
+            _ => {
+                self.announce(host, NodeIntent::ClusterStop);
+                self.announce(1 - host, NodeIntent::ClusterStop);
+                self.is_up = [false, false, self.choose(2) == 0];
+                self.run(3 * SETTLE);
+                self.start(ARBITRATOR);
+                self.expect(0, 0);
+                self.start(host);
+                self.failovers[host].push("web".to_owned());
+                self.expect(0, 0);
+                self.start(1 - host);
+                self.resync();
+                self.expect(0, 0);
+                return;
+            }
+        }
+        self.expect(0, 1);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn each_episode_causes_exactly_its_messages(choices in prop::collection::vec(0..840_usize, 200)) {
+        let mut world = World {
+            now: Instant::ZERO,
+            nodes: NodeId::ALL.map(|it| Incidents::new(it, Ledger::default(), Instant::ZERO)),
+            is_up: [true; 3],
+            findings: Default::default(),
+            failovers: Default::default(),
+            sent: Vec::new(),
+            choices: choices.into_iter(),
+        };
+        for _ in 0..4 {
+            world.episode();
+            prop_assert!(world.nodes.iter().all(|it| it.digest().reported.is_empty()));
+        }
+    }
+}
+
+#[test]
+fn a_missing_replica_is_a_fault_unless_it_resyncs_or_its_host_is_down() {
+    for (code, action, silent, urgency) in [
+        (Code::Resyncing, None, None, Urgency::Transient),
+        (
+            Code::Resyncing,
+            Some("overwrite the block"),
+            None,
+            Urgency::Fault,
+        ),
+        (Code::PeerDiskAway, None, None, Urgency::Transient),
+        (Code::PeerAway, Some("connect"), None, Urgency::Fault),
+        (
+            Code::PeerAway,
+            Some("bring it back"),
+            Some(NodeId::B),
+            Urgency::Transient,
+        ),
+        (
+            Code::LocalDiskAway,
+            Some("fix the disk"),
+            Some(NodeId::B),
+            Urgency::Fault,
+        ),
+        (Code::SyncPaused, Some("resume"), None, Urgency::Planned),
+    ] {
+        let mut status = samples::healthy();
+        status.resources[0].problem = Some(code.code().to_owned());
+        status.resources[0].action = action.map(str::to_owned);
+        let found = of_host(NodeId::A, silent.as_slice(), &status, &[]);
+        let topic = Topic::Degraded(status.resources[0].name.clone());
+        assert_eq!(found[&topic].urgency, urgency, "{code:?}");
+    }
+}
+
+#[test]
+fn a_dead_receiver_costs_bounded_attempts_and_then_gets_the_newest_messages_in_order() {
+    let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
+    (0..=QUEUE_LEN_MAX).for_each(|it| outbox.push(it));
+    for _ in 0..ATTEMPTS_MAX {
+        assert_eq!(outbox.begin_attempt(now), Some(&0));
+        assert_eq!(outbox.begin_attempt(Instant::NEVER), None, "one at a time");
+        outbox.end_attempt(now, Some("down".to_owned()));
+        assert_eq!(outbox.begin_attempt(now), None, "it backs off");
+        now = now.plus(DOWNTIME);
+    }
+    assert_eq!((outbox.dropped(), outbox.error()), (2, Some("down")));
+    for message in 2..=QUEUE_LEN_MAX {
+        assert_eq!(outbox.begin_attempt(now), Some(&message));
+        outbox.end_attempt(now, None);
+    }
+    assert_eq!(
+        (outbox.queued(), outbox.dropped(), outbox.error()),
+        (0, 0, None)
+    );
+}

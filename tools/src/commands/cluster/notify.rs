@@ -1,0 +1,94 @@
+//! `notify test`. The daemons send the messages, so their files and sandboxes are tested, too.
+
+use std::time::Duration;
+
+use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Reply, TestDelivery, exit};
+use serde_json::json;
+
+use crate::cli::{Notify, NotifyVerb};
+use crate::client::call;
+use crate::client::orders::{put_plan, snapshot};
+use crate::context::{Context, Failure, Output};
+
+const SCHEMA: &str = "twinblk.notify-test/1";
+
+/// Longer than a daemon waits for a receiver.
+const TEST_TIMEOUT: Duration = Duration::from_secs(40);
+
+pub(crate) fn notify(context: &Context, arguments: &Notify) -> Result<u8, Failure> {
+    match arguments.verb {
+        NotifyVerb::Test => test(context),
+    }
+}
+
+fn test(context: &Context) -> Result<u8, Failure> {
+    let status = snapshot(context, None)?;
+    let others = status
+        .cluster
+        .other_nodes
+        .iter()
+        .filter(|_| context.node.is_none());
+    let nodes = [&status.node].into_iter().chain(others.map(|it| &it.node));
+    if context.dry_run {
+        let steps = nodes.map(|it| format!("{it} would send a test message to each receiver"));
+        return put_plan(context, &Vec::from_iter(steps));
+    }
+    let mut all = Vec::new();
+    for node in nodes {
+        let deliveries = match test_node(context, node) {
+            Ok(deliveries) => deliveries,
+            Err(report) if *node == status.node => return Err(report.into()),
+            Err(it) => vec![TestDelivery::new(
+                node,
+                None,
+                Some(format!("{}: {}", it.what, it.why)),
+            )],
+        };
+        for delivery in deliveries
+            .iter()
+            .filter(|_| context.output == Output::Plain)
+        {
+            context.put(&format!("{}\n", line(delivery)))?;
+        }
+        all.extend(deliveries);
+    }
+    if context.output == Output::Json {
+        context.put_json(&json!({ "schema": SCHEMA, "deliveries": all }), true)?;
+    }
+    let failed = Vec::from_iter(all.iter().filter(|it| it.error.is_some()));
+    let Some(first) = failed.first() else {
+        context.tell("all messages were accepted; check that they arrive");
+        return Ok(exit::OK);
+    };
+    let what = format!(
+        "{} of {} test messages were not sent",
+        failed.len(),
+        all.len()
+    );
+    Err(ErrorReport::new(Code::NotNotified, what, line(first)).into())
+}
+
+fn test_node(context: &Context, node: &str) -> Result<Vec<TestDelivery>, ErrorReport> {
+    match call(
+        context,
+        &Call::new(Command::NotifyTest, Some(node)),
+        TEST_TIMEOUT,
+    ) {
+        Ok(Reply::NotifyTested { deliveries }) => Ok(deliveries),
+        Err(report) if report.id != ErrorId::BadRequest.code() => Err(report),
+        _ => Err(ErrorReport::new(
+            Code::NotNotified,
+            format!("{node} cannot notify"),
+            "it runs an older version",
+        )
+        .next(format!("upgrade it, then: twinadm reexec --node {node}"))),
+    }
+}
+
+fn line(delivery: &TestDelivery) -> String {
+    let (node, result) = (&delivery.node, delivery.error.as_deref().unwrap_or("sent"));
+    match &delivery.receiver {
+        Some(receiver) => format!("{node}: {receiver}: {result}"),
+        None => result.to_owned(),
+    }
+}
