@@ -355,5 +355,5 @@ impl Notifier {
 
 /// Whether `cluster stop` has reached this host.
 pub(crate) fn is_cluster_stopping(board: &BoardState) -> bool {
-    board.self_check.iter().any(|it| it.id == "W0328")
+    board.power.is_stopped()
 }
