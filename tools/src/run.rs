@@ -25,6 +25,7 @@ use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::{adjust, apply, reexec, rolling, set};
 use crate::operations::replica::create_md;
+use crate::operations::task::background;
 use crate::operations::{
     protect, provision, remove, replace, resize, resync_snapshot, snapshot, worker,
 };
@@ -51,14 +52,16 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
         | cli::Command::BackupPrune(_) => exit_on_termination(),
         _ => exit_on_interrupt(),
     }
-    match run(&context, &cli.command) {
-        Ok(code) | Err(Failure::Told(code)) => code,
-        Err(Failure::ReaderGone) => exit::OK,
+    let (code, error) = match run(&context, &cli.command) {
+        Ok(code) | Err(Failure::Told(code)) => (code, None),
+        Err(Failure::ReaderGone) => (exit::OK, None),
         Err(Failure::Report(report)) => {
             context.tell_error(&context.where_nothing_is_set_up(&report));
-            report.exit
+            (report.exit, Some(*report))
         }
-    }
+    };
+    background::note_result(code, error);
+    code
 }
 
 fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
@@ -70,6 +73,7 @@ fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
         cli::Command::Set(it) => set::set(context, it),
         cli::Command::GuestTransport(it) => crate::operations::transport::transport(context, it),
         cli::Command::Restore(it, flags) => crate::operations::backup::restore(context, it, flags),
+        cli::Command::GuestList => guest::list(context),
         cli::Command::NodeReplace(it) => replace::replace_node(context, it),
         cli::Command::ReplaceDiskInPool(it) => replace::replace_disk_in_pool(context, it),
         cli::Command::AcceptLoss(it) => accept_loss::accept_loss(context, it),
@@ -148,6 +152,13 @@ fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
         Verb::ResumeIo(it) => give(context, &it.resources, |resource, _| {
             admin::Verb::ResumeIo { resource }
         }),
+        Verb::Backup(cli::Backup {
+            verb: Some(cli::BackupVerb::List { dir }),
+            ..
+        }) if background::is_elsewhere(context) => {
+            let words = ["backup", "list", "--", &dir.to_string_lossy()];
+            background::start(context, &words.map(str::to_owned))
+        }
         Verb::Backup(arguments) => crate::operations::backup::backup(context, arguments),
         Verb::Restore(arguments) => {
             crate::operations::backup::restore(context, arguments, &cli::RestoreFlags::default())

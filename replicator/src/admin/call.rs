@@ -85,6 +85,8 @@ pub enum Command {
 pub enum Reply {
     /// The answer to [`Command::Operation`].
     Operations(Box<OperationList>),
+    /// What a command has printed that the daemon has run.
+    CommandOutput(super::CommandOutput),
     /// What runs and what is stopped, for the other host.
     Power(Box<PowerReport>),
     /// Whether a host could run a guest or service.

@@ -35,6 +35,13 @@ pub enum Job {
         due_unix_seconds: u64,
         steps_in: bool,
     },
+    /// Become `twinadm` with these arguments, if a client may ask for that.
+    Command {
+        words: Vec<String>,
+        is_query: bool,
+        json: bool,
+        is_from_arbitrator: bool,
+    },
     /// Work on named snapshots.
     Storage(StorageOrder),
     /// Finish or undo what an interrupted operation has left.

@@ -16,6 +16,7 @@
 
 mod advice;
 mod apply;
+mod background;
 mod backup;
 mod call;
 mod catalogue;
@@ -53,6 +54,7 @@ mod why;
 
 pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
+pub use background::{BackgroundRequest, CommandOutput, TASK_RESULT_VARIABLE, TaskResult};
 pub use backup::{BackupEvent, BackupPlan};
 pub use call::{Call, Command, Reply};
 pub use catalogue::{Code, ErrorId};

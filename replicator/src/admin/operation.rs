@@ -200,6 +200,8 @@ pub enum OperationRequest {
     },
     /// Give up an interrupted operation.
     Abandon { id: String, dry_run: bool },
+    /// Run a command for the client, or ask about one. Some of these have another answer.
+    Background(super::BackgroundRequest),
 }
 
 /// A change to the record of a running operation.

@@ -10,10 +10,12 @@
 //! | `lock.rs` | keeps clients and guests away from incomplete volumes |
 //! | `undo.rs` | guests that the daemon has paused or frozen |
 //! | `worker.rs` | starts the worker process |
+//! | `background.rs` | runs commands for clients, and keeps their output |
 //! | `report.rs` | `status` and `events2` |
 //! | `text.rs` | refusals and problems |
 
 mod admission;
+mod background;
 mod gate;
 mod lock;
 pub(crate) mod reconcile;

@@ -9,7 +9,7 @@ use replicator::admin::{
 use replicator::types::{ResourceId, Role};
 
 use super::admission::{Mode, admit};
-use super::{Operations, lock, reconcile, store, text};
+use super::{Operations, background, lock, reconcile, store, text};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
 
@@ -24,6 +24,7 @@ pub(crate) fn answer(
         reconcile::list(it.settings, it.board)
     });
     let list = match request {
+        OperationRequest::Background(request) => return background::answer(it, request, asker),
         OperationRequest::List => list(),
         OperationRequest::Refresh => {
             let theirs = reconcile::pull(it);

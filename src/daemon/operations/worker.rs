@@ -16,6 +16,11 @@ const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;
 
 /// Starts a worker. Its answers come on its standard output.
 pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Running> {
+    let program = program(settings, job)?.stderr(Stdio::inherit());
+    program.spawn().map_err(io::Error::other)
+}
+
+pub(super) fn program(settings: &Settings, job: &Job) -> io::Result<Program> {
     let job = serde_json::to_vec(job)?;
     let beside = settings.program_path().with_file_name("twinadm");
     let program = match beside.is_file() {
@@ -26,9 +31,8 @@ pub(crate) fn start(settings: &Settings, job: &Job) -> io::Result<Running> {
     command.arg("--config").arg(settings.config_dir());
     command.arg("--run-dir").arg(settings.run_dir());
     command.args(["--node", settings.name(), "worker"]);
-    let program = Program::from(command).input(job).stderr(Stdio::inherit());
     // A signal that ends the daemon must not end it in the middle of a step.
-    program.process_group().spawn().map_err(io::Error::other)
+    Ok(Program::from(command).input(job).process_group())
 }
 
 /// Has a worker carry out the job, and passes its answers on.

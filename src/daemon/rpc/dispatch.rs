@@ -576,7 +576,9 @@ fn check(settings: &Settings, request: &Call, asker: Asker) -> Result<Option<Nod
                 | Verb::WhatIf { .. }
                 | Verb::History { .. }
         ) | Command::Operation {
-            request: OperationRequest::List | OperationRequest::Refresh
+            request: OperationRequest::List
+                | OperationRequest::Refresh
+                | OperationRequest::Background(replicator::admin::BackgroundRequest::List { .. })
         } | Command::Power(PowerRequest::Report | PowerRequest::Refresh)
     );
     if !reads && !asker.may_change {

@@ -69,6 +69,7 @@ const LOOKS: &[&str] = &[
     "bench disk DIR/spare.img --time 10ms",
     "bench compare DIR/bench.json DIR/bench.json",
     "guest xml vm-web",
+    "guest list",
     "guest protect no-guest",
     "guest release no-guest",
     "guest migrate-in no-guest vda --into vm-web",

@@ -11,8 +11,8 @@ use replicator::admin::{OPERATION_LOCKS, Operation, OperationKind};
 use serde_json::{Value, json};
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::programs::{hold_for, wait_until};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::programs::{hold_for, wait_for, wait_until};
 
 /// An operation runs while this lives.
 type Running = Flock<File>;
@@ -177,6 +177,61 @@ fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
     }
     assert_contains!(
         cluster.adm(A, &["tasks", "--resume", "nothing"]).exits(4),
+        "E0548"
+    );
+    commands_run_in_the_background_of_the_other_host(&mut cluster);
+}
+
+fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
+    cluster.wait_both_up_to_date(A);
+    let dir = cluster.dir.join("backups").display().to_string();
+    let start = |cluster: &Cluster, asked, line: &str| {
+        let words = line
+            .split(' ')
+            .map(|it| if it == "DIR" { dir.as_str() } else { it });
+        let words = ["tasks", "--start", "--"].into_iter().chain(words);
+        cluster.passed_on(asked, A, &Vec::from_iter(words))
+    };
+    let ended = |cluster: &Cluster, id: &str| {
+        wait_for("the task ends", 4 * PATIENCE, || {
+            Some(task(cluster, B, id.trim()))
+                .filter(|it| it.is_object() && it["state"] != "running")
+        })
+    };
+    for (asked, line, why) in [
+        (B, "leave", "is none of"),
+        (B, "backup vm-web", "--to"),
+        (B, "backup vm-web --to here", "not absolute"),
+        (B, "move vm-web kvm-b --run-dir DIR", "belong before"),
+        (ARBITRATOR, "backup list DIR", "for the arbitrator"),
+    ] {
+        let ran = start(cluster, asked, line);
+        assert_ne!(ran.code, Some(0), "{line}");
+        assert_contains!(ran.stderr, why);
+    }
+    let refused = start(cluster, ARBITRATOR, "backup vm-web --to DIR").ok();
+    assert_contains!(
+        ended(cluster, &refused)["error"].to_string(),
+        "for the arbitrator"
+    );
+    start(cluster, B, "backup vm-web --to DIR -n").exits(14);
+
+    let id = start(cluster, B, "backup vm-web --to DIR").ok();
+    let done = ended(cluster, &id);
+    assert_eq!(
+        [&done["state"], &done["node"]],
+        ["done", NAMES[A]],
+        "{done}"
+    );
+    assert_contains!(cluster.passed_on(B, A, &["backup", "list", &dir]).ok(), RES);
+
+    cluster.restart(A);
+    let log = wait_for("its log is kept", PATIENCE, || {
+        Some(cluster.adm(B, &["tasks", "--log", id.trim()])).filter(|it| it.code == Some(0))
+    });
+    assert_contains!(log.stdout, "backup 1");
+    assert_contains!(
+        cluster.adm(B, &["tasks", "--log", "../keys"]).exits(4),
         "E0548"
     );
 }

@@ -37,6 +37,10 @@ const EXTENSIONS: &[(&[&str], Extension)] = &[
     (&[], |top| {
         top.subcommand(super::Notify::augment_args(clap::Command::new("notify")))
     }),
+    (&["guest"], |guest| {
+        let about = "List the libvirt guests of a host, and the resources that protect them";
+        guest.subcommand(clap::Command::new("list").about(about))
+    }),
     (&["backup"], BackupFlags::augment_args),
     (&["backup", "prune"], BackupPrune::extend),
     (&["backup"], BackupCommand::augment_subcommands),
@@ -71,6 +75,7 @@ pub(crate) enum Command {
     AcceptLoss(super::Primary),
     VolumeAdd(VolumeAdd, VolumeAddFlags),
     Notify(super::Notify),
+    GuestList,
     BackupCreate(BackupCreate, BackupFlags),
     BackupPrune(BackupPrune),
     Power(super::PowerVerb),
@@ -109,6 +114,7 @@ impl FromArgMatches for Command {
             ["notify", "test"] => Self::Notify(super::Notify {
                 verb: super::NotifyVerb::Test,
             }),
+            ["guest", "list"] => Self::GuestList,
             ["backup"] => Self::BackupCreate(read(own)?, read(own)?),
             ["backup", "prune"] => Self::BackupPrune(read(own)?),
             ["backup", "boot"] => Self::Backup(BackupCommand::Boot(read(own)?)),

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-/// List running, interrupted and recent operations of both hosts
+/// List running, interrupted and recent operations of both hosts, or start one in the background
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Tasks {
     /// Only the operations on this resource
@@ -17,6 +17,18 @@ pub(crate) struct Tasks {
     /// Forget an interrupted operation; what it has changed stays
     #[arg(long, value_name = "ID", group = "subject")]
     pub(crate) abandon: Option<String>,
+    /// Have the daemon run COMMAND in the background, on this host or that of --node, and print the task's id
+    #[arg(long, group = "subject", requires = "words")]
+    pub(crate) start: bool,
+    /// Print what a background task has printed so far
+    #[arg(long, value_name = "ID", group = "subject")]
+    pub(crate) log: Option<String>,
+    /// Interrupt a background task, as Ctrl-C would
+    #[arg(long, value_name = "ID", group = "subject")]
+    pub(crate) cancel: Option<String>,
+    /// For --start: a long verb with its arguments
+    #[arg(last = true, value_name = "COMMAND", requires = "start")]
+    pub(crate) words: Vec<String>,
 }
 
 /// Carry out one job of the daemon

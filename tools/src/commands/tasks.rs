@@ -1,12 +1,12 @@
-//! `tasks`: lists operations, and resumes or abandons an interrupted one.
+//! `tasks`: lists operations, resumes or abandons an interrupted one, and runs commands in the background.
 
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::{self, Path};
+use std::path::Path;
 use std::process::Command;
 
 use replicator::admin::{
-    Code, ErrorId, ErrorReport, Operation, OperationList, OperationRequest, exit,
+    BackgroundRequest, Code, ErrorId, ErrorReport, Operation, OperationList, OperationRequest, exit,
 };
 use serde_json::json;
 
@@ -14,7 +14,7 @@ use crate::cli;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
-use crate::operations::task::request;
+use crate::operations::task::{background, request};
 use crate::render::tasks::tasks_text;
 
 const SCHEMA: &str = "twinblk.tasks/1";
@@ -23,8 +23,22 @@ const SCHEMA: &str = "twinblk.tasks/1";
 const RECENT_MAX: usize = 20;
 
 pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Failure> {
-    let list = request(context, context.node.as_deref(), OperationRequest::Refresh)
-        .map_err(explain_older)?;
+    if arguments.start {
+        return background::start(context, &arguments.words);
+    }
+    let node = context.node.as_deref();
+    let mut list = request(context, node, OperationRequest::Refresh).map_err(explain_older)?;
+    let with_peer = list.peer_error.is_none();
+    let started = match background::request(context, node, BackgroundRequest::List { with_peer }) {
+        Err(report) if report.id == ErrorId::BadRequest.code() => Vec::new(),
+        started => started?,
+    };
+    if let Some(id) = &arguments.log {
+        return log(context, find_started(&list, &started, id)?);
+    }
+    if let Some(id) = &arguments.cancel {
+        return cancel(context, find_started(&list, &started, id)?);
+    }
     match (&arguments.resume, &arguments.abandon) {
         (Some(id), _) => resume(
             context,
@@ -32,12 +46,62 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
             &confirmed(find(&list, id)?, arguments.yes_lose.as_deref()),
         ),
         (_, Some(id)) => abandon(context, &list, find(&list, id)?),
-        _ => show(
-            context,
-            list,
-            arguments.resource.as_deref().filter(|it| *it != "all"),
-        ),
+        _ => {
+            let ids: Vec<_> = started.iter().map(|it| it.id.clone()).collect();
+            background::merge(&mut list.operations, started);
+            let resource = arguments.resource.as_deref().filter(|it| *it != "all");
+            show(context, list, &ids, resource)
+        }
     }
+}
+
+fn find_started<'a>(
+    list: &OperationList,
+    started: &'a [Operation],
+    id: &str,
+) -> Result<&'a Operation, ErrorReport> {
+    started.iter().find(|it| it.id == id).ok_or_else(|| {
+        let why = match &list.peer_error {
+            Some(why) => format!("it may be one of {why}"),
+            None => "only the recent tasks of --start and of the console are kept".to_owned(),
+        };
+        ErrorReport::new(
+            Code::NoSuchTask,
+            format!("no background task {id:?} is known"),
+            why,
+        )
+    })
+}
+
+fn log(context: &Context, task: &Operation) -> Result<u8, Failure> {
+    let id = task.id.clone();
+    let output = background::output(context, Some(&task.node), BackgroundRequest::Log { id })?;
+    match context.output {
+        Output::Json => context.put_json(
+            &json!({ "text": output.stdout, "result": output.result }),
+            true,
+        )?,
+        Output::Plain => context.put(&output.stdout)?,
+    }
+    Ok(exit::OK)
+}
+
+fn cancel(context: &Context, task: &Operation) -> Result<u8, Failure> {
+    let id = &task.id;
+    if context.dry_run {
+        let step = task.is_running().then(|| format!("interrupt task {id}"));
+        return put_plan(context, step.as_slice());
+    }
+    background::request(
+        context,
+        Some(&task.node),
+        BackgroundRequest::Cancel { id: id.clone() },
+    )?;
+    context.tell_result(&match task.is_running() {
+        true => format!("task {id} is being interrupted; what it has changed stays"),
+        false => format!("task {id} has ended already"),
+    });
+    Ok(exit::OK)
 }
 
 fn explain_older(report: ErrorReport) -> ErrorReport {
@@ -62,7 +126,12 @@ fn find<'a>(list: &'a OperationList, id: &str) -> Result<&'a Operation, ErrorRep
         })
 }
 
-fn show(context: &Context, list: OperationList, resource: Option<&str>) -> Result<u8, Failure> {
+fn show(
+    context: &Context,
+    list: OperationList,
+    background: &[String],
+    resource: Option<&str>,
+) -> Result<u8, Failure> {
     let mut all = [list.operations, list.deliveries].concat();
     if let Some(name) = resource {
         // A resource that is removed, or not created yet, is known only by its operations.
@@ -73,7 +142,7 @@ fn show(context: &Context, list: OperationList, resource: Option<&str>) -> Resul
     }
     all.sort_by_key(|it| (it.is_unfinished(), it.started_unix_millis));
     if context.output == Output::Json {
-        let document = json!({ "schema": SCHEMA, "node": list.node, "peer_error": list.peer_error, "operations": all });
+        let document = json!({ "schema": SCHEMA, "node": list.node, "peer_error": list.peer_error, "operations": all, "background": background });
         return context.put_json(&document, false).map(|()| exit::OK);
     }
     let verbose = context.verbose > 0;
@@ -128,19 +197,12 @@ fn resume(context: &Context, here: &str, task: &Operation) -> Result<u8, Failure
 
 /// The task's command, with the options of this process.
 fn command_of(context: &Context, task: &Operation) -> io::Result<Command> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command
-        .arg("--config")
-        .arg(path::absolute(&context.config_dir)?);
-    command
-        .arg("--run-dir")
-        .arg(path::absolute(&context.run_dir)?);
+    let mut command = background::own_command(context)?;
     let has = |flags: &[&str]| task.command.iter().any(|it| flags.contains(&it.as_str()));
     if let Some(node) = context.node.as_ref().filter(|_| !has(&["--node"])) {
         command.args(["--node", node]);
     }
     command.args(context.dry_run.then_some("--dry-run"));
-    command.args((context.output == Output::Json).then_some("--output=json"));
     command.args((context.yes && !has(&["-y", "--yes"])).then_some("--yes"));
     command.args(&task.command);
     if let Some(directory) = task.directory.as_ref().filter(|it| Path::new(it).is_dir()) {

@@ -10,7 +10,8 @@ use serde::de::DeserializeOwned;
 
 use crate::cli::{self, KeepStep, RemoveHalfStep};
 use crate::client::read_job;
-use crate::context::{Context, Failure};
+use crate::context::{Context, Failure, Output};
+use crate::operations::task::background;
 use crate::operations::{backup, protect, provision, remove, resync_snapshot, snapshot};
 
 /// The hidden verb `worker`.
@@ -59,6 +60,23 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
                 _ => return Err(unknown("job")),
             };
             resync_snapshot::keep_replica(context, &cli::KeepReplica { step, disks, bytes })
+        }
+        Job::Command {
+            words,
+            is_query,
+            json,
+            is_from_arbitrator,
+        } => {
+            let context = Context {
+                output: if json { Output::Json } else { Output::Plain },
+                ..context.clone()
+            };
+            let report = background::exec(&context, &words, is_query, is_from_arbitrator);
+            if !json {
+                return Err(report.into());
+            }
+            context.tell_error(&report);
+            Ok(report.exit)
         }
         Job::Storage(order) => snapshot::run_storage(context, order),
         Job::Recover(operation) => {

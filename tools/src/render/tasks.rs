@@ -9,13 +9,18 @@ const HEAD: [&str; 7] = [
 
 /// A table of operations. Unfinished and failed ones have details below their row, and with `verbose` all do.
 pub(crate) fn tasks_text(operations: &[Operation], unix_millis: u64, verbose: bool) -> String {
-    let mut rows = vec![(HEAD.map(str::to_owned), Vec::new())];
-    rows.extend(
-        operations
-            .iter()
-            .map(|it| (row(it, unix_millis), details(it, verbose))),
-    );
-    let widths: [usize; HEAD.len()] = std::array::from_fn(|column| {
+    let rows = (operations.iter()).map(|it| (row(it, unix_millis), details(it, verbose)));
+    table(HEAD, rows)
+}
+
+/// Aligns the cells. Each row may have further lines below it.
+pub(crate) fn table<const N: usize>(
+    head: [&str; N],
+    body: impl Iterator<Item = ([String; N], Vec<String>)>,
+) -> String {
+    let mut rows = vec![(head.map(str::to_owned), Vec::new())];
+    rows.extend(body);
+    let widths: [usize; N] = std::array::from_fn(|column| {
         rows.iter()
             .map(|it| it.0[column].chars().count())
             .max()

@@ -1,8 +1,10 @@
 //! `guest`: what a libvirt domain needs to use a resource as its disk, and how it gets it.
 
 mod bind;
+mod list;
 mod xml;
 
+pub(crate) use self::list::list;
 use self::xml::xml;
 use crate::cli::{Guest, Transport};
 use crate::context::{Context, Failure};

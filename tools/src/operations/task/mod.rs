@@ -8,8 +8,10 @@
 //! one. What a survey cannot see goes into the record before it happens: [`Task::set_data`], [`Task::set_undo`],
 //! [`Task::set_incomplete`].
 
+pub(crate) mod background;
 #[cfg(test)]
 pub(crate) mod crash;
+mod delegation;
 mod intent;
 mod record;
 

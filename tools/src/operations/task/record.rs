@@ -149,7 +149,8 @@ pub(super) struct LockFile {
 
 impl LockFile {
     fn create(directory: &Path) -> io::Result<Self> {
-        let id = format!("{:08x}", RandomState::new().hash_one(()) >> 32);
+        let random = || format!("{:08x}", RandomState::new().hash_one(()) >> 32);
+        let id = super::background::take_id().unwrap_or_else(random);
         let path = directory.join(&id);
         let file =
             Flock::lock(File::create_new(&path)?, FlockArg::LockExclusive).map_err(|it| it.1)?;

@@ -1,0 +1,223 @@
+//! Runs commands of `twinadm` for clients, and keeps their output. The worker decides which commands are allowed.
+//!
+//! A task is three files in the state directory: `ID.json` says what it is, `ID.log` is its output, and the command
+//! itself writes `ID.result`. It runs while its log is locked, so it outlasts a restart of the daemon.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use replicator::admin::{
+    BackgroundRequest, Command, CommandOutput, ErrorId, ErrorReport, Job, Operation, OperationList,
+    OperationRequest, OperationState, Reply, TASK_RESULT_VARIABLE, TaskResult, exit,
+};
+use rustix::fs::{FlockOperation, flock};
+use serde::de::DeserializeOwned;
+
+use super::{Operations, store, text, worker};
+use crate::daemon::net::request::Asker;
+use crate::daemon::state::settings::Settings;
+use crate::host::files;
+
+const DIRECTORY: &str = "tasks";
+
+const RUNNING_MAX: usize = 32;
+const FINISHED_MAX: usize = 50;
+
+/// How much of the end of a log is sent.
+const LOG_LEN_MAX: u64 = 64 << 10;
+
+/// The answer must fit a relayed line, with its escapes.
+const QUERY_LEN_MAX: usize = 2 << 20;
+
+/// Less than the client waits.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(super) fn answer(
+    it: Operations<'_>,
+    request: BackgroundRequest,
+    asker: Asker,
+) -> Result<Reply, ErrorReport> {
+    let settings = it.settings;
+    let tasks = Tasks(settings.state_dir().join(DIRECTORY));
+    let job = |words, is_query, json| Job::Command {
+        words,
+        is_query,
+        json,
+        is_from_arbitrator: asker.relayed_by.is_some_and(|it| !it.is_data()),
+    };
+    let failed = |error: io::Error| {
+        let what = format!("{} cannot carry out the command", settings.name());
+        ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
+    };
+    let find = |id: &str| {
+        let found = tasks.all().into_iter().find(|it| it.id == id);
+        found.ok_or_else(|| text::unknown(id))
+    };
+    let mut list = OperationList::default();
+    settings.name().clone_into(&mut list.node);
+    match request {
+        BackgroundRequest::List { with_peer } => {
+            list.operations = tasks.all();
+            if with_peer {
+                list.operations.extend(of_peer(it));
+            }
+        }
+        BackgroundRequest::Start(wanted) => {
+            tasks.make_room()?;
+            let mut task = store::own(settings, Operation::new(wanted.kind, &wanted.resource));
+            task.command.clone_from(&wanted.command);
+            let job = job(wanted.command, false, false);
+            tasks.start(settings, &mut task, &job).map_err(failed)?;
+            list.operations.push(task);
+        }
+        BackgroundRequest::Query { words, json } => {
+            let output = query(settings, &job(words, true, json));
+            return output.map(Reply::CommandOutput).map_err(failed);
+        }
+        BackgroundRequest::Log { id } => {
+            let output = tasks.output(&find(&id)?.id);
+            return output.map(Reply::CommandOutput).map_err(failed);
+        }
+        BackgroundRequest::Cancel { id } => {
+            let task = find(&id)?;
+            if let Some(group) = task.pid.filter(|it| *it > 1 && task.is_running()) {
+                // It may have ended meanwhile.
+                killpg(Pid::from_raw(group), Signal::SIGINT).ok();
+            }
+        }
+        _ => return Err(failed(io::ErrorKind::Unsupported.into())),
+    }
+    Ok(Reply::Operations(Box::new(list)))
+}
+
+/// A peer that is older has none.
+fn of_peer(it: Operations<'_>) -> Vec<Operation> {
+    let request = OperationRequest::Background(BackgroundRequest::List { with_peer: false });
+    match (it.peers).ask_peer(Command::Operation { request }, PEER_TIMEOUT) {
+        Ok(Reply::Operations(list)) => list.operations,
+        _ => Vec::new(),
+    }
+}
+
+fn query(settings: &Settings, job: &Job) -> io::Result<CommandOutput> {
+    let program = worker::program(settings, job)?.output_limit(QUERY_LEN_MAX);
+    let ended = program.run(QUERY_TIMEOUT).map_err(io::Error::other)?;
+    let code = ended.status.code().and_then(|it| u8::try_from(it).ok());
+    if ended.is_truncated {
+        return Err(io::Error::other("its output is too long; run it there"));
+    }
+    let (mut output, mut result) = (CommandOutput::default(), TaskResult::default());
+    result.exit = code.ok_or_else(|| io::Error::other(ended.status.to_string()))?;
+    output.stdout = String::from_utf8_lossy(&ended.stdout).into_owned();
+    output.stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
+    output.result = Some(result);
+    Ok(output)
+}
+
+/// The directory of this node's tasks.
+struct Tasks(PathBuf);
+
+impl Tasks {
+    fn path(&self, id: &str, extension: &str) -> PathBuf {
+        self.0.join(id).with_extension(extension)
+    }
+
+    /// The oldest comes first.
+    fn all(&self) -> Vec<Operation> {
+        let entries = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let records = entries
+            .map(|it| it.path())
+            .filter(|it| it.extension().is_some_and(|it| it == "json"));
+        let mut all: Vec<_> = records
+            .filter_map(|it| Some(self.with_state(read(&it)?)))
+            .collect();
+        all.sort_by_key(|it| it.started_unix_millis);
+        all
+    }
+
+    fn with_state(&self, mut task: Operation) -> Operation {
+        // The lock first: a command writes its result before it exits.
+        let is_alive = File::open(self.path(&task.id, "log"))
+            .is_ok_and(|log| flock(log, FlockOperation::NonBlockingLockShared).is_err());
+        let result: Option<TaskResult> = read(&self.path(&task.id, "result"));
+        task.ended_unix_millis = result.as_ref().map(|it| it.unix_millis);
+        task.error = match result.map(|it| (it.exit, it.error)) {
+            None if is_alive => return task,
+            None => Some("it was cancelled or killed".to_owned()),
+            Some((exit::OK, _)) => None,
+            Some((_, Some(it))) if it.why.is_empty() => Some(it.what),
+            Some((_, Some(it))) => Some(format!("{}: {}", it.what, it.why)),
+            Some((code, None)) => Some(format!("it ended with exit code {code}")),
+        };
+        task.state = match task.error {
+            Some(_) => OperationState::Failed,
+            None => OperationState::Done,
+        };
+        task
+    }
+
+    fn make_room(&self) -> Result<(), ErrorReport> {
+        let (running, finished): (Vec<_>, Vec<_>) =
+            self.all().into_iter().partition(Operation::is_running);
+        for task in finished.iter().rev().skip(FINISHED_MAX - 1) {
+            self.remove(&task.id);
+        }
+        if running.len() >= RUNNING_MAX {
+            let why = format!("{RUNNING_MAX} are running in the background already");
+            return Err(
+                ErrorReport::new(ErrorId::Busy, "the task is not started", why)
+                    .next("wait for one, or cancel it: twinadm tasks"),
+            );
+        }
+        Ok(())
+    }
+
+    fn remove(&self, id: &str) {
+        for extension in ["log", "result", "json"] {
+            fs::remove_file(self.path(id, extension)).ok();
+        }
+    }
+
+    fn start(&self, settings: &Settings, task: &mut Operation, job: &Job) -> io::Result<()> {
+        files::create_dir_all(&self.0, 0o700)?;
+        let log = File::create_new(self.path(&task.id, "log"))?;
+        let spawn = || {
+            flock(&log, FlockOperation::LockExclusive)?;
+            self.save(task)?;
+            let result = std::path::absolute(self.path(&task.id, "result"))?;
+            let program = worker::program(settings, job)?.env(TASK_RESULT_VARIABLE, result);
+            let program = program.stdout(log.try_clone()?).stderr(log);
+            program.spawn().map_err(io::Error::other)
+        };
+        let worker = spawn().inspect_err(|_| self.remove(&task.id))?;
+        task.pid = i32::try_from(worker.id()).ok();
+        // It runs in any case; only cancelling needs this.
+        self.save(task).ok();
+        Ok(())
+    }
+
+    fn save(&self, task: &Operation) -> io::Result<()> {
+        files::replace_private(&self.path(&task.id, "json"), serde_json::to_vec(task)?)
+    }
+
+    fn output(&self, id: &str) -> io::Result<CommandOutput> {
+        let (mut output, mut bytes) = (CommandOutput::default(), Vec::new());
+        output.result = read(&self.path(id, "result"));
+        let mut log = File::open(self.path(id, "log"))?;
+        let start = log.metadata()?.len().saturating_sub(LOG_LEN_MAX);
+        log.seek(SeekFrom::Start(start))?;
+        log.take(LOG_LEN_MAX).read_to_end(&mut bytes)?;
+        output.stdout = String::from_utf8_lossy(&bytes).into_owned();
+        Ok(output)
+    }
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}

@@ -1,0 +1,172 @@
+//! Commands that a daemon runs for a client: the client's requests, the worker's part, and that of the command itself.
+
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use replicator::admin::{
+    BackgroundRequest, Call, Command, CommandOutput, ErrorId, ErrorReport, Operation,
+    OperationRequest, OperationState, Reply, Response, TASK_RESULT_VARIABLE, TaskResult, Verb,
+    exit,
+};
+use serde_json::json;
+use twinblk::host::files;
+
+use super::delegation::Delegation;
+use crate::client::{self, orders::unexpected};
+use crate::context::clock::unix_millis;
+use crate::context::{Context, Failure, Output};
+
+/// More than the daemon gives a query.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(130);
+
+/// `tasks --start`. The output of a command that only reads is printed at once.
+pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> {
+    let mut words = words.to_vec();
+    if context.yes && !words.iter().any(|it| it == "-y" || it == "--yes") {
+        words.insert(0, "--yes".to_owned());
+    }
+    let delegation = Delegation::parse(&words).map_err(ErrorReport::from)?;
+    let node = context.node.as_deref();
+    if context.dry_run || delegation.only_reads {
+        if !delegation.only_reads {
+            words.insert(0, "--dry-run".to_owned());
+        }
+        let json = context.output == Output::Json;
+        let output = output(context, node, BackgroundRequest::Query { words, json })?;
+        io::stderr().write_all(output.stderr.as_bytes()).ok();
+        context.put(&output.stdout)?;
+        return Ok(output.result.map_or(exit::FAILED, |it| it.exit));
+    }
+    let wanted = BackgroundRequest::Start(Box::new(delegation.record));
+    let started = request(context, node, wanted)?.pop();
+    let Operation { id, node, .. } = started.ok_or_else(unexpected)?;
+    match context.output {
+        Output::Json => context.put_json(&json!({ "task": id, "node": node }), true)?,
+        Output::Plain => context.put(&format!("{id}\n"))?,
+    }
+    context.tell(&format!(
+        "it runs on {node}; for its output: twinadm tasks --log {id}"
+    ));
+    Ok(exit::OK)
+}
+
+/// Whether `--node` names another node than that of the daemon here.
+pub(crate) fn is_elsewhere(context: &Context) -> bool {
+    let here = Context {
+        node: None,
+        ..context.clone()
+    };
+    context.node.as_ref().is_some_and(|named| {
+        let answer = client::ask_within(&here, Duration::ZERO, Verb::Version);
+        matches!(answer, Ok(Response::Version(daemon)) if daemon.node != *named)
+    })
+}
+
+/// Sends a request that tasks answer.
+pub(crate) fn request(
+    context: &Context,
+    node: Option<&str>,
+    request: BackgroundRequest,
+) -> Result<Vec<Operation>, ErrorReport> {
+    let list = super::request(context, node, OperationRequest::Background(request));
+    Ok(list.map_err(|it| explain_older(it, node))?.operations)
+}
+
+/// Sends a request that the output of a command answers.
+pub(crate) fn output(
+    context: &Context,
+    node: Option<&str>,
+    request: BackgroundRequest,
+) -> Result<CommandOutput, ErrorReport> {
+    let request = OperationRequest::Background(request);
+    let call = Call::new(Command::Operation { request }, node);
+    match client::call(context, &call, context.timeout.unwrap_or(OUTPUT_TIMEOUT)) {
+        Ok(Reply::CommandOutput(output)) => Ok(output),
+        Ok(_) => Err(unexpected()),
+        Err(report) => Err(explain_older(report, node)),
+    }
+}
+
+fn explain_older(report: ErrorReport, node: Option<&str>) -> ErrorReport {
+    if report.id != ErrorId::BadRequest.code() {
+        return report;
+    }
+    let host = node.unwrap_or("this host");
+    let what = format!("the daemon of {host} does not run the command");
+    ErrorReport::new(ErrorId::BadRequest, what, "a daemon has an older version")
+        .next(format!("upgrade, or run the command directly on {host}"))
+}
+
+/// Adds background tasks to operations. A task and the operation that it has begun are one entry.
+pub(crate) fn merge(operations: &mut Vec<Operation>, tasks: Vec<Operation>) {
+    use OperationState::{Done, Failed};
+    for task in tasks {
+        match operations.iter_mut().find(|it| it.id == task.id) {
+            // The command may go on, or fail, after its operation.
+            Some(it) if matches!(it.state, Done | Failed) => {
+                it.ended_unix_millis = task.ended_unix_millis;
+                (it.state, it.error) = (task.state, task.error);
+            }
+            Some(_) => {}
+            None => operations.push(task),
+        }
+    }
+}
+
+/// In the worker: becomes the command. Returns only why that has not happened.
+pub(crate) fn exec(
+    context: &Context,
+    words: &[String],
+    is_query: bool,
+    is_from_arbitrator: bool,
+) -> ErrorReport {
+    let permitted = Delegation::parse(words).and_then(|it| it.permit(is_query, is_from_arbitrator));
+    if let Err(refusal) = permitted {
+        return refusal.into();
+    }
+    let error = own_command(context).map_or_else(
+        |error| error,
+        |mut it| it.args(words).stdin(Stdio::null()).exec(),
+    );
+    let what = "the command is not started";
+    ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
+}
+
+/// This program, with the directories and the form of output of `context`.
+pub(crate) fn own_command(context: &Context) -> io::Result<std::process::Command> {
+    let mut command = std::process::Command::new(std::env::current_exe()?);
+    for (flag, path) in [
+        ("--config", &context.config_dir),
+        ("--run-dir", &context.run_dir),
+    ] {
+        command.arg(flag).arg(std::path::absolute(path)?);
+    }
+    command.args((context.output == Output::Json).then_some("--output=json"));
+    Ok(command)
+}
+
+/// `None` unless this process is a background task. Its children inherit the variable, but do not lead its group.
+fn result_path() -> Option<PathBuf> {
+    let path = std::env::var_os(TASK_RESULT_VARIABLE)?;
+    (nix::unistd::getpgrp() == nix::unistd::getpid()).then(|| path.into())
+}
+
+/// The id of this background task, for the first operation that it begins.
+pub(super) fn take_id() -> Option<String> {
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+    let path = result_path().filter(|_| !IS_TAKEN.swap(true, Ordering::SeqCst))?;
+    Some(path.file_stem()?.to_str()?.to_owned())
+}
+
+/// Records how this process ends, if it is a background task.
+pub(crate) fn note_result(exit: u8, error: Option<ErrorReport>) {
+    let Some(path) = result_path() else { return };
+    let mut result = TaskResult::default();
+    (result.unix_millis, result.exit, result.error) = (unix_millis(), exit, error);
+    // Without the file, the task counts as killed.
+    files::replace_private(&path, json!(result).to_string()).ok();
+}
