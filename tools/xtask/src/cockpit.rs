@@ -82,13 +82,27 @@ pub(crate) fn check() -> Outcome {
 
 /// Drives the page in Chromium, against a cluster of the debug programs that are built already.
 pub(crate) fn browser_tests() -> Outcome {
+    drive("console")
+}
+
+/// Like [`browser_tests`], with a libvirt on each host, and a guest.
+pub(crate) fn guest_tests() -> Outcome {
+    let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "mkfs.xfs"];
+    match programs.into_iter().find(|it| !run::has_program(it)) {
+        Some(missing) => Ok(skip(missing)),
+        None => drive("guest"),
+    }
+}
+
+fn drive(scenario: &str) -> Outcome {
     if let Some(missing) = missing_for_browser() {
         return Ok(skip(&missing));
     }
     let screenshots = run::target_dir().join("reports/console");
     // One of an earlier failure would mislead.
     fs::remove_dir_all(&screenshots).ok();
-    let mut tests = npm(&["run", "test:browser"]);
+    let file = format!("test/browser/{scenario}.test.ts");
+    let mut tests = npm(&["run", "test:browser", "--", &file]);
     tests.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
     tests.env("TWINBLK_TEST_COCKPIT_WS", server_dir());
     tests.env("TWINBLK_TEST_SCREENSHOTS", screenshots);

@@ -227,7 +227,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "console",
-        synopsis: "",
+        synopsis: "[--guest]",
         summary: "lint and test the Cockpit page, as root also in a browser; screenshots go to target/reports/console",
         run: plan::console,
     },

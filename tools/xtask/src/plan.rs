@@ -328,9 +328,13 @@ pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {
     run::passes(command.args(arguments))
 }
 
-pub(crate) fn console(_arguments: &[String]) -> Outcome {
+pub(crate) fn console(arguments: &[String]) -> Outcome {
+    let tests = match arguments.iter().any(|it| it == "--guest") {
+        true => cockpit::guest_tests,
+        false => cockpit::browser_tests,
+    };
     let mut programs = run::cargo("build --locked -p twinblk -p twinblk-tools --bins");
-    Ok(cockpit::check()? && run::passes(&mut programs)? && cockpit::browser_tests()?)
+    Ok(cockpit::check()? && run::passes(&mut programs)? && tests()?)
 }
 
 pub(crate) fn packages(_arguments: &[String]) -> Outcome {

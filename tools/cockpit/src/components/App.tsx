@@ -4,12 +4,15 @@ import { useEffect, useReducer, useRef, useState } from "preact/hooks";
 
 import { Monitor } from "../host/monitor";
 import { watchPrivileges } from "../host/privileges";
-import { run } from "../host/twinadm";
+import { query, run } from "../host/twinadm";
+import { inBackground, type Invocation } from "../model/commands";
 import { reduceJobs } from "../model/jobs";
 import { reduce } from "../model/state";
-import { Jobs } from "./Jobs";
-import { Overview } from "./Overview";
+import { Console } from "./Console";
 import { Loading, Unavailable } from "./Unavailable";
+
+/** A daemon of an older version runs nothing in the background. */
+const UNKNOWN_REQUEST = "E1004";
 
 export function App() {
   const [state, dispatch] = useReducer(reduce, { kind: "loading" });
@@ -26,9 +29,17 @@ export function App() {
     return () => started.stop();
   }, [isAdmin]);
 
-  async function start(args: string[]) {
+  async function start({ args, host, isPortable }: Invocation) {
     const id = ++lastJob.current;
     dispatchJob({ kind: "start", id, args });
+    if (host !== null) {
+      const { data, failure } = await query<{ task: string }>(inBackground(host, args));
+      // An upgrade begins with a drain, so that must work with the older daemon.
+      if (!isPortable || failure?.error.id !== UNKNOWN_REQUEST) {
+        dispatchJob(data ? { kind: "task", id, task: data.task } : { kind: "end", id, failure });
+        return;
+      }
+    }
     const failure = await run(args, (lines) => dispatchJob({ kind: "output", id, lines }));
     dispatchJob({ kind: "end", id, failure });
     monitor.current?.refresh();
@@ -39,14 +50,15 @@ export function App() {
       {state.kind === "loading" && <Loading />}
       {state.kind === "failed" && <Unavailable failure={state.failure} />}
       {state.kind === "live" && (
-        <Overview
+        <Console
           reports={state.reports}
           samples={state.traffic.samples}
           isAdmin={isAdmin === true}
-          onRun={(args) => void start(args)}
+          jobs={jobs}
+          onRun={(invocation) => void start(invocation)}
+          onJob={dispatchJob}
         />
       )}
-      <Jobs jobs={jobs} onDismiss={(id) => dispatchJob({ kind: "dismiss", id })} />
     </main>
   );
 }

@@ -1,22 +1,29 @@
-import { createContext } from "preact";
-import { useContext } from "preact/hooks";
-
-import type { Command } from "../model/commands";
+import { type Command, needsHost } from "../model/commands";
 import { Button } from "./patternfly";
+import { useSession } from "./session";
 import { wordingOf } from "./wording";
 
-/** Asks the user to confirm a command; `null` without administrative access. */
-export const RequestCommand = createContext<((command: Command) => void) | null>(null);
+interface Props {
+  commands: Command[];
+  variant?: "primary" | "secondary";
+}
 
-export function CommandButtons({ commands }: { commands: Command[] }) {
-  const request = useContext(RequestCommand);
+export function CommandButtons({ commands, variant = "secondary" }: Props) {
+  const { cluster, isAdmin, request } = useSession();
   return (
     <span class="buttons">
       {commands.map((command) => {
         const { button, title } = wordingOf(command);
-        const onClick = request ? () => request(command) : undefined;
+        const isMisplaced = cluster.arbitrator?.isLocal && needsHost(command);
         return (
-          <Button key={command.kind} variant="secondary" isSmall label={title} onClick={onClick}>
+          <Button
+            key={command.kind}
+            variant={variant}
+            isSmall
+            label={title}
+            tooltip={isMisplaced ? "Use the console of either host for this" : undefined}
+            onClick={isAdmin && !isMisplaced ? () => request(command) : undefined}
+          >
             {button}
           </Button>
         );

@@ -22,7 +22,7 @@ export function Header({ cluster }: { cluster: Cluster }) {
         </Label>
       ))}
       {cluster.unreported.length > 0 && <Label>No status from {names(cluster.unreported)}</Label>}
-      <span class="quorum subtle">
+      <span class="aside subtle">
         {held && "Quorum: "}
         {cluster.local} sees {seen} of {count(voters, "voter")}
       </span>
@@ -30,7 +30,7 @@ export function Header({ cluster }: { cluster: Cluster }) {
   );
 }
 
-function HealthLabel({ cluster }: { cluster: Cluster }) {
+export function HealthLabel({ cluster }: { cluster: Cluster }) {
   const health = healthOf(cluster);
   switch (health.kind) {
     case "healthy":

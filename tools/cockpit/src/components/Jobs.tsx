@@ -1,28 +1,43 @@
-// The output of commands, in a corner, so that their effect can be watched.
+// The commands that this page has started, in a corner, so that their effect can be watched.
+
+import { useEffect } from "preact/hooks";
 
 import { commandLine } from "../model/commands";
-import type { Job } from "../model/jobs";
+import { failureOfTask, type Job, type JobInput } from "../model/jobs";
 import { ErrorText, Prose } from "./ErrorText";
 import { Glyph } from "./Icon";
 import { Alert, Button } from "./patternfly";
+import { useSession } from "./session";
+import { Log, TaskProgress, useLog } from "./Tasks";
 
 const TONES = { running: "info", done: "success", failed: "danger" } as const;
 
-export function Jobs({ jobs, onDismiss }: { jobs: Job[]; onDismiss: (id: number) => void }) {
+export function Jobs({ jobs, onJob }: { jobs: Job[]; onJob: (input: JobInput) => void }) {
   return (
     <section class="jobs" aria-label="Commands" aria-live="polite">
       {jobs.map((job) => (
-        <JobAlert key={job.id} job={job} onDismiss={() => onDismiss(job.id)} />
+        <JobAlert key={job.id} job={job} onJob={onJob} />
       ))}
     </section>
   );
 }
 
-function JobAlert({ job, onDismiss }: { job: Job; onDismiss: () => void }) {
-  const { args, lines, outcome } = job;
+function JobAlert({ job, onJob }: { job: Job; onJob: (input: JobInput) => void }) {
+  const { id, args, lines, outcome } = job;
+  const task = useSession().tasks.find((it) => it.id === job.task);
+  const log = useLog(task?.state === "running" ? undefined : task);
+  useEffect(() => {
+    if (task && (log.data ?? log.failure))
+      onJob({ kind: "end", id, failure: failureOfTask(task, log.data) });
+  }, [task?.state, log]);
+
   const isBusy = outcome.kind === "running";
-  const dismiss = !isBusy && (
-    <Button variant="plain" label="Dismiss" onClick={onDismiss}>
+  const dismiss = (!isBusy || job.task !== undefined) && (
+    <Button
+      variant="plain"
+      label={isBusy ? "Hide" : "Dismiss"}
+      onClick={() => onJob({ kind: "dismiss", id })}
+    >
       <Glyph shape="close" />
     </Button>
   );
@@ -30,6 +45,8 @@ function JobAlert({ job, onDismiss }: { job: Job; onDismiss: () => void }) {
   const isExplained = lines.some((it) => it.kind === "error");
   return (
     <Alert tone={TONES[outcome.kind]} title={title} isBusy={isBusy} action={dismiss}>
+      {task?.state === "running" && <TaskProgress task={task} />}
+      {log.data && !log.data.result?.error && <Log text={log.data.text} />}
       {lines.map((line, index) =>
         line.kind === "message" ? (
           <p key={index}>

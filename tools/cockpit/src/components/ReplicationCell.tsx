@@ -35,7 +35,7 @@ export function ReplicationCell({ resource: { replication } }: { resource: Resou
   }
 }
 
-function Transfer({ title, progress }: { title: string; progress: ProgressStatus }) {
+export function Transfer({ title, progress }: { title: string; progress: ProgressStatus }) {
   const { done_bytes, total_bytes, rate_bytes_per_second, eta_seconds, held } = progress;
   // The rate is a mean over 30 s, so it outlasts a pause. The ETA does not.
   const moves = rate_bytes_per_second !== null && eta_seconds !== null;

@@ -1,15 +1,13 @@
-import { useState } from "preact/hooks";
-
-import { resourceCommands } from "../model/commands";
+import { hrefOf } from "../host/location";
+import { powerCommands, resourceCommands } from "../model/commands";
 import { bytes, count } from "../model/format";
 import type { Replica, Resource } from "../model/resources";
 import type { DiskState } from "../model/status";
-import type { Sample } from "../model/traffic";
 import { CommandButtons } from "./CommandButtons";
-import { Glyph, StateText, type Tone } from "./Icon";
-import { Button, Label } from "./patternfly";
+import { StateText, type Tone } from "./Icon";
+import { Label } from "./patternfly";
 import { ReplicationCell } from "./ReplicationCell";
-import { ResourceDetails } from "./ResourceDetails";
+import { guestState } from "./wording";
 
 const DISK_TONES: Record<DiskState, Tone> = {
   UpToDate: "success",
@@ -26,27 +24,18 @@ const DISK_TONES: Record<DiskState, Tone> = {
 interface Props {
   resource: Resource;
   hosts: string[];
-  samples: Sample[];
 }
 
-export function ResourceRow({ resource, hosts, samples }: Props) {
-  const [isExpanded, setExpanded] = useState(false);
+export function ResourceRow({ resource, hosts }: Props) {
   const { name, sizeBytes, replicas } = resource;
   return (
     <tbody aria-label={name}>
       <tr>
         <th scope="row">
-          <Button
-            variant="plain"
-            isSmall
-            label={`Details of ${name}`}
-            isExpanded={isExpanded}
-            onClick={() => setExpanded(!isExpanded)}
-          >
-            <Glyph shape={isExpanded ? "expanded" : "collapsed"} />
-          </Button>
           <span class="lines">
-            <b>{name}</b>
+            <a href={hrefOf("resource", name)}>
+              <b>{name}</b>
+            </a>
             {sizeBytes !== null && <span class="subtle">{bytes(sizeBytes)}</span>}
           </span>
         </th>
@@ -54,7 +43,7 @@ export function ResourceRow({ resource, hosts, samples }: Props) {
           <Consumer resource={resource} />
         </td>
         {hosts.map((host) => (
-          <td key={host} data-host={host}>
+          <td key={host} data-label={host}>
             <ReplicaCell replica={replicas.find((it) => it.node === host)} />
           </td>
         ))}
@@ -62,27 +51,22 @@ export function ResourceRow({ resource, hosts, samples }: Props) {
           <ReplicationCell resource={resource} />
         </td>
         <td class="commands">
-          <CommandButtons commands={resourceCommands(resource)} />
+          <CommandButtons
+            commands={[...powerCommands(resource).slice(0, 1), ...resourceCommands(resource)]}
+          />
         </td>
       </tr>
-      {isExpanded && (
-        <tr>
-          <td class="details" colSpan={hosts.length + 4}>
-            <ResourceDetails resource={resource} samples={samples} />
-          </td>
-        </tr>
-      )}
     </tbody>
   );
 }
 
-function Consumer({ resource }: { resource: Resource }) {
+export function Consumer({ resource }: { resource: Resource }) {
   const { guest, clients, primary, suspended, demoted, replication } = resource;
   const isStopped = demoted || replication.kind === "down";
   return (
     <span class="lines">
       {guest && <span>{guest.domain}</span>}
-      {guest && <span class="subtle">{guest.state.replaceAll("-", " ")}</span>}
+      {guest && <span class="subtle">{guestState(resource)}</span>}
       {!guest && clients > 0 && <span>{count(clients, "NBD client")}</span>}
       {!guest && clients === 0 && primary !== null && <span class="subtle">No client</span>}
       {suspended !== null && <StateText tone="danger">I/O held ({suspended})</StateText>}
@@ -95,7 +79,7 @@ function Consumer({ resource }: { resource: Resource }) {
   );
 }
 
-function ReplicaCell({ replica }: { replica: Replica | undefined }) {
+export function ReplicaCell({ replica }: { replica: Replica | undefined }) {
   const { role = "Unknown", disk = "DUnknown" } = replica ?? {};
   return (
     <span class="lines">

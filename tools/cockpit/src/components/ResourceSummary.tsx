@@ -1,55 +1,95 @@
+import { type ComponentChildren, Fragment } from "preact";
+
+import { resourceCommands } from "../model/commands";
 import { bytes } from "../model/format";
 import type { Replica, Resource } from "../model/resources";
-import type { LastVerify } from "../model/status";
+import type { LastVerify, VolumeStatus } from "../model/status";
 import type { Sample } from "../model/traffic";
 import { Charts } from "./Charts";
+import { CommandButtons } from "./CommandButtons";
 import { StateText } from "./Icon";
+import { Card } from "./patternfly";
+import { ReplicationCell } from "./ReplicationCell";
+import { Consumer, ReplicaCell } from "./ResourceRow";
+import { Table } from "./Table";
+import { dateTime } from "./wording";
 
-export function ResourceDetails({ resource, samples }: { resource: Resource; samples: Sample[] }) {
-  const { name, protocol, prefer, guest, remark, lastVerify, replicas } = resource;
-  const facts = Object.entries({
-    Protocol: protocol,
-    "Preferred host": prefer,
-    "Last verify": lastVerify && verifyResult(lastVerify),
-    [guest?.service ? "Service" : "Guest"]: guest?.why,
-    Note: remark,
-  });
+type Fact = [term: string, value: ComponentChildren];
+
+export function ResourceSummary({ resource, samples }: { resource: Resource; samples: Sample[] }) {
+  const { name, protocol, prefer, guest, remark, lastVerify } = resource;
+  const replicas = [...resource.replicas].sort((a, b) => a.node.localeCompare(b.node));
+  const facts: Fact[] = [
+    ["State", <ReplicationCell resource={resource} />],
+    ...replicas.map((it): Fact => [it.node, <ReplicaCell replica={it} />]),
+    ["Used by", <Consumer resource={resource} />],
+    [guest?.service ? "Service" : "Guest", guest?.why],
+    ["Protocol", protocol],
+    ["Preferred host", prefer],
+    ["Last verify", lastVerify && verifyResult(lastVerify)],
+    ["Note", remark],
+  ];
   return (
-    <div class="columns">
-      <dl>
-        {[...replicas]
-          .sort((a, b) => a.node.localeCompare(b.node))
-          .map((replica) => (
-            <Disks key={replica.node} replica={replica} />
-          ))}
-        {facts
-          .filter(([, value]) => value)
-          .map(([term, value]) => (
-            <div key={term}>
-              <dt>{term}</dt>
-              <dd>{value}</dd>
-            </div>
-          ))}
-      </dl>
-      <Charts samples={samples} loadOf={(sample) => sample.resources.get(name)} />
-    </div>
+    <>
+      <div class="columns">
+        <Card
+          title="Replication"
+          actions={<CommandButtons commands={resourceCommands(resource)} />}
+        >
+          <dl class="facts">
+            {facts
+              .filter(([, value]) => value)
+              .map(([term, value]) => (
+                <Fragment key={term}>
+                  <dt>{term}</dt>
+                  <dd>{value}</dd>
+                </Fragment>
+              ))}
+          </dl>
+        </Card>
+        <Card title="Activity">
+          <Charts samples={samples} loadOf={(sample) => sample.resources.get(name)} />
+        </Card>
+      </div>
+      <Disks resource={resource} replicas={replicas} />
+    </>
   );
 }
 
-function Disks({ replica: { node, volumes } }: { replica: Replica }) {
+function Disks({ resource, replicas }: { resource: Resource; replicas: Replica[] }) {
+  const { name, primary, guest } = resource;
+  const target = primary !== null && { resource: name, on: primary };
+  const domain = guest && !guest.service ? guest.domain : null;
+  const rows = (resource.replicas[0]?.volumes ?? []).map(({ volume, size_bytes: sizeBytes }) => ({
+    key: String(volume),
+    cells: [
+      <b>{volume}</b>,
+      sizeBytes === null ? "unknown" : bytes(sizeBytes),
+      ...replicas.map(({ volumes }) => <Disk disk={volumes.find((it) => it.volume === volume)} />),
+    ],
+    commands: target && sizeBytes !== null && (
+      <CommandButtons commands={[{ kind: "grow", ...target, volume, sizeBytes }]} />
+    ),
+  }));
   return (
-    <div>
-      <dt>Disks on {node}</dt>
-      <dd class="lines">
-        {volumes.length === 0 && "unknown"}
-        {volumes.map(({ volume, disk_path, disk_error }) => (
-          <span key={volume} class="lines">
-            <code>{disk_path ?? "none"}</code>
-            {disk_error !== null && <StateText tone="danger">{disk_error}</StateText>}
-          </span>
-        ))}
-      </dd>
-    </div>
+    <Card
+      title="Disks"
+      actions={
+        target && <CommandButtons commands={[{ kind: "add-disk", ...target, guest: domain }]} />
+      }
+    >
+      <Table head={["Disk", "Size", ...replicas.map((it) => it.node)]} rows={rows} />
+    </Card>
+  );
+}
+
+function Disk({ disk }: { disk: VolumeStatus | undefined }) {
+  if (!disk) return <span class="subtle">unknown</span>;
+  return (
+    <span class="lines">
+      <code>{disk.disk_path ?? "none"}</code>
+      {disk.disk_error !== null && <StateText tone="danger">{disk.disk_error}</StateText>}
+    </span>
   );
 }
 
@@ -62,5 +102,5 @@ function verifyResult(verify: LastVerify): string {
     repaired_bytes > 0 && `${bytes(repaired_bytes)} repaired`,
   ].filter(Boolean);
   const result = findings.join(", ") || "no differences";
-  return ended === null ? result : `${new Date(ended).toLocaleString()}: ${result}`;
+  return ended === null ? result : `${dateTime(ended)}: ${result}`;
 }

@@ -1,14 +1,13 @@
 import { useState } from "preact/hooks";
 
 import type { Cluster } from "../model/cluster";
-import type { Sample } from "../model/traffic";
 import { Card, EmptyState } from "./patternfly";
 import { ResourceRow } from "./ResourceRow";
 
 /** A shorter list needs no filter. */
 const FILTER_FROM = 8;
 
-export function Resources({ cluster, samples }: { cluster: Cluster; samples: Sample[] }) {
+export function Resources({ cluster }: { cluster: Cluster }) {
   const [filter, setFilter] = useState("");
   const wanted = filter.trim().toLowerCase();
   const shown = cluster.resources.filter(({ name, guest }) =>
@@ -31,7 +30,7 @@ export function Resources({ cluster, samples }: { cluster: Cluster; samples: Sam
       {shown.length === 0 ? (
         <NoResources cluster={cluster} />
       ) : (
-        <table class="resources">
+        <table class="table">
           <thead>
             <tr>
               {["Resource", "Guest or service", ...hosts, "Replication"].map((title) => (
@@ -43,7 +42,7 @@ export function Resources({ cluster, samples }: { cluster: Cluster; samples: Sam
             </tr>
           </thead>
           {shown.map((resource) => (
-            <ResourceRow key={resource.name} resource={resource} hosts={hosts} samples={samples} />
+            <ResourceRow key={resource.name} resource={resource} hosts={hosts} />
           ))}
         </table>
       )}
@@ -62,7 +61,7 @@ function NoResources({ cluster }: { cluster: Cluster }) {
   }
   return (
     <EmptyState title="No resources yet">
-      Create one on either host: <code>twinadm create vm-web --size 40GiB</code>
+      Protect a guest, or create one on either host: <code>twinadm create vm-web --size 40GiB</code>
     </EmptyState>
   );
 }

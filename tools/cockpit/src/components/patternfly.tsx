@@ -1,6 +1,7 @@
 // PatternFly's markup for the components that the page uses.
 
 import type { ComponentChildren } from "preact";
+import { useId } from "preact/hooks";
 
 import { Icon, type Tone } from "./Icon";
 
@@ -9,20 +10,30 @@ interface Parent {
 }
 
 interface ButtonProps extends Parent {
-  variant: "primary" | "secondary" | "link" | "plain";
+  variant: "primary" | "secondary" | "danger" | "link" | "plain";
   isSmall?: boolean;
   label?: string;
+  tooltip?: string;
   isExpanded?: boolean;
   /** Without it the button is disabled. */
   onClick: (() => void) | undefined;
 }
 
-export function Button({ variant, isSmall, label, isExpanded, onClick, children }: ButtonProps) {
+export function Button({
+  variant,
+  isSmall,
+  label,
+  tooltip,
+  isExpanded,
+  onClick,
+  children,
+}: ButtonProps) {
   return (
     <button
       type="button"
       class={`pf-v6-c-button pf-m-${variant} ${isSmall ? "pf-m-small" : ""}`}
       aria-label={label}
+      title={tooltip}
       aria-expanded={isExpanded}
       disabled={!onClick}
       onClick={onClick}
@@ -124,6 +135,71 @@ export function Progress({ title, percent, children }: ProgressProps) {
         <div class="pf-v6-c-progress__indicator" style={{ width: `${percent}%` }} />
       </div>
       <div class="pf-v6-c-progress__helper-text subtle">{children}</div>
+    </div>
+  );
+}
+
+interface Tab {
+  title: string;
+  href: string;
+  isCurrent: boolean;
+  count?: number;
+}
+
+export function Tabs({ tabs, children }: Parent & { tabs: Tab[] }) {
+  return (
+    <nav class="tabs">
+      {tabs.map(({ title, href, isCurrent, count = 0 }) => (
+        <a key={title} href={href} aria-current={isCurrent ? "page" : undefined}>
+          {title} {count > 0 && <span class="pf-v6-c-badge pf-m-unread">{count}</span>}
+        </a>
+      ))}
+      {children}
+    </nav>
+  );
+}
+
+interface TextFieldProps {
+  label: string;
+  hint?: string;
+  value: string;
+  isWrong?: boolean;
+  autoFocus?: boolean;
+  onInput: (text: string) => void;
+  onEnter?: () => void;
+}
+
+export function TextField(props: TextFieldProps) {
+  const { label, hint, value, isWrong, autoFocus, onInput, onEnter } = props;
+  const id = useId();
+  const onKeyDown = (event: KeyboardEvent) => {
+    if (event.key !== "Enter" || event.isComposing) return;
+    // The key would also press the button that gets the focus back.
+    event.preventDefault();
+    onEnter?.();
+  };
+  return (
+    <div class="field">
+      <label for={id}>{label}</label>
+      <span class={`pf-v6-c-form-control ${isWrong ? "pf-m-error" : ""}`}>
+        <input
+          id={id}
+          type="text"
+          autoComplete="off"
+          spellcheck={false}
+          autoFocus={autoFocus}
+          aria-invalid={isWrong}
+          aria-describedby={hint && `${id}-hint`}
+          value={value}
+          onInput={(event) => onInput(event.currentTarget.value)}
+          onKeyDown={onKeyDown}
+        />
+      </span>
+      {hint && (
+        <span id={`${id}-hint`} class="subtle">
+          {hint}
+        </span>
+      )}
     </div>
   );
 }

@@ -25,11 +25,17 @@ declare namespace cockpit {
     wait(handler: () => void): void;
   }
 
+  type EventType = "visibilitychange" | "locationchanged";
+
   const hidden: boolean;
+  const location: { path: string[] };
+  /** The installed pages, from manifests.js. */
+  const manifests: Record<string, object> | undefined;
 
   function spawn(args: string[], options: SpawnOptions): Process;
-  function addEventListener(type: "visibilitychange", handler: () => void): void;
-  function removeEventListener(type: "visibilitychange", handler: () => void): void;
+  function addEventListener(type: EventType, handler: () => void): void;
+  function removeEventListener(type: EventType, handler: () => void): void;
+  function jump(path: string): void;
   function user(): PromiseLike<{ id: number }>;
   function dbus(
     name: null,

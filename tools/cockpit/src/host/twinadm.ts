@@ -6,9 +6,19 @@ import {
   type Failure,
   failureOf,
   type Line,
+  parseDocument,
   parseLines,
   parseStatus,
 } from "../model/output";
+
+/** A dry run has found something to do. */
+const EXIT_PENDING = 14;
+
+/** A command may print part of its data, and fail for the rest. */
+export interface Reply<T> {
+  data: T | null;
+  failure: Failure | null;
+}
 
 function spawn(args: string[], err: cockpit.SpawnOptions["err"]): cockpit.Process {
   return cockpit.spawn(["twinadm", "-o", "json", ...args], { err, superuser: "try" });
@@ -27,6 +37,23 @@ export async function fetchStatus(node?: string): Promise<Answer> {
     const lines = parseLines((error as cockpit.ProcessError).message);
     return { ok: false, failure: failureOf(exitOf(error), lines) };
   }
+}
+
+/** Runs a command that prints one document. */
+export async function query<T>(args: string[]): Promise<Reply<T>> {
+  let output = "";
+  let failure: Failure | null = null;
+  try {
+    await spawn(args, "message").stream((chunk) => {
+      output += chunk;
+    });
+  } catch (error) {
+    const exit = exitOf(error);
+    if (exit.code !== EXIT_PENDING)
+      failure = failureOf(exit, parseLines((error as cockpit.ProcessError).message));
+  }
+  const data = parseDocument(output) as T | null;
+  return { data, failure: failure ?? (data ? null : failureOf({ code: 0, problem: null }, [])) };
 }
 
 /** Runs a command, and passes on its output as it comes. The result is `null` on success. */

@@ -60,3 +60,11 @@ export function healthOf(cluster: Cluster): Health {
     cluster.hosts.every((it) => it.state === "online" || it.state === "standby");
   return { kind: isKnown ? "healthy" : "unknown" };
 }
+
+/** The hosts that take requests; the local one first. */
+export function answeringHosts({ hosts }: Cluster): string[] {
+  return hosts
+    .filter((it) => it.state === "online" || it.state === "standby")
+    .sort((a, b) => Number(b.isLocal) - Number(a.isLocal))
+    .map((it) => it.name);
+}

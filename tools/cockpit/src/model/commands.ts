@@ -1,13 +1,99 @@
 // The commands that the page offers, and their arguments. The daemon decides whether one is safe.
 
+import { type Backup, type BackupTable, optionsOf } from "./backups";
+import { answeringHosts, type Cluster } from "./cluster";
+import { parseSize } from "./format";
+import { poolsOf, type Values } from "./forms";
 import type { Resource } from "./resources";
+import type { GuestStatus } from "./status";
+import type { Task } from "./tasks";
 import type { ClusterNode } from "./topology";
+
+/** Work on the disks of a resource, which runs on the host `on`. */
+type StorageCommand = { resource: string; on: string } & (
+  | { kind: "grow"; volume: number; sizeBytes: number }
+  | { kind: "add-disk"; guest: string | null }
+  | { kind: "snapshot" }
+  | { kind: "remove-snapshot"; name: string }
+  | { kind: "rollback"; name: string; time: number }
+  | { kind: "backup"; directory: string; table: BackupTable }
+  | { kind: "schedule"; table: BackupTable }
+  | { kind: "verify-backups"; directory: string }
+  | { kind: "restore"; directory: string; backup: Backup }
+);
 
 export type Command =
   | { kind: "move"; resource: string; to: string; guest: string | null; service?: true }
   | { kind: "verify" | "stop-verify"; resource: string; on: string }
   | { kind: "pause-sync" | "resume-sync"; resource: string; on: string }
-  | { kind: "drain" | "resume-node"; node: string };
+  | { kind: "drain" | "resume-node"; node: string }
+  | { kind: "start-cluster" }
+  | { kind: "maintenance"; isOn: boolean }
+  | { kind: "start" | "stop" | "restart" | "kill"; resource: string; guest: string }
+  | { kind: "protect"; domain: string; on: string }
+  | { kind: "resume-task" | "abandon-task" | "cancel-task"; task: Task; on: string }
+  | StorageCommand;
+
+export interface Invocation {
+  args: string[];
+  /** The host whose daemon runs it in the background; `null` for a command that ends at once. */
+  host: string | null;
+  /** Whether it would work on any node. */
+  isPortable: boolean;
+}
+
+const INSTANT: Command["kind"][] = [
+  "verify",
+  "stop-verify",
+  "pause-sync",
+  "resume-sync",
+  "resume-node",
+  "maintenance",
+  "abandon-task",
+  "cancel-task",
+];
+
+/** The problem that stands for `twinadm cluster stop`. */
+const CLUSTER_STOPPED = "W0328";
+
+function isOn(guest: GuestStatus): boolean {
+  return guest.state === "running" || Boolean(guest.pid);
+}
+
+/** The guest that must be stopped before the command may overwrite its disks. */
+export function blockingGuest(command: Command, cluster: Cluster): string | null {
+  if (command.kind !== "restore" && command.kind !== "rollback") return null;
+  const guest = cluster.resources.find((it) => it.name === command.resource)?.guest;
+  return guest && !guest.service && isOn(guest) ? guest.domain : null;
+}
+
+export function clusterCommands(cluster: Cluster): Command[] {
+  if (!cluster.hasHostReport) return [];
+  if (cluster.problems.some((it) => it.id === CLUSTER_STOPPED)) return [{ kind: "start-cluster" }];
+  return [{ kind: "maintenance", isOn: !cluster.modes.includes("maintenance") }];
+}
+
+/** The usual command comes first. */
+export function powerCommands({ name, guest, primary }: Resource): Command[] {
+  if (!guest || primary === null || guest.state === "unknown") return [];
+  const kinds = isOn(guest) ? (["stop", "restart", "kill"] as const) : (["start"] as const);
+  return kinds.map((kind) => ({ kind, resource: name, guest: guest.domain }));
+}
+
+export function taskCommands(task: Task, cluster: Cluster): Command[] {
+  const hosts = answeringHosts(cluster);
+  const [asked] = hosts;
+  if (asked === undefined) return [];
+  if (task.state === "running" && task.isBackground)
+    return [{ kind: "cancel-task", task, on: asked }];
+  if (task.state !== "interrupted" || task.command.length === 0) return [];
+  // Only the Primary can write, and it may have changed since.
+  const primary = cluster.resources.find((it) => it.name === task.resource)?.primary;
+  const on = ["restore", "rollback"].includes(task.kind) ? primary : task.node;
+  const commands: Command[] = on && hosts.includes(on) ? [{ kind: "resume-task", task, on }] : [];
+  const needsRecovery = task.incomplete.length > 0 || task.undo.length > 0;
+  return needsRecovery ? commands : [...commands, { kind: "abandon-task", task, on: asked }];
+}
 
 /** The commands that make sense for a resource in its present state. */
 export function resourceCommands(resource: Resource): Command[] {
@@ -42,9 +128,40 @@ export function hostCommands({ name, state }: ClusterNode, hosts: ClusterNode[])
   return hosts.every((it) => it.state === "online") ? [{ kind: "drain", node: name }] : [];
 }
 
+/** Whether it must run on one particular host. Hosts take such work only from each other. */
+export function needsHost(command: Command): boolean {
+  return "on" in command && !INSTANT.includes(command.kind);
+}
+
+export function invocationOf(command: Command, cluster: Cluster, values: Values): Invocation {
+  const host = "on" in command ? command.on : (answeringHosts(cluster)[0] ?? null);
+  return {
+    args: argumentsOf(command, cluster.local, values),
+    host: INSTANT.includes(command.kind) ? null : host,
+    isPortable: !needsHost(command),
+  };
+}
+
+export function inBackground(host: string, args: string[]): string[] {
+  return ["tasks", "--node", host, "--start", "--", ...args];
+}
+
+/** The arguments of the dry run that the user must see first, if any. */
+export function planOf(command: Command, values: Values): string[] | null {
+  if (command.kind !== "protect" && command.kind !== "restore" && command.kind !== "rollback")
+    return null;
+  const args = argumentsOf(command, command.on, values);
+  // `--yes` accepts the plan. Whatever else it would accept, such as decrypting a disk, must fail here.
+  if (command.kind === "protect") args.splice(args.indexOf("--yes"), 1);
+  return ["--dry-run", ...inBackground(command.on, args)];
+}
+
 /** The arguments of `twinadm` on the node `local`. */
-export function argumentsOf(command: Command, local: string): string[] {
+export function argumentsOf(command: Command, local: string, values: Values = {}): string[] {
   const on = (node: string) => (node === local ? [] : ["--node", node]);
+  const pools = poolsOf(values.pools).flatMap((it) => ["--pool", it]);
+  const mib = (parseSize(values.size ?? "") ?? 0) / 2 ** 20;
+  const size = ["--size", mib % 1024 === 0 ? `${mib / 1024}GiB` : `${mib}MiB`];
   switch (command.kind) {
     case "move":
       return ["move", command.resource, command.to];
@@ -58,12 +175,81 @@ export function argumentsOf(command: Command, local: string): string[] {
       return ["node", "drain", command.node];
     case "resume-node":
       return ["node", "resume", command.node];
+    case "start-cluster":
+      return ["cluster", "start"];
+    case "maintenance":
+      return ["maintenance", command.isOn ? "on" : "off"];
+    case "start":
+    case "stop":
+    case "restart":
+      return [command.kind, command.resource];
+    case "kill":
+      return ["stop", command.resource, "--force"];
+    case "protect": {
+      const domain = command.domain.startsWith("-") ? ["--", command.domain] : [command.domain];
+      return ["guest", "protect", "--yes", ...pools, ...domain];
+    }
+    case "grow":
+      return ["resize", `${command.resource}/${command.volume}`, ...size, "--extend"];
+    case "add-disk":
+      return [
+        "volume",
+        "add",
+        command.resource,
+        ...size,
+        ...pools,
+        ...(command.guest === null ? [] : ["--attach"]),
+      ];
+    case "snapshot":
+      return ["snapshot", "create", command.resource, values.name ?? ""];
+    case "remove-snapshot":
+      return ["snapshot", "remove", command.resource, command.name];
+    case "rollback":
+      return [
+        "snapshot",
+        "rollback",
+        command.resource,
+        command.name,
+        `--yes-lose=${command.resource}`,
+      ];
+    case "backup":
+      return ["backup", command.resource, "--to", command.directory, ...optionsOf(command.table)];
+    case "schedule":
+      return [
+        "set",
+        ...Object.entries(values).flatMap(([key, value]) =>
+          value || key === "schedule" ? `resource.${command.resource}.backup.${key}=${value}` : [],
+        ),
+      ];
+    case "verify-backups":
+      return ["backup", "verify", command.directory];
+    case "restore": {
+      const { directory, resource, backup } = command;
+      return [
+        "restore",
+        directory,
+        "--into",
+        resource,
+        "--at",
+        String(backup.number),
+        `--yes-lose=${resource}`,
+      ];
+    }
+    case "resume-task": {
+      const { id, kind, resource } = command.task;
+      const overwrites = kind === "restore" || kind === "rollback";
+      return ["tasks", "--resume", id, ...(overwrites ? [`--yes-lose=${resource}`] : [])];
+    }
+    case "abandon-task":
+      return ["tasks", "--abandon", command.task.id, ...on(command.on)];
+    case "cancel-task":
+      return ["tasks", "--cancel", command.task.id, ...on(command.on)];
   }
 }
 
 /** The command as it would be typed. It is only shown: no shell runs it. */
 export function commandLine(args: string[]): string {
   const quote = (word: string) =>
-    /^[\w./:@%+,-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+    /^[\w./:@%+,=-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
   return ["twinadm", ...args.map(quote)].join(" ");
 }

@@ -13,6 +13,13 @@ export function bytes(count: number): string {
   return `${rounded(count / 1024 ** unit)} ${UNITS[unit] ?? ""}`;
 }
 
+/** The bytes of a size such as `1.5 GiB` or `20G`, rounded up to MiB. */
+export function parseSize(text: string): number | null {
+  const [, number, unit] = /^(\d{1,7}(?:\.\d+)?) *([MGT])(?:iB)?$/i.exec(text) ?? [];
+  if (!unit) return null;
+  return Math.ceil(Number(number) * 1024 ** "MGT".indexOf(unit.toUpperCase())) * 2 ** 20;
+}
+
 export function rate(bytesPerSecond: number): string {
   return `${bytes(Math.round(bytesPerSecond))}/s`;
 }

@@ -1,17 +1,21 @@
 // The commands that this page has started, with their output.
 
 import type { Failure, Line } from "./output";
+import type { Task, TaskLog } from "./tasks";
 
 export interface Job {
   id: number;
   args: string[];
   lines: Line[];
+  /** The id of its background task. */
+  task?: string;
   outcome: { kind: "running" | "done" } | { kind: "failed"; failure: Failure };
 }
 
 export type JobInput =
   | { kind: "start"; id: number; args: string[] }
   | { kind: "output"; id: number; lines: Line[] }
+  | { kind: "task"; id: number; task: string }
   | { kind: "end"; id: number; failure: Failure | null }
   | { kind: "dismiss"; id: number };
 
@@ -27,6 +31,8 @@ export function reduceJobs(jobs: Job[], input: JobInput): Job[] {
       ];
     case "output":
       return update((job) => ({ lines: [...job.lines, ...input.lines] }));
+    case "task":
+      return update(() => ({ task: input.task }));
     case "end": {
       const { failure } = input;
       return update(() => ({ outcome: failure ? { kind: "failed", failure } : { kind: "done" } }));
@@ -34,4 +40,11 @@ export function reduceJobs(jobs: Job[], input: JobInput): Job[] {
     case "dismiss":
       return jobs.filter((it) => it.id !== input.id);
   }
+}
+
+/** How a task that no longer runs has ended; `null` for success. */
+export function failureOfTask(task: Task, log: TaskLog | null): Failure | null {
+  if (task.state === "done") return null;
+  const what = task.error ?? `the task was ${task.state}`;
+  return { kind: "other", error: log?.result?.error ?? { id: null, what, why: "", next: [] } };
 }

@@ -37,7 +37,7 @@ export function parseLines(output: string): Line[] {
 }
 
 function parseLine(line: string): Line {
-  const { message, error } = parseObject(line);
+  const { message, error } = parseDocument(line) ?? {};
   if (isObject(error) && typeof error.what === "string") {
     const id = typeof error.id === "string" ? error.id : null;
     const why = typeof error.why === "string" ? error.why : "";
@@ -48,7 +48,7 @@ function parseLine(line: string): Line {
 }
 
 export function parseStatus(output: string): Answer {
-  const document = parseObject(output);
+  const document = parseDocument(output) ?? {};
   if (document.schema === STATUS_SCHEMA) {
     return { ok: true, status: document as unknown as Status };
   }
@@ -79,12 +79,12 @@ function describe({ code, problem }: Exit): ErrorReport {
   return { id: null, what, why: "", next: [] };
 }
 
-function parseObject(text: string): Record<string, unknown> {
+export function parseDocument(text: string): Record<string, unknown> | null {
   try {
     const value: unknown = JSON.parse(text);
-    return isObject(value) ? value : {};
+    return isObject(value) ? value : null;
   } catch {
-    return {};
+    return null;
   }
 }
 

@@ -24,6 +24,8 @@ export interface Resource {
   /** Whether an operator demoted it. */
   demoted: boolean;
   guest: GuestStatus | null;
+  /** Whether an operator has stopped its guest or service. */
+  isKeptOff: boolean;
   /** NBD clients on the nodes that answer. */
   clients: number;
   replicas: Replica[];
@@ -90,10 +92,10 @@ function bestInformedFirst({ resource: a }: Account, { resource: b }: Account): 
 }
 
 export function resourcesOf(reports: Reports): Resource[] {
-  return accountsOf(reports).map(merge);
+  return accountsOf(reports).map((accounts) => merge(accounts, reports));
 }
 
-function merge(accounts: [Account, ...Account[]]): Resource {
+function merge(accounts: [Account, ...Account[]], reports: Reports): Resource {
   const [lead] = accounts;
   const { resource } = lead;
   const peer = resource.peers[0];
@@ -102,6 +104,7 @@ function merge(accounts: [Account, ...Account[]]): Resource {
     const own = accounts.find((it) => it.node === peer.node);
     replicas.push(peerReplica(peer, own));
   }
+  const workloads = reports.find((it) => it.node === lead.node)?.workloads ?? [];
   const sizes = resource.volumes.map((it) => it.size_bytes);
   const verifies = accounts.flatMap((it) => it.resource.peers[0]?.volumes[0]?.last_verify ?? []);
   return {
@@ -113,6 +116,7 @@ function merge(accounts: [Account, ...Account[]]): Resource {
     suspended: resource.suspended,
     demoted: resource.held,
     guest: resource.guest,
+    isKeptOff: workloads.some((it) => it.resource === resource.name && it.stopped),
     clients: sum(replicas.flatMap((it) => it.volumes).map((it) => it.nbd_clients)),
     replicas,
     replication: replicationOf(resource, replicas),
@@ -162,6 +166,6 @@ function worst(disks: DiskState[]): DiskState {
   return WORST_FIRST.find((state) => disks.includes(state)) ?? "DUnknown";
 }
 
-function sum(numbers: (number | null)[]): number {
+export function sum(numbers: (number | null)[]): number {
   return numbers.reduce<number>((total, it) => total + (it ?? 0), 0);
 }

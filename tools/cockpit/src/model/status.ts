@@ -22,6 +22,8 @@ export interface Status {
   node: string;
   cluster: ClusterStatus;
   resources: ResourceStatus[];
+  operations?: { state: string }[];
+  workloads?: { resource: string; stopped: boolean }[];
 }
 
 export interface ClusterStatus {
@@ -81,6 +83,7 @@ export interface GuestStatus {
   service?: boolean;
   domain: string;
   state: string;
+  pid?: number | null;
   why: string | null;
 }
 

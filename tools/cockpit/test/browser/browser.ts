@@ -44,7 +44,7 @@ export function overflow(part: Locator): Promise<number> {
 export async function screenshot(page: Page, name: string): Promise<void> {
   const path = join(setting("TWINBLK_TEST_SCREENSHOTS"), `${name}.png`);
   // The status page may be reloading itself.
-  await eventually(() => page.screenshot({ path }));
+  await eventually(() => page.screenshot({ path, animations: "disabled" }));
 }
 
 export class ConsolePage {
@@ -67,7 +67,7 @@ export class ConsolePage {
     return this.main.locator("> header");
   }
 
-  region(name: "Problems" | "Activity" | "Resources" | "Commands"): Locator {
+  region(name: string): Locator {
     return this.main.getByRole("region", { name, exact: true });
   }
 
@@ -81,19 +81,47 @@ export class ConsolePage {
   }
 
   replica(resource: string, host: string): Locator {
-    return this.resource(resource).locator(`[data-host="${host}"]`);
+    return this.resource(resource).locator(`[data-label="${host}"]`);
   }
 
   button(name: string): Locator {
     return this.main.getByRole("button", { name, exact: true });
   }
 
+  get dialog(): Locator {
+    return this.main.getByRole("dialog");
+  }
+
+  get confirmation(): Locator {
+    return this.dialog.getByRole("button").first();
+  }
+
+  async follow(...links: string[]): Promise<void> {
+    for (const name of links) await this.main.getByRole("link", { name }).click();
+  }
+
+  /** Opens a dialog, and fills in its fields by their labels. */
+  async ask(button: string, answers: Record<string, string> = {}): Promise<void> {
+    await this.button(button).click();
+    for (const [label, text] of Object.entries(answers))
+      await this.dialog.getByLabel(label).fill(text);
+  }
+
+  /** Confirms the dialog, and checks that its command succeeds with this output. */
+  async succeed(output: RegExp): Promise<void> {
+    await this.confirmation.click();
+    await this.button("Dismiss").waitFor();
+    const alert = this.region("Commands");
+    assert.equal(await alert.locator(".pf-m-success").count(), 1, await alert.innerText());
+    await shows(alert, output);
+    await this.button("Dismiss").click();
+  }
+
   /** Presses a button, checks the command that the dialog shows, confirms it, and waits for its end. */
   async command(button: string, commandLine: string): Promise<void> {
-    await this.button(button).click();
-    const dialog = this.main.getByRole("dialog");
-    assert.equal(await dialog.locator("pre").innerText(), commandLine);
-    await dialog.getByRole("button").first().click();
+    await this.ask(button);
+    assert.equal(await this.dialog.locator("pre").innerText(), commandLine);
+    await this.confirmation.click();
     const output = this.region("Commands").locator("> *", { hasText: commandLine });
     await output.getByRole("button", { name: "Dismiss" }).waitFor();
   }

@@ -8,6 +8,7 @@ import { join } from "node:path";
 
 import { resourcesOf } from "../../src/model/resources";
 import type { Status } from "../../src/model/status";
+import { libvirtUri } from "./libvirt";
 import { DIR, eventually, run, setting, start, write } from "./sandbox";
 
 export type NodeName = "kvm-a" | "kvm-b" | "arb";
@@ -22,8 +23,10 @@ const CONFIG = `config-version = 1
 [cluster]
 name = "lab"
 [node.kvm-a]
+libvirt = "${libvirtUri("kvm-a")}"
 address = ["127.0.0.1:7790"]
 [node.kvm-b]
+libvirt = "${libvirtUri("kvm-b")}"
 address = ["127.0.0.1:7791"]
 [node.arb]
 role = "arbitrator"

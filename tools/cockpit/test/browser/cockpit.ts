@@ -4,7 +4,7 @@ import type { ChildProcess } from "node:child_process";
 import { cpSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 
-import { type NodeName, program, runDir } from "./cluster";
+import { CONFIG_DIR, type NodeName, program, runDir } from "./cluster";
 import { DIR, eventually, setting, start, write } from "./sandbox";
 
 export interface User {
@@ -31,7 +31,7 @@ export class Cockpit {
       write(join(dir, name), `#!/bin/sh\nexec ${line}\n`, 0o755);
     mkdirSync(dir);
     // The nodes share a machine, so `twinadm` must be told which one is local.
-    script("twinadm", `${DIR}/twinadm --run-dir ${runDir(node)} "$@"`);
+    script("twinadm", `${DIR}/twinadm --config ${CONFIG_DIR} --run-dir ${runDir(node)} "$@"`);
     script("bridge", `setpriv --reuid ${uid} --regid ${gid} --clear-groups cockpit-bridge`);
     write(join(dir, "cockpit/systemd.override.json"), '{ "preload": [] }');
     const unpacked = setting("TWINBLK_TEST_COCKPIT_WS");

@@ -1,64 +1,17 @@
-// The page in Cockpit, and the daemon's status page, against one real cluster. The tests run in order, and each leaves
-// the cluster healthy.
+// The page in Cockpit, and the daemon's status page, against one real cluster.
 
 import assert from "node:assert/strict";
 import { chownSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
 
-import type { Browser } from "playwright-core";
-
-import {
-  ConsolePage,
-  DESKTOP,
-  launch,
-  newPage,
-  overflow,
-  PHONE,
-  screenshot,
-  shows,
-} from "./browser";
-import { Cluster, CONFIG_DIR, exportOf, runDir, STATUS_PAGE, statusOf, twinadm } from "./cluster";
-import { Cockpit } from "./cockpit";
-import { DIR, enterSandbox, eventually, logTails, run, start, write } from "./sandbox";
+import { DESKTOP, overflow, PHONE, screenshot, shows } from "./browser";
+import { CONFIG_DIR, exportOf, runDir, STATUS_PAGE, statusOf, twinadm } from "./cluster";
+import { DIR, eventually, run, start, write } from "./sandbox";
+import { cluster, cockpit, open, setUp, step, ui } from "./scenario";
 
 const MARKUP = "<img src=x onerror=alert(1)>&amp;";
 const HAS_MARKUP = /<img src=x onerror=alert\(1\)>&amp;/;
 const NOBODY = 65534;
-
-const cluster = new Cluster();
-const cockpit = new Cockpit();
-let browser: Browser | undefined;
-let ui: ConsolePage;
-let hasFailed = false;
-
-async function open(url: string): Promise<ConsolePage> {
-  assert.ok(browser);
-  const opened = new ConsolePage(await newPage(browser));
-  await opened.page.goto(url);
-  return opened;
-}
-
-/** After a failure the cluster is in no known state, and each further test would only wait for its deadline. */
-function step(name: string, body: () => Promise<void>): void {
-  test(name, async (context) => {
-    if (hasFailed) {
-      context.skip("an earlier test has failed");
-      return;
-    }
-    try {
-      await body();
-      await cluster.waitHealthy();
-      await shows(ui.header, /Healthy/);
-      assert.deepEqual(ui.errors, []);
-    } catch (error) {
-      hasFailed = true;
-      console.error(logTails());
-      await screenshot(ui.page, "failure");
-      throw error;
-    }
-  });
-}
 
 async function roleOf(resource: string, node: "kvm-a" | "kvm-b") {
   return (await statusOf(node)).resources.find((it) => it.name === resource)?.role;
@@ -86,19 +39,7 @@ async function lookInEachStyle(): Promise<void> {
   await ui.page.setViewportSize(DESKTOP);
 }
 
-before(async () => {
-  await enterSandbox();
-  cockpit.install();
-  browser = await launch();
-  await cluster.form();
-  ui = await open(await cockpit.session("kvm-a"));
-});
-
-after(async () => {
-  await browser?.close();
-  cockpit.stop();
-  await cluster.stop();
-});
+setUp();
 
 step("nodes, links and new resources appear", async () => {
   await shows(ui.region("Resources"), /No resources yet/);
@@ -140,9 +81,24 @@ step("a move runs only after its command is confirmed", async () => {
 
 step("a verify runs on the Primary, and its result appears", async () => {
   await ui.command("Verify vm-web", "twinadm verify vm-web --node kvm-b");
-  await ui.button("Details of vm-web").click();
-  await shows(ui.resource("vm-web"), /Last verify .*: no differences/);
-  await ui.button("Details of vm-web").click();
+  await ui.follow("vm-web");
+  await shows(ui.region("Replication"), /Last verify .*: no differences/);
+});
+
+step("the move is among the tasks, and in the history", async () => {
+  await ui.follow("Tasks");
+  await shows(ui.region("Tasks"), /Move vm-web kvm-a .* Done/);
+  await ui.follow("History");
+  await shows(ui.region("Why kvm-b has its role"), /kvm-b is Primary/);
+  await shows(ui.region("History"), /moved from kvm-a to kvm-b/);
+  await screenshot(ui.page, "history");
+  await ui.follow("lab");
+});
+
+step("maintenance begins and ends", async () => {
+  await ui.command("Begin maintenance", "twinadm maintenance on");
+  await shows(ui.header, /Maintenance: no failover/);
+  await ui.command("End maintenance", "twinadm maintenance off");
 });
 
 step("a host is drained and resumed", async () => {
@@ -184,8 +140,8 @@ step("markup in a disk path and in an error message stays text", async () => {
   await twinadm("kvm-a", "detach", "vm-db");
   renameSync(disk, `${disk}.away`);
   await assert.rejects(twinadm("kvm-a", "attach", "vm-db"));
-  await ui.button("Details of vm-db").click();
-  await shows(ui.resource("vm-db"), HAS_MARKUP);
+  await ui.follow("vm-db");
+  await shows(ui.region("Disks"), HAS_MARKUP);
   await shows(ui.region("Problems"), HAS_MARKUP);
   assert.equal(await ui.main.locator("img").count(), 0);
   await screenshot(ui.page, "markup");
@@ -198,7 +154,7 @@ step("markup in a disk path and in an error message stays text", async () => {
 
   renameSync(`${disk}.away`, disk);
   await eventually(() => twinadm("kvm-a", "attach", "vm-db"));
-  await ui.button("Details of vm-db").click();
+  await ui.follow("lab");
   await ui.button("Dismiss").click();
 });
 

@@ -1,5 +1,6 @@
 // The directory and the processes of a test run. `npm run test:browser` starts it in its own network, mount and PID
 // namespaces: Cockpit without a login is unreachable from the machine, ports are free, and no process outlives it.
+// Process 1 is a shell, because libvirt waits until an orphaned QEMU is reaped.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";

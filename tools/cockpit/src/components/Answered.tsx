@@ -1,0 +1,35 @@
+import type { ComponentChildren } from "preact";
+
+import type { Reply } from "../host/twinadm";
+import { NextSteps, Prose } from "./ErrorText";
+import { Alert, Spinner } from "./patternfly";
+
+interface Props<T> {
+  reply: Reply<T>;
+  children: (data: T) => ComponentChildren;
+}
+
+/** The answer of a query, its failure, both, or a spinner. */
+export function Answered<T>({ reply: { data, failure }, children }: Props<T>) {
+  if (data === null && failure === null) {
+    return (
+      <p class="placeholder">
+        <Spinner isInline />
+      </p>
+    );
+  }
+  const error = failure?.error;
+  return (
+    <>
+      {error && (
+        <Alert tone="danger" title={<Prose text={error.what} />}>
+          <p>
+            <Prose text={error.why} /> <span class="subtle">{error.id}</span>
+          </p>
+          <NextSteps steps={error.next} />
+        </Alert>
+      )}
+      {data !== null && children(data)}
+    </>
+  );
+}

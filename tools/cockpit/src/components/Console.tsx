@@ -1,0 +1,84 @@
+// The page while the local daemon answers: its frame, and the part that the address names.
+
+import { useMemo, useState } from "preact/hooks";
+
+import { hrefOf, usePath } from "../host/location";
+import { Revision, useQuery } from "../host/useQuery";
+import { answeringHosts, clusterOf } from "../model/cluster";
+import { clusterCommands, type Command, type Invocation } from "../model/commands";
+import type { Job, JobInput } from "../model/jobs";
+import type { Reports } from "../model/status";
+import { isUnfinished, type TaskList, tasksOf } from "../model/tasks";
+import type { Sample } from "../model/traffic";
+import { CommandButtons } from "./CommandButtons";
+import { CommandDialog } from "./CommandDialog";
+import { Header } from "./Header";
+import { Jobs } from "./Jobs";
+import { Overview } from "./Overview";
+import { Alert, Tabs } from "./patternfly";
+import { ResourcePage } from "./ResourcePage";
+import { SessionContext } from "./session";
+import { TasksPage } from "./Tasks";
+
+const BUSY_POLL_MS = 1_000;
+const IDLE_POLL_MS = 10_000;
+
+interface Props {
+  reports: Reports;
+  samples: Sample[];
+  isAdmin: boolean;
+  jobs: Job[];
+  onRun: (invocation: Invocation) => void;
+  onJob: (input: JobInput) => void;
+}
+
+export function Console({ reports, samples, isAdmin, jobs, onRun, onJob }: Props) {
+  const cluster = useMemo(() => clusterOf(reports), [reports]);
+  const [requested, request] = useState<Command | null>(null);
+  const [page, name = "", tab = ""] = usePath();
+  const [host] = answeringHosts(cluster);
+  const isBusy =
+    jobs.some((it) => it.outcome.kind === "running") ||
+    reports.some((report) => report.operations?.some((it) => it.state === "running"));
+  const list = useQuery<TaskList>(host ? ["tasks", "--node", host] : null, {
+    everyMs: isBusy ? BUSY_POLL_MS : IDLE_POLL_MS,
+    revision: jobs.map((it) => it.task).join(),
+  });
+  const tasks = tasksOf(list.data);
+  const revision = tasks.flatMap((it) => (it.state === "running" ? [] : it.id)).join();
+  const pages = [
+    { title: "Overview", href: hrefOf(), isCurrent: page !== "tasks" },
+    {
+      title: "Tasks",
+      href: hrefOf("tasks"),
+      isCurrent: page === "tasks",
+      count: tasks.filter(isUnfinished).length,
+    },
+  ];
+  return (
+    <SessionContext.Provider value={{ cluster, tasks, isAdmin, request }}>
+      <Revision.Provider value={revision}>
+        {page !== "resource" && (
+          <>
+            <Header cluster={cluster} />
+            <Tabs tabs={pages}>
+              <CommandButtons commands={clusterCommands(cluster)} />
+            </Tabs>
+          </>
+        )}
+        {!isAdmin && <Alert tone="info" title="Commands need administrative access." />}
+        {page === "resource" ? (
+          <ResourcePage key={name} name={name} tab={tab} samples={samples} />
+        ) : page === "tasks" ? (
+          <TasksPage list={list} />
+        ) : (
+          <Overview samples={samples} />
+        )}
+        {requested && (
+          <CommandDialog command={requested} onRun={onRun} onClose={() => request(null)} />
+        )}
+        <Jobs jobs={jobs} onJob={onJob} />
+      </Revision.Provider>
+    </SessionContext.Provider>
+  );
+}

@@ -1,0 +1,24 @@
+// What every part of the page may use while the local daemon answers.
+
+import { createContext } from "preact";
+import { useContext } from "preact/hooks";
+
+import type { Cluster } from "../model/cluster";
+import type { Command } from "../model/commands";
+import type { Task } from "../model/tasks";
+
+export interface Session {
+  cluster: Cluster;
+  tasks: Task[];
+  isAdmin: boolean;
+  /** Opens the dialog of a command. */
+  request: (command: Command) => void;
+}
+
+export const SessionContext = createContext<Session | null>(null);
+
+export function useSession(): Session {
+  const session = useContext(SessionContext);
+  if (!session) throw new Error("only the children of Console have a session");
+  return session;
+}

@@ -1,0 +1,132 @@
+// What a dialog asks before its command runs, and which answers it accepts.
+
+import type { Command } from "./commands";
+import { bytes, parseSize } from "./format";
+
+type Key = "name" | "size" | "pools" | "directory" | "mount-point" | "schedule" | "keep-daily";
+
+export type Values = Partial<Record<Key, string>>;
+
+export interface Field {
+  key: Key;
+  label: string;
+  hint: string;
+  initial?: string;
+  isOptional?: boolean;
+  accepts: (text: string) => boolean;
+}
+
+const matching = (pattern: RegExp) => (text: string) => pattern.test(text);
+const isAbsolute = matching(/^\//);
+
+const POOLS: Field = {
+  key: "pools",
+  label: "Storage",
+  hint: "Such as vg0/thin, or for each host: kvm-a:vg0, kvm-b:/srv/images. By default, where the first disk is.",
+  isOptional: true,
+  accepts: (text) => poolsOf(text).every(matching(/^[^-]/)),
+};
+
+export function poolsOf(text = ""): string[] {
+  return text.split(/\s*,\s*/).filter((it) => it !== "");
+}
+
+export function fieldsOf(command: Command): Field[] {
+  switch (command.kind) {
+    case "protect":
+      return [POOLS];
+    case "grow":
+      return [
+        size(
+          "New size",
+          `More than ${bytes(command.sizeBytes)}, in MiB, GiB or TiB.`,
+          command.sizeBytes,
+        ),
+      ];
+    case "add-disk":
+      return [size("Size", "With its unit, such as 20 GiB.", 0), POOLS];
+    case "snapshot":
+      return [
+        {
+          key: "name",
+          label: "Name",
+          hint: "Up to 48 letters, digits, dots and hyphens, such as before-upgrade.",
+          accepts: matching(/^[a-z\d][a-z\d.-]{0,47}$/i),
+        },
+      ];
+    case "schedule": {
+      const { table } = command;
+      const fields: (Field & { key: keyof typeof table })[] = [
+        {
+          key: "directory",
+          label: "Directory",
+          hint: `An absolute path on both hosts. The backups go into its subdirectory ${command.resource}.`,
+          accepts: isAbsolute,
+        },
+        {
+          key: "mount-point",
+          label: "Mount point",
+          hint: "Nothing is written unless a filesystem is mounted here. By default, the directory.",
+          isOptional: true,
+          accepts: isAbsolute,
+        },
+        {
+          key: "schedule",
+          label: "Time",
+          hint: "In UTC, such as 01:00 or Sun 03:00. Empty turns the schedule off.",
+          isOptional: true,
+          accepts: matching(/\d:\d\d/),
+        },
+        {
+          key: "keep-daily",
+          label: "Days to keep",
+          hint: "The last backup of this many days stays; others go, unless another rule keeps them.",
+          isOptional: true,
+          accepts: matching(/^\d+$/),
+        },
+      ];
+      // Any other empty field sets nothing, so it could not remove a value.
+      return fields.map((it) =>
+        it.key in table
+          ? { ...it, initial: String(table[it.key]), isOptional: it.key === "schedule" }
+          : it,
+      );
+    }
+    default:
+      return [];
+  }
+}
+
+function size(label: string, hint: string, above: number): Field {
+  return { key: "size", label, hint, accepts: (text) => (parseSize(text) ?? 0) > above };
+}
+
+export function isValid(field: Field, values: Values): boolean {
+  const text = values[field.key] ?? "";
+  return text === "" ? field.isOptional === true : field.accepts(text);
+}
+
+/** The kinds of task that give up no data when they are resumed. */
+const HARMLESS = ["protect", "release", "create", "resize", "snapshot", "clone", "apply"];
+
+/** The name that the user must type, because the command loses data. */
+export function nameToType(command: Command, values: Values): string | null {
+  switch (command.kind) {
+    case "restore":
+    case "rollback":
+      return command.resource;
+    case "kill":
+      return command.guest;
+    case "remove-snapshot":
+      return command.name;
+    case "resume-task":
+      return HARMLESS.includes(command.task.kind) ? null : command.task.resource || command.task.id;
+    case "schedule": {
+      const [days, before] = [values["keep-daily"], command.table["keep-daily"]];
+      const keepsLess = days && Number(days) !== before && Number(days) < (before || Infinity);
+      return keepsLess ? command.resource : null;
+    }
+    default:
+      return null;
+  }
+}

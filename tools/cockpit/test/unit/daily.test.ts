@@ -1,0 +1,121 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { directoryOf, optionsOf, tableOf } from "../../src/model/backups";
+import { clusterOf } from "../../src/model/cluster";
+import {
+  argumentsOf,
+  type Command,
+  invocationOf,
+  planOf,
+  taskCommands,
+} from "../../src/model/commands";
+import { parseSize } from "../../src/model/format";
+import { fieldsOf, isValid, nameToType } from "../../src/model/forms";
+import { timelineOf } from "../../src/model/history";
+import type { Task } from "../../src/model/tasks";
+import { only, resource, status } from "./samples";
+
+const TARGET = { resource: "vm-web", on: "kvm-b" };
+const CLUSTER = clusterOf([status("kvm-a", [resource("kvm-a")]), status("kvm-b")]);
+
+function task(changes: Partial<Task>): Task {
+  return {
+    id: "beef",
+    kind: "backup",
+    resource: "vm-web",
+    node: "kvm-b",
+    command: ["backup"],
+    state: "done",
+    started_unix_millis: 0,
+    ended_unix_millis: null,
+    step: null,
+    progress: null,
+    error: null,
+    incomplete: [],
+    undo: [],
+    isBackground: false,
+    ...changes,
+  };
+}
+
+test("a size needs a binary unit, and a disk only grows", () => {
+  assert.deepEqual(["1.5 GiB", "2t", "20", "20 GB", "-1G"].map(parseSize), [
+    1536 << 20,
+    2 ** 41,
+    null,
+    null,
+    null,
+  ]);
+  const field = only(fieldsOf({ kind: "grow", ...TARGET, volume: 0, sizeBytes: 1 << 30 }));
+  assert.deepEqual(
+    ["", "1G", "1025M"].map((size) => isValid(field, { size })),
+    [false, false, true],
+  );
+});
+
+test("a guest's name is never an option, and its plan is made without consent", () => {
+  const protect: Command = { kind: "protect", domain: "--yes", on: "kvm-b" };
+  assert.equal(argumentsOf(protect, "kvm-a").join(" "), "guest protect --yes -- --yes");
+  assert.match(planOf(protect, {})?.join(" ") ?? "", /^--dry-run .* guest protect -- --yes$/);
+});
+
+test("work on disks runs on their host, and a drain on any", () => {
+  const host = (command: Command) => invocationOf(command, CLUSTER, {}).host;
+  assert.equal(host({ kind: "snapshot", ...TARGET }), "kvm-b");
+  assert.equal(host({ kind: "drain", node: "kvm-b" }), "kvm-a");
+  assert.equal(host({ kind: "verify", ...TARGET }), null);
+});
+
+test("an interrupted restore is resumed on the new Primary, by name, and is not abandoned", () => {
+  const resume = only(
+    taskCommands(task({ kind: "restore", state: "interrupted", incomplete: [0] }), CLUSTER),
+  );
+  assert.equal(invocationOf(resume, CLUSTER, {}).host, "kvm-a");
+  assert.equal(nameToType(resume, {}), "vm-web");
+});
+
+test("a schedule needs the typed name only if it keeps fewer backups", () => {
+  const asks = (before: number | undefined, days: string) =>
+    nameToType(
+      { kind: "schedule", ...TARGET, table: { "keep-daily": before } },
+      { "keep-daily": days },
+    ) !== null;
+  assert.deepEqual([asks(undefined, "7"), asks(14, "7")], [true, true]);
+  assert.deepEqual([asks(undefined, ""), asks(7, "7"), asks(7, "14")], [false, false, false]);
+});
+
+test("a backup goes where the others are, and drops none", () => {
+  const backup = { directory: "/mnt/", "keep-daily": 3, "max-rate": "1MiB/s" };
+  const table = tableOf(
+    { backup, resource: { "vm-web": { backup: { freeze: false } } } },
+    "vm-web",
+  );
+  assert.deepEqual(optionsOf(table), ["--max-rate", "1MiB/s", "--no-freeze"]);
+  const tasks = [
+    task({ state: "failed", command: ["--to", "/typo"] }),
+    task({ command: ["--to=/srv/web"] }),
+  ];
+  assert.equal(directoryOf(table, "vm-web", tasks), "/mnt/vm-web");
+  assert.equal(directoryOf({}, "vm-web", tasks), "/srv/web");
+  assert.equal(directoryOf({}, "vm-db", tasks), "");
+});
+
+test("a view that both hosts have recorded appears once", () => {
+  const entry = (unix_millis: number, kind: string) => ({
+    unix_millis,
+    kind,
+    view: 2,
+    by: null,
+    text: "",
+  });
+  const merged = timelineOf([
+    { entries: [entry(9, "view")] },
+    { entries: [entry(1, "view"), entry(3, "order")] },
+    null,
+  ]);
+  assert.deepEqual(
+    merged.map((it) => it.unix_millis),
+    [3, 1],
+  );
+});
