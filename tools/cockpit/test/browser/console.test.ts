@@ -117,7 +117,8 @@ step("a resync advances, pauses and finishes", async () => {
   const row = ui.resource("vm-web");
   const done = async () => Number(await row.getByRole("progressbar").getAttribute("aria-valuenow"));
   const first = await done();
-  await eventually(async () => assert.ok((await done()) > first));
+  // Without a message, Node.js parses the compiled source for one, which can take minutes.
+  await eventually(async () => assert.ok((await done()) > first, "it stands still"));
   await shows(row, /Inconsistent Resync \d+% .* of 32 MiB · [\d.]+ [KM]iB\/s · .* s left/);
   await shows(ui.region("Problems"), /vm-web: one up-to-date copy.* Next step: /);
   await ui.command("Pause the resync of vm-web", "twinadm pause-sync vm-web");
@@ -165,7 +166,7 @@ step("a user without administrative access can look at most", async () => {
   // As if the user's group were `twinblk`.
   chownSync(join(runDir("kvm-a"), "control.sock"), 0, NOBODY);
   await shows(stranger.main, /Healthy.* Commands need administrative access/);
-  assert.ok(await stranger.button("Move vm-web to kvm-b").isDisabled());
+  assert.equal(await stranger.button("Move vm-web to kvm-b").isDisabled(), true);
   await screenshot(stranger.page, "read-only");
   await stranger.page.close();
 });

@@ -73,7 +73,7 @@ step("a running guest of the other host is protected", async () => {
 step("a snapshot is taken on both hosts", async () => {
   await ui.follow("vm-web", "Snapshots");
   await ui.ask("Take a snapshot of vm-web", { Name: "--help" });
-  assert.ok(await ui.confirmation.isDisabled());
+  assert.equal(await ui.confirmation.isDisabled(), true);
   await ui.dialog.getByLabel("Name").fill("before-upgrade");
   await ui.succeed(/before-upgrade/);
   await shows(ui.region("Snapshots"), /before-upgrade .* Crash-consistent Ready Ready/);
@@ -136,7 +136,7 @@ step("a restore needs a stopped guest and the typed name", async () => {
   await ui.follow("Overview", "vm-web", "Backups");
   await ui.ask("Restore backup 1 into vm-web", { "Type vm-web": "vm-web" });
   await shows(ui.dialog, /web is running. Stop it first/);
-  assert.ok(await ui.confirmation.isDisabled());
+  assert.equal(await ui.confirmation.isDisabled(), true);
   await screenshot(ui.page, "restore-refused");
   await ui.button("Cancel").click();
 
@@ -145,7 +145,7 @@ step("a restore needs a stopped guest and the typed name", async () => {
   await shows(ui.header, /web: stopped on kvm-b/);
   await ui.ask("Restore backup 1 into vm-web", { "Type vm-web": "vm-we" });
   await ui.dialog.getByRole("list").waitFor();
-  assert.ok(await ui.confirmation.isDisabled());
+  assert.equal(await ui.confirmation.isDisabled(), true);
   await assertReplicasHold(3);
   await ui.dialog.getByLabel("Type vm-web").fill("vm-web");
   await screenshot(ui.page, "restore");

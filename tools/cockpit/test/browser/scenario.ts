@@ -37,7 +37,7 @@ export async function openSession(): Promise<void> {
 }
 
 export async function open(url: string): Promise<ConsolePage> {
-  assert.ok(browser);
+  assert.ok(browser, "no browser");
   const opened = new ConsolePage(await newPage(browser));
   await opened.page.goto(url);
   return opened;
