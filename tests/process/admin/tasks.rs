@@ -195,7 +195,7 @@ fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
     let ended = |cluster: &Cluster, id: &str| {
         wait_for("the task ends", 4 * PATIENCE, || {
             Some(task(cluster, B, id.trim()))
-                .filter(|it| it.is_object() && it["state"] != "running")
+                .filter(|it| it["state"] == "done" || it["state"] == "failed")
         })
     };
     for (asked, line, why) in [

@@ -6,6 +6,7 @@ pub(crate) mod progress;
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
@@ -18,6 +19,9 @@ use crate::render::message;
 
 /// Longest answer to a question that is read, in bytes.
 const ANSWER_LEN_MAX: u64 = 16;
+
+/// The first error that this process has printed.
+pub(crate) static FIRST_ERROR: OnceLock<ErrorReport> = OnceLock::new();
 
 /// Form of the output.
 pub type Output = OutputForm;
@@ -177,6 +181,7 @@ impl Context {
     /// Prints an error on stderr.
     pub fn tell_error(&self, report: &ErrorReport) {
         let report = &twinblk::host::system_error::attribute(report.clone());
+        FIRST_ERROR.get_or_init(|| report.clone());
         match self.output {
             Output::Plain => tell(&message::coloured(&message::error_text(report), self.color)),
             Output::Json => tell(&message::error_json(report)),

@@ -18,7 +18,7 @@ use twinblk::host::files;
 use super::delegation::Delegation;
 use crate::client::{self, orders::unexpected};
 use crate::context::clock::unix_millis;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, FIRST_ERROR, Failure, Output};
 
 /// More than the daemon gives a query.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(130);
@@ -165,6 +165,8 @@ pub(super) fn take_id() -> Option<String> {
 /// Records how this process ends, if it is a background task.
 pub(crate) fn note_result(exit: u8, error: Option<ErrorReport>) {
     let Some(path) = result_path() else { return };
+    // A verb for several resources prints each error itself, and goes on.
+    let error = error.or_else(|| FIRST_ERROR.get().filter(|_| exit != exit::OK).cloned());
     let mut result = TaskResult::default();
     (result.unix_millis, result.exit, result.error) = (unix_millis(), exit, error);
     // Without the file, the task counts as killed.
