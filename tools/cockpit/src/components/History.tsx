@@ -4,7 +4,7 @@ import { useQuery } from "../host/useQuery";
 import { answeringHosts } from "../model/cluster";
 import { type History as Report, timelineOf, type Why } from "../model/history";
 import { Answered } from "./Answered";
-import { NextSteps, Prose } from "./ErrorText";
+import { Prose } from "./ErrorText";
 import { StateText } from "./Icon";
 import { Card } from "./patternfly";
 import { useSession } from "./session";
@@ -81,7 +81,16 @@ function WhyCard({ resource, host }: { resource: string; host: string }) {
                     </StateText>
                   ),
               )}
-              <NextSteps steps={help} />
+              {help.length > 0 && (
+                <details class="subtle">
+                  <summary>To change that, on {host}</summary>
+                  {help.map((it) => (
+                    <p key={it}>
+                      <Prose text={it} />
+                    </p>
+                  ))}
+                </details>
+              )}
             </div>
           );
         }}
