@@ -91,7 +91,9 @@ export function Backups({ resource: { name }, host }: { resource: Resource; host
           Enter an absolute path, such as /mnt/backup/twinblk/{name}, or set a schedule.
         </p>
       ) : list.failure?.error.id === NO_BACKUPS ? (
-        <p class="placeholder">No backups here: {list.failure.error.why}</p>
+        <p class="placeholder" title={list.failure.error.why}>
+          No backups here. Before you make one, check that its storage is mounted on {host}.
+        </p>
       ) : (
         <Answered reply={list}>
           {({ backups }) => (

@@ -66,7 +66,7 @@ export function fieldsOf(command: Command): Field[] {
         {
           key: "mount-point",
           label: "Mount point",
-          hint: "Nothing is written unless a filesystem is mounted here. By default, the directory.",
+          hint: "No scheduled backup is made unless a filesystem is mounted here. By default, the directory.",
           isOptional: true,
           accepts: isAbsolute,
         },
