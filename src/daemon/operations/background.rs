@@ -24,6 +24,9 @@ use crate::host::files;
 
 const DIRECTORY: &str = "tasks";
 
+/// The subject of a task that the arbitrator has started. It may read and cancel no others.
+const OF_ARBITRATOR: &str = "arbitrator";
+
 const RUNNING_MAX: usize = 32;
 const FINISHED_MAX: usize = 50;
 
@@ -45,19 +48,26 @@ pub(super) fn answer(
 ) -> Result<Reply, ErrorReport> {
     let settings = it.settings;
     let tasks = Tasks(settings.state_dir().join(DIRECTORY));
+    let is_from_arbitrator = asker.relayed_by.is_some_and(|it| !it.is_data());
     let job = |words, is_query, json| Job::Command {
         words,
         is_query,
         json,
-        is_from_arbitrator: asker.relayed_by.is_some_and(|it| !it.is_data()),
+        is_from_arbitrator,
     };
     let failed = |error: io::Error| {
         let what = format!("{} cannot carry out the command", settings.name());
         ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
     };
-    let find = |id: &str| {
-        let found = tasks.all().into_iter().find(|it| it.id == id);
-        found.ok_or_else(|| text::unknown(id))
+    let find = |id: &str| match tasks.all().into_iter().find(|it| it.id == id) {
+        Some(task) if is_from_arbitrator && task.subject != OF_ARBITRATOR => {
+            let what = format!("the arbitrator has no access to task {id}");
+            Err(
+                ErrorReport::new(ErrorId::NotFromElsewhere, what, "a host has started it")
+                    .next("run the command on either host"),
+            )
+        }
+        found => found.ok_or_else(|| text::unknown(id)),
     };
     let mut list = OperationList::default();
     settings.name().clone_into(&mut list.node);
@@ -71,6 +81,8 @@ pub(super) fn answer(
         BackgroundRequest::Start(wanted) => {
             tasks.make_room()?;
             let mut task = store::own(settings, Operation::new(wanted.kind, &wanted.resource));
+            task.subject
+                .extend(is_from_arbitrator.then_some(OF_ARBITRATOR));
             task.command.clone_from(&wanted.command);
             let job = job(wanted.command, false, false);
             tasks.start(settings, &mut task, &job).map_err(failed)?;

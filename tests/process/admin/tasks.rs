@@ -225,6 +225,10 @@ fn commands_run_in_the_background_of_the_other_host(cluster: &mut Cluster) {
     );
     assert_contains!(cluster.passed_on(B, A, &["backup", "list", &dir]).ok(), RES);
 
+    let read = |id: &str| cluster.passed_on(ARBITRATOR, A, &["tasks", "--log", id.trim()]);
+    assert_contains!(read(&refused).ok(), "for the arbitrator");
+    assert_contains!(read(&id).stderr, "has no access");
+
     cluster.restart(A);
     let log = wait_for("its log is kept", PATIENCE, || {
         Some(cluster.adm(B, &["tasks", "--log", id.trim()])).filter(|it| it.code == Some(0))

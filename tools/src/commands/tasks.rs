@@ -22,6 +22,9 @@ const SCHEMA: &str = "twinblk.tasks/1";
 /// How many finished operations the table has without `--verbose`.
 const RECENT_MAX: usize = 20;
 
+/// The kinds of task that the daemon completes even without their process.
+const IRREVOCABLE: [&str; 4] = ["start", "stop", "restart", "cluster-start"];
+
 pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Failure> {
     if arguments.start {
         return background::start(context, &arguments.words);
@@ -88,6 +91,15 @@ fn log(context: &Context, task: &Operation) -> Result<u8, Failure> {
 
 fn cancel(context: &Context, task: &Operation) -> Result<u8, Failure> {
     let id = &task.id;
+    if task.is_running() && IRREVOCABLE.contains(&task.kind.word()) {
+        let (what, why) = (
+            format!("task {id} is not interrupted"),
+            "a start or a shutdown cannot be withdrawn",
+        );
+        return Err(ErrorReport::new(Code::OperationRunning, what, why)
+            .next("wait until it has ended: twinadm tasks")
+            .into());
+    }
     if context.dry_run {
         let step = task.is_running().then(|| format!("interrupt task {id}"));
         return put_plan(context, step.as_slice());

@@ -106,7 +106,7 @@ step("the running guest is backed up", async () => {
 step(
   "a task outlives its tab and its session, shows its progress, and is interrupted",
   async () => {
-    await twinadm("kvm-a", "set", "backup.max-rate=128KiB/s");
+    await twinadm("kvm-a", "set", "backup.max-rate=64KiB/s");
     await ui.page.reload();
     await ui.main.getByLabel("Directory on kvm-b").fill(`${BACKUPS}/slow`);
     await ui.ask("Back up vm-web");

@@ -119,3 +119,9 @@ test("a view that both hosts have recorded appears once", () => {
     [3, 1],
   );
 });
+
+test("a backup can be interrupted, but not a shutdown", () => {
+  const offered = (kind: string) =>
+    taskCommands(task({ kind, state: "running", isBackground: true }), CLUSTER).length;
+  assert.deepEqual(["backup", "stop"].map(offered), [1, 0]);
+});
