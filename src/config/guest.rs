@@ -32,13 +32,22 @@ const HARMFUL_OPTIONS: [(&str, &str); 7] = [
 /// first address that is not link-local.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrationConfig {
-    /// `migrate-to`: URI at which the other host reaches the libvirt of the target.
+    /// `migrate-to`: [`Self::PEER`], or the URI at which the other host reaches the libvirt of the target.
     pub to: String,
     /// `migrate-options`: further arguments of `virsh migrate`.
     pub options: Vec<String>,
 }
 
 impl MigrationConfig {
+    /// The value of `migrate-to` for the tunnel through the cluster's own TLS.
+    pub const PEER: &str = "peer";
+
+    /// Whether the guest migrates through that tunnel.
+    #[must_use]
+    pub fn is_tunnelled(&self) -> bool {
+        self.to == Self::PEER
+    }
+
     /// The address that `{address}` stands for. A link-local one is useless without its interface, so it comes last.
     #[cfg(any(test, feature = "daemon"))]
     pub(crate) fn address_among(addresses: &[std::net::SocketAddr]) -> IpAddr {
@@ -150,11 +159,16 @@ pub(super) fn read_rules(section: &mut Section<'_>, found: &mut Findings) -> [Ve
 }
 
 fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<MigrationConfig> {
-    let to = section.parsed("migrate-to", "a URI of libvirt", parse_target, found);
+    let to = section.parsed(
+        "migrate-to",
+        "\"peer\" or a URI of libvirt",
+        parse_target,
+        found,
+    );
     let wanted = "options of virsh migrate";
     let options = section.parsed("migrate-options", wanted, parse_options, found);
     if section.key_span("migrate-options").is_some() {
-        let example = "migrate-to = \"qemu+ssh://{node}/system\"";
+        let example = "migrate-to = \"peer\"";
         section.require("migrate-to", example, found);
     }
     if let (Some(at), Some(_)) = (section.key_span("migrate-to"), section.key_span("qemu")) {
@@ -169,12 +183,16 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
 }
 
 fn parse_target(text: &str) -> Result<String, String> {
+    if text == MigrationConfig::PEER {
+        return Ok(text.to_owned());
+    }
     let is_uri = text.starts_with("qemu") && text.contains("://");
     // Both hosts have the same file, so a fixed URI would be that of the source on one of them.
     let names_target = text.contains("{node}") || text.contains("{address}");
     if !is_uri || !names_target || text.contains(char::is_whitespace) {
         return Err(
-            "write a URI with {node} or {address}: \"qemu+ssh://{node}/system\"".to_owned(),
+            "write \"peer\", or a URI with {node} or {address}: \"qemu+ssh://{node}/system\""
+                .to_owned(),
         );
     }
     check_placeholders(text)?;

@@ -73,9 +73,30 @@ pub enum Command {
     Power(PowerRequest),
     /// Check or prepare a host for a guest or service.
     Readiness(ReadinessStep),
+    /// Between daemons: a stream of the awaited migration `ticket`. Its bytes follow one line of progress.
+    #[allow(missing_docs, reason = "explained above")]
+    Tunnel {
+        resource: String,
+        ticket: u64,
+        stream: TunnelStream,
+    },
+    /// Between daemons: whether [`Self::Tunnel`] would reach libvirt.
+    #[allow(missing_docs, reason = "explained above")]
+    TunnelCheck { resource: String },
     /// A request that version 0.2.0 knows.
     #[serde(untagged)]
     Verb(Verb),
+}
+
+/// What a connection of a live migration carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum TunnelStream {
+    /// Calls to the target's libvirt.
+    Libvirt,
+    /// The guest's memory, for the target's QEMU.
+    Memory,
 }
 
 /// One line of an answer.

@@ -15,7 +15,7 @@ pub struct GuestCheckReport {
     pub unmet: Vec<UnmetRequirement>,
     /// The name of its processor.
     pub cpu_model: Option<String>,
-    /// The usual values of `migrate-to` by which it reaches the libvirt of its peer, the best one first.
+    /// The values of `migrate-to` that it offers, the best one first.
     pub migration_uris: Vec<String>,
 }
 

@@ -56,7 +56,7 @@ pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
 pub use background::{BackgroundRequest, CommandOutput, TASK_RESULT_VARIABLE, TaskResult};
 pub use backup::{BackupEvent, BackupPlan};
-pub use call::{Call, Command, Reply};
+pub use call::{Call, Command, Reply, TunnelStream};
 pub use catalogue::{Code, ErrorId};
 pub use content::{ContentQuery, ContentReport, Generations, PoolSpace};
 pub use event::{Event, EventKind};

@@ -2,6 +2,8 @@
 //!
 //! Invariant: the guest arrives paused. Only the node that serves its volume lets it run.
 
+pub(crate) mod sockets;
+
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TrySendError, channel, sync_channel};
 use std::time::Duration;
 

@@ -46,6 +46,6 @@ pub(super) const GUARDIANS: &str = "guardian";
 
 pub(super) use block_resize::GuestMonitor;
 pub(super) use guest_agent::{FreezeError, GuestAgent};
-pub(super) use migration::LiveMigration;
+pub(super) use migration::{LiveMigration, sockets};
 pub(super) use supervisor::{GuestsThread, start};
 pub(super) use virsh::guests_with;

@@ -65,7 +65,7 @@ impl ReadinessMonitor {
             .migration
             .as_ref()
             .filter(|_| !has_left)
-            .map(|it| reaches_peer(settings, &it.to));
+            .map(|it| reaches_peer(settings, &self.peers, name, it));
         if reaches.is_none_or(|reaches| reaches && was_unreached) {
             record.forget();
             return None;

@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod binding;
 pub(crate) mod certificates;
 pub(crate) mod dial;
+pub(crate) mod duplex;
 pub(crate) mod forward;
 pub(crate) mod incoming;
 pub(crate) mod isolation;

@@ -22,6 +22,7 @@ use crate::daemon::commands::guest::check::check_guest;
 use crate::daemon::commands::guest::libvirt_hook::answer_hook;
 use crate::daemon::commands::guest::readiness::answer_readiness;
 use crate::daemon::commands::guest::receive::receive_guest;
+use crate::daemon::commands::guest::tunnel::target::TunnelTarget;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::Drain;
@@ -101,6 +102,15 @@ impl Dispatcher {
             board: &self.board,
             shards: &self.shards,
             peers: &self.peers,
+        }
+    }
+
+    fn tunnel<'a>(&'a self, resource: &'a str, asker: Asker) -> TunnelTarget<'a> {
+        TunnelTarget {
+            settings: &self.settings,
+            board: &self.board,
+            resource,
+            asker,
         }
     }
 
@@ -442,6 +452,9 @@ impl Dispatcher {
                 check_files(settings, &self.board, &self.peers, resource, force, asker)
                     .map(Reply::Response)
             }
+            Command::TunnelCheck { resource } => {
+                self.tunnel(&resource, asker).check().map(Reply::Response)
+            }
             Command::AcceptLoss { resource } => {
                 let (settings, board, peers) = (&self.settings, &self.board, &self.peers);
                 accept_loss(settings, board, peers, &self.history, &resource, asker)
@@ -515,7 +528,18 @@ impl ControlHandler for Dispatcher {
         power::route(&self.settings, &self.board, &mut call, asker);
         let reply = match check(&self.settings, &call, asker) {
             Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
-            Ok(None) => self.carry_out_call(call, asker, answers),
+            Ok(None) => match &call.command {
+                Command::Tunnel {
+                    resource,
+                    ticket,
+                    stream,
+                } => {
+                    return self
+                        .tunnel(resource, asker)
+                        .serve(*ticket, *stream, answers);
+                }
+                _ => self.carry_out_call(call, asker, answers),
+            },
             Err(report) => Err(report),
         };
         let reply = reply.unwrap_or_else(|report| Reply::Response(Response::Error(report)));

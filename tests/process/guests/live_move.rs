@@ -1,5 +1,8 @@
 //! `move`, `node drain` and failback with a guest that is migrated live (`migrate-to`).
 
+mod speed;
+mod tunnel;
+
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixListener;
@@ -8,6 +11,8 @@ use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{fs, io};
+
+use test_common::files::edit;
 
 use super::{DOMAIN, Hosts, LIMIT};
 use crate::admin::concurrent_commands::{ABOUT_ROLES, Crowd, seeds};
@@ -20,29 +25,50 @@ pub(super) const DIRECT: &str = "--migrateuri unix://{dir}/{node}.memory";
 /// Options with which it goes to the test instead: see [`Halted`].
 const SWALLOWED: &str = "--migrateuri tcp://{address}:{port} --listen-address 127.0.0.200";
 
+/// A `migrate-to` that bypasses the tunnel.
+const BY_URI: &str = "qemu+unix:///system?socket={dir}/{node}.libvirt";
+
+fn table(to: &str, options: &str) -> String {
+    // The nodes of one machine have different paths, unlike two hosts.
+    format!(
+        "migrate-to = \"{to}\"\nmigrate-options = \"--xml {{dir}}/{{node}}.xml {options}\"\non-demote = \"destroy\"\n"
+    )
+}
+
 impl Hosts {
     /// Two hosts, and a guest on `kvm-a` that is migrated when it is moved.
     pub(super) fn live(setup: &Setup, options: &str) -> Option<Self> {
-        // The nodes of one machine have different paths, unlike two hosts.
-        let table = format!(
-            "migrate-to = \"qemu+unix:///system?socket={{dir}}/{{node}}.libvirt\"\n\
-             migrate-options = \"--xml {{dir}}/{{node}}.xml {options}\"\n\
-             on-demote = \"destroy\"\n"
-        );
-        let hosts = Self::running(setup, &table)?;
+        Some(Self::running(setup, &table(BY_URI, options))?.with_one_definition())
+    }
+
+    /// Like [`Self::live`], through the cluster's own TLS.
+    fn tunnelled(setup: &Setup) -> Option<Self> {
+        Some(Self::running(&setup.tls("required"), &table("peer", ""))?.with_one_definition())
+    }
+
+    /// Changes `migrate-to` and `migrate-options` on both hosts.
+    fn migrate_by(&self, to: &str, options: &str) {
+        let table = table(to, options).replace("{dir}", &self.cluster.dir.display().to_string());
+        edit(&self.cluster.resource_file(), |text| {
+            text[..text.find("migrate-to").unwrap()].to_owned() + &table
+        });
+        self.cluster.adm_on_both(&["adjust"]);
+    }
+
+    fn with_one_definition(self) -> Self {
         let words = ["dumpxml", "--migratable", DOMAIN];
-        let definition = hosts.libvirt(A).virsh(&words).ok();
-        let socket = |node| hosts.cluster.nbd_socket(node).display().to_string();
+        let definition = self.libvirt(A).virsh(&words).ok();
+        let socket = |node| self.cluster.nbd_socket(node).display().to_string();
         for node in [A, B] {
             let own = definition.replace(&socket(A), &socket(node));
-            fs::write(hosts.file(node, "xml"), own).unwrap();
-            symlink(hosts.libvirt(node).socket(), hosts.file(node, "libvirt")).unwrap();
+            fs::write(self.file(node, "xml"), own).unwrap();
+            symlink(self.libvirt(node).socket(), self.file(node, "libvirt")).unwrap();
         }
         // Defined separately on both hosts, they have different UUIDs, and libvirt takes them for two guests.
-        let file = hosts.file(B, "xml").display().to_string();
+        let file = self.file(B, "xml").display().to_string();
         let again = format!("undefine {DOMAIN}; define {file}");
-        hosts.libvirt(B).virsh(&[&again]).ok();
-        Some(hosts)
+        self.libvirt(B).virsh(&[&again]).ok();
+        self
     }
 
     fn file(&self, node: usize, ending: &str) -> PathBuf {
@@ -114,7 +140,7 @@ impl Halted {
 #[test]
 fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
     let setup = Setup::default().resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n");
-    let Some(mut hosts) = Hosts::live(&setup, DIRECT) else {
+    let Some(mut hosts) = Hosts::tunnelled(&setup) else {
         return;
     };
     let drained = hosts.cluster.adm(A, &["node", "drain", NAMES[A]]).exits(0);
@@ -197,7 +223,7 @@ fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
 #[test]
 fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_instead() {
     require!(have(&["qemu-io"]));
-    let Some(hosts) = Hosts::live(&Setup::default(), DIRECT) else {
+    let Some(hosts) = Hosts::live(&Setup::default().tls("off"), DIRECT) else {
         return;
     };
     let disguised = hosts.cluster.dir.join("qemu-system-x86_64");
@@ -232,6 +258,13 @@ fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_in
     fs::remove_file(hosts.file(B, "libvirt")).unwrap();
     symlink(hosts.libvirt(B).socket(), hosts.file(B, "libvirt")).unwrap();
     hosts.cluster.wait_no_problem(A, "W0319");
+
+    hosts.migrate_by("peer", "");
+    assert_contains!(
+        hosts.begin_move().join().unwrap().exits(1),
+        "E1016",
+        "it needs TLS"
+    );
 
     hosts
         .cluster

@@ -396,7 +396,7 @@ fn a_running_guest_is_protected(story: &Story) {
         "a copy, the pivot, autostart and the definition"
     );
     let (_, said) = story.finish(|| story.protect(&[]), || ());
-    assert_contains!(said, "is protected", "ssh-copy-id kvm-b");
+    assert_contains!(said, "is protected", "as separate machines");
     story.assert_runs_as(&process);
     let guest = story.guest(A, RESOURCE);
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Answers `guest protect`: could this host run a guest, and does it reach the libvirt of its peer?
+//! Answers `guest protect`: could this host run a guest, and could it migrate one?
 
 use std::fs;
 
@@ -6,24 +6,17 @@ use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Response, UnmetR
 use replicator::types::HostRequirement;
 
 use super::readiness::libvirt_failed;
-use crate::config::MigrationConfig;
+use super::tunnel;
+use crate::config::{MigrationConfig, Tls};
 use crate::daemon::commands::Outcome;
 use crate::daemon::hypervisor::host_check::{HostCheck, is_reachable};
 use crate::daemon::net::request::Asker;
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::readiness::state;
 use crate::daemon::state::settings::Settings;
 use crate::guests::definition::needs::Need;
+use crate::host::libvirt::{Libvirt, SYSTEM_URI};
 use crate::policy::readiness::guest::{Finding, Guest, assess};
-
-/// The libvirt that [`MIGRATION_URIS`] lead to.
-const SYSTEM_URI: &str = "qemu:///system";
-
-/// The values of `migrate-to` that are tried. A request cannot name others: a URI can make `virsh` run any program.
-const MIGRATION_URIS: [&str; 3] = [
-    "qemu+ssh://{node}/system",
-    "qemu+ssh://{address}/system",
-    "qemu+tls://{node}/system",
-];
 
 pub(crate) fn check_guest(
     settings: &Settings,
@@ -66,18 +59,24 @@ pub(crate) fn check_guest(
 
 fn migration_uris(settings: &Settings) -> Vec<String> {
     let config = settings.config();
-    let peer = config.node(settings.peer());
-    if peer.is_none_or(|it| it.libvirt != SYSTEM_URI) || config.is_loopback() {
-        return Vec::new();
-    }
-    let uris = MIGRATION_URIS
-        .into_iter()
-        .filter(|it| reaches_peer(settings, it));
-    uris.map(str::to_owned).collect()
+    let libvirt = Libvirt::of(config.node(settings.node()));
+    // The nodes of one machine have different sockets for a guest's disk, so its definition does not fit both.
+    let has_tunnel =
+        config.net.tls != Tls::Off && libvirt.uri() == SYSTEM_URI && !config.is_loopback();
+    Vec::from_iter(has_tunnel.then(|| MigrationConfig::PEER.to_owned()))
 }
 
-/// Whether this daemon reaches the libvirt of its peer by this value of `migrate-to`.
-pub(crate) fn reaches_peer(settings: &Settings, to: &str) -> bool {
+/// Whether this daemon reaches the libvirt of its peer in the way that a resource's guest migrates.
+pub(crate) fn reaches_peer(
+    settings: &Settings,
+    peers: &PeerClient,
+    resource: &str,
+    how: &MigrationConfig,
+) -> bool {
+    if how.is_tunnelled() {
+        return tunnel::source::is_usable(peers, resource);
+    }
+    let to = &how.to;
     let migration = MigrationConfig {
         // Nobody is there to answer a question of ssh.
         to: format!("{to}{}no_tty=1", if to.contains('?') { '&' } else { '?' }),

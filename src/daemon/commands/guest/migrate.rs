@@ -18,6 +18,7 @@ use replicator::types::{Role, ViewNumber};
 
 use super::receive::RELEASE_PATIENCE;
 use super::stop::{GuestStopped, ask_guest, has_guest};
+use super::tunnel::source::{Tunnel, TunnelError};
 use super::vhost_disks::VhostDisks;
 use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use crate::controller::{Automation, Blocker};
@@ -42,6 +43,7 @@ use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
 use crate::guests::{Fault, Stop};
+use crate::host::libvirt::Libvirt;
 
 /// How often a migration is checked, and a step after it that has failed is repeated.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -90,6 +92,19 @@ struct Circumstances {
     automation: Automation,
     /// Only for a failback: the pinged addresses that this host had lost.
     failback: Option<Vec<IpAddr>>,
+}
+
+/// Why the other host does not have the guest.
+enum Unsent {
+    /// This node has cancelled the migration.
+    GivenUp(String),
+    Failed(String),
+}
+
+impl From<Fault> for Unsent {
+    fn from(fault: Fault) -> Self {
+        Self::Failed(errors::guest_fault(&fault))
+    }
 }
 
 impl Drop for Departure<'_> {
@@ -293,16 +308,61 @@ fn not_migrated(
 impl Departure<'_> {
     /// Migrates the guest. Success means that the other host has all of it, and that it has ended here.
     fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<(), String> {
-        let domain = &self.guest.domain;
-        let [own, peer] = [self.settings.node(), self.settings.peer()].map(|it| {
-            self.settings
-                .config()
-                .node(it)
-                .expect("both data nodes are configured")
-        });
+        let peer = self.settings.config().node(self.settings.peer());
+        let peer = peer.expect("both data nodes are configured");
         let target = how.arguments(&peer.name, MigrationConfig::address_among(&peer.addresses));
-        let mut migration = LiveMigration::begin(&own.libvirt, domain, &target).map_err(said)?;
-        voice.tell(format!("migrating {domain} to {}", peer.name));
+        let ended = match how.is_tunnelled() {
+            true => self.send_through_tunnel(&target[1..], voice),
+            false => self.send_to(&target, voice),
+        };
+        let record = FailedMigration::of(self.settings, &self.resource.name);
+        match ended {
+            Ok(()) => {
+                record.forget();
+                Ok(())
+            }
+            Err(Unsent::GivenUp(why)) => Err(why),
+            Err(Unsent::Failed(why)) => {
+                // Neither `virsh domjobabort` nor the loss of the peer says anything about the next attempt.
+                if !why.starts_with(ABORTED) && self.is_here() {
+                    self.check()?;
+                    record.record(&why);
+                }
+                Err(why)
+            }
+        }
+    }
+
+    fn send_through_tunnel(
+        &mut self,
+        options: &[String],
+        voice: &mut Voice<'_>,
+    ) -> Result<(), Unsent> {
+        let tunnel = Tunnel {
+            settings: self.settings,
+            peers: self.peers,
+            resource: &self.resource.name,
+            domain: &self.guest.domain,
+            ticket: self.ticket,
+        };
+        match tunnel.carry(options, |target| self.send_to(target, voice)) {
+            // Either may have caused the other.
+            Ok((Err(Unsent::Failed(why)), Some(error @ TunnelError::Broken(_)))) => {
+                Err(Unsent::Failed(format!("{why}; {error}")))
+            }
+            Ok((Err(Unsent::Failed(_)), Some(error))) | Err(error) => {
+                Err(Unsent::Failed(error.to_string()))
+            }
+            Ok((ended, _)) => ended,
+        }
+    }
+
+    /// `target`: the URI of the other libvirt, and the options of `virsh migrate`.
+    fn send_to(&mut self, target: &[String], voice: &mut Voice<'_>) -> Result<(), Unsent> {
+        let (domain, peer) = (&self.guest.domain, self.settings.peer_name());
+        let own = Libvirt::of(self.settings.config().node(self.settings.node()));
+        let mut migration = LiveMigration::begin(own.uri(), domain, target)?;
+        voice.tell(format!("migrating {domain} to {peer}"));
         let mut here_at = clock::now();
         while !migration.ends_within(CHECK_EVERY) {
             // Once libvirt ends the guest's process, giving up could only cost the guest its memory.
@@ -310,7 +370,7 @@ impl Departure<'_> {
                 here_at = clock::now();
                 let progress = migration.check().map_err(|stuck| stuck.to_string());
                 if let Err(why) = progress.and_then(|()| self.check()) {
-                    return migration.abort().map_err(|_| why);
+                    return migration.abort().map_err(|_| Unsent::GivenUp(why));
                 }
                 if self.hurried.is_none() {
                     self.hurried = hurry_if_behind(self.board, self.shards, self.resource);
@@ -320,20 +380,10 @@ impl Departure<'_> {
             }
             voice.remind_after(SPEAKS_AFTER, || match migration.line() {
                 Some(line) => format!("{domain} {line}"),
-                None => format!("waiting until {} takes {domain}", peer.name),
+                None => format!("waiting until {peer} takes {domain}"),
             });
         }
-        let ended = migration.end().map_err(said);
-        let record = FailedMigration::of(self.settings, &self.resource.name);
-        match &ended {
-            Ok(()) => drop(record.forget()),
-            // Neither `virsh domjobabort` nor the loss of the peer says anything about the next attempt.
-            Err(why) if !why.starts_with(ABORTED) && self.is_here() && self.check().is_ok() => {
-                record.record(why)
-            }
-            Err(_) => {}
-        }
-        ended
+        Ok(migration.end()?)
     }
 
     /// Whether the guest's process is here, and not about to end.
@@ -489,10 +539,6 @@ impl Departure<'_> {
             .next(next)
             .next(format!("twinadm status {name}"))
     }
-}
-
-fn said(fault: Fault) -> String {
-    errors::guest_fault(&fault)
 }
 
 /// Number of the newest activation before which guests must have ended.

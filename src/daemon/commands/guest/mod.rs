@@ -10,4 +10,5 @@ pub(crate) mod readiness;
 pub(crate) mod receive;
 pub(crate) mod state;
 pub(crate) mod stop;
+pub(crate) mod tunnel;
 mod vhost_disks;

@@ -238,9 +238,9 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), 
 fn without_migration(hosts: &Hosts<'_>, name: &str, why: NoMigration) -> String {
     let Hosts { here, peer, .. } = hosts;
     let remedy = match why {
-        NoMigration::Unreachable => format!(
-            "let root log in between the hosts without a prompt (ssh-keygen; on {here}: ssh-copy-id {peer}; on {peer}: \
-             ssh-copy-id {here}) until this works both ways: virsh -c qemu+ssh://{peer}/system version"
+        NoMigration::NoTunnel => format!(
+            "run this version of twinblkd on both {here} and {peer}, as separate machines with TLS and libvirt's \
+             qemu:///system"
         ),
         NoMigration::OtherCpu => format!(
             "give it a processor model that both hosts have, since theirs differ: virsh edit {}",

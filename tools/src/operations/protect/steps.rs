@@ -114,10 +114,7 @@ impl<'a> Executor<'a> {
                     "{domain}: define it on {peer}, with its UEFI variables and TPM state"
                 )),
                 Step::Manage(migration) => {
-                    let how = migration
-                        .iter()
-                        .map(|it| format!(", with live migration by {}", it.to));
-                    let how: String = how.collect();
+                    let how = migration.as_ref().map_or("", |_| ", with live migration");
                     lines.push(format!(
                         "{domain}: write [resource.{resource}.guest] on both hosts{how}"
                     ));
@@ -305,11 +302,8 @@ impl<'a> Executor<'a> {
         let table = Table::Guest(resource);
         file.set(table, "domain", self.facts.domain.name())?;
         file.set(table, "replicate-state", true)?;
-        if let Some(MigrationConfig { to, options }) = migration {
-            file.set(table, "migrate-to", to.as_str())?;
-            if !options.is_empty() {
-                file.set(table, "migrate-options", options.join(" "))?;
-            }
+        if let Some(migration) = migration {
+            file.set(table, "migrate-to", migration.to.as_str())?;
         }
         file.save()?;
         apply_resource(context, resource)?;

@@ -40,7 +40,8 @@ const IMAGES: &str = "/var/lib/libvirt/images";
 /// Why a guest is not migrated live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoMigration {
-    Unreachable,
+    /// A daemon offers no tunnel.
+    NoTunnel,
     /// It sees the host's processor, and the two hosts have different ones.
     OtherCpu,
 }
@@ -344,14 +345,9 @@ fn migration(
     if domain.defined.passes_host_cpu && here.cpu_model != there.cpu_model {
         return Err(NoMigration::OtherCpu);
     }
-    let mut uris = here.migration_uris.iter();
-    let to = uris.find(|it| there.migration_uris.contains(it));
-    let to = to.ok_or(NoMigration::Unreachable)?.clone();
-    // Without this the memory is sent to the target's host name, which may not resolve then.
-    let by_address = ["--migrateuri", "tcp://{address}"].map(str::to_owned);
-    let options = by_address
-        .into_iter()
-        .filter(|_| to.contains("{address}"))
-        .collect();
+    let (to, options) = (MigrationConfig::PEER.to_owned(), Vec::new());
+    if !here.migration_uris.contains(&to) || !there.migration_uris.contains(&to) {
+        return Err(NoMigration::NoTunnel);
+    }
     Ok(MigrationConfig { to, options })
 }

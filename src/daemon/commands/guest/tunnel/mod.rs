@@ -1,0 +1,26 @@
+//! Carries a live migration through the cluster's own TLS, for `migrate-to = "peer"` (docs/design.md#live-migration).
+//!
+//! ```text
+//!   virsh ── Unix socket ──┐                          ┌── Unix socket ── libvirt
+//!                          source ══ TLS, each ══ target
+//!   QEMU ─── Unix socket ──┘                          └── Unix socket ── QEMU
+//! ```
+//!
+//! Invariant: libvirt's socket amounts to root, so the target connects only the other data node, only within TLS, and
+//! only while it awaits that migration. It takes no path from the source.
+
+use std::io;
+use std::thread::{Builder, Scope, ScopedJoinHandle};
+
+use crate::daemon::os::threads::STACK_LEN;
+
+pub(super) mod source;
+pub(crate) mod target;
+
+fn spawn<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    run: impl FnOnce() -> T + Send + 'scope,
+) -> io::Result<ScopedJoinHandle<'scope, T>> {
+    let builder = Builder::new().name("tunnel".to_owned());
+    builder.stack_size(STACK_LEN).spawn_scoped(scope, run)
+}

@@ -1,0 +1,212 @@
+//! The source's end: sockets that stand in for those of the target, for as long as one migration lasts.
+
+use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::thread::{self, Scope};
+use std::time::Duration;
+use std::{fs, io};
+
+use nix::poll::{PollFd, PollFlags};
+use nix::sys::socket::{getsockopt, sockopt};
+use nix::unistd::Uid;
+use replicator::admin::{Call, Command, ErrorId, ErrorReport, Response, TunnelStream};
+
+use super::spawn;
+use crate::daemon::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
+use crate::daemon::net::dial;
+use crate::daemon::net::duplex::{self, Broken};
+use crate::daemon::net::request::Asker;
+use crate::daemon::net::wire::Wire;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
+use crate::daemon::state::settings::Settings;
+
+/// Most connections of one migration, which `--parallel` multiplies. The peer needs its other slots for commands.
+const STREAMS_MAX: usize = RELAYS_MAX - 6;
+
+/// A target that is starting a QEMU may miss the deadline of a handshake.
+const CALLS_MAX: usize = 3;
+
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Options of `virsh migrate` that send the memory within libvirt's connection. That is slower, but needs no socket.
+const WITHIN_LIBVIRT: [&str; 2] = ["--p2p", "--tunnelled"];
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TunnelError {
+    #[error("this host cannot open the tunnel: {}", dial::words(.0))]
+    Local(#[from] io::Error),
+    #[error("{}: {}", .0.what, .0.why)]
+    Refused(Box<ErrorReport>),
+    #[error("the daemon of {0} is older, and has no tunnel: upgrade twinblk there")]
+    OlderPeer(String),
+    #[error("the tunnel broke: {}", dial::words(.0))]
+    Broken(io::Error),
+    #[error(
+        "the tunnel carries at most {STREAMS_MAX} connections: lower --parallel-connections in migrate-options"
+    )]
+    TooManyStreams,
+}
+
+pub(crate) struct Tunnel<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) peers: &'a PeerClient,
+    pub(crate) resource: &'a str,
+    pub(crate) domain: &'a str,
+    pub(crate) ticket: u64,
+}
+
+/// The listening sockets, which are removed when this is dropped.
+struct Entrances {
+    listeners: Vec<(TunnelStream, UnixListener)>,
+    libvirt: PathBuf,
+    memory_dir: Option<SocketDir>,
+}
+
+impl Drop for Entrances {
+    fn drop(&mut self) {
+        fs::remove_file(&self.libvirt).ok();
+    }
+}
+
+impl Tunnel<'_> {
+    /// Keeps the tunnel open during `migrate`, which gets the target's URI and all options for `virsh migrate`. Also
+    /// returns the tunnel's first failure, which matters only if the migration has failed.
+    pub(crate) fn carry<T>(
+        &self,
+        options: &[String],
+        migrate: impl FnOnce(&[String]) -> T,
+    ) -> Result<(T, Option<TunnelError>), TunnelError> {
+        let (entrances, arguments) = self.listen(options)?;
+        let (stop, running) = io::pipe()?;
+        let failure = OnceLock::new();
+        let outcome = thread::scope(|scope| {
+            let (_running, stop, failure) = (running, stop.as_fd(), &failure);
+            spawn(scope, move || {
+                if let Err(error) = self.accept(scope, &entrances, stop, failure) {
+                    failure.set(error).ok();
+                }
+            })
+            .map(|_| migrate(&arguments))
+        })?;
+        Ok((outcome, failure.into_inner()))
+    }
+
+    fn listen(&self, options: &[String]) -> io::Result<(Entrances, Vec<String>)> {
+        let libvirt = self
+            .settings
+            .run_dir()
+            .join(format!("tunnel-{:x}", self.ticket));
+        let libvirt = std::path::absolute(libvirt)?;
+        let mut arguments = [&[libvirt_uri(&libvirt)], options].concat();
+        let mut entrances = Entrances {
+            listeners: vec![(TunnelStream::Libvirt, UnixListener::bind(&libvirt)?)],
+            libvirt,
+            memory_dir: None,
+        };
+        let has = |name: &str| options.iter().any(|it| it.split('=').next() == Some(name));
+        match MemorySocket::of(self.settings, self.domain, self.ticket) {
+            _ if ["--migrateuri", "--tunnelled", "--tunneled"]
+                .into_iter()
+                .any(has) => {}
+            Some(socket) => {
+                let (listener, dir) = socket.listen()?;
+                entrances.listeners.push((TunnelStream::Memory, listener));
+                entrances.memory_dir = Some(dir);
+                arguments.extend(["--migrateuri".to_owned(), socket.uri()]);
+            }
+            None => arguments.extend(
+                WITHIN_LIBVIRT
+                    .into_iter()
+                    .filter(|it| !has(it))
+                    .map(str::to_owned),
+            ),
+        }
+        Ok((entrances, arguments))
+    }
+
+    /// Gives each connection a thread, until `stop` is closed.
+    fn accept<'scope>(
+        &'scope self,
+        scope: &'scope Scope<'scope, '_>,
+        entrances: &Entrances,
+        stop: BorrowedFd<'scope>,
+        failure: &'scope OnceLock<TunnelError>,
+    ) -> Result<(), TunnelError> {
+        let mut streams = 0;
+        loop {
+            let fds = [stop]
+                .into_iter()
+                .chain(entrances.listeners.iter().map(|it| it.1.as_fd()));
+            let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+            poll_until(&mut fds, None);
+            let (stream, listener) = match fds.iter().position(|it| it.any() == Some(true)) {
+                None => continue,
+                Some(0) => return Ok(()),
+                Some(index) => &entrances.listeners[index - 1],
+            };
+            let (stream, (local, _)) = (*stream, listener.accept()?);
+            if stream == TunnelStream::Libvirt && !is_privileged(&local) {
+                continue;
+            }
+            streams += 1;
+            if streams > STREAMS_MAX {
+                return Err(TunnelError::TooManyStreams);
+            }
+            spawn(scope, move || {
+                let error = match self
+                    .open(stream)
+                    .map(|wire| duplex::copy(local, wire, stop))
+                {
+                    // libvirt knows better why its own end has closed.
+                    Ok(Ok(()) | Err(Broken::Local(_))) => return,
+                    Ok(Err(Broken::Remote(error))) => TunnelError::Broken(error),
+                    Err(error) => error,
+                };
+                failure.set(error).ok();
+            })?;
+        }
+    }
+
+    fn open(&self, stream: TunnelStream) -> Result<Wire, TunnelError> {
+        let command = Command::Tunnel {
+            resource: self.resource.to_owned(),
+            ticket: self.ticket,
+            stream,
+        };
+        let request = Call::new(command, None);
+        let call = || {
+            self.peers
+                .call(self.settings.peer(), &request, Asker::DAEMON)
+        };
+        let called = (1..CALLS_MAX)
+            .find_map(|_| call().ok())
+            .map_or_else(call, Ok);
+        let mut wire = called.map_err(|it| TunnelError::Refused(it.into()))?;
+        match wire
+            .first_answer(REPLY_TIMEOUT)
+            .map_err(TunnelError::Broken)?
+        {
+            Response::Progress { .. } => Ok(wire),
+            Response::Error(it) if it.id != ErrorId::BadRequest.code() => {
+                Err(TunnelError::Refused(it.into()))
+            }
+            _ => Err(TunnelError::OlderPeer(self.settings.peer_name().to_owned())),
+        }
+    }
+}
+
+/// Whether the peer would connect a migration of this resource to a libvirt that answers.
+pub(crate) fn is_usable(peers: &PeerClient, resource: &str) -> bool {
+    let resource = resource.to_owned();
+    peers
+        .ask_peer(Command::TunnelCheck { resource }, REPLY_TIMEOUT)
+        .is_ok()
+}
+
+fn is_privileged(client: &UnixStream) -> bool {
+    getsockopt(client, sockopt::PeerCredentials)
+        .is_ok_and(|it| [0, Uid::effective().as_raw()].contains(&it.uid()))
+}

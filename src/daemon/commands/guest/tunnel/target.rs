@@ -1,0 +1,158 @@
+//! The target's end: decides who is admitted, and connects each stream to libvirt or QEMU.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+use std::{io, mem, thread};
+
+use replicator::admin::{ErrorId, ErrorReport, Response, TunnelStream};
+use replicator::types::ResourceId;
+
+use super::spawn;
+use crate::config::{MigrationConfig, Tls};
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::hypervisor::host_check::is_reachable;
+use crate::daemon::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::wire::Wire;
+use crate::daemon::net::{dial, duplex};
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+use crate::guests::Arrival;
+use crate::host::libvirt::Libvirt;
+
+/// How soon the end of a stream frees its slot.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("only the other data node may use it")]
+    NotPeer,
+    #[error("it needs TLS, and [net] tls is \"off\"")]
+    NoTls,
+    #[error("its files do not have migrate-to = \"peer\" for that guest; see: twinadm apply -n")]
+    NotConfigured,
+    #[error("it awaits no such migration")]
+    NotAwaited,
+    #[error("its libvirt cannot be reached: {}", dial::words(.0))]
+    Libvirt(io::Error),
+    #[error("the socket for the guest's memory in /run/libvirt cannot be used: {}", dial::words(.0))]
+    Memory(io::Error),
+    #[error("it does not know that kind of stream")]
+    UnknownStream,
+}
+
+impl Refusal {
+    fn report(&self, settings: &Settings) -> ErrorReport {
+        let what = format!("{} refuses the tunnel", settings.name());
+        ErrorReport::new(ErrorId::GuestNotMigrated, what, self.to_string())
+    }
+}
+
+/// A request for the tunnel of a resource's guest.
+pub(crate) struct TunnelTarget<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) resource: &'a str,
+    pub(crate) asker: Asker,
+}
+
+impl TunnelTarget<'_> {
+    /// Answers whether an awaited migration would reach libvirt.
+    pub(crate) fn check(&self) -> Outcome {
+        let refused = |it: Refusal| it.report(self.settings);
+        self.admit().map_err(refused)?;
+        match is_reachable(self.libvirt().uri()) {
+            true => done(false, "libvirt answers"),
+            false => Err(refused(Refusal::Libvirt(io::ErrorKind::TimedOut.into()))),
+        }
+    }
+
+    /// Carries one stream until it ends, or its migration is no longer awaited.
+    ///
+    /// # Errors
+    /// When the source is gone.
+    pub(crate) fn serve(
+        &self,
+        ticket: u64,
+        stream: TunnelStream,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
+        let (id, local, _memory_dir) = match self.connect(ticket, stream) {
+            Ok(connected) => connected,
+            Err(refusal) => return answers.send(&Response::Error(refusal.report(self.settings))),
+        };
+        let message = "connected".to_owned();
+        answers.send(&Response::Progress { message })?;
+        let wire = answers.wire().ok_or(io::ErrorKind::Unsupported)?;
+        let spent = Wire::Clear(wire.socket().try_clone()?);
+        let wire = mem::replace(wire, spent);
+        let (stop, running) = io::pipe()?;
+        thread::scope(|scope| {
+            let _running = running;
+            let copying = spawn(scope, move || {
+                if let Err(error) = duplex::copy(local, wire, stop.as_fd()) {
+                    tracing::debug!(%error, ?stream, "a stream of a migration broke");
+                }
+            })?;
+            let is_over = |board: &mut BoardState| (!is_awaited(board, id, ticket)).then_some(());
+            while !copying.is_finished() && self.board.wait(CHECK_INTERVAL, is_over).is_none() {}
+            Ok(())
+        })
+    }
+
+    /// The resource and the name of its guest, if the asker may migrate that here.
+    fn admit(&self) -> Result<(ResourceId, String), Refusal> {
+        let settings = self.settings;
+        if !settings.node().is_data() || self.asker.relayed_by != Some(settings.peer()) {
+            return Err(Refusal::NotPeer);
+        }
+        if settings.config().net.tls == Tls::Off {
+            return Err(Refusal::NoTls);
+        }
+        let resource = settings
+            .resources()
+            .named(self.resource)
+            .ok_or(Refusal::NotConfigured)?;
+        let guest = resource.guest.as_ref();
+        let guest = guest.filter(|it| it.migration.iter().any(MigrationConfig::is_tunnelled));
+        Ok((
+            resource.id(),
+            guest.ok_or(Refusal::NotConfigured)?.domain.clone(),
+        ))
+    }
+
+    fn connect(
+        &self,
+        ticket: u64,
+        stream: TunnelStream,
+    ) -> Result<(ResourceId, UnixStream, Option<SocketDir>), Refusal> {
+        let (id, domain) = self.admit()?;
+        if !self.board.read(|board| is_awaited(board, id, ticket)) {
+            return Err(Refusal::NotAwaited);
+        }
+        match (stream, MemorySocket::of(self.settings, &domain, ticket)) {
+            (TunnelStream::Libvirt, memory) => {
+                let local = connect_libvirt(self.libvirt().uri()).map_err(Refusal::Libvirt)?;
+                let dir = memory.map(|it| it.prepare()).transpose();
+                Ok((id, local, dir.map_err(Refusal::Memory)?))
+            }
+            (TunnelStream::Memory, Some(memory)) => {
+                Ok((id, memory.connect().map_err(Refusal::Memory)?, None))
+            }
+            _ => Err(Refusal::UnknownStream),
+        }
+    }
+
+    fn libvirt(&self) -> Libvirt {
+        Libvirt::of(self.settings.config().node(self.settings.node()))
+    }
+}
+
+fn is_awaited(board: &BoardState, resource: ResourceId, ticket: u64) -> bool {
+    let incoming = board
+        .resources
+        .get(&resource)
+        .and_then(|it| it.guest.incoming);
+    incoming.is_some_and(|it| it.ticket == ticket && it.arrival == Arrival::Awaited)
+}

@@ -1,0 +1,103 @@
+//! The tunnel of `migrate-to = "peer"`: whom it admits, and what happens when it fails.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+
+use serde_json::{Value, json};
+
+use crate::guests::{Hosts, LIMIT};
+use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
+use crate::support::programs::{have_own_hosts, wait_until};
+
+/// Resets the connections with bulk priority, once they have carried a part of the guest's memory.
+const BREAK_MIDWAY: &str = "add table inet midway
+    add chain inet midway out { type filter hook output priority 0; }
+    add rule inet midway out meta priority 0:2 tcp flags & rst == 0 quota over 200 kbytes reject with tcp reset";
+
+/// Has the daemon of `from` send a request to `kvm-b`. Returns the first line of the answer, and the connection.
+fn request(hosts: &Hosts, from: usize, mut request: Value) -> (String, BufReader<UnixStream>) {
+    (request["resource"], request["node"]) = (RES.into(), NAMES[B].into());
+    let mut socket = UnixStream::connect(hosts.cluster.control_socket(from)).unwrap();
+    socket.set_read_timeout(Some(3 * LIMIT)).unwrap();
+    writeln!(socket, "{request}").unwrap();
+    let (mut line, mut reader) = (String::new(), BufReader::new(socket));
+    reader.read_line(&mut line).unwrap();
+    (line, reader)
+}
+
+fn only_the_peer_is_admitted_while_it_is_awaited(hosts: &Hosts) {
+    let open = |from, ticket: u64| {
+        request(
+            hosts,
+            from,
+            json!({"verb": "tunnel", "ticket": ticket, "stream": "libvirt"}),
+        )
+    };
+    assert_contains!(open(A, 7).0, "awaits no such migration");
+    let (said, awaited) = request(hosts, A, json!({"verb": "await-guest", "ticket": 7}));
+    assert_contains!(said, "awaits the guest");
+    assert_contains!(open(A, 8).0, "awaits no such migration");
+    for other in [ARBITRATOR, B] {
+        assert_contains!(open(other, 7).0, "only the other data node");
+    }
+    let (mut said, mut stream) = open(A, 7);
+    assert_contains!(said, "\"connected\"");
+    drop(awaited);
+    stream.read_line(&mut said).unwrap();
+    assert_contains!(said, "kvm-b disconnected");
+}
+
+fn wait_for_no_sockets(hosts: &Hosts) {
+    for node in [A, B] {
+        let of_libvirt = hosts
+            .cluster
+            .dir
+            .join(format!("libvirt-{node}/run/libvirt"));
+        for (dir, prefix) in [
+            (of_libvirt, "twinblk-"),
+            (hosts.cluster.run_dir(node), "tunnel-"),
+        ] {
+            wait_until("the tunnel's sockets are gone", LIMIT, || {
+                let mut entries = fs::read_dir(&dir).unwrap().flatten();
+                !entries.any(|it| it.file_name().to_string_lossy().starts_with(prefix))
+            });
+        }
+    }
+}
+
+#[test]
+fn the_tunnel_admits_only_an_awaited_peer_and_the_guest_survives_its_break() {
+    require!(have_own_hosts());
+    let Some(hosts) = Hosts::tunnelled(&Setup::default().timing("relaxed").firewalled()) else {
+        return;
+    };
+    let (cluster, process) = (&hosts.cluster, hosts.process(A));
+    cluster.nft(BREAK_MIDWAY);
+    let said = cluster.adm(A, &["move", RES, NAMES[B]]).exits(1);
+    assert_contains!(said, "E1016", "the tunnel broke", "--restart");
+    cluster.nft("delete table inet midway");
+    hosts.wait_only_on(A, 1);
+    assert_eq!(hosts.process(A), process);
+    wait_until("libvirt has ended the migration", LIMIT, || {
+        hosts
+            .libvirt(B)
+            .virsh(&["list", "--name"])
+            .ok()
+            .trim()
+            .is_empty()
+            && hosts.guest(B).is_some_and(|it| it["pid"].is_null())
+    });
+
+    only_the_peer_is_admitted_while_it_is_awaited(&hosts);
+    assert_contains!(
+        request(&hosts, A, json!({"verb": "tunnel-check"})).0,
+        "libvirt answers"
+    );
+
+    // The way of a guest whose name is too long for a socket.
+    hosts.migrate_by("peer", "--p2p --tunnelled");
+    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    hosts.wait_only_on(B, 1);
+    wait_for_no_sockets(&hosts);
+}
