@@ -366,8 +366,7 @@ fn guest_would_not_start(node: &str, resource: &ResourceStatus) -> Option<Advice
             (Some(step), _) => step,
             (None, Some(_)) => format!("fix that on {node}, or in the definition there: virsh edit {word}"),
             (None, None) => format!(
-                "on {node}: virsh domstate {word}; to define it there, run on the other node: virsh dumpxml \
-                 --inactive --security-info {word} | ssh {node} virsh define /dev/stdin"
+                "on {node}: virsh domstate {word}; to define it there, run on its Primary: twinadm guest protect {word}"
             ),
         }),
     })

@@ -336,8 +336,7 @@ catalogue! {
     ];
     /// The two hosts have different definitions of a guest.
     GuestsDiffer = "W0226", exit::OK, [
-        "on the host with the right definition: virsh dumpxml --inactive --security-info DOMAIN | ssh HOST virsh \
-         define /dev/stdin",
+        "correct the definition on the Primary; then there, to keep the other host's equal: twinadm guest protect DOMAIN",
     ];
     /// The Secondary lacks the present definition, UEFI variables or TPM state of a guest.
     GuestStateStale = "W0285", exit::DEGRADED, ["fix what the message names; the transfer is repeated automatically"];

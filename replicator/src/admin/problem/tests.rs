@@ -200,7 +200,7 @@ fn names_of_guests_are_quoted_in_every_command() {
             });
         });
         let step = status.problems().remove(0).next.remove(0);
-        let commands = step.matches("virsh ").count() - step.matches("virsh define").count();
+        let commands = step.matches("virsh ").count() + step.matches("guest protect").count();
         assert!(commands > 0, "{step}");
         assert_eq!(step.matches(" 'web (old)'").count(), commands, "{step}");
     }

@@ -73,7 +73,7 @@ impl LostDomains {
 
 fn problem(settings: &Settings, domain: &str, loss: &Loss<'_>) -> Problem {
     let (node, peer, word) = (settings.name(), settings.peer_name(), quoted(domain));
-    let copy = format!("dumpxml --inactive --security-info {word} | virsh define /dev/stdin");
+    let dump = format!("virsh dumpxml --inactive --security-info {word}");
     let (what, why, next) = match loss {
         Loss::Renamed(name) => (
             format!("{domain} was renamed to {name} on {node}"),
@@ -86,12 +86,14 @@ fn problem(settings: &Settings, domain: &str, loss: &Loss<'_>) -> Problem {
         Loss::UndefinedWhileRunning => (
             format!("{domain} runs on {node}, but was undefined there"),
             "once it stops, it cannot start there again",
-            format!("on {node}: virsh {copy}"),
+            format!("on {node}: {dump} | virsh define /dev/stdin"),
         ),
         Loss::Undefined => (
             format!("{domain} is not defined on its Primary {node}"),
             "it cannot start there",
-            format!("if {peer} has it, on {node}: virsh -c qemu+ssh://{peer}/system {copy}"),
+            format!(
+                "if {peer} has it, there: {dump} > guest.xml; with that file, on {node}: virsh define guest.xml"
+            ),
         ),
     };
     Problem::new(Code::LibvirtUnguarded, what)

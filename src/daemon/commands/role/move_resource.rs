@@ -514,7 +514,7 @@ fn check_guest_follows(
     Err(ErrorReport::new(ErrorId::GuestStays, what, why)
         .next(format!("on {there}: virsh domstate {domain}"))
         .next(format!(
-            "virsh dumpxml --inactive --security-info {domain} | ssh {there} virsh define /dev/stdin"
+            "to define it there, on {here}: twinadm guest protect {domain}"
         ))
         .next(format!("or move it while it is off: twinadm stop {name}")))
 }
