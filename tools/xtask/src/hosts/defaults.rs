@@ -148,7 +148,7 @@ pub(super) fn thin_pool(lab: &Lab) -> Result<()> {
     wait_healthy(lab)
 }
 
-fn wait_healthy(lab: &Lab) -> Result<()> {
+pub(super) fn wait_healthy(lab: &Lab) -> Result<()> {
     lab.wait_for_writes(&HOSTS)?;
     each(&HOSTS, |host| {
         lab.retry(host, "twinadm wait-sync all; twinadm status --check")

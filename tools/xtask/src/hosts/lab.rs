@@ -20,7 +20,7 @@ use crate::report::now;
 /// What a failure is investigated with.
 const DIAGNOSIS: &str = "twinadm status || true
     systemctl --failed --no-legend
-    journalctl --no-hostname -n 150 -u 'twinblk*' -u 'libvirt*'";
+    journalctl --no-hostname -n 150 -u 'twinblk*' -u 'libvirt*' -u 'nut*'";
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -111,6 +111,11 @@ impl Lab {
     pub(super) fn shut_down(&self, node: Node) -> Result<()> {
         self.log(&format!("{node}: reboot"))?;
         self.machine(node).shut_down("reboot")
+    }
+
+    pub(super) fn wait_until_off(&self, node: Node) -> Result<()> {
+        self.machine(node).wait_until_off()?;
+        self.log(&format!("{node}: has powered itself off"))
     }
 
     /// Runs a script that may fail.

@@ -134,6 +134,10 @@ impl Machine {
     pub(super) fn shut_down(&self, action: &str) -> Result<()> {
         // The reply may be lost with the agent.
         self.execute(&format!("systemctl --no-block {action}"), wait::TIMEOUT)?;
+        self.wait_until_off()
+    }
+
+    pub(super) fn wait_until_off(&self) -> Result<()> {
         wait::until(&format!("{} is off", self.node), || {
             Ok((!self.qemu.is_running()).then_some(()))
         })

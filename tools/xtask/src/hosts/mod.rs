@@ -12,6 +12,7 @@ mod backups;
 mod console;
 mod container;
 mod conversion;
+mod daily;
 mod defaults;
 mod disaster;
 mod error;

@@ -11,8 +11,8 @@ use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
-    backups, container, conversion, defaults, disaster, nfs, pacemaker, protection, recovery,
-    services,
+    backups, container, conversion, daily, defaults, disaster, nfs, pacemaker, protection,
+    recovery, services,
 };
 
 pub(super) struct Step {
@@ -69,6 +69,18 @@ pub(super) const STEPS: &[Step] = &[
     step("defaults-disk", "`virsh attach-disk` is reported, and `guest protect` takes the disk in", defaults::add_disk),
     step("defaults-cut", "cut the power, and find every write of both disks on the peer", defaults::cut_power),
     step("defaults-thin", "`create` a volume in a thin pool", defaults::thin_pool),
+    step("daily-site", "turn ssh and name resolution off, and set up a mail server on the third machine", daily::site),
+    step("daily-relax", "`set --restart` the timing that emulated machines need", daily::relax),
+    step("daily-set", "`set` the backups' schedule and the address for mail", daily::configure),
+    check("daily-notify", "`notify test`: mail from each node arrives", daily::test_mail),
+    check("daily-backup", "the scheduled backup is made", daily::backup),
+    check("daily-migrate", "migrate the guest through the tunnel, there and back, under AppArmor", daily::migrate),
+    step("daily-cut", "cut the Primary's power until that is reported by mail", daily::cut_power),
+    check("daily-mail", "there is one message for the cut, and one for the recovery", daily::count_mail),
+    step("daily-wipe", "wipe the host with the CA key, and install the packages", daily::wipe),
+    step("daily-replace", "`node replace` and `join`", daily::replace),
+    step("daily-ups", "NUT's dummy driver reports a low battery: `cluster stop`, and all power off", daily::drain_battery),
+    step("daily-return", "the guest starts unattended, with only the former Secondary and the arbitrator", daily::restore_power),
     step("services", "set up Samba and PostgreSQL by the manual, and a client that writes to both", services::set_up),
     step("services-restart", "`reexec` and kill -9 a daemon under its service", services::restart_daemon),
     step("services-cut", "cut the power of each host; its service fails over, and later back", services::cut_each),
@@ -128,6 +140,11 @@ pub(super) const STORIES: &[(&str, &str)] = &[
         "defaults",
         "boot defaults-guest install init relax defaults-protect defaults-refusals defaults-reboot \
          defaults-disk defaults-cut defaults-thin doctor",
+    ),
+    (
+        "daily",
+        "boot daily-site defaults-guest install init daily-relax defaults-protect daily-set daily-notify \
+         daily-backup daily-migrate daily-cut daily-mail daily-wipe daily-replace daily-ups daily-return",
     ),
     (
         "recovery",
@@ -201,12 +218,14 @@ fn boot(lab: &Lab) -> Result<()> {
 }
 
 fn install(lab: &Lab, dir: &str) -> Result<()> {
-    each(&NODES, |node| {
-        let (package, _) = daemon_of(node);
-        let apt = "apt-get install -qy --reinstall -o Dpkg::Use-Pty=0";
-        let script = format!("{apt} {dir}/{package}.deb {dir}/twinblk-tools.deb");
-        lab.run(node, &script).map(drop)
-    })
+    each(&NODES, |node| install_on(lab, node, dir))
+}
+
+pub(super) fn install_on(lab: &Lab, node: Node, dir: &str) -> Result<()> {
+    let (package, _) = daemon_of(node);
+    let apt = "apt-get install -qy --reinstall -o Dpkg::Use-Pty=0";
+    let script = format!("{apt} {dir}/{package}.deb {dir}/twinblk-tools.deb");
+    lab.run(node, &script).map(drop)
 }
 
 fn configuration() -> String {

@@ -1,0 +1,190 @@
+//! The story `daily`: without ssh and without an editor, nine commands give a guest that fails over, migrates live, is
+//! backed up nightly and reports by mail. Then a host is replaced, and a UPS stops the cluster.
+//!
+//! The first seven commands are the steps `install`, `init` and `defaults-protect`.
+
+use super::defaults::{expect_records, wait_healthy};
+use super::error::Result;
+use super::lab::{Lab, each};
+use super::network::Node::{self, Arbitrator, KvmA, KvmB};
+use super::network::{HOSTS, NODES};
+use super::payload::CURRENT;
+use super::steps::{install_on, without_guest_boot};
+use super::verdict;
+
+const SITE: &str = include_str!("site.sh");
+
+/// Where `site.sh` has the third machine deliver all mail.
+const MAILBOX: &str = "/var/mail/ops";
+
+/// The eighth command. The night begins within 90 s.
+const CONFIGURE: &str = "twinadm set notify.mail ops@example.org backup.directory /var/backups backup.mount-point / \
+    backup.keep-daily 14 backup.schedule $(date -u -d '90 seconds' +%H:%M)";
+
+/// The driver keeps reading its state from the file. No unit is enabled, so the power is back after a boot.
+const UPS: &str = r"cd /etc/nut
+    echo MODE=netserver > nut.conf
+    printf 'ups.status: OL\nTIMER 1\n' > ups.seq
+    printf '[ups]\ndriver = dummy-ups\nport = ups.seq\n' > ups.conf
+    echo 'LISTEN 192.168.1.13' > upsd.conf
+    printf '[host]\npassword = lab\nupsmon secondary\n' > upsd.users
+    pgrep -x dummy-ups || upsdrvctl start
+    pgrep -x upsd || upsd";
+
+const UPS_CLIENT: &str = r#"echo MODE=netclient > /etc/nut/nut.conf
+    printf '%s\n' 'MONITOR ups@192.168.1.13 1 host lab secondary' 'HOSTSYNC 1' 'FINALDELAY 0' \
+        'SHUTDOWNCMD "(twinadm cluster stop --within 2m; echo exit $?) > /var/log/ups 2>&1; systemctl poweroff"' \
+        > /etc/nut/upsmon.conf
+    systemctl restart nut-monitor"#;
+
+const UPS_IS_WATCHED: &str = "upsc ups@192.168.1.13 ups.status | grep -x OL
+    test $(upsc -c ups@192.168.1.13 | wc -l) = 2";
+
+const BATTERY_LOW: &str = "sed -i 's/OL/OB LB/' /etc/nut/ups.seq; sync";
+
+/// Checks that the image file of `host` has every acknowledged write.
+fn judge(lab: &Lab, host: Node) -> Result<()> {
+    let records = Vec::from_iter(verdict::acknowledged(&lab.journals()?)?);
+    let count = records.len();
+    expect_records(lab, host, "$(twinadm sh-ll-dev vm-web/0)", records)?;
+    println!("{host} has all {count} acknowledged writes");
+    Ok(())
+}
+
+fn settle(lab: &Lab) -> Result<()> {
+    wait_healthy(lab)?;
+    each(&HOSTS, |host| judge(lab, host))
+}
+
+/// A script that succeeds if the mailbox has messages of exactly these kinds.
+fn has_mail(kinds: &str) -> String {
+    format!(
+        "grep ^Subject: {MAILBOX}
+        test \"$(sed -n 's/^X-Twinblk-Event: //p' {MAILBOX} | xargs)\" = '{kinds}'"
+    )
+}
+
+pub(super) fn site(lab: &Lab) -> Result<()> {
+    lab.run_on(&NODES, SITE)
+}
+
+/// Real hosts do not need this: emulated machines on a shared processor stall for seconds.
+pub(super) fn relax(lab: &Lab) -> Result<()> {
+    lab.run(KvmA, "twinadm set quorum.timing relaxed --restart")?;
+    lab.run_on(&NODES, "grep relaxed /etc/twinblk/twinblk.toml; sync")?;
+    each(&HOSTS, |host| lab.retry(host, "twinadm status --check"))
+}
+
+pub(super) fn configure(lab: &Lab) -> Result<()> {
+    lab.run(KvmA, CONFIGURE).map(drop)
+}
+
+/// The ninth command.
+pub(super) fn test_mail(lab: &Lab) -> Result<()> {
+    lab.run(Arbitrator, &format!("rm -f {MAILBOX}"))?;
+    lab.run(KvmA, "twinadm notify test")?;
+    let from_each = NODES.map(|node| format!("grep '^Subject: .*TEST: {node} ' {MAILBOX}"));
+    lab.retry(Arbitrator, &from_each.join("\n"))
+}
+
+/// ext4 has no snapshots, so the Primary makes it.
+pub(super) fn backup(lab: &Lab) -> Result<()> {
+    let primary = lab.wait_for_writes(&HOSTS)?;
+    without_guest_boot(lab, || {
+        lab.retry(primary, "sleep 2; ls /var/backups/vm-web/backup-*.json; twinadm backup verify /var/backups/vm-web")
+    })
+}
+
+pub(super) fn migrate(lab: &Lab) -> Result<()> {
+    let primary = lab.wait_for_writes(&HOSTS)?;
+    for target in [primary.peer(), primary] {
+        wait_healthy(lab)?;
+        without_guest_boot(lab, || {
+            lab.run(primary, &format!("twinadm move vm-web {target}"))?;
+            lab.wait_for_writes(&[target]).map(drop)
+        })?;
+        lab.run(
+            target,
+            "grep '^libvirt-.*(enforce)' /proc/$(cat /run/libvirt/qemu/web.pid)/attr/current",
+        )?;
+    }
+    settle(lab)
+}
+
+pub(super) fn cut_power(lab: &Lab) -> Result<()> {
+    let primary = lab.wait_for_writes(&HOSTS)?;
+    lab.run_on(&NODES, &format!("rm -f {MAILBOX}; sync"))?;
+    lab.cut_power(&[primary])?;
+    lab.wait_for_writes(&[primary.peer()])?;
+    let reported = lab.retry(
+        Arbitrator,
+        &format!("sleep 2; grep '^Subject: .*PROBLEM: .*{primary}' {MAILBOX}"),
+    );
+    without_guest_boot(lab, || lab.power_on(&[primary]))?;
+    settle(lab).and(reported)
+}
+
+pub(super) fn count_mail(lab: &Lab) -> Result<()> {
+    lab.retry(
+        Arbitrator,
+        &format!("sleep 2; grep '^Subject: .*RESOLVED' {MAILBOX}"),
+    )?;
+    // A host that has just booted holds its own messages back for a while.
+    let script = format!("sleep 90; cat {MAILBOX}; {}", has_mail("problem resolved"));
+    lab.run(Arbitrator, &script).map(drop)
+}
+
+/// kvm-a has the key of the certificate authority. Installing the packages is the first of three commands.
+pub(super) fn wipe(lab: &Lab) -> Result<()> {
+    lab.wipe(&[KvmA])?;
+    lab.power_on(&[KvmA])?;
+    lab.run(KvmA, &format!("test ! -e /etc/twinblk\n{SITE}"))?;
+    install_on(lab, KvmA, CURRENT)?;
+    lab.wait_for_writes(&[KvmB]).map(drop)
+}
+
+pub(super) fn replace(lab: &Lab) -> Result<()> {
+    without_guest_boot(lab, || {
+        let script = "rm -f replace.*
+            (set +e; twinadm node replace kvm-a --yes; echo $? > replace.exit) > replace.out 2> replace.err &";
+        lab.run(KvmB, script)?;
+        lab.retry(
+            KvmB,
+            "sleep 2; cat replace.err; grep '^twinadm join' replace.out || test -s replace.exit",
+        )?;
+        // Empty if the host has joined in an earlier attempt.
+        let join = lab.run(KvmB, "sed -n '/^twinadm join/p' replace.out")?;
+        lab.run(KvmA, &format!("{join}\nsync"))?;
+        lab.retry(KvmB, "sleep 2; tail -1 replace.err; test -s replace.exit")?;
+        lab.run(KvmB, "cat replace.err replace.out; grep -x 0 replace.exit")
+            .map(drop)
+    })?;
+    settle(lab)
+}
+
+pub(super) fn drain_battery(lab: &Lab) -> Result<()> {
+    lab.wait_for_writes(&HOSTS)?;
+    lab.run(Arbitrator, UPS)?;
+    lab.run_on(&HOSTS, UPS_CLIENT)?;
+    lab.retry(Arbitrator, UPS_IS_WATCHED)?;
+    lab.run(Arbitrator, BATTERY_LOW)?;
+    each(&HOSTS, |host| lab.wait_until_off(host))?;
+    lab.cut_power(&[Arbitrator])
+}
+
+/// kvm-a was the Secondary, and has never run the guest since it was replaced. The guest starts there only if that
+/// replica was left in sync, and failover is on again.
+pub(super) fn restore_power(lab: &Lab) -> Result<()> {
+    lab.power_on(&[KvmA, Arbitrator])?;
+    let started = lab
+        .wait_for_writes(&[KvmA])
+        .and_then(|host| judge(lab, host));
+    lab.power_on(&[KvmB])?;
+    lab.run_on(&HOSTS, "cat /var/log/ups; grep -qx 'exit 0' /var/log/ups")?;
+    started?;
+    settle(lab)?;
+    lab.run_on(
+        &HOSTS,
+        "twinadm status -o json | grep -E '\"maintenance\": ?false'",
+    )
+}

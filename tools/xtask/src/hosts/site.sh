@@ -1,0 +1,42 @@
+#!/bin/sh
+# Prepares a machine of the story `daily` before twinblk: no ssh, no names of other machines, and mail that goes to the
+# third machine.
+set -eu
+
+systemctl --quiet mask --now ssh.service ssh.socket
+rm -rf ~root/.ssh
+name=$(uname -n)
+sed -i "/^192/ { / $name\$/!d }" /etc/hosts
+
+cat > /etc/exim4/exim4.conf <<END
+primary_hostname = $name.example.org
+keep_environment =
+tls_advertise_hosts =
+disable_ipv6
+acl_smtp_rcpt = accept domains = example.org
+
+begin routers
+here:
+  driver = accept
+  condition = \${if eq{$name}{arb}}
+  transport = mailbox
+smarthost:
+  driver = manualroute
+  route_list = * 192.168.1.13
+  transport = smtp
+
+begin transports
+mailbox:
+  driver = appendfile
+  file = /var/mail/ops
+  user = mail
+smtp:
+  driver = smtp
+
+begin retry
+* * F,1h,1m
+END
+if [ "$name" = arb ]; then
+    systemctl --quiet enable --now exim4
+fi
+sync
