@@ -67,14 +67,10 @@ pub(super) fn copy_disk(lab: &Lab) -> Result<()> {
 
 pub(super) fn vhost_user(lab: &Lab) -> Result<()> {
     lab.clear_journals()?;
-    configure(
-        lab,
-        "/^\\[resource.vm-web\\]/a vhost-user = true\\nforward = true",
-    )?;
-    let memory = GUESTS.block("<memoryBacking>")?;
+    configure(lab, "/^\\[resource.vm-web\\]/a forward = true")?;
+    let [transport, _] = GUESTS.lines("guest transport")?;
     let script = format!(
-        "virsh dumpxml web | sed \"s|</domain>|{memory}&|\" | virsh define /dev/stdin\n{}",
-        GUESTS.block("--transport vhost-user")?
+        "twinadm guest bind web vda --into vm-web\n{transport}\nvirsh dumpxml web | grep vhostuser"
     );
     lab.run(KvmA, &script)?;
     start(lab)?;

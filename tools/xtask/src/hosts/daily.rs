@@ -9,6 +9,7 @@ use super::lab::{Lab, each};
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::CURRENT;
+use super::recovery::replace_node;
 use super::steps::{install_on, without_guest_boot};
 use super::verdict;
 
@@ -144,21 +145,7 @@ pub(super) fn wipe(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn replace(lab: &Lab) -> Result<()> {
-    without_guest_boot(lab, || {
-        let script = "rm -f replace.*
-            (set +e; twinadm node replace kvm-a --yes; echo $? > replace.exit) > replace.out 2> replace.err &";
-        lab.run(KvmB, script)?;
-        lab.retry(
-            KvmB,
-            "sleep 2; cat replace.err; grep '^twinadm join' replace.out || test -s replace.exit",
-        )?;
-        // Empty if the host has joined in an earlier attempt.
-        let join = lab.run(KvmB, "sed -n '/^twinadm join/p' replace.out")?;
-        lab.run(KvmA, &format!("{join}\nsync"))?;
-        lab.retry(KvmB, "sleep 2; tail -1 replace.err; test -s replace.exit")?;
-        lab.run(KvmB, "cat replace.err replace.out; grep -x 0 replace.exit")
-            .map(drop)
-    })?;
+    without_guest_boot(lab, || replace_node(lab, KvmA))?;
     settle(lab)
 }
 

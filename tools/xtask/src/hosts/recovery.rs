@@ -19,13 +19,13 @@ pub(super) const INSTALLING: Page = Page {
 
 const RECOVERY: Page = Page {
     text: include_str!("../../../../docs/recovery.md"),
-    differences: &[("/dev/vg1/vm-web", "/dev/vg0/vm-web-new")],
+    differences: &[("--pool vg1", "--pool vg0")],
 };
 
 const EXPORT: &str = "'nbd+unix:///vm-web?socket=/run/twinblk/nbd/vm-web.sock'";
 
 /// The logical volume of a host's replica.
-const DISK: &str = "$(ls /dev/vg0/vm-web-new 2> /dev/null || echo /dev/vg0/vm-web)";
+const DISK: &str = "$(twinadm sh-ll-dev vm-web/0)";
 
 pub(super) fn install(lab: &Lab) -> Result<()> {
     each(&NODES, |node| {
@@ -75,13 +75,6 @@ fn confirmation(lab: &Lab, node: Node, command: &str) -> Result<String> {
     option.map(str::to_owned).ok_or_else(unasked)
 }
 
-/// Creates the logical volumes that a dry run of `create-md` asks for.
-fn create_volumes(lab: &Lab, host: Node, dry_run: &str) -> Result<()> {
-    let script =
-        format!("{dry_run} > said 2>&1 || true; cat said; grep -o 'lvcreate .*' said | sh -ex");
-    lab.run(host, &script).map(drop)
-}
-
 fn erase_volumes(lab: &Lab, host: Node) -> Result<()> {
     let script = "for it in /dev/vg0/*; do blkdiscard -f $it; done; lvremove -y vg0";
     lab.run(host, script).map(drop)
@@ -89,57 +82,56 @@ fn erase_volumes(lab: &Lab, host: Node) -> Result<()> {
 
 fn lose_root_disk(lab: &Lab, node: Node) -> Result<()> {
     let (_, unit) = daemon_of(node);
-    let script = format!("systemctl stop {unit}; rm -rf /var/lib/twinblk/* /run/twinblk/*");
+    let script =
+        format!("systemctl stop {unit}; rm -rf /etc/twinblk/* /var/lib/twinblk/* /run/twinblk/*");
     lab.run(node, &script).map(drop)
 }
 
 pub(super) fn replace_disks(lab: &Lab) -> Result<()> {
-    let disks = r#"{ kvm-a = "/dev/vg0/vm-web-new", kvm-b = "/dev/vg0/vm-web" }"#;
-    let edit =
-        format!("sed -i 's|^disk = .*|disk = {disks}|' /etc/twinblk/resources.d/vm-web.toml");
-    // `detach` stands in for the failure.
-    lab.run(
-        KvmA,
-        "twinadm detach vm-web; lvcreate -n vm-web-new -L 128M vg0",
-    )?;
-    lab.run_on(&HOSTS, &edit)?;
-    lab.run(KvmB, "twinadm adjust")?;
-    write(lab, KvmA, 2)?;
-    lab.run(KvmA, &RECOVERY.block("twinadm replace-disk")?)?;
-    check(lab, 2)?;
-
-    let [detach, dry_run, create_md, attach] = RECOVERY.lines("twinadm detach")?;
-    lab.run(KvmB, &detach)?;
-    erase_volumes(lab, KvmB)?;
-    write(lab, KvmA, 3)?;
-    create_volumes(lab, KvmB, &dry_run)?;
-    lab.run(KvmB, &format!("{create_md}\n{attach}"))?;
-    check(lab, 3)
+    for (host, pattern) in [(KvmA, 2), (KvmB, 3)] {
+        // `detach` stands in for the failure.
+        lab.run(host, "twinadm detach vm-web")?;
+        if host == KvmB {
+            erase_volumes(lab, host)?;
+        }
+        write(lab, KvmA, pattern)?;
+        lab.run(host, &RECOVERY.block("twinadm replace-disk")?)?;
+        check(lab, pattern)?;
+    }
+    Ok(())
 }
 
 pub(super) fn replace_nodes(lab: &Lab) -> Result<()> {
     lose_root_disk(lab, KvmB)?;
     erase_volumes(lab, KvmB)?;
     write(lab, KvmA, 4)?;
-    let [join, start, dry_run, rest @ ..] = RECOVERY.lines::<7>("voter readmit kvm-b")?;
-    let token = lab.run(KvmA, "twinadm init --token kvm-b 2> /dev/null")?;
-    lab.run(
-        KvmB,
-        &format!("{}\n{start}", join.replace("TOKEN", token.trim())),
-    )?;
-    create_volumes(lab, KvmB, &dry_run)?;
-    lab.run(KvmB, &rest.join("\n"))?;
+    replace_node(lab, KvmB)?;
     check(lab, 4)?;
 
     lose_root_disk(lab, Arbitrator)?;
-    let [init, join, start, readmit] = RECOVERY.lines("voter readmit arb")?;
-    let token = lab.run(KvmA, &format!("{init} 2> /dev/null"))?;
-    lab.run(
-        Arbitrator,
-        &format!("{}\n{start}", join.replace("TOKEN", token.trim())),
-    )?;
-    lab.run(KvmA, &readmit)?;
+    replace_node(lab, Arbitrator)?;
     check(lab, 4)
+}
+
+/// Runs `node replace` on a remaining host, and meanwhile the line that it prints on the new machine.
+pub(super) fn replace_node(lab: &Lab, new: Node) -> Result<()> {
+    let [replace, _] = RECOVERY.lines("twinadm node replace")?;
+    let (host, replace) = (new.peer(), replace.replace("kvm-b", new.name()));
+    let script = format!(
+        "rm -f replace.*
+        (set +e; {replace} --yes; echo $? > replace.exit) > replace.out 2> replace.err &"
+    );
+    lab.run(host, &script)?;
+    lab.retry(
+        host,
+        "sleep 2; cat replace.err; grep '^twinadm join' replace.out || test -s replace.exit",
+    )?;
+    // Empty if the machine has joined in an earlier attempt.
+    let join = lab.run(host, "sed -n '/^twinadm join/p' replace.out")?;
+    lab.run(new, &format!("{join}\nsync"))?;
+    lab.retry(host, "sleep 2; tail -1 replace.err; test -s replace.exit")?;
+    lab.run(host, "cat replace.err replace.out; grep -x 0 replace.exit")
+        .map(drop)
 }
 
 pub(super) fn split_brain(lab: &Lab) -> Result<()> {

@@ -368,7 +368,10 @@ fn cut_all(lab: &Lab) -> Result<()> {
     settle(lab)?;
     // Until this, doctor notes that writes without a flush may have been lost (W0245).
     let primary = lab.wait_for_writes(&HOSTS)?;
-    without_guest_boot(lab, || lab.run(primary, "twinadm reexec").map(drop))?;
+    without_guest_boot(lab, || {
+        lab.run(primary, "twinadm primary all --accept-loss")
+            .map(drop)
+    })?;
     settle(lab)
 }
 
