@@ -149,6 +149,8 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
     hosts.wait_only_on(B, 1);
 
     hosts.cluster.adm(A, &["node", "resume", NAMES[A]]).ok();
+    // A failback has several steps: the decision, the migration and the release.
+    hosts.wait_guest_within(3 * LIMIT, A, "running");
     hosts.wait_only_on(A, 1);
 
     let (moved, pause) =
