@@ -33,7 +33,7 @@ use crate::daemon::net::request::Asker;
 use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::mailbox::Mailbox;
-use crate::daemon::peer::relay::RELAYS_MAX;
+use crate::daemon::peer::relay::SERVED_MAX;
 use crate::identity::message::ANY_CLUSTER;
 
 /// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
@@ -258,7 +258,7 @@ impl UnjudgedCall {
             }
             Call::Secure(_) => return Err(io::Error::other("TLS within TLS")),
         };
-        let permit = ConnectionPermit::take(&self.relays, RELAYS_MAX);
+        let permit = ConnectionPermit::take(&self.relays, SERVED_MAX);
         if status == PreambleStatus::Accepted && permit.is_none() {
             status = PreambleStatus::Busy;
         }

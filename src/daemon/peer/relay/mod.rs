@@ -31,17 +31,22 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::hook_state::PRE_PROMOTE;
 use crate::daemon::state::settings::Settings;
 
-/// How many requests are passed on at once, and how many are served at once for other nodes. Scripts ask one
-/// question at a time, and this many remote watchers are plenty. A line of an answer is held in memory as a whole,
-/// so this bounds memory, too.
+/// How many requests of clients are passed on at once. Scripts ask one question at a time, and this many remote watchers
+/// are plenty. A line of an answer is held in memory as a whole, so this bounds memory, too.
 pub(crate) const RELAYS_MAX: usize = 16;
+
+/// The same, with the daemon's own requests. Watchers stay for days, and must not block the steps of a move.
+const REQUESTS_MAX: usize = 2 * RELAYS_MAX;
+
+/// How many are served at once for other nodes: the peer's, the streams of its migrations, and the third node's clients.
+pub(crate) const SERVED_MAX: usize = REQUESTS_MAX + 2 * RELAYS_MAX;
 
 /// Time until the other node has taken the request, all its addresses together: less than `twinadm`
 /// waits for an answer (5 s).
 const SET_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longest line that is handed on, in bytes: the status of well over a thousand resources. Each forwarded request
-/// holds one line at most, so all of them together take 64 MiB.
+/// holds one line at most, so all of them together take 128 MiB.
 const LINE_LEN_MAX: usize = 4 << 20;
 
 /// A line must be complete within this time after its first byte.
@@ -217,7 +222,8 @@ impl PeerClient {
             deadline: clock::now().plus(timeout),
             last: None,
         };
-        self.pass_call_on(other, &call, asker, &mut asked).ok()?;
+        self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)
+            .ok()?;
         serde_json::from_slice(&asked.last?).ok()
     }
 
@@ -262,10 +268,22 @@ impl PeerClient {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
+        self.pass_within(RELAYS_MAX, target, request, asker, answers)
+    }
+
+    /// Refuses the request if `limit` others are under way.
+    fn pass_within(
+        &self,
+        limit: usize,
+        target: NodeId,
+        request: &Call,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> io::Result<()> {
         let name = self.settings.node_name(target);
-        let Some(_permit) = ConnectionPermit::take(&self.relays, RELAYS_MAX) else {
+        let Some(_permit) = ConnectionPermit::take(&self.relays, limit) else {
             let what = format!("{} is forwarding too many requests", self.settings.name());
-            let why = format!("{RELAYS_MAX} are still waiting for their answers");
+            let why = format!("{limit} are still waiting for their answers");
             let report = ErrorReport::new(ErrorId::Busy, what, why);
             return answers.send(&Response::Error(report));
         };

@@ -97,6 +97,16 @@ fn the_tunnel_admits_only_an_awaited_peer_and_the_guest_survives_its_break() {
 
     // The way of a guest whose name is too long for a socket.
     hosts.migrate_by("peer", "--p2p --tunnelled");
+    let mut watchers = Vec::new();
+    wait_until(
+        "watchers have taken all slots of clients",
+        3 * LIMIT,
+        || {
+            let (said, watcher) = request(&hosts, A, json!({"verb": "events2", "now": false}));
+            watchers.push(watcher);
+            said.contains("E1007")
+        },
+    );
     cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.wait_only_on(B, 1);
     wait_for_no_sockets(&hosts);

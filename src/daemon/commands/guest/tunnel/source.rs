@@ -24,7 +24,7 @@ use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
 use crate::daemon::state::settings::Settings;
 
 /// Most connections of one migration, which `--parallel` multiplies. The peer needs its other slots for commands.
-const STREAMS_MAX: usize = RELAYS_MAX - 6;
+const STREAMS_MAX: usize = RELAYS_MAX;
 
 /// A target that is starting a QEMU may miss the deadline of a handshake.
 const CALLS_MAX: usize = 3;
