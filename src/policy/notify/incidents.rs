@@ -210,7 +210,7 @@ impl Incidents {
             _ if self.has_failovers(topic) => Urgency::Fault,
             (_, Urgency::Transient) => found,
             (_, Urgency::Symptom) if has_outage() => Urgency::Transient,
-            (Topic::Hosts, _) if intents.contains(&NodeIntent::ClusterStop) => Urgency::Transient,
+            (Topic::Hosts, _) if intents.contains(&NodeIntent::ClusterStop) => Urgency::Planned,
             (Topic::Hosts, _)
                 if hosts
                     .iter()

@@ -216,12 +216,15 @@ impl World {
                 self.announce(host, NodeIntent::ClusterStop);
                 self.announce(1 - host, NodeIntent::ClusterStop);
                 self.is_up = [false, false, self.choose(2) == 0];
+                // An arbitrator that stays up sees that the hosts are overdue.
+                let overdue = usize::from(self.is_up[ARBITRATOR]);
+                self.expect(0, 0);
                 self.run(3 * SETTLE);
                 self.start(ARBITRATOR);
-                self.expect(0, 0);
+                self.expect(overdue, 0);
                 self.start(host);
                 self.failovers[host].push("web".to_owned());
-                self.expect(0, 0);
+                self.expect(0, overdue);
                 self.start(1 - host);
                 self.resync();
                 self.expect(0, 0);
