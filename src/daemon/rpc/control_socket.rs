@@ -207,7 +207,14 @@ pub(crate) fn admit(
     clients: &Arc<AtomicUsize>,
     handler: &Arc<dyn ControlHandler>,
 ) {
-    let Some(permit) = ConnectionPermit::take(clients, CLIENTS_MAX) else {
+    let uid = getsockopt(&stream, sockopt::PeerCredentials).map(|it| it.uid());
+    // Those who may only read must leave room for an operator, or a UPS.
+    let most = if uid.is_ok_and(may_change) {
+        CLIENTS_MAX
+    } else {
+        CLIENTS_MAX - 8
+    };
+    let Some(permit) = ConnectionPermit::take(clients, most) else {
         refuse_busy(stream);
         return;
     };
@@ -216,6 +223,10 @@ pub(crate) fn admit(
         let _permit = permit;
         serve(stream, &*handler)
     });
+}
+
+fn may_change(uid: u32) -> bool {
+    uid == 0 || uid == Uid::effective().as_raw()
 }
 
 /// Starts the thread of one client.
@@ -260,7 +271,7 @@ fn serve(stream: UnixStream, handler: &dyn ControlHandler) -> io::Result<()> {
     let credentials = getsockopt(&stream, sockopt::PeerCredentials)?;
     let uid = credentials.uid();
     let asker = Asker {
-        may_change: uid == 0 || uid == Uid::effective().as_raw(),
+        may_change: may_change(uid),
         doubted: false,
         uid,
         // 0 means a process in another PID namespace.
