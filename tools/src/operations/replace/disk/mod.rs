@@ -42,14 +42,18 @@ pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> R
     let named = VolumeName::parse(&arguments.resource)?;
     let intent =
         Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&arguments.disk.node);
-    task::run(context, intent, |task| run(context, task, named, arguments))
+    task::run(context, intent, |task| {
+        run(context, task, named, arguments, None)
+    })
 }
 
+/// `moved`: the old replica, if the files no longer name its metadata.
 fn run(
     context: &Context,
     task: &Task,
     named: VolumeName<'_>,
     arguments: &cli::ReplaceDisk,
+    moved: Option<Worth>,
 ) -> Result<u8, Failure> {
     let (name, new) = (&named.resource.to_owned(), &arguments.disk);
     let config = context.load_config()?.config;
@@ -73,7 +77,7 @@ fn run(
         ..context.clone()
     };
     let old = Old {
-        replica: worth(&config, resource, &here)?,
+        replica: moved.or(worth(&config, resource, &here)?),
         yes_discard: arguments.yes_discard,
         again: format!("twinadm replace-disk {name} {}", quoted(&new.text())),
     };

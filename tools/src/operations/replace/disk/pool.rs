@@ -4,7 +4,7 @@ use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind};
-use replicator::types::Role;
+use replicator::types::{DiskState, Role};
 
 use super::plan::plan;
 use super::{Old, check_given_up, check_is_meant, run, works};
@@ -17,6 +17,7 @@ use crate::operations::config::apply::check_resource;
 use crate::operations::provision::at;
 use crate::operations::provision::new_replica::{ReplicaDisks, order_like};
 use crate::operations::provision::relocation::{NodePool, apply_paths, file_with_paths};
+use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::worth;
 use crate::operations::task::{self, Intent, Task};
 
@@ -66,7 +67,9 @@ fn replace(
             quoted(&arguments.pool.place)
         ),
     };
-    check_given_up(context, name, &here, &old)?;
+    if check_given_up(context, name, &here, &old)? == Forget::Blank {
+        check_without_view(context, name, config.node_name(node.peer()), &old)?;
+    }
     check_resource(context, name)?;
     let known = snapshot(context, Some(name))?.resources.remove(0);
     let mut order = order_like(&known);
@@ -130,19 +133,17 @@ fn replace(
     let by_path = cli::ReplaceDisk {
         resource: arguments.resource.clone(),
         disk,
-        // The metadata at the new path do not say how much only the old replica has, which was checked above.
-        yes_discard: old
-            .replica
-            .as_ref()
-            .filter(|_| new.meta(node) != resource.meta(node))
-            .map_or(arguments.yes_discard, |_| Some(u64::MAX)),
+        yes_discard: arguments.yes_discard,
         yes_overwrite: Vec::new(),
     };
     let confirmed = Context {
         yes: true,
         ..context.clone()
     };
-    let code = run(&confirmed, task, named, &by_path)?;
+    let moved = old
+        .replica
+        .filter(|_| new.meta(node) != resource.meta(node));
+    let code = run(&confirmed, task, named, &by_path, moved)?;
     for path in old_paths.iter().filter(|it| !paths.contains(it)) {
         context.tell(&format!(
             "{name}: {} is no longer used; remove it once the copy has ended",
@@ -150,6 +151,30 @@ fn replace(
         ));
     }
     Ok(code)
+}
+
+/// Lets only a blank replica go, or an unreadable one whose peer serves. `create-md` sees only the new paths.
+fn check_without_view(
+    context: &Context,
+    name: &str,
+    peer: &str,
+    old: &Old,
+) -> Result<(), ErrorReport> {
+    let may_go = match &old.replica {
+        Some(replica) => replica.data_generation.is_none(),
+        None => snapshot(&at(context, peer), Some(name))?
+            .resources
+            .iter()
+            .any(|it| it.role == Some(Role::Primary) && it.disk(0) == Some(DiskState::UpToDate)),
+    };
+    if may_go {
+        return Ok(());
+    }
+    let what = format!("the disk of {name} is not given up");
+    let why = format!("it may be the only copy: this node does not know whether {peer} is in sync");
+    Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+        .next(format!("on both hosts: twinadm up {name}"))
+        .next(format!("once it is served: {}", old.again)))
 }
 
 fn first_free(
