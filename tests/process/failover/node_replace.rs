@@ -69,8 +69,10 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     write(&cluster, B, 2);
     let plan = cluster.adm(B, &["-n", "node", "replace", NAMES[A]]);
     assert_contains!(plan.stdout, "the CA key is lost", "set up its replica");
+    let unasked = cluster.adm(B, &["node", "replace", NAMES[A]]);
+    assert_contains!(unasked.exits(4), "E0422", "cannot be cancelled");
     assert!(!cluster.state_dir(B).join("keys.next").exists());
-    let (mut interrupted, _) = invite(&cluster, B, A, &[]);
+    let (mut interrupted, _) = invite(&cluster, B, A, &["--yes"]);
     interrupted.kill().unwrap();
     interrupted.wait().unwrap();
     replace(&mut cluster, B, A, &[]).ok();
@@ -91,7 +93,13 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     write(&cluster, A, 3);
     let pool = cluster.dir.join("other hardware");
     lose_data_disks(&cluster, B);
-    replace(&mut cluster, A, B, &["--pool", pool.to_str().unwrap()]).ok();
+    replace(
+        &mut cluster,
+        A,
+        B,
+        &["--yes", "--pool", pool.to_str().unwrap()],
+    )
+    .ok();
     assert_eq!(
         cluster.adm(A, &["-n", "node", "replace", NAMES[B]]).ok(),
         ""

@@ -108,6 +108,7 @@ impl Invitation {
     /// Returns once the new node answers.
     pub(super) fn carry_out(&self, nodes: &Nodes<'_>, task: &Task) -> Result<(), Failure> {
         if let Self::FromNewAuthority(state_dir) = self {
+            check_is_lost(nodes)?;
             let old = newest_keys(state_dir)?;
             let (keys, authority) = new_keys(&old.cluster, old.cluster_id, nodes.here)?;
             task.set_data(AUTHORITY, &fingerprint(&keys.authority))?;
@@ -143,6 +144,22 @@ impl Invitation {
         }
         Ok(())
     }
+}
+
+/// A rotation cannot be cancelled, and only the operator can tell a lost machine from one that reboots.
+fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
+    let new = nodes.new;
+    let question = format!(
+        "{new} has the CA key, and does not answer; lock it out for good, and replace all keys"
+    );
+    if !nodes.context.agrees(&question) {
+        let what = format!("{new} is not replaced");
+        let why = "it has the CA key, so all keys would be replaced, which cannot be cancelled";
+        return Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
+            .next(format!("if {new} is only away: start it"))
+            .next("if it is lost: repeat the command with --yes"));
+    }
+    Ok(())
 }
 
 fn newest_keys(state_dir: &Path) -> Result<NodeKeys, ErrorReport> {
