@@ -16,6 +16,11 @@ pub enum ReplaceStep {
         /// A join token of that host.
         token: String,
     },
+    /// Succeeds if nothing exists at these paths; E0471 otherwise.
+    CheckFree {
+        /// Candidates for new disks and metadata.
+        paths: Vec<PathBuf>,
+    },
     /// Answered by [`Response::Part`](super::Response::Part).
     Replica(ReplicaOrder),
 }

@@ -92,6 +92,8 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     lose_root_disk(&mut cluster, B);
     write(&cluster, A, 3);
     let pool = cluster.dir.join("other hardware");
+    fs::create_dir(&pool).unwrap();
+    fs::write(pool.join("vm-web.img"), "retired").unwrap();
     lose_data_disks(&cluster, B);
     replace(
         &mut cluster,
@@ -100,6 +102,16 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
         &["--yes", "--pool", pool.to_str().unwrap()],
     )
     .ok();
+    cluster.adm(B, &["down", RES]).ok();
+    let again = [
+        "node",
+        "replace",
+        NAMES[B],
+        "--pool",
+        pool.to_str().unwrap(),
+    ];
+    cluster.adm(A, &again).ok();
+    assert_eq!(fs::read_dir(&pool).unwrap().count(), 3);
     assert_eq!(
         cluster.adm(A, &["-n", "node", "replace", NAMES[B]]).ok(),
         ""
@@ -128,7 +140,7 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     let file = cluster.config_dir(B).join("resources.d/vm-web.toml");
     assert_contains!(fs::read_to_string(file).unwrap(), "ssd/vm-web.r2.img.md");
     assert_eq!(fs::read(pool.join("vm-web.img")).unwrap(), b"mine");
-    for image in ["ssd/vm-web.r2.img", "other hardware/vm-web.img"] {
+    for image in ["ssd/vm-web.r2.img", "other hardware/vm-web.r2.img"] {
         let data = fs::read(cluster.dir.join(image)).unwrap();
         assert_eq!(
             [1, 2, 3, 4].map(|at| data[at << 20]),

@@ -52,7 +52,18 @@ pub(crate) fn answer_replace(settings: &Settings, step: ReplaceStep, asker: Aske
             Ok(changed) => done(changed, format!("{node} has the new keys")),
             Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
         },
-        ReplaceStep::Replica(_) if !settings.node().is_data() => Err(holds_no_data(settings)),
+        ReplaceStep::CheckFree { .. } | ReplaceStep::Replica(_) if !settings.node().is_data() => {
+            Err(holds_no_data(settings))
+        }
+        ReplaceStep::CheckFree { paths } => {
+            match paths.iter().find(|it| it.symlink_metadata().is_ok()) {
+                Some(path) => Err(refusal(
+                    ErrorId::DiskExists,
+                    format!("{} exists", path.display()),
+                )),
+                None => done(false, format!("the paths are free on {node}")),
+            }
+        }
         ReplaceStep::Replica(order) => {
             if !order.dry_run {
                 let by = asker_words(settings, asker);

@@ -12,6 +12,9 @@ use crate::context::Context;
 use crate::operations::config::apply::apply_resource;
 use crate::operations::config::edit::{ConfigFile, Table, per_node};
 
+/// How many names are tried for the new disks.
+const ATTEMPTS_MAX: u8 = 20;
+
 /// A pool of one node.
 pub(crate) struct NodePool {
     place: Place,
@@ -68,6 +71,18 @@ impl NodePool {
         new
     }
 
+    /// The resource with all volumes in this pool. Those that are there already keep their paths. Pure.
+    pub(crate) fn gathered(&self, resource: &ResourceConfig, attempt: u8) -> ResourceConfig {
+        let mut new = resource.clone();
+        for volume in &resource.volumes {
+            let inside = PathBuf::from(self.place.disk(&resource.name, volume.id.0));
+            if volume.replica(self.node).disk.parent() != inside.parent() {
+                new = self.relocated(&new, Some(volume.id.0), attempt);
+            }
+        }
+        new
+    }
+
     /// The paths of `new` that [`Self::relocated`] has set.
     pub(crate) fn paths(&self, new: &ResourceConfig, volume: Option<u16>) -> Vec<PathBuf> {
         let moved = new
@@ -83,6 +98,25 @@ impl NodePool {
         });
         paths.flatten().collect()
     }
+}
+
+/// The first attempt whose names are free.
+pub(crate) fn first_free(
+    name: &str,
+    is_free: impl Fn(u8) -> Result<bool, ErrorReport>,
+) -> Result<u8, ErrorReport> {
+    for attempt in 1..=ATTEMPTS_MAX {
+        if is_free(attempt)? {
+            return Ok(attempt);
+        }
+    }
+    let what = format!("there is no free name for a disk of {name}");
+    Err(ErrorReport::new(
+        ErrorId::DiskExists,
+        what,
+        format!("{ATTEMPTS_MAX} are taken"),
+    )
+    .next("remove its earlier disks from the pool"))
 }
 
 /// The file of the resource, edited from the paths of `old` to those of `new`.

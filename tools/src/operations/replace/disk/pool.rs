@@ -16,13 +16,12 @@ use crate::context::{Context, Failure};
 use crate::operations::config::apply::check_resource;
 use crate::operations::provision::at;
 use crate::operations::provision::new_replica::{ReplicaDisks, order_like};
-use crate::operations::provision::relocation::{NodePool, apply_paths, file_with_paths};
+use crate::operations::provision::relocation::{
+    NodePool, apply_paths, file_with_paths, first_free,
+};
 use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::worth;
 use crate::operations::task::{self, Intent, Task};
-
-/// How many names are tried for the new disks.
-const ATTEMPTS_MAX: u8 = 20;
 
 enum Step {
     CreateDisks,
@@ -175,22 +174,4 @@ fn check_without_view(
     Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
         .next(format!("on both hosts: twinadm up {name}"))
         .next(format!("once it is served: {}", old.again)))
-}
-
-fn first_free(
-    name: &str,
-    is_free: impl Fn(u8) -> Result<bool, ErrorReport>,
-) -> Result<u8, ErrorReport> {
-    for attempt in 1..=ATTEMPTS_MAX {
-        if is_free(attempt)? {
-            return Ok(attempt);
-        }
-    }
-    let what = format!("there is no free name for a disk of {name}");
-    Err(ErrorReport::new(
-        ErrorId::DiskExists,
-        what,
-        format!("{ATTEMPTS_MAX} are taken"),
-    )
-    .next("remove its earlier disks from the pool"))
 }

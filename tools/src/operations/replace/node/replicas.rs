@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::admin::{
-    ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, Reply, ResourceStatus, Response,
-    ResyncStatus, Verb,
+    ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, Reply, ResourceStatus,
+    Response, ResyncStatus, Verb,
 };
 use replicator::types::DiskState;
 use twinblk::host::lvm::Volume;
@@ -19,7 +19,7 @@ use crate::context::Failure;
 use crate::context::clock::{Deadline, pause};
 use crate::context::progress::CopyProgress;
 use crate::operations::provision::new_replica::order_like;
-use crate::operations::provision::relocation::{NodePool, apply_paths};
+use crate::operations::provision::relocation::{NodePool, apply_paths, first_free};
 
 /// How long a replica may be outdated while no resync runs.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -77,17 +77,48 @@ pub(super) fn provide(
     (order.command, order.yes_overwrite) =
         (arguments.command_line(), arguments.yes_overwrite.clone());
     match pool {
-        Some(_) if context.dry_run => return Ok(Vec::new()),
+        Some(_) if context.dry_run => Ok(Vec::new()),
         Some(pool) => {
-            let config = context.load_config()?.config;
-            let old = config
-                .resource(&source.name)
-                .ok_or_else(|| no_such_resource(&source.name))?;
-            apply_paths(context, &config, old, &pool.relocated(old, None, 1))?;
             order.thin_pool = pool.thin_pool();
+            create_in_pool(nodes, pool, &order)
         }
-        None => order.prefers_thin = nodes.here != nodes.remaining || !is_thick(source),
+        None => {
+            order.prefers_thin = nodes.here != nodes.remaining || !is_thick(source);
+            create(nodes, order)
+        }
     }
+}
+
+/// Avoids names that are taken on the new host, as by a disk that `replace-disk` has retired.
+fn create_in_pool(
+    nodes: &Nodes<'_>,
+    pool: &NodePool,
+    order: &ReplicaOrder,
+) -> Result<Vec<String>, Failure> {
+    let (context, name) = (nodes.context, &order.resource);
+    let config = context.load_config()?.config;
+    let old = config
+        .resource(name)
+        .ok_or_else(|| no_such_resource(name))?;
+    let configured = pool.paths(old, None);
+    let is_free = |attempt| {
+        let mut paths = pool.paths(&pool.gathered(old, attempt), None);
+        paths.retain(|it| !configured.contains(it) && !order.yes_overwrite.contains(it));
+        match nodes.call(
+            nodes.new,
+            Command::Replace(ReplaceStep::CheckFree { paths }),
+        ) {
+            Err(report) if report.id == ErrorId::DiskExists.code() => Ok(false),
+            checked => checked.map(|_| true),
+        }
+    };
+    let attempt = first_free(name, is_free)?;
+    let new = pool.gathered(old, attempt);
+    apply_paths(context, &config, old, &new)?;
+    create(nodes, order.clone())
+}
+
+fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
     match nodes.call(nodes.new, Command::Replace(ReplaceStep::Replica(order))) {
         Ok(Reply::Response(Response::Part(report))) => Ok(report
             .steps
