@@ -182,6 +182,19 @@ fn a_new_host_loses_neither_a_possibly_newer_replica_nor_foreign_data() {
         .unwrap();
     let refused = replace(&mut cluster, A, B, &[]).exits(1);
     assert_eq!(fs::read(cluster.disk(B)).unwrap()[33 << 20], b'x');
+    fs::write(&pool, "no directory").unwrap();
+    let unusable = [
+        "node",
+        "replace",
+        NAMES[B],
+        "--pool",
+        pool.to_str().unwrap(),
+    ];
+    assert_contains!(cluster.adm(A, &unusable).exits(1), "spare/vm-web.img");
+    for node in [A, B] {
+        let file = cluster.config_dir(node).join("resources.d/vm-web.toml");
+        assert!(!fs::read_to_string(file).unwrap().contains("spare/"));
+    }
     cluster.follow(A, &refused, "twinadm node replace kvm-b --yes-overwrite");
     assert_eq!(cluster.kill_and_compare_disks()[1 << 20], 1);
 }

@@ -115,7 +115,16 @@ fn create_in_pool(
     let attempt = first_free(name, is_free)?;
     let new = pool.gathered(old, attempt);
     apply_paths(context, &config, old, &new)?;
-    create(nodes, order.clone())
+    let created = create(nodes, order.clone());
+    // Once a disk exists, the files keep its path, so that the next run continues with it.
+    if created.is_err()
+        && new != *old
+        && matches!(is_free(attempt), Ok(true))
+        && let Err(report) = apply_paths(context, &config, &new, old)
+    {
+        context.tell_error(&report);
+    }
+    created
 }
 
 fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
