@@ -11,6 +11,11 @@ use serde::{Deserialize, Serialize};
 pub enum ReplaceStep {
     /// Succeeds if this node has the CA key; E0443 otherwise.
     FindAuthority,
+    /// Succeeds unless this node hears the one that is replaced.
+    CheckGone {
+        /// Its name.
+        lost: String,
+    },
     /// Get the successors of this node's keys from the asking host.
     RenewKeys {
         /// A join token of that host.

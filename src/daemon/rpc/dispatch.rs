@@ -461,7 +461,7 @@ impl Dispatcher {
                     .map(Reply::Response)
             }
             Command::Replace(step) => {
-                answer_replace(&self.settings, step, asker).map(Reply::Response)
+                answer_replace(&self.settings, &self.board, step, asker).map(Reply::Response)
             }
             Command::Content { resource, query } => {
                 let subject = Subject {

@@ -1,8 +1,9 @@
 //! `node replace` and `replace-disk --pool`, between nodes that have their own files and keys.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::FileExt;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
 use test_common::files::{open_for_writing, sparse_file};
@@ -64,6 +65,15 @@ fn replace(cluster: &mut Cluster, on: usize, node: usize, flags: &[&str]) -> Ran
 fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
     let mut cluster = Cluster::serving(&Setup::default().tls("required").timing("default"));
     write(&cluster, A, 1);
+    wait_until("the arbitrator objects to new keys", PATIENCE, || {
+        let mut socket =
+            UnixStream::connect(cluster.run_dir(ARBITRATOR).join("control.sock")).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        let call = serde_json::json!({ "verb": "replace", "step": "check-gone", "lost": NAMES[A] });
+        socket.write_all(format!("{call}\n").as_bytes()).unwrap();
+        let reply = BufReader::new(socket).lines().next().unwrap().unwrap();
+        reply.contains("still hears kvm-a")
+    });
     lose_root_disk(&mut cluster, A);
     lose_data_disks(&cluster, A);
     write(&cluster, B, 2);

@@ -9,6 +9,8 @@ use crate::daemon::commands::checks::{asker_words, holds_no_data};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::worker;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use crate::identity::authority::fingerprint;
 use crate::identity::files::{self, KeysError, NodeKeys};
@@ -23,6 +25,8 @@ enum RenewalError {
     OtherAuthority,
     #[error("the token is for keys that were replaced")]
     Replaced,
+    #[error("it still hears {0}, which may have the CA key")]
+    StillHeard(String),
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]
@@ -31,7 +35,12 @@ enum RenewalError {
     Join(#[from] JoinError),
 }
 
-pub(crate) fn answer_replace(settings: &Settings, step: ReplaceStep, asker: Asker) -> Outcome {
+pub(crate) fn answer_replace(
+    settings: &Settings,
+    board: &Board,
+    step: ReplaceStep,
+    asker: Asker,
+) -> Outcome {
     let node = settings.name();
     let refusal = |id, why: String| ErrorReport::new(id, format!("{node} cannot do its part"), why);
     if asker.relayed_by.is_some_and(|it| !it.is_data()) {
@@ -48,10 +57,18 @@ pub(crate) fn answer_replace(settings: &Settings, step: ReplaceStep, asker: Aske
                 "it lacks the CA key".to_owned(),
             )),
         },
-        ReplaceStep::RenewKeys { token } => match renew_keys(settings, &token, asker.relayed_by) {
-            Ok(changed) => done(changed, format!("{node} has the new keys")),
-            Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
-        },
+        ReplaceStep::CheckGone { lost } => {
+            match check_gone(settings, board, settings.config().node_id(&lost)) {
+                Ok(()) => done(false, format!("{node} does not hear {lost}")),
+                Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
+            }
+        }
+        ReplaceStep::RenewKeys { token } => {
+            match renew_keys(settings, board, &token, asker.relayed_by) {
+                Ok(changed) => done(changed, format!("{node} has the new keys")),
+                Err(error) => Err(refusal(ErrorId::JoinRefused, error.to_string())),
+            }
+        }
         ReplaceStep::CheckFree { .. } | ReplaceStep::Replica(_) if !settings.node().is_data() => {
             Err(holds_no_data(settings))
         }
@@ -89,9 +106,23 @@ fn has_newest_authority(settings: &Settings) -> bool {
     matches!(authority, Ok(Some(_)))
 }
 
+fn check_gone(
+    settings: &Settings,
+    board: &Board,
+    holder: Option<NodeId>,
+) -> Result<(), RenewalError> {
+    match holder.filter(|it| board.read(|board| is_heard(board, *it))) {
+        Some(holder) => Err(RenewalError::StillHeard(
+            settings.node_name(holder).to_owned(),
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Returns whether the keys are new.
 fn renew_keys(
     settings: &Settings,
+    board: &Board,
     token: &str,
     asker: Option<NodeId>,
 ) -> Result<bool, RenewalError> {
@@ -109,6 +140,10 @@ fn renew_keys(
     if files::was_replaced(state_dir, &token.authority)? {
         return Err(RenewalError::Replaced);
     }
+    let holder = NodeId::ALL
+        .into_iter()
+        .find(|it| ![issuer, settings.node()].contains(it));
+    check_gone(settings, board, holder)?;
     // A request does not choose where this daemon connects to.
     token.addresses = config
         .node(issuer)

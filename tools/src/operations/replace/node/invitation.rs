@@ -1,6 +1,7 @@
 //! Lets the new machine join. If the CA key was lost with the old one, this host becomes the authority of new keys.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep, Response, Verb};
 use serde_json::json;
@@ -18,6 +19,9 @@ use crate::operations::task::Task;
 
 /// Key of the task's data: the fingerprint of the authority that it has created.
 const AUTHORITY: &str = "authority";
+
+/// A machine that has just died still counts as heard.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where the new machine gets its keys.
 pub(super) enum Invitation {
@@ -158,6 +162,25 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
         return Err(ErrorReport::new(ErrorId::NeedsYes, what, why)
             .next(format!("if {new} is only away: start it"))
             .next("if it is lost: repeat the command with --yes"));
+    }
+    let deadline = Deadline::after(Some(SILENCE_TIMEOUT));
+    for witness in [nodes.here].into_iter().chain(nodes.third) {
+        let check = || {
+            Command::Replace(ReplaceStep::CheckGone {
+                lost: new.to_owned(),
+            })
+        };
+        while let Err(report) = nodes.call(witness, check()) {
+            if report.id != ErrorId::JoinRefused.code() {
+                return Err(report);
+            }
+            if deadline.is_over() {
+                return Err(report.next(format!(
+                    "repair the network to {new}, or turn it off; then run the command again"
+                )));
+            }
+            pause(POLL_INTERVAL);
+        }
     }
     Ok(())
 }
