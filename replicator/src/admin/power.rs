@@ -113,6 +113,8 @@ pub struct StopReport {
 pub struct StopLeftovers {
     /// Workloads that did not shut down in time.
     pub killed: Vec<String>,
+    /// Resources whose guests have written past the mirror.
+    pub unmirrored: Vec<String>,
     /// Resources that are still served for clients which twinblk does not manage.
     pub in_use: Vec<String>,
     /// Resources that are still served for another reason.

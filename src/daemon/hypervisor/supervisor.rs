@@ -398,10 +398,6 @@ impl Guests {
         if requests.recheck {
             one.guest.recheck();
         }
-        if requests.start {
-            one.guest.request_start();
-            one.has_start = true;
-        }
         if requests.has_started {
             one.guest.note_started();
         }
@@ -413,6 +409,12 @@ impl Guests {
         // Nobody could start a service by hand afterwards. Its start fails while somebody else has the volume.
         one.guest.set_used(used && one.service.is_none());
         one.look(clock::now(), role, (stop, wish), arrival);
+        // After the role: the activation that precedes the request would withdraw it.
+        if requests.start {
+            one.guest.request_start();
+            one.has_start = true;
+            one.look(clock::now(), role, (stop, wish), arrival);
+        }
         if is_back {
             let mut orders = Vec::new();
             one.guest.handle_reconnect(clock::now(), &mut orders);

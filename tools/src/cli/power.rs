@@ -13,7 +13,8 @@ pub(crate) enum PowerVerb {
     /// Shut a guest or service down, and keep it off until `start`
     ///
     /// It stays off through moves, failovers and reboots, and its volumes stay replicated. It gets the shutdown time of
-    /// `on-demote`, or that of --timeout. If it still runs then, the command fails and leaves it running.
+    /// `on-demote`, or that of --timeout. If it still runs then, the command fails and leaves it running. Without
+    /// either time, as with `on-demote = "destroy"`, it is ended at once.
     Stop(Shutdown),
     /// Shut a guest or service down, and start it again with its present definition
     Restart(Shutdown),

@@ -104,7 +104,9 @@ fn header(status: &Status) -> String {
     if status.cluster.standby {
         words.push("standby:yes".to_owned());
     }
-    if status.cluster.maintenance {
+    if status.is_cluster_stopped() {
+        words.push("CLUSTER:stopped".to_owned());
+    } else if status.cluster.maintenance {
         words.push("MAINTENANCE:on".to_owned());
     }
     if status.cluster.frozen {

@@ -23,6 +23,7 @@ use super::hung_disk::hanging_disk;
 use crate::config::{Config, ResourceConfig};
 use crate::daemon::commands::disk::attach::needs_peers_disk;
 use crate::daemon::commands::guest::stop::has_guest;
+use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::resource::idle_clients::{
     forget_idle_clients, idle_clients, idle_passed_on,
 };
@@ -137,7 +138,22 @@ fn check_reexec<'a>(
     check_no_migration(settings, board)?;
     check_disks(settings, board)?;
     check_served_again(settings, board)?;
+    check_no_stop(settings, board)?;
     Ok(passings)
+}
+
+/// Refuses while the next run would start what an operator is stopping.
+fn check_no_stop(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
+    check_not_stopped(board, || not_again(settings))?;
+    if board.read(|board| board.power.commands.is_empty()) {
+        return Ok(());
+    }
+    let why = "a command is starting or stopping a guest or service";
+    Err(ErrorReport::new(
+        ErrorId::OrderUnderWay,
+        not_again(settings),
+        why,
+    ))
 }
 
 /// Refuses while a guest is migrated live: that would be given up, and in its last moment the guest would boot.

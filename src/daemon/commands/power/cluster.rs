@@ -207,6 +207,10 @@ fn summary<'a>(
             of_both(|it| &it.in_use),
             "still served, for clients that twinblk does not manage",
         ),
+        (
+            of_both(|it| &it.unmirrored),
+            "not started again automatically, since a file is in front of the volume",
+        ),
         (degraded, "up to date on one host only, which has to return"),
     ] {
         if !names.is_empty() {

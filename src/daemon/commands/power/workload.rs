@@ -31,6 +31,9 @@ use crate::policy::operations::exclusion::pins_primary;
 /// Longer than `after` delays a start.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// For a start right after a move or a boot.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// So that the client's connection slot becomes free some day.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
@@ -138,6 +141,12 @@ impl<'a> Workload<'a> {
                 settings.peer_name()
             );
         }
+        if let Some(why) = shown
+            .astray
+            .filter(|_| shown.past_mirror && self.action == PowerAction::Stop)
+        {
+            message += &format!("\nwarning: only `virsh start` on {node} starts it again: {why}");
+        }
         done(changes, message)
     }
 
@@ -233,7 +242,12 @@ impl<'a> Workload<'a> {
         } = self.power;
         let (name, shown) = (&self.resource.name, self.shown());
         check_not_stopped(board, || self.not_done())?;
-        if !board.read(|board| serves(board, self.resource)) {
+        if board
+            .wait(PROMOTION_TIMEOUT, |board| {
+                serves(board, self.resource).then_some(())
+            })
+            .is_none()
+        {
             let report = self.refusal(ErrorId::NobodyServes, format!("no host serves {name}"));
             return Err(report
                 .next(format!("twinadm why {name}"))
@@ -312,7 +326,7 @@ impl<'a> Workload<'a> {
             wait_until_thawed(settings, board, name)?;
         }
         let given = time_to_shut_down(&self.guest.on_demote);
-        let (stop, timeout) = match self.force || given.is_zero() {
+        let (stop, timeout) = match self.force || given.is_zero() && self.timeout.is_none() {
             true => (Stop::ordered(self.force), time_to_stop(self.resource)),
             false => (Stop::Wished, given),
         };

@@ -344,6 +344,7 @@ pub(crate) fn node_that_moves(
         return Ok(Some(mover));
     }
     let resource = &*find_resource(settings, resource)?;
+    check_not_stopped(board, || format!("{} was not moved to {to}", resource.name))?;
     if *passed_on {
         return Ok(None);
     }

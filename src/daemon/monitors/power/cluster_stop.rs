@@ -112,7 +112,9 @@ impl ClusterStopMonitor {
         }
         for resource in self.served() {
             let list = match self.obstacle(&resource, stop) {
-                Some(Obstacle::Clients) if now.since(self.busy_at) >= CLIENT_GRACE => {
+                Some(Obstacle::Clients)
+                    if resource.guest.is_none() || now.since(self.busy_at) >= CLIENT_GRACE =>
+                {
                     &mut leftovers.in_use
                 }
                 _ => &mut leftovers.unfinished,
@@ -125,7 +127,10 @@ impl ClusterStopMonitor {
             true => StopPhase::Idle,
             false => StopPhase::Stopping,
         };
+        let mut unmirrored = self.settings.resources().all();
         self.board.update(|board| {
+            unmirrored.retain(|it| board.resource(it.id()).guest.left_out().is_some());
+            leftovers.unmirrored = unmirrored.iter().map(|it| it.name.clone()).collect();
             board.power.leftovers = leftovers;
             board
                 .power

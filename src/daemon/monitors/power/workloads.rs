@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
@@ -13,6 +14,9 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;
 use crate::policy::cluster_stop::ClusterStop;
+
+/// The shutdown time of the default `on-demote`.
+const USUAL_SHUTDOWN: Duration = Duration::from_secs(60);
 
 /// Dropping this withdraws its requests.
 #[derive(Default)]
@@ -63,7 +67,7 @@ impl Shutdowns {
                 let ask = |how| ask_guest(settings, board, resource, how);
                 let new = || Request {
                     since: now,
-                    _asked: ask(Stop::Asked),
+                    _asked: ask(request_for(guest)),
                     forced: None,
                 };
                 let request = self.requests.entry(id).or_insert_with(new);
@@ -83,8 +87,17 @@ impl Shutdowns {
 impl Request {
     fn has_killed(&self, now: Instant, guest: &GuestConfig) -> bool {
         let given = time_to_shut_down(&guest.on_demote);
-        let is_late = !given.is_zero() && now.since(self.since) >= given;
+        let is_late =
+            request_for(guest) == Stop::Asked && !given.is_zero() && now.since(self.since) >= given;
         self.forced.is_some() || is_late && guest.on_demote.contains(&DemoteStep::Destroy)
+    }
+}
+
+/// A workload gets all the time there is, unless its operator has shortened `on-demote`.
+fn request_for(guest: &GuestConfig) -> Stop {
+    match time_to_shut_down(&guest.on_demote) < USUAL_SHUTDOWN {
+        true => Stop::Asked,
+        false => Stop::Wished,
     }
 }
 
