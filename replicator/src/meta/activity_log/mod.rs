@@ -284,7 +284,7 @@ impl ActivityLog {
 
     /// Fills the transaction with the extents that are likely after `miss`.
     fn prefetch(&mut self, miss: Miss, ageing: Ageing, changes: &mut Vec<Change>) {
-        self.misses.note(miss);
+        self.misses.note(miss, changes.iter().map(|it| it.arriving));
         for extent in miss.likely() {
             let is_changed = |it: &Change| it.arriving == extent || it.leaving == Some(extent);
             if !self.table.is_cold(extent) || changes.iter().any(is_changed) {

@@ -11,7 +11,7 @@ use crate::types::{ExtentNr, Instant};
 const MISSES_MAX: usize = 16;
 /// For how long a miss counts.
 const RECENT: Duration = Duration::from_secs(2);
-/// A stream may miss this many extents behind the last prefetched one: a deep queue brings in several at once.
+/// A stream may miss this many extents behind the last prefetched one: those between may be hot, or skipped.
 const STREAM_GAP_MAX: u32 = 8;
 /// Extents prefetched ahead of a stream: the rest of a transaction.
 const AHEAD_MAX: u32 = 63;
@@ -41,6 +41,8 @@ pub(super) struct Miss {
     extent: u32,
     at: Instant,
     pattern: Pattern,
+    /// How many consecutive extents writes were waiting for, from this one on.
+    run: u32,
 }
 
 impl Miss {
@@ -77,7 +79,7 @@ impl Miss {
     }
 
     fn is_continued_at(self, extent: u32) -> bool {
-        extent > self.extent && extent - self.extent <= self.ahead() + STREAM_GAP_MAX
+        extent > self.extent && extent - self.extent <= self.run.max(self.ahead() + STREAM_GAP_MAX)
     }
 }
 
@@ -109,10 +111,15 @@ impl MissHistory {
             extent,
             at,
             pattern,
+            run: 1,
         }
     }
 
-    pub(super) fn note(&mut self, miss: Miss) {
+    /// Remembers a miss, with the `awaited` extents of its transaction.
+    pub(super) fn note(&mut self, mut miss: Miss, awaited: impl Iterator<Item = ExtentNr>) {
+        for ExtentNr(extent) in awaited {
+            miss.run += u32::from(extent == miss.extent + miss.run);
+        }
         if self.misses.len() == MISSES_MAX {
             self.misses.pop_front();
         }
