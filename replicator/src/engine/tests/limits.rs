@@ -12,19 +12,27 @@ fn a_stream_goes_on_during_a_flush_but_an_endless_one_fills_no_memory() {
     // B's flush never ends, but its writes do.
     pair.hold_disk(B, true);
     pair.run();
-    let most = usize::from(Engine::UNRETIRED_BATCHES_MAX) * Engine::UNRETIRED_MAX;
-    for _ in 0..most / 8 + 10 {
-        for nr in 0..8 {
+    let stream = |pair: &mut Pair, writes: usize| {
+        for nr in (0..500).cycle().take(writes) {
             pair.write(A, nr, 1);
+            pair.run();
+            while pair.disk_ops(B).len() > 1 {
+                // The first operation is the flush.
+                pair.end_disk_op(B, 1);
+            }
+            pair.run();
         }
-        pair.run();
-        while pair.disk_ops(B).len() > 1 {
-            // The first operation is the flush.
-            pair.end_disk_op(B, 1);
-        }
-        pair.run();
-    }
-    assert_eq!(pair.nodes[0].engine.write_log.unretired_len(), most);
+        pair.nodes[0].engine.write_log.unretired_len()
+    };
+    pair.live(Engine::EQUALISE_TIME - Duration::from_millis(500));
+    let fast = 2 * Engine::UNRETIRED_MAX + 100;
+    assert_eq!(stream(&mut pair, fast), 1 + fast);
+    pair.live(Duration::from_secs(1));
+    assert_eq!(
+        stream(&mut pair, 100),
+        2 + fast,
+        "one write closes the gate"
+    );
     pair.release_disk(B);
     assert!(pair.nodes[0].unanswered.is_empty());
 }

@@ -589,7 +589,8 @@ fn an_elastic_log_grows_only_for_fast_disks_and_shrinks_again() {
 #[test]
 fn old_extents_stay_in_an_elastic_log_until_their_writes_are_retired() {
     let mut it = Elastic::new();
-    it.write(0..2048, 80_000, false);
+    // Up to the end of the volume, so that every prefetched extent is written.
+    it.write(14_336..16_384, 80_000, false);
     assert_eq!(it.step(90_000_000, &[]), []);
     assert_eq!(it.log.slots_used(), 2048);
     let ageing = Ageing::of(SLOTS_ELASTIC, it.now);
