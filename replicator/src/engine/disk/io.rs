@@ -62,7 +62,7 @@ impl Engine {
             self.calm_until = Instant::ZERO;
         }
         let ended = result.as_ref().map(|_| ()).map_err(|error| *error);
-        self.route_disk_result(what.ending_with(ended), result, out);
+        self.route_disk_result(what, result, out);
         if self.disk.shared_flush.take_beside(op) {
             self.settle_shared_flush(ended, out);
         }

@@ -81,12 +81,24 @@ impl DiskOp {
         matches!(self, Self::DurableWrite(_) | Self::PeerDurableWrite(_))
     }
 
-    /// A durable write fails as a flush does, unless the disk is only full: two disks of one size run full at the same
-    /// write, and must not both be written off.
-    pub(super) fn ending_with(self, result: Result<(), DiskError>) -> Self {
-        match (self, result) {
-            (Self::DurableWrite(key), Err(DiskError::NoSpace)) => Self::Write(key),
-            (Self::PeerDurableWrite(key), Err(DiskError::NoSpace)) => Self::PeerWrite(key),
+    /// Whether this may leave data in a volatile cache.
+    pub(super) fn writes_plainly(self) -> bool {
+        matches!(
+            self,
+            Self::Write(_)
+                | Self::PeerWrite(_)
+                | Self::TargetWrite(_)
+                | Self::OwnWrite(_)
+                | Self::GrowZeroes(_)
+                | Self::Late
+        )
+    }
+
+    /// The plain write that a durable one stands for.
+    pub(super) fn plain(self) -> Self {
+        match self {
+            Self::DurableWrite(key) => Self::Write(key),
+            Self::PeerDurableWrite(key) => Self::PeerWrite(key),
             _ => self,
         }
     }
@@ -242,9 +254,10 @@ impl PendingOps {
         }
     }
 
-    pub(super) fn durable_writes(&self) -> impl Iterator<Item = Key> {
+    /// The operations on data whose purpose `is_meant`.
+    pub(super) fn keys_of(&self, is_meant: fn(DiskOp) -> bool) -> impl Iterator<Item = Key> {
         let ops = self.table.iter().take(self.table.len());
-        ops.filter(|(_, op)| matches!(op, Op::Disk { what, .. } if what.writes_durably()))
+        ops.filter(move |(_, op)| matches!(op, Op::Disk { what, .. } if is_meant(*what)))
             .map(|(key, _)| key)
     }
 
@@ -355,6 +368,14 @@ impl LocalDisk {
         out: &mut Outbox,
     ) -> Option<(DiskOp, Result<DiskReply, DiskError>)> {
         let (what, on) = self.ops.end_disk(op)?;
+        if what.writes_plainly() {
+            self.shared_flush.note_plain_write();
+        }
+        // A durable write fails as a flush does, unless the disk is only full and no cache had anything to lose. Two
+        // disks of one size run full at the same write, and must not both be written off.
+        let is_only_full =
+            matches!(result, Err(DiskError::NoSpace)) && self.shared_flush.is_clean(&self.ops);
+        let what = if is_only_full { what.plain() } else { what };
         self.stall.note_disk_answer(now, &self.ops, what, on);
         Some((what, self.checked(now, row, op, result, out)))
     }

@@ -33,9 +33,30 @@ pub(crate) struct SharedFlush {
     unproven: bool,
     /// The flush ended well, but these durable writes that ran beside it have not ended yet.
     beside: Vec<Key>,
+    cache: Cache,
+}
+
+/// Whether completed plain writes may be in a volatile cache.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Cache {
+    /// They may, also those of an earlier process.
+    #[default]
+    Dirty,
+    /// The flush under way covers them all.
+    Flushing,
+    Clean,
 }
 
 impl SharedFlush {
+    pub(super) fn note_plain_write(&mut self) {
+        self.cache = Cache::Dirty;
+    }
+
+    /// Whether every plain write has ended and is flushed.
+    pub(super) fn is_clean(&self, ops: &PendingOps) -> bool {
+        self.cache == Cache::Clean && ops.keys_of(DiskOp::writes_plainly).next().is_none()
+    }
+
     pub(super) fn is(&self, op: Key) -> bool {
         self.under_way == Some(op)
     }
@@ -43,7 +64,7 @@ impl SharedFlush {
     /// The flush has ended well, but is not believed before the writes beside it that may flush, too.
     pub(super) fn await_proof(&mut self, ops: &PendingOps) {
         self.unproven = ops.meta_ops() > 0;
-        self.beside.extend(ops.durable_writes());
+        self.beside.extend(ops.keys_of(DiskOp::writes_durably));
         crate::rare!("a flush waits for what the metadata write beside it says", if self.unproven);
         crate::rare!("a flush waits for a durable write beside it", if !self.beside.is_empty());
     }
@@ -67,6 +88,9 @@ impl SharedFlush {
     pub(super) fn take_ended(&mut self, failed: bool, ops: &PendingOps) -> Vec<Key> {
         self.unproven = false;
         self.beside.clear();
+        if self.cache == Cache::Flushing {
+            self.cache = if failed { Cache::Dirty } else { Cache::Clean };
+        }
         let mut ended = core::mem::take(&mut self.riders);
         // After a failure, operations that wait fail as well: the next flush would not report it again. Operations that
         // were given up need no flush.
@@ -112,6 +136,9 @@ impl LocalDisk {
             return;
         };
         shared.under_way = Some(op);
+        if shared.cache == Cache::Dirty {
+            shared.cache = Cache::Flushing;
+        }
         let command = DiskCommand::Flush;
         // A volume may have been added since the flush was requested.
         let now_on = Devices::of(&config.row, &command);

@@ -6,6 +6,9 @@
 //! Safety rests on FUA alone, never on what is known of a disk: if a cache appears, these writes become slower and stay
 //! durable. The kernel may then flush for them, so a failed one counts as a failed flush (`shared_flush.rs`). For that
 //! reason the last replica, which must outlive a failed write, gets none.
+//!
+//! Durable writes do not wait for each other. If such a flush loses the cache, a write beside it may be answered with
+//! the peer's copy alone, just before the failure takes this replica out.
 
 use crate::engine::Engine;
 use crate::types::slab::Key;
@@ -16,8 +19,8 @@ const HINT_MASK: u64 = 0xff << 56;
 const HINT_WRITE_THROUGH: u64 = 1 << 56;
 
 impl Engine {
-    /// Says whether all data devices of this replica lack a volatile cache. A wrong or stale answer only costs speed. An
-    /// executor that has ever passed `true` must honour [`Self::is_durable_write`].
+    /// Says whether all data devices of this replica lack a volatile cache. With a stale `true`, writes are slower and
+    /// still durable. An executor that has ever passed `true` must honour [`Self::is_durable_write`].
     pub fn set_write_through(&mut self, write_through: bool) {
         if core::mem::replace(&mut self.disk.write_through, write_through) != write_through {
             // The next pump tells the peer.

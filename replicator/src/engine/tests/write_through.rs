@@ -98,13 +98,18 @@ fn a_flush_is_not_believed_before_the_durable_write_beside_it() {
 }
 
 #[test]
-fn a_full_secondary_is_not_written_off() {
-    let mut pair = writing_through();
-    pair.state(B).disk.full = true;
-    let write = pair.write(A, 2, 2);
-    pair.run();
-    assert_eq!(pair.answer(write), None);
-    assert!(!pair.state(B).marked_failed);
+fn a_full_secondary_is_written_off_only_if_a_cache_may_have_lost_something() {
+    for is_dirty in [false, true] {
+        let mut pair = writing_through();
+        if is_dirty {
+            zero(&mut pair, 1);
+        }
+        pair.state(B).disk.full = true;
+        let write = pair.write(A, 2, 2);
+        pair.run();
+        assert_eq!(pair.answer(write), None);
+        assert_eq!(pair.state(B).marked_failed, is_dirty);
+    }
 }
 
 #[test]

@@ -318,7 +318,8 @@ impl World {
             });
             let flushes =
                 command == DiskCommand::Flush || (is_durable && error != DiskError::NoSpace);
-            if flushes && self.node(node).life == life {
+            // A node cannot tell a full disk from a cache that has failed for lack of space.
+            if (flushes || is_durable) && self.node(node).life == life {
                 self.node(node).note_loss();
             }
             if flushes && self.hears(node, life) {
