@@ -243,12 +243,6 @@ fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
         fs::remove_dir_all(directory).unwrap();
         fs::create_dir(directory).unwrap();
     }
-    // A first attempt was killed right after `lvcreate`.
-    let (volume, mut left_over) = (lvm[B].volumes.join(NEW), vec![b'y'; 16 << 20]);
-    left_over[..4096].fill(0);
-    fs::write(&volume, left_over).unwrap();
-    std::os::unix::fs::symlink(volume, lvm[B].devices().join(NEW)).unwrap();
-    fs::write(cluster.dir.join(format!("tags-{B}/{NEW}")), "twinblk.new").unwrap();
     start(&mut cluster, B);
     cluster
         .adm(A, &["node", "replace", NAMES[B], "--timeout=90s"])

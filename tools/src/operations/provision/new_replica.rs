@@ -99,13 +99,9 @@ impl ReplicaDisks {
         may_hold_data: impl Fn(&Path) -> bool,
         advice: impl Fn(&Path) -> String,
     ) -> Result<MissingDisks<'_>, ErrorReport> {
-        let (mut missing, mut unfinished) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
         for target in &self.all {
             if target.path.exists() && !target.is_empty_file() && may_hold_data(&target.path) {
-                continue;
-            }
-            if target.is_unfinished_volume()? {
-                unfinished.push(target);
                 continue;
             }
             let state = target.look(true).map_err(|report| {
@@ -137,10 +133,7 @@ impl ReplicaDisks {
                 true => report.next("if the data will fit, overcommit: add --yes"),
                 false => report,
             })?;
-        Ok(MissingDisks {
-            missing,
-            unfinished,
-        })
+        Ok(MissingDisks(missing))
     }
 
     /// Removes the marks of new logical volumes.
@@ -150,24 +143,15 @@ impl ReplicaDisks {
 }
 
 /// Disks for which there is room.
-pub(crate) struct MissingDisks<'a> {
-    missing: Vec<&'a Target>,
-    /// An interrupted command has created them, but may not have zeroed their ends.
-    unfinished: Vec<&'a Target>,
-}
+pub(crate) struct MissingDisks<'a>(Vec<&'a Target>);
 
 impl MissingDisks<'_> {
     pub(crate) fn commands(&self) -> Vec<String> {
-        self.missing.iter().filter_map(|it| it.command()).collect()
+        self.0.iter().filter_map(|it| it.command()).collect()
     }
 
     pub(crate) fn create(&self) -> Result<(), ErrorReport> {
-        for target in &self.unfinished {
-            target
-                .zero_ends()
-                .map_err(|error| create_md::failed(&target.path, &error))?;
-        }
-        self.missing.iter().try_for_each(|it| it.make())
+        self.0.iter().try_for_each(|it| it.make())
     }
 }
 

@@ -21,9 +21,6 @@ use crate::operations::replica::create_md::{first_byte, is_device};
 /// partition tables, RAID, DRBD and twinblk leave their signatures there.
 const END_LEN: u64 = 1 << 20;
 
-/// Bytes that `lvcreate` zeroes.
-const LVM_ZEROED_LEN: ByteLen = ByteLen(4096);
-
 /// What should be at a path.
 #[derive(Debug)]
 pub(super) struct Target {
@@ -161,15 +158,6 @@ impl Target {
         self.is_sparse_file() && found.is_ok_and(|it| it.is_file() && it.len() == 0)
     }
 
-    /// Whether it is a volume as our `lvcreate` leaves it. Its ends may still hold what earlier volumes have left.
-    pub(super) fn is_unfinished_volume(&self) -> Result<bool, ErrorReport> {
-        let Some(volume) = &self.volume else {
-            return Ok(false);
-        };
-        let first = File::open(&self.path).and_then(|it| first_byte(&it, 0, LVM_ZEROED_LEN));
-        Ok(matches!(first, Ok(None)) && volume.lookup(self.size)? == lvm::Found::New)
-    }
-
     /// Whether it takes no space until it is written to.
     pub(super) fn is_sparse_file(&self) -> bool {
         self.is_file() && !self.is_meta
@@ -279,7 +267,7 @@ impl Target {
 
     /// Zeroes the ends of a new volume. LVM zeroes only the first 4 KiB, but old metadata of ours have a
     /// second superblock, and DRBD's are at the end.
-    pub(super) fn zero_ends(&self) -> std::io::Result<()> {
+    fn zero_ends(&self) -> std::io::Result<()> {
         let mut file = OpenOptions::new()
             .read(true)
             .write(true)
