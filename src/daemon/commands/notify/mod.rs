@@ -316,12 +316,10 @@ impl Notifier {
         let (node, receivers) = (self.settings.name(), self.receivers());
         if receivers.is_empty() {
             let why = "its [notify] table has neither `mail` nor `webhooks`";
-            return Err(ErrorReport::new(
-                Code::NotNotified,
-                format!("{node} notifies nobody"),
-                why,
-            )
-            .next("twinadm set notify.mail ADDRESS"));
+            return Err(
+                ErrorReport::new(Code::MissingKey, format!("{node} notifies nobody"), why)
+                    .next("twinadm set notify.mail ADDRESS"),
+            );
         }
         let message = Message::new(&self.settings, &Notice::Test);
         let attempts = Vec::from_iter(receivers.into_iter().map(|receiver| {
