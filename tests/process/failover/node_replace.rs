@@ -170,15 +170,6 @@ fn a_new_host_loses_neither_a_possibly_newer_replica_nor_foreign_data() {
     let refused = replace(&mut cluster, A, B, &[]).exits(1);
     assert_contains!(refused, "vm-web is left out", "E0556");
     let pool = cluster.dir.join("spare");
-    let swap = [
-        "replace-disk",
-        RES,
-        "--yes",
-        "--pool",
-        pool.to_str().unwrap(),
-    ];
-    assert_contains!(cluster.adm(B, &swap).stderr, "it may be the only copy");
-    assert!(!pool.exists());
     assert!(fs::read(cluster.meta(B)).unwrap() == metadata);
     cluster.follow(A, &refused, "twinadm up");
     // The surviving volumes are used, and the new host can finish the work itself.
@@ -206,6 +197,17 @@ fn a_new_host_loses_neither_a_possibly_newer_replica_nor_foreign_data() {
         assert!(!fs::read_to_string(file).unwrap().contains("spare/"));
     }
     cluster.follow(A, &refused, "twinadm node replace kvm-b --yes-overwrite");
+    cluster.kill(A);
+    fs::remove_file(&pool).unwrap();
+    let swap = [
+        "replace-disk",
+        RES,
+        "--yes",
+        "--pool",
+        pool.to_str().unwrap(),
+    ];
+    assert_contains!(cluster.adm(B, &swap).stderr, "is not given up");
+    assert!(!pool.exists());
     assert_eq!(cluster.kill_and_compare_disks()[1 << 20], 1);
 }
 
