@@ -179,6 +179,12 @@ impl BackupTable {
         values.into_iter().filter_map(entry).collect()
     }
 
+    /// What must be mounted for a backup in `to`, if that lies in this table's directory.
+    pub(super) fn mount_point_for(self, to: &std::path::Path) -> Option<PathBuf> {
+        let directory = self.directory.filter(|it| to.starts_with(it))?;
+        Some(self.mount_point.unwrap_or(directory))
+    }
+
     /// When and how `resource` is backed up; `None`: never.
     #[cfg(feature = "daemon")]
     pub(crate) fn plan(self, resource: &str) -> Option<(Schedule, replicator::admin::BackupPlan)> {

@@ -4,6 +4,7 @@
 //! check, `adjust` applies it at once, and `apply` keeps it from nodes that cannot read it.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use super::backup::BackupTable;
 use super::canonical::{Table, toml_of};
@@ -48,6 +49,14 @@ impl Configuration {
         tables.extend(self.extensions.tables().into_iter().filter(is_defined));
         tables.sort_by_cached_key(resource_of);
         tables
+    }
+
+    /// What must be mounted for a backup of `resource` in `to`, if that lies in its configured directory.
+    #[must_use]
+    pub fn backup_mount_point(&self, resource: &str, to: &Path) -> Option<PathBuf> {
+        self.extensions
+            .backup_of(Some(resource))
+            .mount_point_for(to)
     }
 
     /// One TOML file that reads back as the same configuration.

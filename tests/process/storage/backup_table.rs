@@ -51,6 +51,11 @@ fn each_due_time_gets_one_backup_whichever_host_is_left() {
     for node in [A, B] {
         cluster.wait_problem(node, "W0315", "nothing is mounted there");
     }
+    let by_hand = cluster.adm(
+        A,
+        &["backup", RES, "--to", target.join(RES).to_str().unwrap()],
+    );
+    assert_contains!(by_hand.stderr, "nothing is mounted there");
     assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
     let local = "mount-point = '/'\nkeep-daily = 2\n";
     wait_fulfilled(B, schedule(&cluster, A, 3, local));

@@ -48,6 +48,7 @@ pub(crate) fn create(
         .unwrap_or(exit::OK))
     };
     let Some(age) = arguments.scheduled else {
+        let _mounted = schedule::hold_configured_mount(context, arguments)?;
         return run(Trigger::Operator);
     };
     let event = schedule::scheduled(&arguments.words(flags), age);

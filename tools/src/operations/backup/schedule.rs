@@ -9,6 +9,7 @@ use replicator::admin::{
     BackupEvent, BackupPlan, Call, Command, ErrorId, ErrorReport, Response, Status, Verb, exit,
 };
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use twinblk::config::Configuration;
 use twinblk::host::system_error;
 
 use super::error::Result;
@@ -27,7 +28,7 @@ pub(crate) fn run_due(
 ) -> std::result::Result<u8, Failure> {
     let run = || -> std::result::Result<bool, Failure> {
         let context = &super::here(context, "backup")?;
-        let _mounted = hold_mount(plan)?;
+        let _mounted = hold_mount(&plan.mount_point)?;
         let (arguments, flags) = arguments_of(plan);
         let is_made =
             super::create::create_due(context, &arguments, &flags, due_unix_seconds, steps_in)?;
@@ -76,8 +77,22 @@ fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
     (arguments, flags)
 }
 
+/// [`hold_mount`] for an operator's backup into the directory of `[backup]`.
+pub(super) fn hold_configured_mount(
+    context: &Context,
+    arguments: &cli::BackupCreate,
+) -> Result<Option<fs::ReadDir>> {
+    let configuration = context
+        .load_usable()
+        .and_then(|it| Configuration::parse(&it.files))
+        .ok();
+    let point =
+        configuration.and_then(|it| it.backup_mount_point(&arguments.resource, &arguments.to));
+    point.as_deref().map(hold_mount).transpose()
+}
+
 /// Refuses unless the target's filesystem is mounted. The open directory triggers an automount, and prevents an unmount.
-fn hold_mount(plan: &BackupPlan) -> Result<fs::ReadDir> {
+fn hold_mount(point: &Path) -> Result<fs::ReadDir> {
     let open = |point: &Path| -> io::Result<_> {
         let held = fs::read_dir(point)?;
         let attributes = statx(CWD, point, AtFlags::empty(), StatxFlags::empty())?.stx_attributes;
@@ -86,8 +101,8 @@ fn hold_mount(plan: &BackupPlan) -> Result<fs::ReadDir> {
             false => Err(io::Error::other("nothing is mounted there")),
         }
     };
-    open(&plan.mount_point).map_err(|error| {
-        let point = plan.mount_point.to_string_lossy();
+    open(point).map_err(|error| {
+        let point = point.to_string_lossy();
         ErrorReport::new(ErrorId::DirectoryUnusable, format!("cannot use {point}"), error.to_string()).next(format!(
             "mount {}; if the directory belongs on another filesystem, name that as `mount-point` in [backup], such as \"/\"",
             quoted(&point)
