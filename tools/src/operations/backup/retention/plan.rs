@@ -119,9 +119,9 @@ impl Plan {
 
 /// What the policy keeps, and the newest complete backup: partial ones lack a disk that it may have.
 fn kept(dir: &Directory, policy: Policy, times: &BTreeMap<u32, u64>) -> BTreeSet<u32> {
-    let is_complete = |it: &&u32| dir.manifest(**it).is_ok_and(|it| it.omissions.is_empty());
+    let is_partial = |it: u32| dir.manifest(it).is_ok_and(|it| !it.omissions.is_empty());
     let mut kept = policy.kept(times);
-    kept.extend(times.keys().rfind(is_complete));
+    kept.extend(times.keys().rfind(|it| !is_partial(**it)));
     kept
 }
 
