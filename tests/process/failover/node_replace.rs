@@ -208,7 +208,8 @@ fn a_new_host_loses_neither_a_possibly_newer_replica_nor_foreign_data() {
     ];
     assert_contains!(cluster.adm(B, &swap).stderr, "is not given up");
     assert!(!pool.exists());
-    assert_eq!(cluster.kill_and_compare_disks()[1 << 20], 1);
+    cluster.kill(B);
+    assert_eq!(cluster.compare_disks()[1 << 20], 1);
 }
 
 #[test]
