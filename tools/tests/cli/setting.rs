@@ -47,9 +47,9 @@ fn as_saved(text: &str) -> String {
 #[track_caller]
 fn set(line: &str, old: &str, new: &str) -> (i32, String) {
     let dir = TestDir::new("set");
-    fs::create_dir(dir.join("resources.d")).unwrap();
+    fs::create_dir(dir.join("resources.d")).expect("twinadm runs on its files");
     for (name, text) in FILES {
-        fs::write(dir.join(name), as_saved(text)).unwrap();
+        fs::write(dir.join(name), as_saved(text)).expect("twinadm runs on its files");
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_twinadm"));
     command
@@ -61,16 +61,17 @@ fn set(line: &str, old: &str, new: &str) -> (i32, String) {
         .args(["set", "--no-apply"])
         .args(line.split('|'))
         .output()
-        .unwrap();
-    let said = String::from_utf8([ran.stdout, ran.stderr].concat()).unwrap();
+        .expect("twinadm runs on its files");
+    let said =
+        String::from_utf8([ran.stdout, ran.stderr].concat()).expect("twinadm runs on its files");
     for (name, text) in FILES {
         assert_eq!(
-            fs::read_to_string(dir.join(name)).unwrap(),
+            fs::read_to_string(dir.join(name)).expect("twinadm runs on its files"),
             as_saved(&text.replace(old, new)),
             "{line}: {said}"
         );
     }
-    (ran.status.code().unwrap(), said)
+    (ran.status.code().expect("twinadm runs on its files"), said)
 }
 
 #[test]
