@@ -167,6 +167,8 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         // If packages are missing, tests are skipped; only CI insists on all of them.
         Ok(all || !is_ci())
     });
+    // Already now: the build of a large crate leaves a core idle.
+    let proofs = beside::start(proofs());
     report.check("format", || {
         run::passes(&mut run::cargo("fmt --all --check"))
     });
@@ -177,7 +179,6 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         run::passes(&mut targets::build_for_process_tests())
     });
     report.check("packages made", || deb::deb(&["--debug".into()]));
-    let proofs = beside::start(proofs());
     let skipped = skip_list();
     let mut share = Share::new();
     // First, since they leave a third of the processors' time to what runs beside them.
