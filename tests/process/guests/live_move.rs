@@ -139,7 +139,9 @@ impl Halted {
 /// same.
 #[test]
 fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
-    let setup = Setup::default().resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n");
+    let setup = Setup::default()
+        .timing("default")
+        .resource("prefer = \"kvm-a\"\nhold-down = \"500ms\"\n");
     let Some(mut hosts) = Hosts::tunnelled(&setup) else {
         return;
     };
@@ -172,7 +174,7 @@ fn a_guest_is_moved_drained_and_brought_back_without_a_boot() {
 /// guest boots there, and finds everything that it had written.
 #[test]
 fn whoever_dies_in_the_middle_of_a_migration_the_other_host_runs_the_guest() {
-    let Some(mut hosts) = Hosts::live(&Setup::default(), SWALLOWED) else {
+    let Some(mut hosts) = Hosts::live(&Setup::default().timing("default"), SWALLOWED) else {
         return;
     };
     let process = hosts.process(A);
@@ -196,7 +198,7 @@ fn whoever_dies_in_the_middle_of_a_migration_the_other_host_runs_the_guest() {
 /// volume cannot follow.
 #[test]
 fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
-    let Some(mut hosts) = Hosts::live(&Setup::default(), SWALLOWED) else {
+    let Some(mut hosts) = Hosts::live(&Setup::default().timing("default"), SWALLOWED) else {
         return;
     };
     let process = hosts.process(A);
