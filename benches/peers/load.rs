@@ -115,7 +115,7 @@ pub(crate) fn run(
     let mut latencies = Vec::new();
     let (begun, mut requests) = (Instant::now(), 0);
     loop {
-        if goes_on(requests) {
+        if !free.is_empty() && goes_on(requests) {
             std::thread::sleep(load.pause);
             let since = Instant::now();
             if load.kind == Kind::Fsync {
