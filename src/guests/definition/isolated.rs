@@ -407,10 +407,10 @@ mod tests {
 
     #[test]
     fn files_of_the_host_that_it_would_read_are_listed() {
-        let definition = "<domain><os><loader>/usr/share/OVMF/code.fd</loader><nvram template='/root/a'/>\
+        let definition = "<domain><os><loader>/usr/share/OVMF/code.fd</loader><nvram template='/srv/a'/>\
                           <initrd>/usr/share/../../b</initrd><acpi><table>/c</table></acpi></os></domain>";
         let copy = Isolation::default().apply(definition, &|_| None).unwrap();
-        assert_eq!(copy.host_files, ["/root/a", "/usr/share/../../b", "/c"]);
+        assert_eq!(copy.host_files, ["/srv/a", "/usr/share/../../b", "/c"]);
     }
 
     #[test]

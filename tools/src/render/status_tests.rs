@@ -54,6 +54,7 @@ action: restore the link to kvm-b or arb; the guest then boots again, or, if
 status: the arbitrator arb does not answer.
 action: bring back the arbitrator or the link to it; until then the loss of a
         node holds I/O.
+action: if it is lost for good: twinadm node replace arb
 "
     );
 }

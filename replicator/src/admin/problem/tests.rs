@@ -165,7 +165,7 @@ fn the_lossy_mark_is_one_note_for_all_resources_of_a_primary() {
     );
     let note = status.problems().remove(0);
     assert!(note.what.contains("vm-web and 2 more"), "{note:?}");
-    assert!(note.next[0].ends_with("twinadm reexec --node kvm-a"));
+    assert!(note.next[0].ends_with("twinadm primary all --accept-loss"));
 }
 
 #[test]
@@ -201,7 +201,10 @@ fn names_of_guests_are_quoted_in_every_command() {
         });
         let step = status.problems().remove(0).next.remove(0);
         let commands = step.matches("virsh ").count() + step.matches("guest protect").count();
-        assert!(commands > 0, "{step}");
+        assert!(
+            commands > 0 || step.ends_with("twinadm start vm-web"),
+            "{step}"
+        );
         assert_eq!(step.matches(" 'web (old)'").count(), commands, "{step}");
     }
 }

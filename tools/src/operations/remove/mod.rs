@@ -566,7 +566,7 @@ mod tests {
         assert_eq!(id, ErrorId::StillServed.code());
         assert_eq!(next[0], "twinadm secondary vm-web --node kvm-b");
         let (_, next) = refused([status(&both, Role::Primary, 1), There::Away], None).unwrap();
-        assert!(next[0].contains("shut"), "{next:?}");
+        assert!(next[0].ends_with("twinadm stop vm-web"), "{next:?}");
         assert!(refused([idle(), status(&both, Role::Secondary, 1)], None).is_some());
         // A guest that has not used its disk since the daemon restarted.
         let There::Known(mut quiet) = idle() else {
