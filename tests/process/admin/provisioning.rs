@@ -187,7 +187,7 @@ impl Drop for FakeLvm {
 #[test]
 fn logical_volumes_are_made_and_an_order_goes_on_where_it_was() {
     require!(am_root());
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Cluster::new(&Setup::default().timing("default"));
     let lvm = [A, B].map(|node| FakeLvm::new(&cluster.dir, node));
     fs::remove_file(cluster.resource_file()).unwrap();
     let start = |cluster: &mut Cluster, node: usize| {

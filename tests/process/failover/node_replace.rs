@@ -231,5 +231,11 @@ fn a_guest_fails_over_to_a_host_that_did_not_know_it() {
         .ok();
     hosts.cluster.wait_both_up_to_date(A);
     hosts.lose(A);
+    wait_until("kvm-b takes over", 3 * PATIENCE, || {
+        hosts
+            .cluster
+            .query(B)
+            .is_some_and(|it| it["role"] == "Primary")
+    });
     hosts.wait_guest(B, "running");
 }

@@ -227,7 +227,7 @@ fn a_migration_is_given_up_when_the_nodes_lose_each_other() {
 #[test]
 fn a_target_that_awaits_a_guest_takes_no_write_and_the_guest_may_be_restarted_instead() {
     require!(have(&["qemu-io"]));
-    let Some(hosts) = Hosts::live(&Setup::default().tls("off"), DIRECT) else {
+    let Some(hosts) = Hosts::live(&Setup::default().tls("off").timing("default"), DIRECT) else {
         return;
     };
     let disguised = hosts.cluster.dir.join("qemu-system-x86_64");

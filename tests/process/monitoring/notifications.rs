@@ -151,6 +151,12 @@ fn a_power_cut_causes_one_message_and_its_end_another() {
 
     // Each node shows what it cannot deliver, until a test succeeds.
     cluster.wait_problem(ARBITRATOR, "W0329", "mode 600");
+    wait_until("all voters are met", TIMEOUT, || {
+        [A, B].into_iter().all(|node| {
+            let status = cluster.ask_status(node);
+            status.is_some_and(|it| it["cluster"]["voters_seen"] == 3)
+        })
+    });
     fs::write(bin.join("full"), "").unwrap();
     assert_contains!(test_all_nodes(&cluster).exits(1), "E0553", "6 of 6");
     cluster.wait_problem(ARBITRATOR, "W0329", "the spool is full");

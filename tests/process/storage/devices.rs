@@ -128,7 +128,7 @@ fn commits_stay_durable_when_a_cache_appears_under_a_running_volume() {
 /// Asserts that commits are durable. Returns whether plain writes still were, afterwards.
 fn commit_under_a_new_cache() -> bool {
     let mut loops = Loops::default();
-    let mut cluster = Cluster::new(&Setup::default());
+    let mut cluster = Cluster::new(&Setup::default().timing("default"));
     let devices = [A, B].map(|node| {
         let backing = cluster.disk(node).with_extension("backing");
         fs::rename(cluster.disk(node), &backing).unwrap();
