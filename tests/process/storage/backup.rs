@@ -616,9 +616,12 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         manifest["time"] = json!("2026-01-31T01:00:00Z");
         manifest.to_string()
     });
-    assert_contains!(
-        pair.try_backup(A, &dir, &["--verify-every", "0s"]).exits(0),
-        "incremental"
+    let plan = pair
+        .try_backup(A, &dir, &["-n", "--verify-every=0s"])
+        .stdout;
+    assert!(
+        plan.contains("since backup 2") && !plan.contains("verify"),
+        "{plan}"
     );
     assert_contains!(
         pair.try_backup(A, &dir, &[]).exits(0),
@@ -631,7 +634,7 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         .ok();
     assert_eq!(
         serde_json::from_str::<Value>(&listed).unwrap()["damaged"],
-        json!([1, 2, 3])
+        json!([1, 2])
     );
 
     // Version 0.2.0 was killed in a prune, after its commit. Then a backup goes from the middle of the chain.
