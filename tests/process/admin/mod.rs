@@ -16,4 +16,4 @@ mod remote_commands;
 mod resource_removal;
 mod rolling_upgrade;
 mod suspend_io;
-mod tasks;
+pub(crate) mod tasks;

@@ -58,11 +58,35 @@ fn update(cluster: &Cluster, node: usize, id: &str, change: &Value) -> Value {
     )
 }
 
-fn task(cluster: &Cluster, node: usize, id: &str) -> Value {
+fn tasks(cluster: &Cluster, node: usize) -> Vec<Value> {
     let list: Value =
         serde_json::from_str(&cluster.adm(node, &["tasks", "-o", "json"]).ok()).unwrap();
-    let mut all = list["operations"].as_array().unwrap().iter();
-    all.find(|it| it["id"] == id).cloned().unwrap_or_default()
+    list["operations"].as_array().unwrap().clone()
+}
+
+fn task(cluster: &Cluster, node: usize, id: &str) -> Value {
+    let mut all = tasks(cluster, node).into_iter();
+    all.find(|it| it["id"] == id).unwrap_or_default()
+}
+
+/// Waits until the daemon has cleaned up after a killed command, and returns the record of that.
+pub(crate) fn ended_recovery(cluster: &Cluster, node: usize) -> Value {
+    wait_for("the daemon has recovered", 4 * PATIENCE, || {
+        let is_ended = |it: &Value| it["is_recovery"] == true && it["state"] != "running";
+        tasks(cluster, node).into_iter().find(is_ended)
+    })
+}
+
+#[test]
+fn a_restore_that_was_killed_before_it_wrote_is_not_done() {
+    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let running = begin(&cluster, A, "1", OperationKind::Restore).unwrap();
+    update(&cluster, A, "1", &json!({ "incomplete": [0] }));
+    drop(running);
+    let recovery = ended_recovery(&cluster, A);
+    assert_eq!(recovery["state"], "failed", "{recovery}");
+    assert_contains!(recovery["error"].to_string(), "earlier content");
+    Nbd::attach(&cluster.export_socket(A, RES), RES, PATIENCE).unwrap();
 }
 
 #[test]

@@ -11,6 +11,7 @@ use test_common::files::write_with_mode;
 
 use super::live_move::DIRECT;
 use super::{DOMAIN, Hosts, LIMIT, configure, libvirt_of};
+use crate::admin::tasks::ended_recovery;
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, have, program, run, wait_until};
 
@@ -239,6 +240,7 @@ fn a_guest_without_snapshots_is_backed_up_while_it_writes_and_never_suffers() {
     let endless = ["--no-freeze", "--max-rate", "1KiB/s"];
     end(begin(3, &endless), Some(Signal::SIGKILL));
     wait_until("the daemon ends the job", LIMIT, || !has_job());
+    assert_eq!(ended_recovery(cluster, A)["state"], "failed");
 
     // Another program fills the scratch space.
     fs::create_dir(&scratch).unwrap();

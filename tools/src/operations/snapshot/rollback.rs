@@ -8,7 +8,7 @@ use replicator::admin::{
     SnapshotState, exit, rfc3339_seconds,
 };
 
-use super::replace::{Replacement, Target, plan, unlock};
+use super::replace::{Replacement, Target, has_begun_to_write, plan, unlock};
 use super::{Listing, guest_state, list, scrub, show};
 use crate::cli::{self, SnapshotName};
 use crate::context::{Context, Failure};
@@ -110,7 +110,16 @@ fn finish(context: &Context, resource: &str, intent: Intent) -> Result<u8, Failu
         let target = Target::survey(context, task, resource)?;
         let reservation = target.reservation()?;
         match reservation.origin() {
-            Some(_) if !reservation.is_half_written() => unlock(&target)?,
+            Some(_) if !reservation.is_half_written() => {
+                unlock(&target)?;
+                // Records that were imported or lost have no process, and say nothing of their steps.
+                let killed = task.previous().filter(|it| it.pid.is_some());
+                if killed.is_some_and(|it| !has_begun_to_write(it)) {
+                    let what = format!("{resource} may still have its earlier content");
+                    let why = "the command was interrupted, and no volume is half written";
+                    return Err(ErrorReport::new(ErrorId::NotReplaced, what, why).into());
+                }
+            }
             Some(ContentOrigin::Snapshot { name }) => {
                 return roll_back(&target, name, Some(resource));
             }

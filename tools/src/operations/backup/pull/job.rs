@@ -199,6 +199,12 @@ pub(crate) fn recover(
                 .end_backup(&job.target, &name_for(&operation.subject))?;
         }
         task.set_undo(&others)?;
-        Ok(exit::OK)
+        // A backup that has succeeded may have left only its job.
+        if operation.ended_unix_millis.is_some() && operation.error.is_none() {
+            return Ok(exit::OK);
+        }
+        let what = format!("the backup of {} was not completed", operation.resource);
+        let why = operation.error.as_deref().unwrap_or("it was interrupted");
+        Err(ErrorReport::new(ErrorId::BackupRefused, what, why).into())
     })
 }

@@ -15,7 +15,9 @@ mod target;
 use std::{fs, io};
 
 use replicator::admin::text::size;
-use replicator::admin::{ContentOrigin, ErrorId, ErrorReport, GuestStateReport, SnapshotStep};
+use replicator::admin::{
+    ContentOrigin, ErrorId, ErrorReport, GuestStateReport, Operation, SnapshotStep,
+};
 use replicator::types::DiskState;
 use twinblk::config::size_text;
 use twinblk::host::files;
@@ -46,6 +48,14 @@ impl task::Step for Described {
     fn describe(&self) -> String {
         self.1.clone()
     }
+}
+
+/// The last step that a record names, since the later ones have no text.
+const WRITE_STEP: &str = "write what differs from the saved volume";
+
+/// For an operation whose volumes have no marker: whether it has removed them, rather than never written them.
+pub(super) fn has_begun_to_write(operation: &Operation) -> bool {
+    operation.step.iter().any(|it| it.contains(WRITE_STEP))
 }
 
 impl Replacement<'_> {
@@ -90,10 +100,9 @@ impl Replacement<'_> {
         let describe = |step| {
             let text = match &step {
                 Step::Lock(_) => summary.to_owned(),
-                Step::Write(it) => format!(
-                    "{name}/{}: write what differs from the saved volume {}",
-                    it.target, it.saved.volume
-                ),
+                Step::Write(it) => {
+                    format!("{name}/{}: {WRITE_STEP} {}", it.target, it.saved.volume)
+                }
                 _ => String::new(),
             };
             Described(step, text)
