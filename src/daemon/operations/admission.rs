@@ -10,6 +10,7 @@ use super::reconcile::{self, PeerError};
 use super::{Operations, store, text};
 use crate::daemon::net::request::Answers;
 use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::policy::operations::exclusion::{Obstacle, obstacle};
 use crate::policy::operations::lifecycle;
@@ -94,6 +95,13 @@ pub(super) fn admit<'a>(
             return Err(text::excluded(new, &other));
         }
     }
+}
+
+/// Refuses while a running operation needs `resource` to stay as it is, on its Primary.
+pub(crate) fn check_unpinned(board: &Board, resource: &str) -> Result<(), ErrorReport> {
+    let new = Operation::new(OperationKind::Move, resource);
+    let records = store::records(board);
+    obstacle(&new, &records, &[]).map_or(Ok(()), |(_, other)| Err(text::excluded(&new, other)))
 }
 
 fn default_wait(new: &Operation, other: &Operation) -> Duration {

@@ -90,6 +90,21 @@ fn a_restore_that_was_killed_before_it_wrote_is_not_done() {
 }
 
 #[test]
+fn a_drain_leaves_a_resource_to_its_operation() {
+    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let running = begin(&cluster, A, "beef", OperationKind::Restore).unwrap();
+    let drain = || cluster.adm(A, &["node", "drain", NAMES[A]]);
+    assert_contains!(drain().exits(4), "still serves vm-web", "task beef");
+    assert_eq!(cluster.query(A).unwrap()["role"], "Primary");
+    drop(running);
+    wait_until("it has ended", PATIENCE, || {
+        task(&cluster, A, "beef")["state"] != "running"
+    });
+    drain().ok();
+    cluster.wait_primary(B);
+}
+
+#[test]
 fn an_operation_excludes_others_on_both_hosts_until_its_process_ends() {
     let mut cluster = Cluster::serving(&Setup::default().timing("default"));
     for round in 0..8 {

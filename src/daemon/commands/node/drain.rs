@@ -20,6 +20,7 @@ use crate::daemon::commands::role::move_resource::{
 };
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Answers;
+use crate::daemon::operations::check_unpinned;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::state::automation::AutomationFile;
@@ -143,11 +144,15 @@ impl Drain<'_> {
                 let stop = migrate_or(self.board, Stop::Asked, resource);
                 let guest = await_guest(self.settings, self.board, stop, resource);
                 let left_off = guest_left_off(self.board, stop, resource);
-                let drains = || check_drains(self.settings, self.automation_file);
-                match self
-                    .mover
-                    .move_volume(stop, resource, peer, Some(each), voice, drains)
-                {
+                let drains = || {
+                    check_unpinned(self.board, name)?;
+                    check_drains(self.settings, self.automation_file)
+                };
+                let moved = check_unpinned(self.board, name).and_then(|()| {
+                    self.mover
+                        .move_volume(stop, resource, peer, Some(each), voice, drains)
+                });
+                match moved {
                     Ok(_) => {
                         awaited.extend(guest);
                         drained.moved += 1;
