@@ -31,7 +31,12 @@ fn ask(cluster: &Cluster, node: usize, request: &Value) -> Value {
         .unwrap()
 }
 
-fn begin(cluster: &Cluster, node: usize, id: &str, kind: OperationKind) -> Option<Running> {
+pub(crate) fn begin(
+    cluster: &Cluster,
+    node: usize,
+    id: &str,
+    kind: OperationKind,
+) -> Option<Running> {
     let file = File::create(cluster.run_dir(node).join(OPERATION_LOCKS).join(id)).unwrap();
     let lock = Flock::lock(file, FlockArg::LockExclusive).unwrap();
     let mut operation = json!(Operation::new(kind, RES));
@@ -64,7 +69,7 @@ fn tasks(cluster: &Cluster, node: usize) -> Vec<Value> {
     list["operations"].as_array().unwrap().clone()
 }
 
-fn task(cluster: &Cluster, node: usize, id: &str) -> Value {
+pub(crate) fn task(cluster: &Cluster, node: usize, id: &str) -> Value {
     let mut all = tasks(cluster, node).into_iter();
     all.find(|it| it["id"] == id).unwrap_or_default()
 }

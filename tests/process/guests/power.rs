@@ -2,8 +2,11 @@
 
 use std::thread;
 
+use replicator::admin::OperationKind;
+
 use super::{BOOT, DOMAIN, Hosts, LIMIT};
 use crate::admin::adjust::write_resource;
+use crate::admin::tasks::{begin, task};
 use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
 use crate::support::programs::wait_until;
 
@@ -52,7 +55,14 @@ fn a_stopped_guest_stays_off_through_a_move_a_failover_and_a_restart() {
         false
     );
 
-    hosts.cluster.adm(B, &["restart", RES, "--force"]).ok();
+    let resize = begin(&hosts.cluster, A, "beef", OperationKind::Resize).unwrap();
+    let restart = || hosts.cluster.adm(B, &["restart", RES, "--force"]);
+    assert_contains!(restart().exits(4), "web is not restarted", "task beef");
+    drop(resize);
+    wait_until("the task has ended", LIMIT, || {
+        task(&hosts.cluster, A, "beef")["state"] != "running"
+    });
+    restart().ok();
     hosts.wait_boots(A, 2);
     hosts.cluster.adm(B, &["stop", "all", "--force"]).ok();
     wait_shown(&hosts, B, "guest:web@kvm-a(stopped)");

@@ -20,13 +20,12 @@ use crate::daemon::commands::role::change_role::clients_leave;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::operations::reconcile::PeerError;
 use crate::daemon::operations::undo::wait_until_thawed;
-use crate::daemon::operations::{incomplete, store};
+use crate::daemon::operations::{check_unpinned, incomplete};
 use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::state::board::{Board, BoardState, GuestShown};
 use crate::daemon::state::power::{clear_intent, set_intent};
 use crate::daemon::state::replicas::serves;
 use crate::guests::Stop;
-use crate::policy::operations::exclusion::pins_primary;
 
 /// Longer than `after` delays a start.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
@@ -196,8 +195,8 @@ impl<'a> Workload<'a> {
         }
         let is_stop = self.action == PowerAction::Stop;
         let is_harmless = is_stop && (self.force || !self.shown().here);
-        if !is_harmless && pins_primary(&store::records(board), name) {
-            return Err(self.refusal(Code::OperationRunning, format!("a task is changing {name}")));
+        if !is_harmless {
+            check_unpinned(board, name).map_err(|it| self.blocked_by(it))?;
         }
         let is_peer_older = matches!(pull(self.power), Err(PeerError::Older));
         if self.resource.forward && board.read(|board| self.runs_on_peer(board)) {
@@ -323,7 +322,7 @@ impl<'a> Workload<'a> {
         ) = (self.power, self.resource.id());
         let (name, domain) = (&self.resource.name, &self.guest.domain);
         if !self.force {
-            wait_until_thawed(settings, board, name)?;
+            wait_until_thawed(settings, board, name).map_err(|it| self.blocked_by(it))?;
         }
         let given = time_to_shut_down(&self.guest.on_demote);
         let (stop, timeout) = match self.force || given.is_zero() && self.timeout.is_none() {
@@ -445,6 +444,12 @@ impl<'a> Workload<'a> {
             _ => "restarted",
         };
         format!("{} is not {done}", self.guest.domain)
+    }
+
+    /// The refusal that a move would get, as one of this command.
+    fn blocked_by(&self, report: ErrorReport) -> ErrorReport {
+        let what = self.not_done();
+        ErrorReport { what, ..report }
     }
 
     fn refusal(&self, id: impl Into<Code>, why: impl Into<String>) -> ErrorReport {
