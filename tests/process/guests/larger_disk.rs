@@ -84,5 +84,10 @@ fn a_killed_daemon_resumes_the_guest(hosts: &mut Hosts) {
     assert!(!command.wait().unwrap().success());
     wait_until("the guest is resumed", LIMIT, || is_running(hosts));
     hosts.cluster.wait_both_up_to_date(A);
+    // Another volume's growth does not finish this one.
+    let other = ["resize", "vm-web/1", "--size", "2MiB", "--extend"];
+    hosts.cluster.adm(A, &other).ok();
+    hosts.cluster.wait_problem(A, "W0324", "resize");
     assert_contains!(hosts.cluster.adm(A, &grow).exits(0), "web sees that");
+    hosts.cluster.wait_no_problem(A, "W0324");
 }

@@ -34,7 +34,8 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
     let label = selector
         .volume
         .map_or(name.to_owned(), |it| format!("{name}/{it}"));
-    task::run(context, Intent::new(OperationKind::Resize, name), |task| {
+    let intent = Intent::new(OperationKind::Resize, name).subject(selector.volume.unwrap_or(0));
+    task::run(context, intent, |task| {
         let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
         let growth = Growth::new(&mirrored, selector.volume, size)?;
         let mut is_told = false;

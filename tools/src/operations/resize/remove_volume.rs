@@ -54,7 +54,7 @@ fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> 
             }
         });
     }
-    let intent = Intent::new(OperationKind::VolumeDel, name);
+    let intent = Intent::new(OperationKind::VolumeDel, name).subject(volume.0);
     task::run(context, intent, |task| {
         remove_by_tombstone(context, task, name, volume)
     })
