@@ -66,6 +66,8 @@ fn a_stopped_guest_stays_off_through_a_move_a_failover_and_a_restart() {
     hosts.wait_boots(A, 2);
     hosts.cluster.adm(B, &["stop", "all", "--force"]).ok();
     wait_shown(&hosts, B, "guest:web@kvm-a(stopped)");
+    hosts.cluster.adm(B, &["restart", "all"]).ok();
+    assert_stays_off(&hosts, A);
     hosts.cluster.adm(A, &["move", RES, NAMES[B]]).ok();
     hosts.cluster.wait_both_up_to_date(B);
     assert_stays_off(&hosts, B);

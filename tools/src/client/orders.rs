@@ -244,7 +244,10 @@ pub(crate) fn snapshot(context: &Context, resource: Option<&str>) -> Result<Stat
     status_report(context, resource).map(|it| it.status)
 }
 
-fn status_report(context: &Context, resource: Option<&str>) -> Result<StatusReport, ErrorReport> {
+pub(crate) fn status_report(
+    context: &Context,
+    resource: Option<&str>,
+) -> Result<StatusReport, ErrorReport> {
     let verb = Verb::Status {
         resource: resource.map(str::to_owned),
     };

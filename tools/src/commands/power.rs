@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::cli::{ClusterVerb, PowerVerb};
 use crate::client::call;
-use crate::client::orders::{after, put_plan, snapshot, unexpected};
+use crate::client::orders::{after, put_plan, snapshot, status_report, unexpected};
 use crate::context::{Context, Failure, Output};
 
 /// Longest silence of the daemon, which reports while it waits.
@@ -41,7 +41,7 @@ pub(crate) fn power(context: &Context, verb: &PowerVerb) -> Result<u8, Failure> 
         }
     };
     let mut code = exit::OK;
-    for name in resources(context, names)? {
+    for name in resources(context, names, action)? {
         let request = PowerRequest::Workload {
             resource: name.clone(),
             action,
@@ -54,8 +54,17 @@ pub(crate) fn power(context: &Context, verb: &PowerVerb) -> Result<u8, Failure> 
 }
 
 /// The resources that `names` stand for. A wrong name is refused before anything is stopped.
-fn resources(context: &Context, names: &[String]) -> Result<Vec<String>, ErrorReport> {
-    let all = snapshot(context, None)?.resources;
+fn resources(
+    context: &Context,
+    names: &[String],
+    action: PowerAction,
+) -> Result<Vec<String>, ErrorReport> {
+    let report = status_report(context, None)?;
+    let all = &report.status.resources;
+    let stays_off = |name: &String| {
+        let mut stopped = report.workloads.iter().filter(|it| it.stopped);
+        action == PowerAction::Restart && stopped.any(|it| it.resource == *name)
+    };
     let managed = || {
         all.iter()
             .filter_map(|it| Some((&it.name, &it.guest.as_ref()?.domain)))
@@ -66,7 +75,9 @@ fn resources(context: &Context, names: &[String]) -> Result<Vec<String>, ErrorRe
             .find(|it| it.0 == name)
             .or_else(|| managed().find(|it| it.1 == name));
         match named {
-            _ if name == "all" => found.extend(managed().map(|it| it.0.clone())),
+            _ if name == "all" => {
+                found.extend(managed().map(|it| it.0.clone()).filter(|it| !stays_off(it)))
+            }
             Some((resource, _)) => found.push(resource.clone()),
             None => found.push(snapshot(context, Some(name)).map(|_| name.clone())?),
         }
