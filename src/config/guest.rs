@@ -176,6 +176,20 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
         let label = "remove this key, or `qemu` and `qmp`";
         found.at(ErrorId::BadValue, at, message, label);
     }
+    // Version 0.2.0 wrote this option, for another `migrate-to`.
+    let is_clear_text = |options: &[String]| {
+        options.iter().any(|it| it.contains("tcp://")) && !options.iter().any(|it| it == "--tls")
+    };
+    if let Some(at) = section.key_span("migrate-options")
+        && to
+            .as_ref()
+            .is_some_and(|it| it.value == MigrationConfig::PEER)
+        && options.as_ref().is_some_and(|it| is_clear_text(&it.value))
+    {
+        let message = "the guest's memory would bypass the cluster's TLS, in clear text";
+        let label = "remove --migrateuri: \"peer\" uses the replication link already";
+        found.at(ErrorId::BadValue, at, message, label);
+    }
     Some(MigrationConfig {
         to: to?.value,
         options: options.map(|it| it.value).unwrap_or_default(),

@@ -157,6 +157,11 @@ fn bad_input_is_explained_and_changes_no_file() {
         ("vm.web.priority|1|quorum.timing|fsat", 3, "\"fast\""),
         ("vm.web.priority|-1", 3, "priority"),
         ("vm.web.guest.after|nobody", 3, "nobody"),
+        (
+            "vm.web.guest.migrate-to|peer|vm.web.guest.migrate-options=--auto-converge --migrateuri tcp://{address}",
+            3,
+            "clear text",
+        ),
         ("log.level|info\"\n[net]", 3, "no file was changed"),
         ("backup.schedule|01:00", 3, "directory"),
         ("quorum.ping|[\"10.9.0.1\"", 3, "not TOML"),
