@@ -120,7 +120,12 @@ fn every_machine_is_replaced_beginning_with_the_one_that_has_the_ca_key() {
         "--pool",
         pool.to_str().unwrap(),
     ];
-    cluster.adm(A, &again).ok();
+    cluster.adm(A, &["set", "notify.webhooks", "chat"]).ok();
+    cluster.wait_problem(B, "W0329", "chat");
+    assert_contains!(
+        cluster.adm(A, &again).exits(0),
+        "warning: kvm-b cannot notify"
+    );
     assert_eq!(fs::read_dir(&pool).unwrap().count(), 3);
     assert_eq!(
         cluster.adm(A, &["-n", "node", "replace", NAMES[B]]).ok(),

@@ -239,6 +239,11 @@ impl Replacement<'_> {
                 .next(format!("then: {}", self.arguments.command_line()))
                 .into());
         }
+        // Secrets and a mail server do not come with the files, and nobody is notified of their absence.
+        let problems = self.nodes.status(new)?.problems();
+        for it in problems.iter().filter(|it| it.is(Code::NotificationFailed)) {
+            context.tell(&format!("warning: {}; {}", it.what, it.next.join("; ")));
+        }
         match context.output {
             Output::Plain if new_id.is_data() => {
                 context.tell(&format!("{new} votes, is in sync, and can take over"))
