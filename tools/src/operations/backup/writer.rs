@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorReport, Status, rfc3339_seconds};
+use replicator::admin::{ErrorReport, LastVerify, Status, rfc3339_seconds};
 use twinblk::host::lvm::thin::ThinVolume;
 
 use super::content::Disk;
@@ -67,6 +67,15 @@ impl BackupWriter<'_> {
         Ok(Vec::new())
     }
 
+    /// Whether `previous` has read the other replica, whose unchanged blocks may not be those of this one.
+    fn may_differ_from(&self, previous: &Manifest) -> bool {
+        let peers = self.status.resources[0].peers.iter();
+        let mut verifies = peers
+            .flat_map(|it| &it.volumes)
+            .filter_map(|it| it.last_verify.as_ref());
+        previous.node != self.status.node && verifies.any(|it| casts_doubt(it, &previous.time))
+    }
+
     fn write_from(
         &self,
         snapshots: &Snapshots<'_>,
@@ -74,7 +83,8 @@ impl BackupWriter<'_> {
     ) -> Result<Manifest> {
         let generations = generations(self.context, &self.arguments.resource)?;
         let draft = self.dir.begin()?;
-        let base = self.previous.and_then(|it| it.snapshot.as_deref());
+        let base = self.previous.filter(|it| !self.may_differ_from(it));
+        let base = base.and_then(|it| it.snapshot.as_deref());
         let mut source = snapshots.take(base, self.status, self.options)?;
         let domain = domain(self.context, &self.status.resources[0]);
         let (guest, state) = match domain.filter(|_| !self.arguments.no_guest_state) {
@@ -183,5 +193,36 @@ impl BackupWriter<'_> {
             ))
         };
         delta.inspect_err(tell).ok()
+    }
+}
+
+/// Whether the replicas may have differed at `time`. A later verify may follow one whose findings were repaired.
+fn casts_doubt(verify: &LastVerify, time: &str) -> bool {
+    verify.differing_bytes > 0 || verify.ended.as_deref().is_none_or(|ended| ended >= time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_earlier_verify_without_findings_lets_the_other_hosts_backup_be_the_base() {
+        for (ended, differing_bytes, is_doubted) in [
+            (99, 0, false),
+            (99, 4096, true),
+            (100, 0, true),
+            (101, 0, true),
+        ] {
+            let verify = LastVerify {
+                ended: Some(rfc3339_seconds(ended * 1000)),
+                differing_bytes,
+                ..LastVerify::default()
+            };
+            assert_eq!(
+                casts_doubt(&verify, &rfc3339_seconds(100_000)),
+                is_doubted,
+                "{verify:?}"
+            );
+        }
     }
 }
