@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -219,7 +219,7 @@ impl Pair {
     /// Runs `words` on `kvm-a`, and kills the process that makes this system call for the `nth` time.
     fn killed_at(&self, call: &str, nth: usize, words: &[&str]) -> Ran {
         let adm = self.cluster.adm_command(A, words);
-        let mut strace = std::process::Command::new("strace");
+        let mut strace = Command::new("strace");
         strace.args(["-f", "-o", "/dev/null", "-e", &format!("trace={call}")]);
         strace.args(["-e", &format!("inject={call}:signal=KILL:when={nth}")]);
         run(strace.arg(adm.get_program()).args(adm.get_args()))
@@ -397,7 +397,7 @@ fn the_restic_recipe_brings_every_backup_back() {
         ("RESTIC_PASSWORD_FILE", "password"),
         ("RESTIC_CACHE_DIR", "cache"),
     ];
-    run(std::process::Command::new("sh")
+    run(Command::new("sh")
         .args(["-ec", &script])
         .envs(settings.map(|(key, name)| (key, place(name)))))
     .ok();
@@ -486,7 +486,7 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
     assert_eq!(pair.assert_whole(&dir), [2, 3]);
 
     // No image changes under a QEMU. A fresh backup ends the alarm only once the old ones are dropped.
-    let mut qemu = std::process::Command::new("qemu-io");
+    let mut qemu = Command::new("qemu-io");
     let qemu = qemu
         .arg("-r")
         .arg(image(&dir, 2, 0))
@@ -608,7 +608,38 @@ fn bad_targets_and_broken_chains_are_refused_and_nothing_is_lost() {
         );
     }
 
-    // So does a plain backup, once the chain is a week old.
+    // A backup that cannot be read is neither damaged nor verified.
+    copy(&pair.dir, &dir);
+    assert!(!dir.join("backup.verified").exists());
+    let words = [
+        "backup",
+        RES,
+        "--to",
+        text(&dir),
+        "--full",
+        "--verify-every",
+        "24h",
+    ];
+    let backup = pair.cluster.adm_command(A, &words);
+    let mut failing = Command::new("strace");
+    failing.args([
+        "-f",
+        "-o",
+        "/dev/null",
+        "-e",
+        "inject=pread64:error=ESTALE:when=1",
+        "-P",
+        text(&base),
+    ]);
+    failing.arg(backup.get_program()).args(backup.get_args());
+    assert_contains!(
+        run(&mut failing).exits(0),
+        "W0326",
+        "backup 1 could not be verified"
+    );
+    assert!(!dir.join("backup.verified").exists());
+
+    // A plain backup finds damaged data, too, once the chain is a week old.
     copy(&pair.dir, &dir);
     overwrite(&base, 70_000);
     edit(&dir.join("backup-000001.json"), |it| {

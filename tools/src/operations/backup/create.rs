@@ -286,8 +286,15 @@ impl<'a> Backup<'a> {
     }
 
     fn verify(self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
-        inspect::verify_all(self.context, dir, verifier, self.rate_max())?;
-        if self.is_verification_due(dir, &dir.times()?) {
+        let faults = inspect::verify_all(self.context, dir, verifier, self.rate_max())?;
+        // Damage is recorded, and reported when the chain is continued. Other failures leave no trace.
+        let unread = faults
+            .iter()
+            .find(|it| it.1.id != ErrorId::BackupDamaged.code());
+        if let Some((number, error)) = unread {
+            let what = format!("backup {number} could not be verified");
+            inspect::warn_of_damage(self.context, dir, what, error);
+        } else if self.is_verification_due(dir, &dir.times()?) {
             dir.note_verified();
         }
         Ok(())
