@@ -302,11 +302,10 @@ impl<'a> Backup<'a> {
 
     fn write(self, task: &Task, dir: &Directory) -> Result<Manifest> {
         let Self {
-            context,
-            arguments,
-            status,
-            ..
+            context, arguments, ..
         } = self;
+        // During the hours of a verification, the guest may have been started or restarted.
+        let status = &orders::snapshot(context, Some(&arguments.resource))?;
         let options = Options {
             task,
             freeze: match self.trigger {
