@@ -149,8 +149,10 @@ impl BackupMonitor {
             backup::announce(&self.settings, &self.peers, &resource.name, event);
             attempt.situation.pending.has_failed = true;
         }
+        let last = clock::now();
         Some(Attempt {
-            last: clock::now(),
+            last,
+            pause: pause_after(pause, last.since(now)),
             ..attempt
         })
     }
@@ -208,6 +210,12 @@ impl BackupMonitor {
         };
         now < *settled_at || resource.guest.is_some() && self.board.read(starts)
     }
+}
+
+/// A try may verify for hours, and keeps restores out of the directory meanwhile. So retries take a quarter of the time
+/// at most.
+fn pause_after(pause: Duration, took: Duration) -> Duration {
+    pause.max(3 * took)
 }
 
 /// Whether the guest may be about to start on this host.
@@ -284,5 +292,11 @@ mod tests {
                 .all(waits)
         );
         assert!(!["off", "running", "paused"].into_iter().any(waits));
+    }
+
+    #[test]
+    fn a_long_try_is_followed_by_a_longer_pause() {
+        assert_eq!(pause_after(RETRY_MIN, Duration::from_secs(5)), RETRY_MIN);
+        assert_eq!(pause_after(RETRY_MIN, 3 * RETRY_MAX), 9 * RETRY_MAX);
     }
 }

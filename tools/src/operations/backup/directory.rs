@@ -349,6 +349,8 @@ fn not_locked(dir: &Path, errno: Errno) -> ErrorReport {
             let what = format!("{} is in use", dir.display());
             let why = "a backup, verify or restore runs there, on this host or another";
             ErrorReport::new(ErrorId::BackupBusy, what, why)
+                .next("wait for it to end, then run the command again")
+                .next("or end that twinadm; a scheduled backup is repeated later")
         }
         _ => writing(&dir.join(LOCK))(errno.into()),
     }
