@@ -294,4 +294,15 @@ fn a_guest_without_snapshots_is_backed_up_while_it_writes_and_never_suffers() {
         "complete: incremental"
     );
     holds(3, "read -P 9 1M 5M");
+
+    // The backup of a stopped guest reserves the resource, and gives way to a start.
+    cluster.adm(B, &["stop", RES, "--force"]).ok();
+    let slow = backup(B, &endless).stderr(Stdio::piped()).spawn().unwrap();
+    wait_until("it copies", LIMIT, || image(4).exists());
+    assert_contains!(
+        cluster.adm(A, &["start", RES]).exits(0),
+        "web runs on kvm-b"
+    );
+    assert!(!slow.wait_with_output().unwrap().status.success());
+    assert!(!dir.join("backup-000004.json").exists());
 }

@@ -9,6 +9,7 @@ use replicator::admin::{Code, ErrorId, ErrorReport, GuestObstacle, PowerAction};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
 
+use super::backup::{end_reserving_backup, reserving_backup};
 use super::cluster::check_not_stopped;
 use super::exchange::{exchange, pull};
 use super::{Power, is_on_peer};
@@ -114,6 +115,11 @@ impl<'a> Workload<'a> {
         }
         if changes {
             record(&step);
+        }
+        if self.action != PowerAction::Stop
+            && end_reserving_backup(settings, board, self.resource, voice)?
+        {
+            self.check()?;
         }
         let result = match self.action {
             PowerAction::Start => self.start(voice),
@@ -255,10 +261,14 @@ impl<'a> Workload<'a> {
         if incomplete(board, name).is_some() {
             return Err(self.refusal(Code::VolumesIncomplete, format!("{name} is half written")));
         }
+        // That is ended first, and then everything is checked again.
+        if reserving_backup(settings, board, self.resource).is_some() {
+            return Ok(());
+        }
         if stop != Stop::No {
             return Err(self.refusal(
                 ErrorId::OrderUnderWay,
-                "a move, a backup or another command keeps it off",
+                "a move or another command keeps it off",
             ));
         }
         if let Some(why) = shown

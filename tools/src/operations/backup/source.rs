@@ -81,7 +81,7 @@ enum Hold {
         name: String,
         id: String,
     },
-    /// The connection ends with the reservation, and with this host's right to serve.
+    /// The connection ends with this host's right to serve.
     Unused {
         client: Box<Nbd>,
         _reservation: Box<Reservation>,

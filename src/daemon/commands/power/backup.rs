@@ -1,0 +1,70 @@
+//! A backup of disks without snapshots keeps a stopped workload off for the whole copy. It gives way to `start`.
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use replicator::admin::{Code, ErrorReport, Operation, OperationKind};
+
+use crate::config::ResourceConfig;
+use crate::daemon::commands::ORDER_TIMEOUT;
+use crate::daemon::commands::progress::Voice;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::settings::Settings;
+
+/// The process that has reserved the resource.
+fn holder(board: &BoardState, resource: &ResourceConfig) -> Option<i32> {
+    board.resources.get(&resource.id())?.snapshots.writer
+}
+
+/// The process of the backup that has reserved the resource.
+pub(super) fn reserving_backup(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Option<i32> {
+    board.read(|board| {
+        // A process of another PID namespace has the id 0.
+        let pid = holder(board, resource).filter(|it| *it > 0)?;
+        let is_its_record = |it: &Operation| {
+            it.kind == OperationKind::Backup
+                && it.is_running()
+                && it.node == settings.name()
+                && it.pid == Some(pid)
+        };
+        board
+            .operations
+            .records
+            .iter()
+            .any(is_its_record)
+            .then_some(pid)
+    })
+}
+
+/// Returns whether there was such a backup. Its process has to end: without the reservation it would go on reading a
+/// volume that changes.
+pub(super) fn end_reserving_backup(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    voice: &mut Voice<'_>,
+) -> Result<bool, ErrorReport> {
+    let Some(pid) = reserving_backup(settings, board, resource) else {
+        return Ok(false);
+    };
+    let name = &resource.name;
+    voice.tell(format!(
+        "ending the backup that keeps {name} unused; a scheduled one is repeated"
+    ));
+    kill(Pid::from_raw(pid), Signal::SIGTERM).ok();
+    let ended = board.wait(ORDER_TIMEOUT, |board| {
+        (holder(board, resource) != Some(pid)).then_some(true)
+    });
+    ended.ok_or_else(|| {
+        let what = format!("a backup keeps {name} unused");
+        ErrorReport::new(
+            Code::OperationRunning,
+            what,
+            "its process was asked to end, but has not",
+        )
+        .next(format!("on {}: kill -KILL {pid}", settings.name()))
+    })
+}
