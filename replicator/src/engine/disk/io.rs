@@ -61,7 +61,11 @@ impl Engine {
             // The resync may end now, or wait for its pace: `pump.rs` must not skip the check.
             self.calm_until = Instant::ZERO;
         }
-        let ended = result.as_ref().map(|_| ()).map_err(|error| *error);
+        let ended = match what {
+            // A durable write that has only found the disk full. It says nothing about the flush beside it.
+            DiskOp::Write(_) | DiskOp::PeerWrite(_) => Ok(()),
+            _ => result.as_ref().map(|_| ()).map_err(|error| *error),
+        };
         self.route_disk_result(what, result, out);
         if self.disk.shared_flush.take_beside(op) {
             self.settle_shared_flush(ended, out);

@@ -113,6 +113,22 @@ fn a_full_secondary_is_written_off_only_if_a_cache_may_have_lost_something() {
 }
 
 #[test]
+fn a_full_secondary_is_not_written_off_by_the_flush_beside_the_write() {
+    let mut pair = writing_through();
+    pair.written(A, 2, 2);
+    pair.hold_disk(B, true);
+    pair.live(Engine::IDLE_ROUND_AFTER + Duration::from_millis(50));
+    pair.write(A, 3, 3);
+    pair.run();
+    assert_eq!(pair.disk_ops(B)[0], &DiskCommand::Flush);
+    pair.end_disk_op(B, 0);
+    pair.run();
+    pair.state(B).disk.full = true;
+    pair.release_disk(B);
+    assert!(!pair.state(B).marked_failed);
+}
+
+#[test]
 fn the_last_replica_outlives_a_failed_write() {
     let mut pair = writing_through();
     pair.go_solo(A);
