@@ -282,7 +282,9 @@ impl Ring {
     /// one besides those of short sends, or work in `queues`.
     fn poll(&mut self, queues: &mut dyn Polled) -> Result<bool, Errno> {
         let sends = self.prompt_sends;
-        if !self.ring.submission().is_empty() {
+        // Queues that always have work must not keep the kernel from posting completions.
+        let is_deferred = self.ring.submission().taskrun();
+        if is_deferred || !self.ring.submission().is_empty() {
             self.fetch()?;
         }
         if queues.poll() || self.ring.completion().len() > sends {

@@ -11,8 +11,8 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrStorage, socke
 
 use super::scratch::{Hanging, Scratch};
 use crate::io::{
-    Backend, BufferPool, Completion, Done, FileRoute, IoFile, Op, Portable, Ring, SendBatch,
-    SendQueue, Socket, Token, Wait, ZeroMode, clock,
+    Backend, BufferPool, Completion, Done, FileRoute, IoFile, Op, Polled, Portable, Ring,
+    SendBatch, SendQueue, Socket, Token, Wait, ZeroMode, clock,
 };
 
 /// Far beyond what anything here takes; a test that needs it has failed.
@@ -680,5 +680,34 @@ fn a_client_that_reads_nothing_holds_up_no_request_of_another() {
         assert_eq!(received(&done[0]), b"next");
         drop((late.join().unwrap(), unread));
         assert_eq!(wait_for(backend.as_mut(), 1)[0].token, Token(1));
+    }
+}
+
+#[test]
+fn queues_that_always_have_work_hold_up_no_completion() {
+    struct Busy;
+    impl Polled for Busy {
+        fn poll(&mut self) -> bool {
+            true
+        }
+
+        fn arm(&mut self) -> bool {
+            true
+        }
+    }
+    for backend in &mut backends() {
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        let socket = backend.adopt(ours.into()).unwrap();
+        backend.submit(Token(1), recv(&socket, &BufferPool::new(), 4096, false));
+        let mut done = Vec::new();
+        for turn in 0..100 {
+            if turn == 2 {
+                theirs.write_all(b"x").unwrap();
+            }
+            backend
+                .turn_with(Wait::at_most(PATIENCE), &mut Busy, &mut done)
+                .unwrap();
+        }
+        assert_eq!(Vec::from_iter(done.iter().map(received)), [b"x"]);
     }
 }
