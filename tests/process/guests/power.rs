@@ -8,17 +8,23 @@ use super::{BOOT, DOMAIN, Hosts, LIMIT};
 use crate::admin::adjust::write_resource;
 use crate::admin::tasks::{begin, task};
 use crate::support::cluster::{A, ARBITRATOR, B, NAMES, RES, Setup};
-use crate::support::programs::wait_until;
+use crate::support::programs::{poll, wait_until};
 
 const ON_DEMOTE: &str = "on-demote = \"shutdown:1s,destroy\"\n";
 const SHOP: &str = "shop";
 
 #[track_caller]
 fn wait_shown(hosts: &Hosts, node: usize, word: &str) {
-    wait_until(word, 3 * LIMIT, || {
-        let status = hosts.cluster.adm(node, &["status"]).stdout;
-        status.split_whitespace().any(|it| it == word)
+    let mut status = String::new();
+    let shown = poll(3 * LIMIT, || {
+        status = hosts.cluster.adm(node, &["status"]).stdout;
+        status.split_whitespace().any(|it| it == word).then_some(())
     });
+    assert!(
+        shown.is_some(),
+        "no {word} in:\n{status}\n{}",
+        hosts.cluster.logs()
+    );
 }
 
 /// Waits until `node` serves, and shows the guest as stopped: one that it meant to start would have another state.
