@@ -265,6 +265,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "crc32c",
             "netlink-packet-core",
             "netlink-packet-generic",
+            "netlink-packet-sock-diag",
             "netlink-sys",
             "nix",
             "rcgen",

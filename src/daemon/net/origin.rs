@@ -10,7 +10,14 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 
+use netlink_packet_sock_diag::SockDiagMessage;
+use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP, TCP_ESTABLISHED};
+use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use nix::unistd::Uid;
+
+use crate::daemon::os::netlink;
 
 /// The kernel's lists of this network namespace's TCP sockets (proc(5)).
 const TABLES: [&str; 2] = ["/proc/thread-self/net/tcp", "/proc/thread-self/net/tcp6"];
@@ -37,6 +44,9 @@ impl Origin {
     /// Finds the origin of an accepted connection.
     pub(crate) fn of(stream: &TcpStream) -> io::Result<Self> {
         let (theirs, ours) = (stream.peer_addr()?, stream.local_addr()?);
+        if let Some(uid) = look_up_owner(theirs, ours) {
+            return Ok(Self::Here { uid });
+        }
         for table in TABLES {
             match File::open(table).map(BufReader::new) {
                 Ok(table) => {
@@ -65,6 +75,40 @@ impl Origin {
             Self::Elsewhere { port } => port < PRIVILEGED_PORTS_END,
             Self::Unknown => false,
         }
+    }
+}
+
+/// Owner of the socket at `local` that is connected to `remote`, by sock_diag(7), whose cost does not grow with the
+/// number of sockets. `None` proves nothing: the kernel may lack the module, or the socket be bound to an interface.
+fn look_up_owner(local: SocketAddr, remote: SocketAddr) -> Option<u32> {
+    /// Matches every socket.
+    const NO_COOKIE: [u8; 8] = [0xff; 8];
+    let source_address = local.ip().to_canonical();
+    let request = InetRequest {
+        family: if source_address.is_ipv4() {
+            AF_INET
+        } else {
+            AF_INET6
+        },
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::empty(),
+        states: StateFlags::ESTABLISHED,
+        socket_id: SocketId {
+            source_port: local.port(),
+            destination_port: remote.port(),
+            source_address,
+            destination_address: remote.ip().to_canonical(),
+            interface_id: 0,
+            cookie: NO_COOKIE,
+        },
+    };
+    let socket = Socket::new(NETLINK_SOCK_DIAG).ok()?;
+    match netlink::call(&socket, SockDiagMessage::InetRequest(request), 0).ok()?? {
+        // The kernel ignores `states` here, and may answer with a listener.
+        SockDiagMessage::InetResponse(it) if it.header.state == TCP_ESTABLISHED => {
+            Some(it.header.uid)
+        }
+        _ => None,
     }
 }
 
@@ -131,6 +175,9 @@ mod tests {
             let (ours, _) = listener.accept().unwrap();
             let uid = Uid::effective().as_raw();
             assert_eq!(Origin::of(&ours).unwrap(), Origin::Here { uid });
+            let (local, remote) = (theirs.local_addr().unwrap(), theirs.peer_addr().unwrap());
+            assert_eq!(look_up_owner(local, remote), Some(uid));
+            assert_eq!(look_up_owner(remote, remote), None, "only a listener");
             // A closed socket has no owner, and must not be taken for root's.
             drop(theirs);
             assert_eq!(Origin::of(&ours).unwrap(), Origin::Unknown);
