@@ -265,7 +265,7 @@ impl Driver {
                 (domain, None, process)
             }
         };
-        let domain = self.stopped.explain(domain);
+        let domain = self.stopped.explain(domain, process.is_some());
         let guarded = process.as_ref().map(|(id, _)| {
             let socket = self.socket_of(*id);
             let there = GuardLinks::is_there(&socket);

@@ -46,8 +46,11 @@ impl Stopped {
     pub(super) fn explain(
         &mut self,
         said: Result<DomainState, Fault>,
+        has_process: bool,
     ) -> Result<DomainState, Fault> {
-        let by_order = said.is_ok() && core::mem::take(&mut self.by_order);
+        // Of a guest that has only just ended, the next answer says how, and counts as the first one.
+        let is_ending = !has_process && said == Ok(DomainState::ShuttingDown);
+        let by_order = said.is_ok() && !is_ending && core::mem::take(&mut self.by_order);
         match said {
             Ok(DomainState::Off(how)) if by_order && how.is_meant() => {
                 Ok(DomainState::Off(Ended::Never))
@@ -71,18 +74,32 @@ mod tests {
             Ok(DomainState::Off(Ended::Never)),
         );
         let new = || Stopped::new(&dir, "vm-web");
-        assert_eq!(new().explain(by_hand.clone()), by_hand);
+        assert_eq!(new().explain(by_hand.clone(), false), by_hand);
         new().note();
         let mut next = new();
         let silent = Err(Fault::TimedOut);
-        assert_eq!(next.explain(silent.clone()), silent);
-        assert_eq!(next.explain(by_hand.clone()), never);
+        assert_eq!(next.explain(silent.clone(), false), silent);
+        assert_eq!(next.explain(by_hand.clone(), false), never);
         assert_eq!(
-            next.explain(by_hand.clone()),
+            next.explain(by_hand.clone(), false),
             by_hand,
             "somebody did, since"
         );
         next.forget();
-        assert_eq!(new().explain(by_hand.clone()), by_hand);
+        assert_eq!(new().explain(by_hand.clone(), false), by_hand);
+    }
+
+    #[test]
+    fn an_order_explains_an_end_that_libvirt_reports_late() {
+        let dir = TestDir::new("stopped-late");
+        Stopped::new(&dir, "vm-web").note();
+        let (ending, off) = (Ok(DomainState::ShuttingDown), |how| {
+            Ok(DomainState::Off(how))
+        });
+        for (has_process, how) in [(false, Ended::Never), (true, Ended::ByOthers)] {
+            let mut next = Stopped::new(&dir, "vm-web");
+            assert_eq!(next.explain(ending.clone(), has_process), ending);
+            assert_eq!(next.explain(off(Ended::ByOthers), false), off(how));
+        }
     }
 }
