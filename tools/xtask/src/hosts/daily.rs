@@ -18,9 +18,9 @@ const SITE: &str = include_str!("site.sh");
 /// Where `site.sh` has the third machine deliver all mail.
 const MAILBOX: &str = "/var/mail/ops";
 
-/// The eighth command. The night begins within 90 s.
+/// The eighth command. The night begins in 90 to 150 s.
 const CONFIGURE: &str = "twinadm set notify.mail ops@example.org backup.directory /var/backups backup.mount-point / \
-    backup.keep-daily 14 backup.schedule $(date -u -d '90 seconds' +%H:%M)";
+    backup.keep-daily 14 backup.schedule $(date -u -d '150 seconds' +%H:%M)";
 
 /// The driver keeps reading its state from the file. No unit is enabled, so the power is back after a boot.
 const UPS: &str = r"cd /etc/nut
@@ -71,7 +71,10 @@ pub(super) fn site(lab: &Lab) -> Result<()> {
 
 /// Real hosts do not need this: emulated machines on a shared processor stall for seconds.
 pub(super) fn relax(lab: &Lab) -> Result<()> {
-    lab.run(KvmA, "twinadm set quorum.timing relaxed --restart")?;
+    lab.run(
+        KvmA,
+        "twinadm set quorum.timing relaxed --restart --timeout 5m",
+    )?;
     lab.run_on(&NODES, "grep relaxed /etc/twinblk/twinblk.toml; sync")?;
     each(&HOSTS, |host| lab.retry(host, "twinadm status --check"))
 }
