@@ -160,6 +160,27 @@ pub(crate) enum Profile {
     Release,
     /// Those that are built already, for tests.
     Debug,
+    /// Cross-compiled for the third machine.
+    Arm64,
+}
+
+/// Programs that are ready to be packed.
+pub(crate) struct Programs {
+    pub(crate) dir: PathBuf,
+    /// Runs their `twinadm` on this machine.
+    pub(crate) twinadm: PathBuf,
+    /// As Debian names it.
+    pub(crate) architecture: String,
+}
+
+impl Programs {
+    fn native(dir: PathBuf) -> Result<Self, String> {
+        Ok(Self {
+            twinadm: dir.join("twinadm"),
+            dir,
+            architecture: architecture()?,
+        })
+    }
 }
 
 impl Profile {
@@ -168,6 +189,7 @@ impl Profile {
         run::target_dir().join(match self {
             Self::Release => "deb",
             Self::Debug => "deb-debug",
+            Self::Arm64 => "deb-arm64",
         })
     }
 }
@@ -188,14 +210,21 @@ pub(crate) fn programs(profile: Profile) -> Outcome {
     if !debug && !crate::plan::build_release()? {
         return Ok(false);
     }
-    let programs = run::target_dir().join(if debug { "debug" } else { "release" });
-    for package in PACKAGES {
-        let fill = |tree: &Path| lay_out(package, &programs, tree);
-        if !pack(profile, package.name, &architecture()?, fill)? {
+    let programs =
+        Programs::native(run::target_dir().join(if debug { "debug" } else { "release" }))?;
+    Ok(pack_programs(profile, &programs)? && (!debug || check(&profile.out())?))
+}
+
+pub(crate) fn pack_programs(profile: Profile, programs: &Programs) -> Outcome {
+    // Data hosts are x86-64 machines.
+    let is_wanted = |it: &&Package| profile != Profile::Arm64 || it.name != "twinblk";
+    for package in PACKAGES.iter().filter(is_wanted) {
+        let fill = |tree: &Path| lay_out(package, programs, tree);
+        if !pack(profile, package.name, &programs.architecture, fill)? {
             return Ok(false);
         }
     }
-    Ok(!debug || check(&profile.out())?)
+    Ok(true)
 }
 
 fn console(profile: Profile) -> Outcome {
@@ -226,7 +255,7 @@ fn pack(
     // Packages for tests are not kept, so packing must only be fast.
     pack.args(match profile {
         Profile::Debug => ["-Zgzip", "-z1"],
-        Profile::Release => ["-Zxz", "-z6"],
+        Profile::Release | Profile::Arm64 => ["-Zxz", "-z6"],
     });
     pack.args(["--root-owner-group", "--build"]);
     let is_made = run::passes(pack.arg(&tree).arg(&file))?;
@@ -254,11 +283,11 @@ const MAINTAINER: &str = "twinblk maintainers <maintainers@twinblk.invalid>";
 
 static VERSION: LazyLock<String> = LazyLock::new(|| version::of_packages(&run::root()));
 
-fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<()> {
+fn lay_out(package: &Package, programs: &Programs, tree: &Path) -> std::io::Result<()> {
     let from = run::root().join("tools/packaging");
     for (program, directory) in package.programs {
         put(
-            &programs.join(program),
+            &programs.dir.join(program),
             &tree.join(directory).join(program),
             0o755,
         )?;
@@ -275,7 +304,7 @@ fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<(
             write(&tree.join("DEBIAN").join(script), &text, 0o755)?;
         }
     } else {
-        lay_out_help(&programs.join("twinadm"), tree)?;
+        lay_out_help(&programs.twinadm, tree)?;
         lay_out_manual(&run::root().join("docs"), tree)?;
         let examples = documents.join("examples");
         let rules = from.join("prometheus/twinblk.rules.yml");
@@ -311,7 +340,7 @@ fn lay_out(package: &Package, programs: &Path, tree: &Path) -> std::io::Result<(
     }
     write(
         &tree.join("DEBIAN/control"),
-        &control(package, tree)?,
+        &control(package, &programs.architecture, tree)?,
         0o644,
     )
 }
@@ -394,8 +423,7 @@ fn lay_out_help(twinadm: &Path, tree: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-fn control(package: &Package, tree: &Path) -> std::io::Result<String> {
-    let architecture = architecture().map_err(std::io::Error::other)?;
+fn control(package: &Package, architecture: &str, tree: &Path) -> std::io::Result<String> {
     // The version that it was linked with is the oldest one that certainly has everything.
     let libc = run::output(Command::new("getconf").arg("GNU_LIBC_VERSION"));
     let libc = libc
@@ -475,7 +503,7 @@ fn put(from: &Path, to: &Path, mode: u32) -> std::io::Result<()> {
     fs::set_permissions(to, fs::Permissions::from_mode(mode))
 }
 
-fn write(to: &Path, text: &str, mode: u32) -> std::io::Result<()> {
+pub(crate) fn write(to: &Path, text: &str, mode: u32) -> std::io::Result<()> {
     make_parent(to)?;
     fs::write(to, text)?;
     fs::set_permissions(to, fs::Permissions::from_mode(mode))
@@ -502,7 +530,7 @@ mod tests {
         for (program, _) in package.programs {
             write(&programs.join(program), "", 0o755).unwrap();
         }
-        lay_out(package, &programs, &tree).unwrap();
+        lay_out(package, &Programs::native(programs).unwrap(), &tree).unwrap();
         tree
     }
 

@@ -8,6 +8,7 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+mod arm64;
 mod beside;
 mod cockpit;
 mod copy;
@@ -224,6 +225,12 @@ const VERBS: &[Verb] = &[
         synopsis: "[--debug]",
         summary: "make Debian packages in target/deb; --debug packs what `cargo build` made, and checks the units",
         run: deb::deb,
+    },
+    Verb {
+        name: "arm64",
+        synopsis: "",
+        summary: "make the arbitrator's packages for arm64 in target/deb-arm64, and test them in a mixed cluster",
+        run: arm64::arm64,
     },
     Verb {
         name: "console",

@@ -35,6 +35,7 @@ fn parts(number: u64) -> Vec<Part> {
     };
     add("test", "ci");
     add("deb", "deb");
+    add("arm64", "arm64");
     add("console-guest", "console --guest");
     add("verbs", &format!("verbs --rounds 2000 --seed {number}"));
     for bug in verbs::BUGS {
