@@ -177,7 +177,14 @@ impl World {
             Verb::Prune { keep } => world.directories.get_mut(subject)?.prune(*keep, succeeded),
             Verb::Apply { priority, .. } => resource?.priority = Some(*priority),
             Verb::Move { .. } | Verb::ReplaceDisk => resource.map(drop)?,
-            Verb::Create { blocks } => world.create(subject, [Volume::blank(0, *blocks)])?,
+            // `create` can be repeated: it succeeds, and changes nothing, if the resource is as it would make it.
+            Verb::Create { blocks } => match resource {
+                Some(it) => {
+                    let sizes = it.volumes.iter().map(|(id, it)| (*id, it.image.blocks()));
+                    sizes.eq([(0, *blocks)]).then_some(())?;
+                }
+                None => world.create(subject, [Volume::blank(0, *blocks)])?,
+            },
             Verb::Remove => {
                 let removed = world.resources.remove(subject);
                 if removed.is_some_and(|it| !it.whole_snapshots().is_empty()) {

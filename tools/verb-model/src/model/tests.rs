@@ -33,6 +33,12 @@ fn restore_of(world: &World) -> Verb {
 }
 
 #[test]
+fn a_repeated_create_keeps_the_data_and_one_of_another_size_fails() {
+    let again = |blocks| written().after(&outcome(Verb::Create { blocks }, true).action, true);
+    assert_eq!([again(2), again(3)], [Some(written()), None]);
+}
+
+#[test]
 fn a_failed_restore_may_serve_the_old_or_the_new_data_but_no_mixture() {
     let worlds = [after(written(), [write(0, 2)])];
     let accepted = |succeeded| {
