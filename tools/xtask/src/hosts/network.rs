@@ -111,7 +111,7 @@ pub(super) fn cards(dir: &Path, node: Node) -> Vec<(&'static str, String)> {
     let card = |&link: &Link| {
         let id = format!("link{}", link as u8);
         let cable = match link {
-            Link::Lan => stream(&id, dir, &format!("{node}.lan"), false),
+            Link::Lan => stream(&id, dir, &format!("{node}.lan"), true),
             Link::Backplane => stream(&id, dir, "backplane", node == Node::KvmA),
         };
         let card = format!("virtio-net-pci,netdev={id},romfile=,mac={}", node.mac(link));
@@ -139,7 +139,8 @@ pub(super) fn hub(dir: &Path) -> Qemu {
 pub(super) fn start_hub(dir: &Path) -> Result<()> {
     let mut options = vec![("-machine", "none".to_owned())];
     for node in NODES {
-        let cable = stream(node.name(), dir, &format!("{node}.lan"), true);
+        // QEMU blocks on the sockets that it has accepted, and a machine reads nothing until it has booted.
+        let cable = stream(node.name(), dir, &format!("{node}.lan"), false);
         let port = format!("hubport,id={node}-port,hubid=0,netdev={node}");
         options.extend([("-netdev", cable), ("-netdev", port)]);
     }
