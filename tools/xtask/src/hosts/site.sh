@@ -37,6 +37,8 @@ begin retry
 * * F,1h,1m
 END
 if [ "$name" = arb ]; then
-    systemctl --quiet enable --now exim4
+    # On Debian 12 it has an init script, which `enable --now` does not start.
+    systemctl --quiet enable exim4
+    systemctl start exim4
 fi
 sync
