@@ -452,11 +452,11 @@ fn a_guest_that_nobody_ordered_away_leaves_when_it_is_done() {
             .then_some(())
     });
     assert_eq!(hosts.process(A), process);
-    // It switches itself off.
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
-    let quit = ["qemu-monitor-command", DOMAIN, "{\"execute\":\"quit\"}"];
+    // It switches itself off, by the control register of ACPI. Unlike after `quit`, QEMU then waits for libvirt, which
+    // so cannot take its end for a crash.
+    let power_off = ["qemu-monitor-command", "--hmp", DOMAIN, "o /w 0x604 0x2000"];
     // It may end before it answers.
-    drop(libvirt.virsh(&quit));
+    drop(hosts.libvirt(A).virsh(&power_off));
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
 }
