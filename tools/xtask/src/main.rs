@@ -342,7 +342,7 @@ mod tests {
             for after in text.split("cargo xtask ").skip(1) {
                 let word: String = after
                     .chars()
-                    .take_while(|c| c.is_ascii_lowercase() || *c == '-')
+                    .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
                     .collect();
                 assert!(
                     word.is_empty() || VERBS.iter().any(|verb| verb.name == word),
