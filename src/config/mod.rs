@@ -83,7 +83,7 @@ pub use usable::{Earlier, RefusedFile, Usable};
 #[cfg(feature = "daemon")]
 pub(crate) use vhost::vhost_socket_of;
 #[cfg(feature = "daemon")]
-pub(crate) use workloads::Workloads;
+pub(crate) use workloads::{Rank, Workloads};
 
 /// A valid configuration and the warnings about it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,11 @@ struct Workload<'a> {
     after: &'a [String],
     apart_from: &'a [String],
     prefer: Option<NodeId>,
+    priority: u32,
 }
+
+/// A place in the start order: the highest `priority` of a workload and its predecessors, and how many those are.
+pub(crate) type Rank = (u32, usize);
 
 /// All workloads, by name.
 #[derive(Clone, Debug)]
@@ -30,6 +34,7 @@ impl<'a> Workloads<'a> {
                 after: &guest.after,
                 apart_from: &guest.apart_from,
                 prefer: resource.prefer,
+                priority: resource.priority,
             };
             Some((guest.domain.as_str(), workload))
         });
@@ -74,6 +79,15 @@ impl<'a> Workloads<'a> {
             }
         }
         found
+    }
+
+    pub(crate) fn rank(&self, name: &'a str) -> Rank {
+        let earlier = self.predecessors(name);
+        let known = earlier
+            .iter()
+            .chain([&name])
+            .filter_map(|it| self.0.get(it));
+        (known.map(|it| it.priority).fold(0, u32::max), earlier.len())
     }
 
     /// A workload whose `prefer` cannot hold together with that of `name`.

@@ -22,7 +22,7 @@ pub struct StatusReport {
     /// The running and interrupted operations of both hosts; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub operations: Vec<Operation>,
-    /// The guests and services of both hosts; absent if there are none.
+    /// The guests and services of both hosts, in start order; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub workloads: Vec<WorkloadStatus>,
 }

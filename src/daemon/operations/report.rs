@@ -7,8 +7,9 @@ use serde::Serialize;
 
 use super::store;
 use crate::daemon::net::request::Answers;
-use crate::daemon::report::status::power::workloads;
+use crate::daemon::report::status::power::{sort_in_start_order, workloads};
 use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
 
 /// A client of version 0.2.0 reads this as `Response::Status`.
 #[derive(Serialize)]
@@ -27,12 +28,14 @@ pub(crate) fn records_of(board: &Board, resource: Option<&str>) -> Vec<Operation
 }
 
 pub(crate) fn with_operations(
+    settings: &Settings,
     board: &Board,
     status: Status,
     resource: Option<&str>,
 ) -> StatusReport {
     let mut report = StatusReport::from(status);
     report.workloads = board.read(|board| workloads(&board.power, &report.status));
+    sort_in_start_order(&mut report.workloads, &settings.resources().all());
     report.operations = records_of(board, resource);
     report.operations.retain(Operation::is_unfinished);
     report
@@ -40,12 +43,13 @@ pub(crate) fn with_operations(
 
 /// Answers with `status` and the unfinished operations.
 pub(crate) fn send_status(
+    settings: &Settings,
     board: &Board,
     status: Status,
     resource: Option<&str>,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let report = with_operations(board, status, resource);
+    let report = with_operations(settings, board, status, resource);
     let mut line = serde_json::to_vec(&StatusLine::Status(report))?;
     line.push(b'\n');
     answers.send_line(&line)

@@ -217,7 +217,7 @@ impl Dispatcher {
         let order = request.verb.words();
         let response = self.carry_out_and_place(request.verb, timeout, asker, answers);
         if let Ok(Response::Status(status)) = response {
-            return send_status(board, *status, resource.as_deref(), answers);
+            return send_status(settings, board, *status, resource.as_deref(), answers);
         }
         match (order, resource) {
             (Some(order), Some(resource)) => {

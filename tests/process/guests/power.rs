@@ -119,6 +119,15 @@ fn a_stopped_cluster_returns_by_itself_also_with_only_the_host_that_went_first()
     };
     wait_running(&hosts);
 
+    for (verb, order) in [("stop", ["shop", "web"]), ("restart", ["web", "shop"])] {
+        for names in [&["all"][..], &["shop", "web"], &["web", "shop"]] {
+            let words = [&[verb, "-n"], names].concat();
+            let plan = hosts.cluster.adm(A, &words).stdout;
+            let [first, second] = order.map(|it| plan.find(it).unwrap());
+            assert!(first < second, "{words:?}: {plan}");
+        }
+    }
+
     // The power returns, and the hosts stay on.
     let stop = ["cluster", "stop", "--within", "5m", "--resume-after", "1s"];
     let (web, old) = (hosts.process(A), hosts.processes(B, SHOP));

@@ -53,7 +53,7 @@ pub(crate) fn power(context: &Context, verb: &PowerVerb) -> Result<u8, Failure> 
     Ok(code)
 }
 
-/// The resources that `names` stand for. A wrong name is refused before anything is stopped.
+/// The resources that `names` stand for, in start order, or its reverse for a stop. A wrong name is refused before anything is stopped.
 fn resources(
     context: &Context,
     names: &[String],
@@ -81,6 +81,10 @@ fn resources(
             Some((resource, _)) => found.push(resource.clone()),
             None => found.push(snapshot(context, Some(name)).map(|_| name.clone())?),
         }
+    }
+    found.sort_by_key(|name| report.workloads.iter().position(|it| it.resource == *name));
+    if action == PowerAction::Stop {
+        found.reverse();
     }
     Ok(found)
 }

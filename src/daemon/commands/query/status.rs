@@ -70,7 +70,7 @@ impl Source for Reporter {
     }
 
     fn report(&self) -> StatusReport {
-        with_operations(&self.board, self.status(None), None)
+        with_operations(&self.settings, &self.board, self.status(None), None)
     }
 
     fn last_backup(&self, resource: &str) -> Option<u64> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use crate::config::{DemoteStep, GuestConfig, ResourceConfig, Workloads};
+use crate::config::{DemoteStep, GuestConfig, Rank, ResourceConfig, Workloads};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
 use crate::daemon::commands::power::cluster::{is_on, is_on_here};
 use crate::daemon::state::board::Board;
@@ -101,22 +101,11 @@ fn request_for(guest: &GuestConfig) -> Stop {
     }
 }
 
-/// A place in the start order: the highest `priority` of a workload and its predecessors, and how many those are.
-type Rank = (u32, usize);
-
 fn ranked(all: &[Arc<ResourceConfig>]) -> Vec<(Rank, &ResourceConfig, &GuestConfig)> {
     let rules = Workloads::of(all.iter().map(|it| &**it));
-    let workloads = || {
-        all.iter()
-            .filter_map(|it| Some((&**it, it.guest.as_ref()?)))
-    };
-    let ranked = workloads().map(|(resource, guest)| {
-        let names = rules.predecessors(&guest.domain);
-        let earlier = workloads().filter(|(_, it)| names.contains(&it.domain.as_str()));
-        let priority = earlier
-            .map(|(it, _)| it.priority)
-            .fold(resource.priority, u32::max);
-        ((priority, names.len()), resource, guest)
+    let ranked = all.iter().filter_map(|resource| {
+        let guest = resource.guest.as_ref()?;
+        Some((rules.rank(&guest.domain), &**resource, guest))
     });
     ranked.collect()
 }

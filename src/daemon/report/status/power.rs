@@ -1,8 +1,11 @@
 //! The workloads of both hosts, and the cluster stop, in `status`.
 
+use std::sync::Arc;
+
 use replicator::admin::text::duration;
 use replicator::admin::{Code, Problem, ResourceStatus, Status, StopPhase, WorkloadStatus};
 
+use crate::config::{ResourceConfig, Workloads};
 use crate::daemon::state::power::PowerBoard;
 
 pub(crate) fn workloads(power: &PowerBoard, status: &Status) -> Vec<WorkloadStatus> {
@@ -28,6 +31,14 @@ pub(crate) fn workloads(power: &PowerBoard, status: &Status) -> Vec<WorkloadStat
         Some(workload)
     };
     status.resources.iter().filter_map(of).collect()
+}
+
+pub(crate) fn sort_in_start_order(workloads: &mut [WorkloadStatus], all: &[Arc<ResourceConfig>]) {
+    let rules = Workloads::of(all.iter().map(|it| &**it));
+    workloads.sort_by_cached_key(|workload| {
+        let resource = all.iter().find(|it| it.name == workload.resource)?;
+        Some(rules.rank(&resource.guest.as_ref()?.domain))
+    });
 }
 
 pub(super) fn cluster_stop(power: &PowerBoard) -> Option<Problem> {
