@@ -90,6 +90,12 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
         "the last complete one stays"
     );
     assert_contains!(said, "is partial", "vdx", "scratch.raw");
+    let again = ["backup", RES, "--to", &partial, "--keep=1", "-n"];
+    let plan = cluster.adm(A, &again).stdout;
+    assert!(
+        plan.contains("drop backup 2") && !plan.contains("drop backup 1"),
+        "{plan}"
+    );
     assert!(
         !said.contains("complete") && !said.contains("disk vda"),
         "{said}"

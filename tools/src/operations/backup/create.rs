@@ -12,7 +12,7 @@ use serde_json::json;
 use super::directory::{Directory, Manifest, Part};
 use super::error::{Result, damage_of, refused};
 use super::host::{self, Duty};
-use super::retention::{Policy, Retention};
+use super::retention::{Policy, Retention, displaced};
 use super::source::{Freeze, Options, can_snapshot};
 use super::trigger::{NotDue, Trigger};
 use super::verifier::{self, Verifier};
@@ -206,7 +206,7 @@ impl<'a> Backup<'a> {
 
     fn plan(self, dir: Option<&Directory>) -> Result<Vec<Step<'a>>> {
         let arguments = self.arguments;
-        let mut times = dir.map(Directory::times).transpose()?.unwrap_or_default();
+        let times = dir.map(Directory::times).transpose()?.unwrap_or_default();
         let newest = times.keys().next_back().copied();
         let mut since = newest.filter(|_| !arguments.full);
         let is_overdue = dir.is_some_and(|it| self.is_verification_due(it, &times));
@@ -221,10 +221,8 @@ impl<'a> Backup<'a> {
         {
             since = None;
         }
-        times.insert(u32::MAX, unix_millis() / 1000);
-        let surplus = &times.keys().copied().collect::<BTreeSet<_>>() - &self.policy.kept(&times);
-        times.retain(|number, _| !dir.is_some_and(|it| it.has(*number, Part::Damaged)));
-        let surplus = &surplus - &self.policy.kept(&times);
+        let surplus = dir.map(|it| displaced(it, self.policy, unix_millis() / 1000));
+        let surplus = surplus.transpose()?.unwrap_or_default();
         Ok(verify
             .into_iter()
             .chain([Step::Write { arguments, since }, Step::Drop(surplus)])

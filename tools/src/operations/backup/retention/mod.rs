@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use replicator::admin::exit;
 
-pub(super) use self::plan::Plan;
+pub(super) use self::plan::{Plan, displaced};
 pub(super) use self::policy::Policy;
 pub(super) use self::pruner::Pruner;
 use super::directory::Directory;

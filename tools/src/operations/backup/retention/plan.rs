@@ -80,7 +80,7 @@ impl Plan {
             }
         }
         let all: BTreeSet<_> = times.keys().copied().collect();
-        let mut staying = kept(dir, policy, &times);
+        let mut staying = kept(policy, &times, |it| is_partial(dir, it));
         if all.is_empty() || (staying == all && leftovers.is_empty()) {
             return Ok(Self::default());
         }
@@ -96,7 +96,7 @@ impl Plan {
                 }
                 Some(_) => {
                     times.remove(&number);
-                    staying.extend(kept(dir, policy, &times));
+                    staying.extend(kept(policy, &times, |it| is_partial(dir, it)));
                 }
             }
         }
@@ -117,9 +117,31 @@ impl Plan {
     }
 }
 
+/// The backups that one more, taken at `now`, would displace, unless further damage is found. It is expected to be partial
+/// if the newest one is.
+pub(crate) fn displaced(dir: &Directory, policy: Policy, now: u64) -> Result<BTreeSet<u32>> {
+    const NEW: u32 = u32::MAX;
+    let mut times = dir.times()?;
+    let mut surplus: BTreeSet<_> = times.keys().copied().collect();
+    let newest = surplus.last().copied().unwrap_or(NEW);
+    let is_partial = |it| is_partial(dir, if it == NEW { newest } else { it });
+    times.insert(NEW, now);
+    surplus = &surplus - &kept(policy, &times, is_partial);
+    times.retain(|number, _| !dir.has(*number, Part::Damaged));
+    Ok(&surplus - &kept(policy, &times, is_partial))
+}
+
+fn is_partial(dir: &Directory, number: u32) -> bool {
+    dir.manifest(number)
+        .is_ok_and(|it| !it.omissions.is_empty())
+}
+
 /// What the policy keeps, and the newest complete backup: partial ones lack a disk that it may have.
-fn kept(dir: &Directory, policy: Policy, times: &BTreeMap<u32, u64>) -> BTreeSet<u32> {
-    let is_partial = |it: u32| dir.manifest(it).is_ok_and(|it| !it.omissions.is_empty());
+fn kept(
+    policy: Policy,
+    times: &BTreeMap<u32, u64>,
+    is_partial: impl Fn(u32) -> bool,
+) -> BTreeSet<u32> {
     let mut kept = policy.kept(times);
     kept.extend(times.keys().rfind(|it| !is_partial(**it)));
     kept
