@@ -13,8 +13,8 @@ use super::steps::daemon_of;
 
 pub(super) const INSTALLING: Page = Page {
     text: include_str!("../../../../docs/installing.md"),
-    // A takeover with `relaxed` timing needs a longer drill.
-    differences: &[("40GiB", "128MiB"), ("--for 10s", "--for 45s")],
+    // A takeover with `relaxed` timing needs a longer drill, and no terminal confirms it.
+    differences: &[("40GiB", "128MiB"), ("--for 10s", "--for 45s --yes")],
 };
 
 const RECOVERY: Page = Page {
@@ -159,7 +159,7 @@ pub(super) fn lose_metadata(lab: &Lab) -> Result<()> {
     write(lab, KvmA, 7)?;
     lab.run(
         KvmA,
-        "twinadm down vm-web; blkdiscard -f /dev/vg0/vm-web.md",
+        "twinadm down vm-web; blkdiscard -f $(twinadm sh-md-dev vm-web/0)",
     )?;
     let [create_md, ask, repair, rest @ ..] = RECOVERY.lines::<5>("--yes-same-data")?;
     lab.run(KvmA, &create_md)?;
