@@ -266,16 +266,17 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
         ))
     };
     let squatter = |verb| format!("ssh arb <<'END'\nip address {verb} {ip}/24 dev $({LAN})\nEND\n");
+    // The command in brackets tells a refused start from a warning of it.
     let faults = [
         (
             "systemctl enable smbd".to_owned(),
-            "smbd.service is enabled",
+            "smbd.service is enabled.*(systemctl disable",
             "systemctl disable smbd".to_owned(),
         ),
         (magic(r"\0\0"), "no filesystem", magic(r"\x53\xef")),
         (
             "mount -t tmpfs other /srv/files".to_owned(),
-            "is busy",
+            "is busy.*(umount",
             "umount /srv/files".to_owned(),
         ),
         (root_mode("0100644"), "check of the", root_mode("040755")),
@@ -311,21 +312,15 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
 pub(super) fn back_up(lab: &Lab) -> Result<()> {
     let service = SERVICES[0];
     let host = service.home;
-    let (file, marker) = ("/etc/twinblk/resources.d/files.toml", "/srv/files/marker");
-    let restore = "twinadm restore /srv/backup --into files --yes-lose=files";
-    let back_up = format!(
+    let marker = "/srv/files/marker";
+    let restore = "twinadm restore /srv/backup --into files";
+    let script = format!(
         "echo old > {marker}; sync {marker}; twinadm backup files --to /srv/backup; echo new > {marker}
-        {{ {restore} 2>&1 || true; }} | grep 'its service runs'
-        twinadm down files"
+        {{ {restore} 2>&1 || true; }} | grep 'its service is stopped'
+        grep new {marker}
+        {restore} --yes-lose=files"
     );
-    lab.run(host, &back_up)?;
-    lab.run(host.peer(), "twinadm down files")?;
-    let remove_table =
-        format!("cp {file} saved; sed -i '/^.resource.files.service/,$d' {file}; twinadm apply");
-    lab.run(host, &remove_table)?;
-    lab.run_on(&HOSTS, "twinadm up files")?;
-    lab.retry(host, "twinadm primary files; twinadm wait-sync files")?;
-    lab.run(host, &format!("{restore}; cp saved {file}; twinadm apply"))?;
+    lab.run(host, &script)?;
     service.wait_on(lab, host)?;
     lab.run(host, &format!("grep old {marker}")).map(drop)
 }
