@@ -181,6 +181,10 @@ pub(super) fn roll_back(lab: &Lab) -> Result<()> {
         print!("{}", lab.run(survivor, &command("snapshot create")?)?);
         write(lab, primary, resource, 4, "0 24M")?;
         write(lab, primary, resource, 4, "112M 16M")?;
+        // A rollback skips holes, and would end before the power cut.
+        if resource == THIN {
+            write(lab, primary, resource, 4, "24M 88M")?;
+        }
         let rollback = command("snapshot rollback")?;
         let byte_at = |mib: u8| {
             format!(
