@@ -76,6 +76,7 @@ mount -t proc proc /proc; mount -t sysfs sysfs /sys; mount -t devtmpfs dev /dev
 mkdir -p /dev/shm /run /tmp; mount -t tmpfs run /run
 ip link set lo up
 for module in /modules/*; do insmod $module; done
+case $* in *guest=*) echo -n qemu-init > /proc/self/comm ;; esac
 trap 'while :; do :; done' USR1
 PATH=/sbin:/bin dash /story.sh & wait $!
 poweroff -f

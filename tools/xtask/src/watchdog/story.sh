@@ -52,14 +52,22 @@ case $1 in
     else echo "running (booted)"; fi ;;
   start)
     touch $dir/paused
-    dash /guest.sh guest=$2 /run/$node/nbd/vm-web.sock < /dev/null > /dev/null 2>&1 &
+    qemu-guest /guest.sh guest=$2 /run/$node/nbd/vm-web.sock < /dev/null > /dev/null 2>&1 &
     echo $! > $dir/pid ;;
   resume) rm -f $dir/paused ;;
-  *) kill -9 $pid ;;
+  dumpxml)
+    echo "<domain><name>$2</name><devices><disk type='network' device='disk'>
+      <source protocol='nbd' name='vm-web'><host transport='unix' socket='/run/$node/nbd/vm-web.sock'/></source>
+      <target dev='vda'/></disk></devices></domain>" ;;
+  dominfo) echo "Managed save: no" ;;
+  shutdown | destroy) kill -9 $pid ;;
+  *) echo "error: not supported" >&2; exit 1 ;;
 esac
 EOF
 chmod +x /bin/virsh
 echo 'while :; do sleep 1; done' > /guest.sh
+# The daemon looks only at processes that are named like QEMU.
+ln -s /sbin/dash /bin/qemu-guest
 
 # Both hosts, an arbitrator, and the guest on kvm-a.
 bring_up() { # DOMAIN
