@@ -46,8 +46,9 @@ const PROGRAMS: [&str; 16] = [
 ];
 
 /// The commands of LVM: links to one program, which checks the name that it was called by.
-const LVM: [&str; 9] = [
+const LVM: [&str; 10] = [
     "pvcreate",
+    "pvs",
     "vgcreate",
     "vgs",
     "lvcreate",
