@@ -79,7 +79,6 @@ replicas_are_equal() {
   done
   try cmp /tmp/vg0.sum /tmp/vg1.sum
 }
-copy_to() { for host in "$@"; do on "$host" cp -r /run/kvm-a/etc/twinblk /etc; done; }
 
 chapter a DRBD pair without verify-alg, and a filesystem on it
 try vgcreate -q vg0 /dev/vda
@@ -123,12 +122,13 @@ tls = "off"
 listen = ""
 EOF
 try on kvm-a twinadm check
-copy_to kvm-b arb
+for node in kvm-b arb; do on $node cp /run/kvm-a/etc/twinblk/twinblk.toml /etc/twinblk; done
 on arb twinblk-arbitrator 2> /run/arb/log &
 for host in kvm-a kvm-b; do
   on $host twinblkd 2> /run/$host/log &
   await "$host answers" on $host twinadm status
 done
+await "the import is applied" on kvm-a twinadm apply
 
 chapter to twinblk, the Secondary first
 step kvm-b leave-drbd
@@ -153,8 +153,7 @@ replicas_are_equal
 
 chapter to twinblk again, but the guest writes after the Secondary has left
 step kvm-a import --force
-copy_to kvm-b
-for host in kvm-a kvm-b; do try on $host twinadm adjust; done
+try on kvm-a twinadm apply
 step kvm-a leave-drbd
 guest /dev/drbd2 on-one-disk-only
 attempt kvm-b leave-drbd && fail "disks that differ were taken as equal"
