@@ -94,18 +94,21 @@ pub(crate) fn bench_backup(arguments: &[String]) -> Outcome {
     Ok(build_release()? && run::passes(command.args(arguments))?)
 }
 
+/// The programs of the packages. Whatever needs optimised programs takes these, so they are built once.
 pub(crate) fn build_release() -> Outcome {
     run::passes(&mut run::cargo(
-        "build --release --locked -p twinblk -p twinblk-tools --bins --features twinblk/aws-lc",
+        "build --release --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon,twinblk/aws-lc",
     ))
 }
 
 pub(crate) fn failover(arguments: &[String]) -> Outcome {
-    trials("failover", "release", "", arguments)
+    // On its own, or the programs would get its features. It starts those in the directory above it.
+    let mut trials = run::cargo("run --release --locked -p campaigns --example failover --");
+    Ok(build_release()? && run::passes(trials.args(arguments))?)
 }
 
-/// The `sim` profile: nothing is measured here, and these programs have assertions and are built sooner. With marks, a
-/// node can be killed or stopped in a rare branch.
+/// With the programs of the tests: these have assertions, and marks by which a node can be killed or stopped in a rare
+/// branch.
 pub(crate) fn chaos(arguments: &[String]) -> Outcome {
     checked_trials("chaos", arguments)
 }
@@ -130,29 +133,12 @@ fn runs_upgrade(arguments: &[String]) -> bool {
     !is_help && (rows.is_empty() || rows.contains(&UPGRADE_ROW))
 }
 
-/// Runs trials in which the simulator's checker judges what the clients saw. It has a build of its own, or the daemons
-/// would get its features.
+/// Runs trials in which the simulator's checker judges what the clients saw.
 fn checked_trials(name: &str, arguments: &[String]) -> Outcome {
-    if !run::passes(&mut run::cargo(&format!(
-        "build --locked {SIM_PROFILE} -p sim --bin sim"
-    )))? {
-        return Ok(false);
-    }
-    let checker = run::target_dir().join("sim").join("sim");
-    let mut words = vec!["--checker".to_owned(), checker.display().to_string()];
-    words.extend_from_slice(arguments);
-    trials(name, "sim", "--features replicator/marks", &words)
-}
-
-/// Runs trials, which start the programs in the directory above their own.
-fn trials(name: &str, profile: &str, features: &str, arguments: &[String]) -> Outcome {
-    if !run::passes(&mut run::cargo(&format!(
-        "build --profile {profile} --locked -p twinblk -p twinblk-tools -p campaigns --bins --example {name} {features}",
-    )))? {
-        return Ok(false);
-    }
-    let trials = run::target_dir().join(profile).join("examples").join(name);
-    run::passes(std::process::Command::new(trials).args(arguments))
+    let programs = run::target_dir().join("debug");
+    let mut trials = std::process::Command::new(programs.join("examples").join(name));
+    trials.arg("--checker").arg(programs.join("sim"));
+    Ok(run::passes(&mut targets::build_example(name))? && run::passes(trials.args(arguments))?)
 }
 
 pub(crate) fn test(_arguments: &[String]) -> Outcome {

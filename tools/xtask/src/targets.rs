@@ -1,6 +1,6 @@
 //! Which of the workspace's targets a build or a test run is about.
 //!
-//! Each selection names the whole workspace and at least one test. Otherwise cargo would choose other features for it,
+//! Each selection names the whole workspace and at least one test or example. Otherwise cargo would choose other features for it,
 //! and build the dependencies again. No documentation has examples that run; they would need `--doc`.
 
 use std::process::Command;
@@ -19,6 +19,11 @@ pub(crate) fn all(verb: &str) -> Command {
 /// Builds what the process tests need.
 pub(crate) fn build_for_process_tests() -> Command {
     cargo("build", &format!("--bins --test {PROCESS}"))
+}
+
+/// Builds a driver of trials, and the programs as the tests have them.
+pub(crate) fn build_example(name: &str) -> Command {
+    cargo("build", &format!("--bins --example {name}"))
 }
 
 pub(crate) fn process_tests() -> Command {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::kernel::Kernel;
 use crate::report::now;
-use crate::{Outcome, run};
+use crate::{Outcome, plan, run};
 
 /// The lines by which a story reports its result.
 const PASSED: &str = "STORY PASSED";
@@ -69,12 +69,15 @@ pub(crate) fn play_with(machine: &Machine, extras: &Extras, arguments: &[String]
         _ => return Err(format!("usage: cargo xtask {} [--release]", machine.name)),
     };
     let profile = if is_release { "release" } else { "debug" };
-    let line = "build --locked -p twinblk -p twinblk-tools --bins";
-    let mut build = run::cargo(line);
-    build.args(is_release.then_some("--release"));
+    let build = || match is_release {
+        true => plan::build_release(),
+        false => run::passes(&mut run::cargo(
+            "build --locked -p twinblk -p twinblk-tools --bins",
+        )),
+    };
     let programs = match std::env::var_os("TWINBLK_TEST_PROGRAMS") {
         Some(built) => PathBuf::from(built),
-        None if run::passes(&mut build)? => run::target_dir().join(profile),
+        None if build()? => run::target_dir().join(profile),
         None => return Ok(false),
     };
     let image = Image::make_with(machine, extras, &programs, &[])?;
