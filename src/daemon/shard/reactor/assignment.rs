@@ -15,11 +15,11 @@ use replicator::types::ResourceId;
 pub(in crate::daemon) const SHARDS_MAX: usize = 8;
 
 /// Number of shards on a host with this many cores. The other half of the cores is for what else a write needs: the
-/// guest, and the kernel's threads for disks and network. On two cores, a second shard had no measurable benefit
-/// and cost CPU time.
+/// guest, and the kernel's threads for disks and network. Two cores get two all the same: on a single
+/// shard, a quiet guest waits behind every turn of a stream.
 #[must_use]
 pub(in crate::daemon) fn shards_for(cores: usize) -> usize {
-    (cores / 2).clamp(1, SHARDS_MAX)
+    (cores / 2).clamp(cores.clamp(1, 2), SHARDS_MAX)
 }
 
 /// Which shard has which resource.
@@ -83,9 +83,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_cores_are_for_shards() {
+    fn half_of_the_cores_are_for_shards_but_at_least_two() {
         let found = [0, 1, 2, 3, 4, 7, 8, 16, 128].map(shards_for);
-        assert_eq!(found, [1, 1, 1, 1, 2, 3, 4, 8, 8]);
+        assert_eq!(found, [1, 1, 2, 2, 2, 3, 4, 8, 8]);
     }
 
     #[test]
