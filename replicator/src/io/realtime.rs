@@ -1,5 +1,7 @@
 //! Makes threads and processes answer in time on a busy machine.
 
+use std::time::Duration;
+
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::mman::{MlockAllFlags, mlockall};
@@ -19,6 +21,22 @@ pub fn schedule_current_thread() -> Result<(), Errno> {
     sys::schedule_fifo(FIFO_PRIORITY)
 }
 
+/// Asks for this time slice for the calling thread. Linux before 6.12 ignores it. The thread keeps its policy and its nice
+/// value, which an administrator may have chosen.
+///
+/// # Errors
+/// If a filter of system calls forbids it.
+pub fn set_time_slice(slice: Duration) -> Result<(), Errno> {
+    let mut attributes = sys::sched_getattr()?;
+    let has_slices =
+        [libc::SCHED_OTHER, libc::SCHED_BATCH].contains(&attributes.sched_policy.cast_signed());
+    if !has_slices {
+        return Ok(());
+    }
+    attributes.sched_runtime = u64::try_from(slice.as_nanos()).unwrap_or(u64::MAX);
+    sys::sched_setattr(attributes)
+}
+
 /// Keeps the memory of this process from being paged out, from the first touch on: pages never
 /// touched (most of each thread's stack) stay unused.
 ///
@@ -36,4 +54,32 @@ pub fn lock_memory() -> Result<(), Errno> {
 /// As [`lock_memory`].
 pub fn lock_all_memory() -> Result<(), Errno> {
     mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_time_slice_keeps_the_policy_and_the_nice_value() {
+        let mut chosen = sys::sched_getattr().unwrap();
+        (chosen.sched_policy, chosen.sched_nice) = (libc::SCHED_BATCH.cast_unsigned(), 19);
+        let in_own_thread = std::thread::spawn(move || {
+            sys::sched_setattr(chosen).unwrap();
+            set_time_slice(Duration::from_millis(5)).unwrap();
+            sys::sched_getattr().unwrap()
+        });
+        let found = in_own_thread.join().unwrap();
+        assert_eq!(
+            (found.sched_policy, found.sched_nice),
+            (chosen.sched_policy, 19)
+        );
+        // Kernels that ignore it report none.
+        let expected = if chosen.sched_runtime == 0 {
+            0
+        } else {
+            5_000_000
+        };
+        assert_eq!(found.sched_runtime, expected);
+    }
 }

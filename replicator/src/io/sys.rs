@@ -276,6 +276,27 @@ pub(super) fn schedule_fifo(priority: i32) -> Result<(), Errno> {
     Errno::result(result).map(drop)
 }
 
+/// The length of the first version of `struct sched_attr`, which is what libc has.
+const SCHED_ATTR_LEN: u32 = 48;
+const _: () = assert!(size_of::<libc::sched_attr>() == SCHED_ATTR_LEN as usize);
+
+/// How the calling thread is scheduled.
+pub(super) fn sched_getattr() -> Result<libc::sched_attr, Errno> {
+    // SAFETY: it consists of integers, for which zeroes are valid.
+    let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
+    let pointer = &raw mut attributes;
+    // SAFETY: the pointer is to that many writable bytes, valid for the call.
+    let result = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, pointer, SCHED_ATTR_LEN, 0) };
+    Errno::result(result).map(|_| attributes)
+}
+
+pub(super) fn sched_setattr(mut attributes: libc::sched_attr) -> Result<(), Errno> {
+    attributes.size = SCHED_ATTR_LEN;
+    // SAFETY: the pointer is to `size` writable bytes, valid for the call.
+    let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw mut attributes, 0) };
+    Errno::result(result).map(drop)
+}
+
 /// A descriptor of a process. It never means another process, even if that gets the same number later.
 pub(super) fn pidfd_open(pid: libc::pid_t) -> Result<OwnedFd, Errno> {
     // SAFETY: takes two integers and no pointer.

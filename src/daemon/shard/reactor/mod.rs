@@ -6,6 +6,7 @@ mod counter;
 mod group;
 mod key_map;
 mod queue;
+mod time_slice;
 mod timer;
 mod token;
 
@@ -14,7 +15,9 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use nix::errno::Errno;
-use replicator::io::{Backend, BackendKind, Completion, Op, OpKey, Polled, Socket, Wait, clock};
+use replicator::io::{
+    Backend, BackendKind, Completion, Op, OpKey, Polled, Socket, Wait, clock, realtime,
+};
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
 
@@ -24,6 +27,7 @@ pub(super) use counter::{Count, Counted};
 pub(super) use group::{LISTENER, ShardGroup};
 pub(super) use key_map::KeyMap;
 pub use queue::ShardQueue;
+use time_slice::TimeSlice;
 pub(super) use timer::{LinkTimer, NbdTimer, Timer, VhostTimer};
 pub(super) use token::{LinkOp, NbdOp, Owner, Place, Side, VhostOp};
 
@@ -38,6 +42,7 @@ pub(super) struct Reactor {
     group: ShardGroup,
     /// Connections made so far, clients and links together.
     connections: u64,
+    slice: TimeSlice,
 }
 
 impl Reactor {
@@ -54,6 +59,7 @@ impl Reactor {
             sink,
             group,
             connections: 0,
+            slice: TimeSlice::default(),
         }
     }
 
@@ -65,8 +71,14 @@ impl Reactor {
         queues: &mut dyn Polled,
         done: &mut Vec<Completion>,
     ) -> Result<(), Errno> {
+        let now = clock::now();
+        if let Some(slice) = self.slice.note_turn(now.since(self.now))
+            && let Err(errno) = realtime::set_time_slice(slice)
+        {
+            tracing::debug!(%errno, "sched_setattr");
+        }
         let of_timers = self.timers.first().map(|&(deadline, _)| deadline);
-        let timeout = earliest(of_timers, deadline).map(|it| it.since(clock::now()));
+        let timeout = earliest(of_timers, deadline).map(|it| it.since(now));
         self.backend
             .turn_with(Wait { timeout, for_two }, queues, done)?;
         self.queue.note_turn();

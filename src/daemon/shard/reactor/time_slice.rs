@@ -1,0 +1,59 @@
+//! Which time slice a shard asks of the scheduler. Pure.
+//!
+//! From Linux 6.12 on, a thread that wakes up may preempt one with a longer slice; their shares of the processor stay the
+//! same. So a shard that streams lets quiet guests, their shards and the kernel's workers go first.
+
+use core::time::Duration;
+
+/// The least that Linux accepts.
+const SHORT: Duration = Duration::from_micros(100);
+/// Above Linux's default, which is at most 3 ms.
+const LONG: Duration = Duration::from_millis(5);
+/// A turn for one small request takes less.
+const BUSY_TURN: Duration = Duration::from_micros(60);
+/// What a busy turn adds to the load. Any other takes 1 away, so one busy turn in four is enough.
+const BUSY_WEIGHT: u8 = 4;
+const LOAD_MAX: u8 = 16 * BUSY_WEIGHT;
+
+#[derive(Debug, Default)]
+pub(super) struct TimeSlice {
+    load: u8,
+    asked: Option<Duration>,
+}
+
+impl TimeSlice {
+    /// Returns the slice to ask for, if that has changed.
+    pub(super) fn note_turn(&mut self, worked: Duration) -> Option<Duration> {
+        self.load = match worked > BUSY_TURN {
+            true => LOAD_MAX.min(self.load + BUSY_WEIGHT),
+            false => self.load.saturating_sub(1),
+        };
+        let wanted = match self.load {
+            0 => SHORT,
+            LOAD_MAX => LONG,
+            _ => self.asked.unwrap_or(SHORT),
+        };
+        (self.asked.replace(wanted) != Some(wanted)).then_some(wanted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What it asks for during 1,000 turns, of which each `nth` is busy.
+    fn asked(slice: &mut TimeSlice, nth: u32) -> Vec<Duration> {
+        let worked = |turn| BUSY_TURN * if turn % nth == 0 { 2 } else { 1 };
+        Vec::from_iter((1..=1000).filter_map(|turn| slice.note_turn(worked(turn))))
+    }
+
+    #[test]
+    fn only_a_lasting_change_of_load_costs_a_system_call() {
+        let mut slice = TimeSlice::default();
+        assert_eq!(asked(&mut slice, 10), [SHORT]);
+        assert_eq!(asked(&mut slice, 3), [LONG]);
+        assert_eq!(asked(&mut slice, 5), []);
+        assert_eq!(asked(&mut slice, 10), [SHORT]);
+        assert_eq!(asked(&mut slice, 5), []);
+    }
+}
