@@ -592,7 +592,8 @@ fn a_resource_taken_down_on_a_hanging_disk_is_up_again_only_after_it_answered() 
 #[test]
 fn a_disk_that_hangs_keeps_no_other_resource_from_the_next_daemon() {
     require!(am_root() && have(&["mount", "umount", "mkfs.ext4", "fsfreeze"]));
-    let mut cluster = Cluster::new(&Setup::default().disk_len(16 << 20).tcp(Tcp::Clear));
+    let setup = Setup::default().shards(1).disk_len(16 << 20);
+    let mut cluster = Cluster::new(&setup.tcp(Tcp::Clear));
     let hanging = Hanging::under_disk(&cluster, A);
     cluster.bring_up();
     bring_up(&cluster, OTHER);
