@@ -33,6 +33,10 @@ pub fn set_time_slice(slice: Duration) -> Result<(), Errno> {
     if !has_slices {
         return Ok(());
     }
+    // Threads that this one starts get the default slice. The flag would also take a negative nice value from them.
+    if attributes.sched_nice >= 0 {
+        attributes.sched_flags |= u64::from(libc::SCHED_FLAG_RESET_ON_FORK.cast_unsigned());
+    }
     attributes.sched_runtime = u64::try_from(slice.as_nanos()).unwrap_or(u64::MAX);
     sys::sched_setattr(attributes)
 }
@@ -67,6 +71,8 @@ mod tests {
         let in_own_thread = std::thread::spawn(move || {
             sys::sched_setattr(chosen).unwrap();
             set_time_slice(Duration::from_millis(5)).unwrap();
+            let of_child = std::thread::spawn(sys::sched_getattr).join().unwrap();
+            assert_eq!(of_child.unwrap().sched_runtime, chosen.sched_runtime);
             sys::sched_getattr().unwrap()
         });
         let found = in_own_thread.join().unwrap();
