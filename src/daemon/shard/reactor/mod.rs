@@ -83,6 +83,7 @@ impl Reactor {
             .turn_with(Wait { timeout, for_two }, queues, done)?;
         self.queue.note_turn();
         self.read_clock();
+        self.slice.note_wait(self.now.since(now));
         Ok(())
     }
 

@@ -14,25 +14,31 @@ const BUSY_TURN: Duration = Duration::from_micros(60);
 /// What a busy turn adds to the load. Any other takes 1 away, so one busy turn in four is enough.
 const BUSY_WEIGHT: u8 = 4;
 const LOAD_MAX: u8 = 16 * BUSY_WEIGHT;
+/// No stream waits this long. The turns of an idle shard may be slow, since its caches are cold.
+const IDLE_WAIT: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct TimeSlice {
     load: u8,
+    is_long: bool,
     asked: Option<Duration>,
 }
 
 impl TimeSlice {
+    pub(super) fn note_wait(&mut self, waited: Duration) {
+        if waited >= IDLE_WAIT {
+            (self.load, self.is_long) = (0, false);
+        }
+    }
+
     /// Returns the slice to ask for, if that has changed.
     pub(super) fn note_turn(&mut self, worked: Duration) -> Option<Duration> {
         self.load = match worked > BUSY_TURN {
             true => LOAD_MAX.min(self.load + BUSY_WEIGHT),
             false => self.load.saturating_sub(1),
         };
-        let wanted = match self.load {
-            0 => SHORT,
-            LOAD_MAX => LONG,
-            _ => self.asked.unwrap_or(SHORT),
-        };
+        self.is_long = self.load == LOAD_MAX || (self.is_long && self.load > 0);
+        let wanted = if self.is_long { LONG } else { SHORT };
         (self.asked.replace(wanted) != Some(wanted)).then_some(wanted)
     }
 }
@@ -55,5 +61,16 @@ mod tests {
         assert_eq!(asked(&mut slice, 5), []);
         assert_eq!(asked(&mut slice, 10), [SHORT]);
         assert_eq!(asked(&mut slice, 5), []);
+    }
+
+    #[test]
+    fn slow_turns_between_long_waits_are_no_stream() {
+        let mut slice = TimeSlice::default();
+        assert_eq!(asked(&mut slice, 1), [SHORT, LONG]);
+        let idle = (0..100).filter_map(|_| {
+            slice.note_wait(IDLE_WAIT);
+            slice.note_turn(2 * BUSY_TURN)
+        });
+        assert_eq!(Vec::from_iter(idle), [SHORT]);
     }
 }
