@@ -255,7 +255,7 @@ fn pack(
     // Packages for tests are not kept, so packing must only be fast.
     pack.args(match profile {
         Profile::Debug => ["-Zgzip", "-z1"],
-        Profile::Release | Profile::Arm64 => ["-Zxz", "-z1"],
+        Profile::Release | Profile::Arm64 => ["-Zxz", "-z3"],
     });
     pack.args(["--root-owner-group", "--build"]);
     let is_made = run::passes(pack.arg(&tree).arg(&file))?;
