@@ -50,7 +50,10 @@ fn write(lab: &Lab, primary: Node, resource: &str, pattern: u8, range: &str) -> 
 /// Copies what the volume holds, for comparisons with the backup `number`.
 fn remember(lab: &Lab, primary: Node, resource: &str, number: u8) -> Result<()> {
     let export = export(resource);
-    let script = format!("qemu-img convert -O qcow2 {export} /mnt/backup/{resource}.{number}");
+    // SMB enforces the locks that qemu-img takes, even against its own writes.
+    let script = format!(
+        "qemu-img convert -O qcow2 {export} copy; cp copy /mnt/backup/{resource}.{number}; sync"
+    );
     lab.run(primary, &script).map(drop)
 }
 
