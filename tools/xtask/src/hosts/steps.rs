@@ -52,7 +52,6 @@ pub(super) const STEPS: &[Step] = &[
     step("migrate", "migrate the guest live, there and back", migrate),
     step("kill", "kill -9 the Primary's daemon", kill),
     step("cut-primary", "cut the Primary's power; the guest fails over, and later back", cut_primary),
-    step("reboot", "reboot the Primary without a drain", reboot),
     step("cut-all", "cut the power of all three", cut_all),
     step("remove", "remove the packages, which is refused while the guest runs; erase the cluster", remove),
     step("uefi-guest", "install a guest with UEFI, a TPM and two disks, without twinblk", protection::uefi_guest),
@@ -129,7 +128,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     // once more with the new packages, on the same machines, which saves three boots.
     (
         "failures",
-        "boot install-released cluster guest upgrade migrate kill cut-primary reboot cut-all doctor remove \
+        "boot install-released cluster guest upgrade migrate kill cut-primary reboot-live cut-all doctor remove \
          install demo cluster guest doctor",
     ),
     (
@@ -353,11 +352,6 @@ fn cut_primary(lab: &Lab) -> Result<()> {
     })?;
     // A failback would race with the next step.
     edit("/^prefer/d; /^hold-down/d")?;
-    settle(lab)
-}
-
-fn reboot(lab: &Lab) -> Result<()> {
-    lab.reboot(lab.wait_for_writes(&HOSTS)?)?;
     settle(lab)
 }
 
