@@ -73,6 +73,11 @@ impl From<LibvirtError> for ErrorReport {
             LibvirtError::NoDomain { .. } => {
                 Self::new(ErrorId::NoSuchGuest, "libvirt has no such guest", why)
             }
+            // Under AppArmor, libvirt 9.0 fails to release the disk that a block copy has left.
+            LibvirtError::Failed { verb, message } if verb == "blockcopy" && message.contains("Setting different DAC user") => {
+                Self::new(id, "virsh blockcopy failed", why)
+                    .next("if this guest has used that disk before, first shut the guest down and start it: libvirt counts the disk as in use until then")
+            }
             LibvirtError::TimedOut { verb, .. } | LibvirtError::Failed { verb, .. } => {
                 Self::new(id, format!("virsh {verb} failed"), why)
             }
@@ -104,5 +109,18 @@ mod tests {
             Fault::Said("internal error: no disk".to_owned())
         );
         assert_eq!(ErrorReport::from(error(failed)).exit, exit::FAILED);
+    }
+
+    #[test]
+    fn a_copy_back_to_a_disk_that_libvirt_has_not_released_needs_a_restart() {
+        let said = "error: Requested operation is not valid: Setting different DAC user or group on /dev/vg0/web \
+                    which is already in use\n";
+        let advice = |verb: &str| {
+            ErrorReport::from(refusal(verb.to_owned(), said))
+                .next
+                .concat()
+        };
+        assert!(advice("blockcopy").contains("shut the guest down and start it"));
+        assert_eq!(advice("start"), "");
     }
 }

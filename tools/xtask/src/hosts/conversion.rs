@@ -59,8 +59,17 @@ fn configure(lab: &Lab, sed: &str) -> Result<()> {
 pub(super) fn copy_disk(lab: &Lab) -> Result<()> {
     define(lab, "web")?;
     start(lab)?;
-    for command in GUESTS.lines::<2>("guest migrate-in")? {
-        without_guest_boot(lab, || confirm(lab, KvmA, &command))?;
+    let [copy_in, copy_out] = GUESTS.lines("guest migrate-in")?;
+    let copy = |command| without_guest_boot(lab, || confirm(lab, KvmA, command));
+    copy(&copy_in)?;
+    match copy(&copy_out) {
+        // Debian 12's libvirt has not released the old disk, and twinadm advises a restart.
+        Err(error) if error.to_string().contains("Setting different DAC user") => {
+            lab.run(KvmA, STOP)?;
+            start(lab)?;
+            copy(&copy_out)?;
+        }
+        copied => copied?,
     }
     lab.run(KvmA, STOP).map(drop)
 }
