@@ -30,7 +30,8 @@ pub(super) fn uefi_guest(lab: &Lab) -> Result<()> {
         qemu-img convert -f raw -O qcow2 {UEFI_GUEST} /var/lib/libvirt/images/web-boot.qcow2
         {VIRT_INSTALL} --name web --memory 96 --autostart --serial dev,path=/dev/ttyS1 \
             --boot firmware=efi,firmware.feature0.name=secure-boot,firmware.feature0.enabled=no \
-            --tpm emulator,backend.version=2.0,model=tpm-crb,backend.active_pcr_banks.sha256=on \
+            --tpm emulator,backend.version=2.0,model=tpm-crb \
+            --xml xpath.create=./devices/tpm/backend/active_pcr_banks/sha256 \
             --disk /dev/vg0/web,bus=virtio --disk /var/lib/libvirt/images/web-boot.qcow2,bus=virtio,boot.order=1"
     );
     lab.run(KvmA, &script)?;
