@@ -147,7 +147,7 @@ pub(super) fn restore(lab: &Lab) -> Result<()> {
         expect_on_both_disks(lab, resource, 1)?;
     }
     let convert = BACKUP.block("qemu-img convert")?;
-    let compare = format!("qemu-img compare {DIR}/{THIN}.raw /mnt/backup/{THIN}.1");
+    let compare = format!("qemu-img compare /var/tmp/{THIN}.raw /mnt/backup/{THIN}.1");
     lab.run(KvmA, &format!("{convert}; {compare}")).map(drop)
 }
 
