@@ -9,7 +9,7 @@ use super::network::Node::{KvmA, KvmB};
 use super::pages::Page;
 use super::payload::GUEST;
 use super::recovery::{INSTALLING, confirm};
-use super::steps::{settle, without_guest_boot};
+use super::steps::{RESOURCE_FILE, settle, without_guest_boot};
 
 const GUESTS: Page = Page {
     text: include_str!("../../../../docs/guests.md"),
@@ -45,10 +45,7 @@ fn start(lab: &Lab) -> Result<()> {
 
 /// Edits the table of `vm-web`, and restarts the daemons for that.
 fn configure(lab: &Lab, sed: &str) -> Result<()> {
-    lab.run_on(
-        &HOSTS,
-        &format!("sed -i '{sed}' /etc/twinblk/resources.d/vm-web.toml"),
-    )?;
+    lab.run_on(&HOSTS, &format!("sed -i '{sed}' {RESOURCE_FILE}"))?;
     let restart = |host| {
         lab.run(host, "twinadm reexec; twinadm wait-sync all")
             .map(drop)
@@ -87,9 +84,12 @@ pub(super) fn vhost_user(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn virsh_migrate(lab: &Lab) -> Result<()> {
+    // As the manual demands. On Debian 12 the guest pauses when its volume moves, and only a managed one is resumed.
+    let table = "[resource.vm-web.guest]\ndomain = \"web\"\non-failover = \"leave\"";
     let script = format!(
         "virsh undefine web
-        echo \"{DOMAIN_HEAD}$(twinadm guest xml vm-web){DOMAIN_TAIL}\" | virsh define /dev/stdin"
+        echo \"{DOMAIN_HEAD}$(twinadm guest xml vm-web){DOMAIN_TAIL}\" | virsh define /dev/stdin
+        cp {RESOURCE_FILE} unmanaged; echo '{table}' >> {RESOURCE_FILE}; twinadm apply"
     );
     lab.run(KvmA, &script)?;
     start(lab)?;
@@ -98,6 +98,10 @@ pub(super) fn virsh_migrate(lab: &Lab) -> Result<()> {
     })?;
     lab.wait_for_writes(&[KvmB])?;
     lab.run(KvmB, STOP)?;
+    lab.run(
+        KvmA,
+        &format!("cp unmanaged {RESOURCE_FILE}; twinadm apply"),
+    )?;
     lab.run_on(&HOSTS, "virsh undefine web")
 }
 

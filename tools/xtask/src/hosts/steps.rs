@@ -173,7 +173,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
 ];
 
-const RESOURCE_FILE: &str = "/etc/twinblk/resources.d/vm-web.toml";
+pub(super) const RESOURCE_FILE: &str = "/etc/twinblk/resources.d/vm-web.toml";
 
 /// The package and the unit of a node's daemon. Its program is named like the unit.
 pub(super) fn daemon_of(node: Node) -> (&'static str, &'static str) {
