@@ -178,10 +178,11 @@ impl Pair {
     /// The words of a line of the manual, with this test's mount.
     fn words(&self, line: &str) -> Vec<String> {
         let mount = self.cluster.dir.join("mnt");
-        let words = line.split_whitespace();
-        words
-            .map(|it| it.replace("/mnt/backup/twinblk", text(&mount)))
-            .collect()
+        let here = |word: &str| match word {
+            "/var/tmp/vm-web.raw" => text(&mount.join("vm-web.raw")).to_owned(),
+            _ => word.replace("/mnt/backup/twinblk", text(&mount)),
+        };
+        line.split_whitespace().map(here).collect()
     }
 
     /// Runs the lines of the manual that begin like this, and returns what they print.
