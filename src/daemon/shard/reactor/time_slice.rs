@@ -49,7 +49,7 @@ mod tests {
 
     /// What it asks for during 1,000 turns, of which each `nth` is busy.
     fn asked(slice: &mut TimeSlice, nth: u32) -> Vec<Duration> {
-        let worked = |turn| BUSY_TURN * if turn % nth == 0 { 2 } else { 1 };
+        let worked = |turn: u32| BUSY_TURN * (1 + u32::from(turn.is_multiple_of(nth)));
         Vec::from_iter((1..=1000).filter_map(|turn| slice.note_turn(worked(turn))))
     }
 
@@ -58,9 +58,9 @@ mod tests {
         let mut slice = TimeSlice::default();
         assert_eq!(asked(&mut slice, 10), [SHORT]);
         assert_eq!(asked(&mut slice, 3), [LONG]);
-        assert_eq!(asked(&mut slice, 5), []);
+        assert!(asked(&mut slice, 5).is_empty());
         assert_eq!(asked(&mut slice, 10), [SHORT]);
-        assert_eq!(asked(&mut slice, 5), []);
+        assert!(asked(&mut slice, 5).is_empty());
     }
 
     #[test]
