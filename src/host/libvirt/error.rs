@@ -121,6 +121,6 @@ mod tests {
                 .concat()
         };
         assert!(advice("blockcopy").contains("shut the guest down and start it"));
-        assert_eq!(advice("start"), "");
+        assert!(advice("start").contains("virsh domstate"));
     }
 }
