@@ -216,8 +216,8 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "release",
-        synopsis: "[PART...] [--list]",
-        summary: "every long test that this commit has not passed yet, for hours; --list only prints the table",
+        synopsis: "[PART...] [--list] [--since COMMIT]",
+        summary: "every long test that this commit has not passed yet, for hours; --list only prints the table; --since accepts earlier results",
         run: release::release,
     },
     Verb {

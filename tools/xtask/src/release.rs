@@ -1,11 +1,11 @@
 //! `cargo xtask release`: every long test, on one commit.
 //!
 //! Each part has a log and a result in `target/reports/release/COMMIT/`. A later call runs only the parts that have not
-//! passed.
+//! passed. With `--since`, earlier commits count too: a fix need not cost the hours of all other parts again.
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::report::now;
@@ -13,6 +13,8 @@ use crate::synopsis::words;
 use crate::{Outcome, evidence, hosts, plan, run, verbs};
 
 const SEEDS: u64 = 50_000;
+
+const NOT_RUN: &str = "NOT RUN";
 
 struct Part {
     name: String,
@@ -110,7 +112,7 @@ impl Part {
     /// Its verdict and duration, as the table shows them.
     fn result(&self, dir: &Path) -> String {
         fs::read_to_string(dir.join(format!("{}.result", self.name)))
-            .unwrap_or_else(|_| "NOT RUN".to_owned())
+            .unwrap_or_else(|_| NOT_RUN.to_owned())
     }
 
     fn has_passed(&self, dir: &Path) -> bool {
@@ -154,51 +156,109 @@ impl Part {
     }
 }
 
+/// A commit whose results count.
+struct Tested {
+    commit: String,
+    dir: PathBuf,
+    /// With the seeds of this commit.
+    parts: Vec<Part>,
+}
+
+/// The commits from `HEAD` back to `since` of the repository at `root`, the latest first.
+fn history(root: &Path, reports: &Path, since: &str) -> Result<Vec<Tested>, String> {
+    let git = |words: &[&str]| run::output(Command::new("git").args(words).current_dir(root));
+    git(&["merge-base", "--is-ancestor", since, "HEAD"]).ok_or(format!(
+        "--since {since}: that is no commit before this one"
+    ))?;
+    let parents = format!("{since}^@");
+    let format = ["--no-show-signature", "--abbrev=10", "--format=%h %T"];
+    let log = git(&[&["log"][..], &format, &["HEAD", "--not", &parents]].concat());
+    let log = log.ok_or("git cannot list the commits")?;
+    let commits = log.lines().filter_map(|line| line.split_once(' '));
+    let tested = commits.map(|(commit, tree)| Tested {
+        commit: commit.to_owned(),
+        dir: reports.join(commit),
+        parts: parts(run::number_of_tree(tree)),
+    });
+    Ok(tested.collect())
+}
+
+/// The latest commit at which part number `index` ran, whatever came of it; else the latest of all.
+fn latest(history: &[Tested], index: usize) -> (&Tested, &Part) {
+    let has_run = |it: &&Tested| it.parts[index].result(&it.dir) != NOT_RUN;
+    let tested = history.iter().find(has_run).unwrap_or(&history[0]);
+    (tested, &tested.parts[index])
+}
+
+fn has_passed(history: &[Tested], index: usize) -> bool {
+    let (tested, part) = latest(history, index);
+    part.has_passed(&tested.dir)
+}
+
 pub(crate) fn release(arguments: &[String]) -> Outcome {
-    let all = parts(run::tree_number());
-    let (lists, named): (Vec<_>, Vec<_>) = arguments.iter().partition(|it| *it == "--list");
-    if let Some(unknown) = named
-        .iter()
-        .find(|name| all.iter().all(|it| it.name != ***name))
-    {
-        return Err(format!(
-            "no part `{unknown}`; see `cargo xtask release --list`"
-        ));
+    let (mut named, mut is_listing, mut since) = (Vec::new(), false, "HEAD");
+    let mut rest = arguments.iter().map(String::as_str);
+    while let Some(word) = rest.next() {
+        match word {
+            "--list" => is_listing = true,
+            "--since" => since = rest.next().ok_or("--since needs a commit")?,
+            name if parts(0).iter().any(|it| it.name == name) => named.push(name),
+            name => {
+                return Err(format!(
+                    "no part `{name}`; see `cargo xtask release --list`"
+                ));
+            }
+        }
     }
     let commit = evidence::commit();
-    if lists.is_empty() && !evidence::is_committed(&commit) {
+    if !evidence::is_committed(&commit) {
         return Err(
             "results belong to a commit, and this tree differs from any: commit it first"
                 .to_owned(),
         );
     }
-    let dir = evidence::reports_dir()?.join("release").join(&commit);
-    fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let history = history(
+        &run::root(),
+        &evidence::reports_dir()?.join("release"),
+        since,
+    )?;
+    let Tested { dir, parts, .. } = &history[0];
+    fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     // Before a part rebuilds this program, which would leave it without a path.
     let xtask = std::env::current_exe().map_err(|error| error.to_string())?;
-    let is_due = |it: &&Part| {
-        lists.is_empty() && (named.is_empty() || named.contains(&&it.name)) && !it.has_passed(&dir)
+    let is_due = |(index, part): &(usize, &Part)| match named.is_empty() {
+        true => !has_passed(&history, *index),
+        // Whoever names a part wants its result for this commit.
+        false => named.contains(&part.name.as_str()) && !part.has_passed(dir),
     };
-    let due = Vec::from_iter(all.iter().filter(is_due));
+    let due = Vec::from_iter(
+        parts
+            .iter()
+            .enumerate()
+            .filter(|it| !is_listing && is_due(it)),
+    );
     println!("logs: {}", dir.display());
-    for (done, part) in due.iter().enumerate() {
+    for (done, (_, part)) in due.iter().enumerate() {
         println!("part {} of {}: {}", done + 1, due.len(), part.shown());
-        part.run(&xtask, &dir, &commit)
+        part.run(&xtask, dir, &commit)
             .map_err(|error| format!("{}: {error}", part.name))?;
-        println!("  {}", part.result(&dir));
+        println!("  {}", part.result(dir));
     }
     println!("\n== release of {commit}");
-    for part in &all {
+    for index in 0..parts.len() {
+        let (tested, part) = latest(&history, index);
+        let (name, result) = (&part.name, part.result(&tested.dir));
         println!(
-            "  {:<22} {:<18} {}",
-            part.name,
-            part.result(&dir),
+            "  {name:<22} {result:<18} {}  {}",
+            tested.commit,
             part.shown()
         );
     }
-    let passed = all.iter().filter(|it| it.has_passed(&dir)).count();
-    println!("xtask: {passed} of {} parts passed", all.len());
-    Ok(passed == all.len())
+    let passed = (0..parts.len())
+        .filter(|it| has_passed(&history, *it))
+        .count();
+    println!("xtask: {passed} of {} parts passed", parts.len());
+    Ok(passed == parts.len())
 }
 
 #[cfg(test)]
@@ -220,6 +280,34 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn of_the_commits_since_the_given_one_the_latest_result_counts() {
+        let dir = TestDir::new("release-since");
+        let git = |line: &str| {
+            let mut git = Command::new("git");
+            git.args(words("-c user.name=a -c user.email=a@b"))
+                .args(words(line));
+            run::output(git.current_dir(&dir)).unwrap()
+        };
+        git("init");
+        for _ in 0..3 {
+            git("commit --no-gpg-sign --allow-empty -m text");
+        }
+        let all = history(&dir, &dir, "HEAD~2").unwrap();
+        assert_eq!(all.len(), 3);
+        for (age, part, result) in [(2, "test", "ok "), (2, "deb", "ok "), (1, "deb", "FAILED")] {
+            fs::create_dir_all(&all[age].dir).unwrap();
+            fs::write(all[age].dir.join(format!("{part}.result")), result).unwrap();
+        }
+        assert_eq!(
+            [0, 1, 2].map(|it| has_passed(&all, it)),
+            [true, false, false]
+        );
+        assert_eq!(latest(&all, 0).0.commit, all[2].commit);
+        assert!(!has_passed(&history(&dir, &dir, "HEAD~1").unwrap(), 0));
+        assert!(history(&dir, &dir, "no-such-commit").is_err());
     }
 
     #[test]

@@ -28,7 +28,11 @@ pub(crate) fn target_dir() -> PathBuf {
 pub(crate) fn tree_number() -> u64 {
     let mut git = Command::new("git");
     git.args(["rev-parse", "HEAD^{tree}"]).current_dir(root());
-    let name = output(&mut git).unwrap_or_default();
+    number_of_tree(&output(&mut git).unwrap_or_default())
+}
+
+/// What [`tree_number`] is for the tree with this hash.
+pub(crate) fn number_of_tree(name: &str) -> u64 {
     let digits = name.get(..10).map(|it| u64::from_str_radix(it, 16));
     digits.and_then(Result::ok).unwrap_or(1)
 }
