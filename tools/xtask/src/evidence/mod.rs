@@ -19,10 +19,6 @@ use crate::report::now;
 use crate::{Outcome, plan, run};
 use log::{FAILED, Log, Part};
 
-/// First seed of simulated campaigns. From here on every kind of fault is drawn, and every seventh run is a series of
-/// takeovers.
-const FIRST_SEED: u64 = 23_000_000_000_000;
-
 /// First seed of runs under load.
 pub(crate) const FIRST_LOAD_SEED: u64 = 30_000_000_000_000;
 
@@ -167,7 +163,7 @@ impl Begun<'_> {
     fn simulate(&self, parts: &mut Log, kind: &str) -> Outcome {
         let first = match kind {
             "load" => FIRST_LOAD_SEED,
-            _ => FIRST_SEED,
+            _ => plan::FRESH_FROM,
         };
         let from = first + parts.seeds_used(kind);
         let mut command = plan::campaign();
