@@ -50,6 +50,8 @@ fn parts(number: u64) -> Vec<Part> {
         "sim",
         &format!("sim --seeds {SEEDS} --base {}", plan::FRESH_FROM + number),
     );
+    add("explore", "explore");
+    add("meet", "evidence meet --parts /dev/null");
     add("zoo", "zoo");
     add("chaos", &format!("chaos --trials 100 --seed {number}"));
     add("scenarios", "scenarios");
