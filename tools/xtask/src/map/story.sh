@@ -199,7 +199,8 @@ rm /run/writing; wait $writer
 chapter more dirty pages than free memory
 for task in "/proc/$(pid kvm-a)"/task/*; do
   # PF_MEMALLOC_NOIO
-  [ $(($(cut -d ' ' -f 9 "$task"/stat) & 0x80000)) != 0 ] || fail "$(cat "$task"/comm) is no I/O flusher"
+  flags=$(cut -d ' ' -f 9 "$task"/stat 2> /dev/null) || continue
+  [ $((flags & 0x80000)) != 0 ] || fail "$(cat "$task"/comm) is no I/O flusher"
 done
 mkdir /hog; mount -t tmpfs -o size=100% hog /hog
 sync; echo 3 > /proc/sys/vm/drop_caches
