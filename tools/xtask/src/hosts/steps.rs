@@ -376,7 +376,8 @@ fn remove(lab: &Lab) -> Result<()> {
         let is_refused = removal.exit != Some(0) && removal.output.contains("vm-web");
         expect(is_refused, "the removal was not refused, naming the volume")
     })?;
-    lab.run(primary, "virsh shutdown web")?;
+    // Unlike `virsh shutdown`, this holds when the daemon that stops first hands the volume over.
+    lab.run(primary, "twinadm stop web")?;
     lab.retry(primary, "test \"$(virsh domstate web)\" = 'shut off'")?;
     each(&NODES, |node| {
         let (package, unit) = daemon_of(node);
