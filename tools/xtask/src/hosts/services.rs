@@ -297,7 +297,8 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
         lab.retry(host, fault)?;
         lab.retry(host, repair_last)?;
         lab.run(host, "twinadm secondary files && twinadm primary files")?;
-        let names_it = format!("(twinadm status files || true) | grep '{reason}'");
+        let unwrapped = "(twinadm status files || true) | tr -s '[:space:]' ' '";
+        let names_it = format!("{unwrapped} | grep '{reason}'");
         lab.retry(host, &names_it)?;
         lab.retry(host, &is_off)?;
         repair_last = repair;
