@@ -1,4 +1,4 @@
-//! The guest of demo and campaigns: writes stamped blocks over NBD, journals what happens to them, and
+//! The guest of demo and campaigns: writes stamped blocks, journals what happens to them, and
 //! goes on wherever the volume is served.
 //!
 //! A block is not touched while a write to it is unanswered: the next request may go over another connection,
@@ -6,6 +6,7 @@
 //! acknowledgement that comes late is a promise, too.
 
 pub mod connection;
+pub mod transport;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,13 +22,14 @@ use crate::error::TestError;
 use crate::journal::{Entry, Journal};
 use crate::pattern::{self, Stamp};
 use connection::{Answer, Connection, Ended, Order};
+use transport::{Dial, Nbd};
 use watch::Watch;
 
 /// Most requests in flight.
 pub const DEPTH: usize = 16;
 /// After this time without an answer the writer tries the other server. A few fsyncs of a slow disk are
 /// shorter, a takeover is longer.
-const SILENCE_MAX: Duration = Duration::from_millis(300);
+pub const SILENCE_MAX: Duration = Duration::from_millis(300);
 /// Time between two attempts to connect.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Most silent connections that are still read; for another one, that which has waited least is closed.
@@ -76,7 +78,7 @@ pub struct Plan {
     pub run: u64,
     /// Decides blocks, order and pace.
     pub seed: u64,
-    /// NBD sockets of the nodes that may serve the volume, in the order of trying.
+    /// Sockets of the nodes that may serve the volume, in the order of trying.
     pub sockets: Vec<PathBuf>,
     /// Export name.
     pub export: String,
@@ -139,11 +141,20 @@ impl Writer {
 
     /// Like [`Self::start`], with another load.
     pub fn start_with(plan: Plan, load: Load) -> Result<Self, TestError> {
+        Self::spawn(plan, load, Nbd::dial)
+    }
+
+    /// Like [`Self::start`], with sockets of any protocol.
+    pub fn start_through(plan: Plan, dial: Dial) -> Result<Self, TestError> {
+        Self::spawn(plan, Load::FULL, dial)
+    }
+
+    fn spawn(plan: Plan, load: Load, dial: Dial) -> Result<Self, TestError> {
         let journal = Journal::open(&plan.journal)
             .map_err(|error| TestError::io("making the journal", error))?;
         let progress = Arc::new(Mutex::new(Progress::default()));
         let shared = Arc::clone(&progress);
-        let thread = thread::spawn(move || Work::new(plan, load, journal, shared).run());
+        let thread = thread::spawn(move || Work::new(plan, load, dial, journal, shared).run());
         Ok(Self {
             progress,
             thread: Some(thread),
@@ -217,6 +228,7 @@ impl Drop for Writer {
 struct Work {
     plan: Plan,
     load: Load,
+    dial: Dial,
     journal: Journal,
     progress: Arc<Mutex<Progress>>,
     random: Random,
@@ -240,12 +252,19 @@ struct Work {
 }
 
 impl Work {
-    fn new(plan: Plan, load: Load, journal: Journal, progress: Arc<Mutex<Progress>>) -> Self {
+    fn new(
+        plan: Plan,
+        load: Load,
+        dial: Dial,
+        journal: Journal,
+        progress: Arc<Mutex<Progress>>,
+    ) -> Self {
         let random = Random::new(plan.seed);
         let sequence = plan.after;
         Self {
             plan,
             load,
+            dial,
             journal,
             progress,
             random,
@@ -316,7 +335,8 @@ impl Work {
             .saturating_duration_since(at)
             .clamp(wait_min, TURN_MAX.max(self.load.pace));
         let everyone = self.current.iter_mut().chain(&mut self.silent);
-        connection::wait(everyone, wait).map_err(|error| TestError::io("polling NBD", error))?;
+        connection::wait(everyone, wait)
+            .map_err(|error| TestError::io("polling the connections", error))?;
         self.note_waits(now());
         let are_caches_lost = lock(&self.progress).are_caches_lost;
         // Everything that a dead node has sent is there to be received.
@@ -347,8 +367,10 @@ impl Work {
     fn connect(&mut self, at: Instant) {
         let node = self.next_node;
         self.next_try = at + RETRY_AFTER;
-        match Connection::open(node, &self.plan.sockets[node], &self.plan.export, at) {
-            Ok(connection) => self.current = Some(self.watch.admit(connection)),
+        match (self.dial)(&self.plan.sockets[node], &self.plan.export) {
+            Ok(transport) => {
+                self.current = Some(self.watch.admit(Connection::new(node, transport, at)));
+            }
             Err(_) => self.try_other(node),
         }
     }

@@ -1,20 +1,14 @@
-//! One NBD connection of the writer, nonblocking.
+//! One connection of the writer: what it has asked, and since when the server is silent.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, Read, Write};
-use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
+use std::collections::BTreeMap;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use nbd_frontend::proto::reply::ReplyStyle;
-use nbd_frontend::{Client, ClientCommand};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::poll::{PollFd, PollTimeout, poll};
 
+use super::transport::{Nbd, Received, Request, Transport};
 use crate::pattern::{self, BLOCK_LEN, Stamp};
-
-/// Bytes read from a socket at a time.
-const CHUNK_LEN: usize = 64 * 1024;
 
 /// A request to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +37,7 @@ pub struct Answer {
     pub result: Result<Vec<u8>, String>,
 }
 
-/// The connection is of no further use: closed, refused, or not NBD.
+/// The connection is of no further use: closed, refused, or of another protocol.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Ended;
 
@@ -51,29 +45,27 @@ pub struct Connection {
     /// Its name in the journal.
     pub(super) nr: u64,
     node: usize,
-    stream: UnixStream,
-    client: Client,
+    transport: Box<dyn Transport>,
     /// What is unanswered, by cookie, and when it was sent.
     orders: BTreeMap<u64, (Order, Instant)>,
-    unsent: VecDeque<u8>,
     /// When the server last sent something, or first owed an answer.
     heard: Instant,
 }
 
 impl Connection {
+    /// Over NBD.
     pub fn open(node: usize, socket: &Path, export: &str, at: Instant) -> io::Result<Self> {
-        let stream = UnixStream::connect(socket)?;
-        stream.set_nonblocking(true)?;
-        let client = Client::new(export, ReplyStyle::Simple);
-        Ok(Self {
+        Ok(Self::new(node, Nbd::dial(socket, export)?, at))
+    }
+
+    pub(super) fn new(node: usize, transport: Box<dyn Transport>, at: Instant) -> Self {
+        Self {
             nr: 0,
             node,
-            stream,
-            client,
+            transport,
             orders: BTreeMap::new(),
-            unsent: VecDeque::new(),
             heard: at,
-        })
+        }
     }
 
     pub fn node(&self) -> usize {
@@ -81,7 +73,7 @@ impl Connection {
     }
 
     pub fn is_attached(&self) -> bool {
-        self.client.export().is_some()
+        self.transport.is_attached()
     }
 
     pub fn outstanding(&self) -> usize {
@@ -106,73 +98,33 @@ impl Connection {
         if self.orders.is_empty() {
             self.heard = at;
         }
-        let len = u32::try_from(BLOCK_LEN).unwrap_or(u32::MAX);
-        let offset = |block: u64| block * u64::from(len);
+        let offset = |block: u64| block * BLOCK_LEN as u64;
         let cookie = match order {
             Order::Write { stamp } => {
                 let data = pattern::encode(stamp);
-                let offset = offset(stamp.block);
-                self.client.submit(ClientCommand::Write {
-                    offset,
-                    data: &data,
-                    fua: false,
-                })
+                (self.transport).submit(Request::Write(offset(stamp.block), &data))
             }
             Order::Read { block, .. } | Order::Probe { block } => {
-                self.client.submit(ClientCommand::Read {
-                    offset: offset(block),
-                    len,
-                })
+                self.transport.submit(Request::Read(offset(block)))
             }
-            Order::Flush { .. } => self.client.submit(ClientCommand::Flush),
+            Order::Flush { .. } => self.transport.submit(Request::Flush),
         };
-        self.orders.insert(cookie.map_err(|_| Ended)?, (order, at));
-        self.flush()
+        self.orders.insert(cookie?, (order, at));
+        self.transport.flush()
     }
 
     /// Reads what has arrived. `answers` gets every answer, even if the connection turns out to have ended.
     pub fn receive(&mut self, at: Instant, answers: &mut Vec<Answer>) -> Result<(), Ended> {
-        let mut buffer = [0; CHUNK_LEN];
-        let ended = loop {
-            match self.stream.read(&mut buffer) {
-                Ok(0) => break Err(Ended),
-                Ok(len) => {
-                    self.heard = at;
-                    if self.client.handle_bytes(&buffer[..len]).is_err() {
-                        // Says goodbye. It may fail: a server that refused may have closed the connection.
-                        self.flush().ok();
-                        break Err(Ended);
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => break Err(Ended),
-            }
-        };
-        while let Some(reply) = self.client.next_reply() {
-            let Some((order, _)) = self.orders.remove(&reply.cookie) else {
-                return Err(Ended);
-            };
-            let result = reply.result.map_err(|error| error.to_string());
+        let mut received = Received::default();
+        let ended = self.transport.receive(&mut received);
+        for (cookie, result) in received.replies {
+            let (order, _) = self.orders.remove(&cookie).ok_or(Ended)?;
             answers.push(Answer { order, result });
         }
-        if self.is_attached() && self.orders.is_empty() {
+        if received.has_heard || (self.is_attached() && self.orders.is_empty()) {
             self.heard = at;
         }
-        ended.and_then(|()| self.flush())
-    }
-
-    fn flush(&mut self) -> Result<(), Ended> {
-        self.unsent.extend(self.client.take_output());
-        while !self.unsent.is_empty() {
-            match self.stream.write(self.unsent.as_slices().0) {
-                Ok(len) => drop(self.unsent.drain(..len)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return Err(Ended),
-            }
-        }
-        Ok(())
+        ended.and_then(|()| self.transport.flush())
     }
 }
 
@@ -181,13 +133,7 @@ pub fn wait<'a>(
     connections: impl Iterator<Item = &'a mut Connection>,
     limit: Duration,
 ) -> io::Result<()> {
-    let mut fds: Vec<PollFd<'_>> = connections
-        .map(|connection| {
-            let mut events = PollFlags::POLLIN;
-            events.set(PollFlags::POLLOUT, !connection.unsent.is_empty());
-            PollFd::new(connection.stream.as_fd(), events)
-        })
-        .collect();
+    let mut fds: Vec<PollFd<'_>> = connections.map(|it| it.transport.watched()).collect();
     let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::ZERO);
     match poll(&mut fds, timeout) {
         Ok(_) | Err(nix::errno::Errno::EINTR) => Ok(()),
