@@ -76,6 +76,7 @@ impl Figures {
             u64::from(plan.protocol != ReplicationProtocol::C),
         );
         self.add("tls", u64::from(plan.tls));
+        self.add("vhost_user", u64::from(plan.vhost_user));
         self.add("skewed", u64::from(plan.clocks != TRUE_CLOCKS));
         self.add_faults(plan.faults.iter().map(|it| &it.what), own_hosts);
     }

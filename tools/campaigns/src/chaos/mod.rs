@@ -22,6 +22,7 @@ pub(super) mod post_mortem;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod vhost_user;
 
 use std::fs;
 use std::io::{self, Write};

@@ -87,6 +87,8 @@ pub(super) struct Plan {
     pub(super) protocol: ReplicationProtocol,
     /// Whether the nodes speak TLS.
     pub(super) tls: bool,
+    /// The writer uses vhost-user instead of NBD.
+    pub(super) vhost_user: bool,
     /// What a data node that was killed and started again does to itself.
     pub(super) mark: Option<AtMark>,
     /// How fast the clock of each node runs, in millionths of the true rate.
@@ -230,6 +232,9 @@ impl fmt::Display for Plan {
         let words: Vec<_> = faults.map(ToString::to_string).collect();
         let tls = if self.tls { " in TLS" } else { "" };
         write!(f, "protocol {}{tls}; {}", self.protocol, words.join("; "))?;
+        if self.vhost_user {
+            f.write_str("; through vhost-user")?;
+        }
         if let Some(BadDisk { fault, of, blocks }) = self.bad_disk {
             write!(f, "; at last: {fault:?} {blocks} blocks of {of}")?;
         }
@@ -281,6 +286,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         },
         volatile,
         bad_disk,
+        vhost_user: random.below(3) == 0,
     }
 }
 

@@ -34,6 +34,7 @@ fn plan(whats: Vec<What<Who>>) -> Plan {
         resync_rate: None,
         protocol: ReplicationProtocol::C,
         tls: false,
+        vhost_user: false,
         mark: None,
         clocks: TRUE_CLOCKS,
         volatile: true,
@@ -121,6 +122,13 @@ fn passes_and_meets(seed: u64, mut plan: Plan, is_met: impl Fn(&Outcome) -> bool
 #[test]
 fn a_primary_that_was_stopped_answers_nothing_after_the_takeover() {
     passes_and_meets(5, plan(vec![What::Stop(Serving)]), |it| it.probes > 0);
+}
+
+#[test]
+fn a_primary_that_was_stopped_answers_nothing_through_vhost_user_either() {
+    let mut plan = plan(vec![What::Stop(Serving)]);
+    plan.vhost_user = true;
+    passes_and_meets(9, plan, |it| it.probes > 0);
 }
 
 #[test]

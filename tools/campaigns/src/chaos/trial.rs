@@ -17,6 +17,7 @@ use testkit::fault_disk::Fault as DiskFault;
 use testkit::interrupt::Interrupt;
 use testkit::pattern::BLOCK_LEN;
 use testkit::verdict::{self, Verdict};
+use testkit::writer::transport::{Dial, Nbd};
 use testkit::writer::{self, DEPTH, Writer};
 use testkit::{Random, network};
 
@@ -24,6 +25,7 @@ use super::caches::Lacking;
 use super::checker;
 use super::plan::{Fault, Plan, What, When, Who};
 use super::post_mortem;
+use super::vhost_user::VhostUser;
 
 /// How long a pair without faults may take for any step: many times what it needs on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -109,13 +111,17 @@ pub(super) fn run(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, 
 }
 
 fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String), Failure> {
+    let vhost_user = match plan.vhost_user {
+        true => "vhost-user = true\n",
+        false => "",
+    };
     let setup = Setup {
         seed,
         relayed: !bench.own_hosts || plan.needs_relay(),
         keep: bench.keep,
         timing: bench.timing,
         resync_rate: plan.resync_rate,
-        resource: terms(plan.protocol).0,
+        resource: format!("{vhost_user}{}", terms(plan.protocol).0).leak(),
         tls: if plan.tls { "required" } else { "off" },
         clocks: plan.clocks,
         volatile: plan.volatile,
@@ -206,18 +212,7 @@ impl Trial<'_> {
         }
         self.verb(A, &["primary", RESOURCE])?;
         self.wait_until_equal()?;
-        let mut writer = Writer::start(writer::Plan {
-            run: seed,
-            seed,
-            sockets: [A, B].map(|node| self.cluster.nbd_socket(node)).to_vec(),
-            export: RESOURCE.to_owned(),
-            blocks: self.blocks,
-            journal: self.cluster.journal(),
-            after: 0,
-            flushes: true,
-            probes: true,
-            surveys: self.protocol != ReplicationProtocol::C,
-        })?;
+        let mut writer = self.start_writer(seed, plan)?;
         self.wait("a write is acknowledged", |_| {
             Ok(writer.progress().last.map(drop))
         })?;
@@ -270,6 +265,28 @@ impl Trial<'_> {
             marked_blocks: self.marked_blocks.clone(),
             longest_wait: progress.longest_wait,
         })
+    }
+
+    fn start_writer(&self, seed: u64, plan: &Plan) -> Result<Writer, TestError> {
+        let (dir, dial): (_, Dial) = match plan.vhost_user {
+            true => ("vhost", VhostUser::dial),
+            false => ("nbd", Nbd::dial),
+        };
+        let socket = format!("{dir}/{RESOURCE}.sock");
+        let sockets = [A, B].map(|node| self.cluster.run_dir(node).join(&socket));
+        let plan = writer::Plan {
+            run: seed,
+            seed,
+            sockets: sockets.to_vec(),
+            export: RESOURCE.to_owned(),
+            blocks: self.blocks,
+            journal: self.cluster.journal(),
+            after: 0,
+            flushes: true,
+            probes: true,
+            surveys: self.protocol != ReplicationProtocol::C,
+        };
+        Writer::start_through(plan, dial)
     }
 
     fn wait_for_a_write_after(
