@@ -7,14 +7,18 @@ for program in bash insmod mount chroot sleep; do
     cp "$(type -P $program)" sbin/
     ldd "sbin/$program" | grep -o '/[^ ]*' | xargs cp --parents -t .
 done
-# The machines have no xz.
-python3 -c 'import lzma, sys; data = sys.stdin.buffer.read(); sys.stdout.buffer.write(lzma.decompress(data) if data[0] == 0xfd else data)' \
-    < "$(echo /lib/modules/*/kernel/drivers/block/virtio_blk.ko*)" > virtio_blk.ko
+# Numbered in the order of loading: Debian 12 has the core of virtio as modules, too. The machines have no xz.
+number=10
+for module in $(modprobe --show-depends -a virtio_pci virtio_blk | awk '$1 == "insmod" && !seen[$2]++ { print $2 }'); do
+    python3 -c 'import lzma, sys; data = sys.stdin.buffer.read(); sys.stdout.buffer.write(lzma.decompress(data) if data[0] == 0xfd else data)' \
+        < "$module" > "$number.ko"
+    number=$((number + 1))
+done
 cat > init <<'END'
 #!/sbin/bash
 PATH=/sbin
 mount -t devtmpfs dev /dev
-insmod /virtio_blk.ko
+for module in /*.ko; do insmod "$module"; done
 mount -t ext4 /dev/vda1 /root
 exec chroot /root /sbin/init
 END
