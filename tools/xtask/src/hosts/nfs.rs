@@ -33,7 +33,8 @@ pub(super) fn set_up(lab: &Lab) -> Result<()> {
     let create = MANUAL.block("twinadm create nfs")?;
     lab.run(KvmA, &create.replace("eth0", interface.trim()))?;
     wait_on(lab, KvmA)?;
-    lab.run(KvmA, "chmod 1777 /srv/nfs/share")?;
+    // Not sticky: Debian 12's `fs.protected_regular` would refuse root the file that the server gives to nobody.
+    lab.run(KvmA, "chmod 777 /srv/nfs/share")?;
     // A delegation would let the client keep its lock to itself.
     lab.run_on(
         &HOSTS,
