@@ -52,7 +52,8 @@ goes_on() {
 (sleep 1750; ps; dmesg | tail -n 40; echo "STORY FAILED: it hangs"; poweroff -f) &
 
 mkdir -p /etc/lvm /mnt /other
-echo 'activation { monitoring = 0 }' > /etc/lvm/lvm.conf
+# What udev starts does not see DM_DISABLE_UDEV, and would wait for rules that this machine lacks.
+echo 'activation { monitoring = 0 udev_sync = 0 udev_rules = 0 }' > /etc/lvm/lvm.conf
 configure
 try pvcreate -q /dev/vda /dev/vdb
 try vgcreate -q vg-a /dev/vda
@@ -113,8 +114,9 @@ echo "without twinblk's rules"
 try a map data
 await "LVM activates it" is_active
 await "mdadm assembles it" is_assembled
-refused 'LVM, RAID' a unmap data
+# Else the refusal may name udev's worker.
 try udevadm settle
+refused 'LVM, RAID' a unmap data
 try lvm vgchange -q -an inner
 try mdadm --stop --scan
 try a unmap data
