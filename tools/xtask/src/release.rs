@@ -111,10 +111,17 @@ impl Part {
         }
     }
 
-    /// Its verdict and duration, as the table shows them.
+    /// Its verdict and duration, as the table shows them. Those of another command do not count.
     fn result(&self, dir: &Path) -> String {
-        fs::read_to_string(dir.join(format!("{}.result", self.name)))
-            .unwrap_or_else(|_| NOT_RUN.to_owned())
+        let text = fs::read_to_string(dir.join(format!("{}.result", self.name)));
+        let mut lines = text.as_deref().unwrap_or_default().lines();
+        let result = lines.next().filter(|_| lines.all(|it| it == self.shown()));
+        result.unwrap_or(NOT_RUN).to_owned()
+    }
+
+    fn note(&self, dir: &Path, result: &str) -> io::Result<()> {
+        let path = dir.join(format!("{}.result", self.name));
+        fs::write(path, format!("{result}\n{}\n", self.shown()))
     }
 
     fn has_passed(&self, dir: &Path) -> bool {
@@ -135,6 +142,8 @@ impl Part {
                 command
             }
         };
+        // Else the result of an earlier commit would stand for a run that hangs.
+        self.note(dir, "UNFINISHED")?;
         let path = dir.join(format!("{}.log", self.name));
         let (log, begun) = (File::create(&path)?, now());
         // That variable would name programs of another commit.
@@ -151,10 +160,7 @@ impl Part {
             None => "ok",
         };
         let minutes = begun.elapsed().as_secs_f64() / 60.0;
-        fs::write(
-            path.with_extension("result"),
-            format!("{verdict:<7} {minutes:5.1} min"),
-        )
+        self.note(dir, &format!("{verdict:<7} {minutes:5.1} min"))
     }
 }
 
@@ -173,7 +179,13 @@ fn history(root: &Path, reports: &Path, since: &str) -> Result<Vec<Tested>, Stri
         "--since {since}: that is no commit before this one"
     ))?;
     let parents = format!("{since}^@");
-    let format = ["--no-show-signature", "--abbrev=10", "--format=%h %T"];
+    // Not the commits of a merged branch, which may lack `since`.
+    let format = [
+        "--first-parent",
+        "--no-show-signature",
+        "--abbrev=10",
+        "--format=%h %T",
+    ];
     let log = git(&[&["log"][..], &format, &["HEAD", "--not", &parents]].concat());
     let log = log.ok_or("git cannot list the commits")?;
     let commits = log.lines().filter_map(|line| line.split_once(' '));
@@ -213,7 +225,7 @@ pub(crate) fn release(arguments: &[String]) -> Outcome {
         }
     }
     let commit = evidence::commit();
-    if !evidence::is_committed(&commit) {
+    if !is_listing && !evidence::is_committed(&commit) {
         return Err(
             "results belong to a commit, and this tree differs from any: commit it first"
                 .to_owned(),
@@ -310,6 +322,22 @@ mod tests {
         assert_eq!(latest(&all, 0).0.commit, all[2].commit);
         assert!(!has_passed(&history(&dir, &dir, "HEAD~1").unwrap(), 0));
         assert!(history(&dir, &dir, "no-such-commit").is_err());
+    }
+
+    #[test]
+    fn a_run_that_breaks_off_or_another_command_is_no_pass() {
+        let dir = TestDir::new("release-broken");
+        let part = |line: &str| Part {
+            name: "sim".into(),
+            program: Program::Xtask(line.into()),
+        };
+        part("sim --seeds 1").note(&dir, "ok ").unwrap();
+        assert!(part("sim --seeds 1").has_passed(&dir));
+        assert_eq!(part("sim --seeds 2").result(&dir), NOT_RUN);
+        part("true")
+            .run("env".as_ref(), &dir, "another commit")
+            .unwrap_err();
+        assert_eq!(part("true").result(&dir), "UNFINISHED");
     }
 
     #[test]
