@@ -326,6 +326,8 @@ impl Work {
         } else if self.current.is_none() && at >= self.next_try {
             self.connect(at);
         }
+        // Connecting may have blocked.
+        let at = now();
         if may_send && !self.survey(at)? {
             self.send_due(at)?;
         }
@@ -369,7 +371,7 @@ impl Work {
         self.next_try = at + RETRY_AFTER;
         match (self.dial)(&self.plan.sockets[node], &self.plan.export) {
             Ok(transport) => {
-                self.current = Some(self.watch.admit(Connection::new(node, transport, at)));
+                self.current = Some(self.watch.admit(Connection::new(node, transport, now())));
             }
             Err(_) => self.try_other(node),
         }

@@ -20,7 +20,7 @@ pub(super) struct VhostUser {
 }
 
 impl VhostUser {
-    /// Blocks for the handshake, but no longer than the writer would wait for an answer.
+    /// Blocks for the handshake; for each reply no longer than the writer would wait for an answer.
     pub(super) fn dial(socket: &Path, _export: &str) -> io::Result<Box<dyn Transport>> {
         let stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(SILENCE_MAX))?;
