@@ -199,6 +199,7 @@ goes_on
 rm /run/writing; wait $writer
 
 chapter more dirty pages than free memory
+[ -d "/proc/$(pid kvm-a)/task" ] || fail "the daemon has ended"
 for task in "/proc/$(pid kvm-a)"/task/*; do
   # PF_MEMALLOC_NOIO
   flags=$(cut -d ' ' -f 9 "$task"/stat 2> /dev/null) || continue
