@@ -43,6 +43,7 @@ const PACKAGES: &[Package] = &[
     plain("iproute2", Probe::Program("ip")),
     plain("nftables", Probe::Program("nft")),
     plain("strace", Probe::Program("strace")),
+    plain("tini", Probe::Program("tini")),
     plain("e2fsprogs", Probe::Program("mke2fs")),
     plain("xfsprogs", Probe::Program("mkfs.xfs")),
     plain("btrfs-progs", Probe::Program("mkfs.btrfs")),

@@ -3,7 +3,7 @@
 //! Each selection names the whole workspace and at least one test or example. Otherwise cargo would choose other features for it,
 //! and build the dependencies again. No documentation has examples that run; they would need `--doc`.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use crate::plan::is_ci;
 use crate::run;
@@ -27,7 +27,14 @@ pub(crate) fn build_example(name: &str) -> Command {
 }
 
 pub(crate) fn process_tests() -> Command {
-    cargo("test", &format!("--test {PROCESS}"))
+    let mut command = cargo("test", &format!("--test {PROCESS}"));
+    // libvirt waits until a QEMU that has ended is reaped. A container's init may take seconds for that, or never do it.
+    if run::has_program("tini") {
+        let runner = "target.'cfg(all())'.runner = 'tini -s -g --'";
+        // With a terminal, tini would take it from this program for good.
+        command.args(["--config", runner]).stdin(Stdio::null());
+    }
+    command
 }
 
 /// Builds and runs every test but those. Cargo cannot leave a target out, so it is told all others.
