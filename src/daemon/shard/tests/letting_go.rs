@@ -199,6 +199,8 @@ fn after_a_suspend_no_guest_is_answered_before_the_lease_is_granted_anew() {
     node.wait_engine(|state| state.held == Some(HeldReason::Lease));
     // The controller thread has noticed the suspension, too: leases that it stores from here on were granted since.
     node.store_lease(Instant::ZERO);
+    // Twice: the turn that answers the first may have read the lease before it was stored.
+    node.settle();
     node.settle();
     node.renew_lease();
     node.wait_engine(|state| state.held == Some(HeldReason::Peer));
