@@ -5,6 +5,7 @@
 
 pub(super) mod bitmap_base;
 pub(super) mod bitmap_exchange;
+mod caution;
 pub(super) mod control;
 pub(super) mod invalidate;
 pub(super) mod missed_writes;

@@ -17,6 +17,7 @@
 //! write needs a mark or the activity log here. Nothing is answered on behalf of this disk, either: a second failure
 //! costs nothing.
 
+use super::caution::Caution;
 use super::source::request_blocks;
 use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::PeerLink;
@@ -46,8 +47,8 @@ pub(crate) struct OwnResync {
     /// Where to look for the next marked block, once `cursor` is at the end.
     marked: BlockIndex,
     copies: Slab<OwnCopy>,
-    /// The peer could not read some blocks: the marked ones are requested one by one.
-    careful: bool,
+    /// Limits the requests for marked blocks, once the peer could not read some.
+    caution: Caution,
     /// When the marked blocks are requested again.
     retry_at: Option<Instant>,
     /// The session in which the controller was told that nothing is missing.
@@ -91,6 +92,19 @@ impl OwnResync {
         if let Some(missed) = &mut self.missed {
             missed.clear(range);
         }
+    }
+
+    /// The peer cannot read `range`. If it has several blocks, they are the next marked ones to be requested.
+    fn note_unreadable(&mut self, range: BlockRange) {
+        self.caution.begin();
+        if range.count() > BlockCount(1) {
+            self.marked = self.marked.min(range.start());
+        }
+    }
+
+    /// The peer has read the blocks of one of the copies.
+    fn note_read(&mut self) {
+        self.caution.note(true, self.copies.len() - 1);
     }
 
     /// Whether this Primary's own disk is being copied to. It then also takes what guests write.
@@ -277,7 +291,7 @@ impl Engine {
         }
         // Few blocks are marked, so one request at a time is enough.
         let run = self.disk.next_dirty_run(own.marked);
-        let max = if own.careful { 1 } else { max };
+        let max = if own.caution.holds() { 1 } else { max };
         run.filter(|_| own.copies.is_empty())
             .map(|run| request_blocks(run, max))
     }
@@ -341,11 +355,12 @@ impl Engine {
         let Ok(payload) = result else {
             // The only good replica cannot read one of these blocks.
             crate::rare!("a block for the Primary's new disk cannot be read");
-            self.own_resync.careful = true;
+            self.own_resync.note_unreadable(range);
             self.disk.mark_dirty(range);
             self.resync.note_unreadable(range);
             return self.end_own_copy(key, out);
         };
+        self.own_resync.note_read();
         let is_empty = blocks(&payload).all(is_zero);
         let command = match is_empty {
             true => DiskCommand::Zeroes {

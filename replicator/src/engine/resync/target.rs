@@ -2,6 +2,7 @@
 
 use super::Resync;
 use super::bitmap_base::{begin_full_bitmap, name_base};
+use super::caution::Caution;
 use super::source::request_blocks;
 use crate::engine::disk::ops::{DiskOp, MetaThen};
 use crate::engine::replication::handshake::Sync;
@@ -143,10 +144,12 @@ impl Engine {
             let Some(target) = self.peer.target_mut() else {
                 return;
             };
-            let (cursor, coarse, careful) = (target.cursor, target.sync.coarse, target.careful);
+            let (cursor, coarse, careful) =
+                (target.cursor, target.sync.coarse, target.caution.holds());
             let waits = target.requests > 0;
             if !target.is_ready()
                 || target.requests >= Self::RESYNC_WINDOW
+                || (waits && target.caution.is_ending())
                 || self.peer.is_recording()
             {
                 return;
@@ -354,6 +357,7 @@ impl Engine {
         };
         if let Some(target) = self.peer.target_mut() {
             target.requests -= 1;
+            target.caution.note(!request.unreadable, target.requests);
         }
         if !request.unreadable {
             self.disk.clear_dirty(request.range);
@@ -390,7 +394,7 @@ impl Engine {
             }
         } else {
             // The source could not read the blocks that are left.
-            target.careful = true;
+            target.caution.begin();
             target.retry_at.get_or_insert(retry_at);
         }
     }
@@ -688,8 +692,8 @@ pub(crate) struct TargetSync {
     pub(super) requests: usize,
     /// When blocks that the source could not read are requested again.
     retry_at: Option<Instant>,
-    /// Only blocks that could not be read are left. Each request is for one block, so that a bad one spoils no other.
-    careful: bool,
+    /// Begins when only blocks that could not be read are left.
+    caution: Caution,
     /// Only the pace holds up the next request.
     paced: bool,
     /// Until when fewer requests are under way, because guests write.
@@ -711,7 +715,7 @@ impl TargetSync {
             cursor: BlockIndex(0),
             requests: 0,
             retry_at: None,
-            careful: false,
+            caution: Caution::default(),
             paced: false,
             guests_busy_until: Instant::ZERO,
         }

@@ -68,6 +68,8 @@ pub(super) struct Disk {
     pub(super) fail_next_flush: bool,
     /// Number of successful flushes.
     pub(super) flushes: usize,
+    /// Number of reads that reached the disk.
+    pub(super) reads: usize,
 }
 
 impl Disk {
@@ -112,6 +114,7 @@ impl Disk {
         }
         match command {
             DiskCommand::Read(range) => {
+                self.reads += 1;
                 let stumbles = self.stumbles.len();
                 self.stumbles
                     .retain(|nr| !range.iter().any(|it| it.0 == *nr));

@@ -425,6 +425,24 @@ fn a_bad_sector_of_the_peer_is_named_and_copied_once_a_guest_has_written_it() {
     get_back(&mut pair);
 }
 
+#[test]
+fn the_copying_regains_its_speed_after_a_passing_fault_of_the_peer() {
+    let mut pair = replaced();
+    pair.state(B).disk.bad.extend(0..4096);
+    pair.attach(A);
+    pair.connect();
+    assert_eq!(pair.snapshot(A).out_of_sync_blocks, 4096);
+    pair.state(B).disk.bad = [2000].into();
+    let reads = pair.state(B).disk.reads;
+    pair.live(Duration::from_secs(3));
+    assert_eq!(pair.snapshot(A).out_of_sync_blocks, 1, "only the bad one");
+    let reads = pair.state(B).disk.reads - reads;
+    assert!(reads < 1000, "{reads} reads");
+    pair.written(A, 2000, 9);
+    pair.live(Duration::from_secs(3));
+    get_back(&mut pair);
+}
+
 /// Story: a sector of the peer's disk is so bad that the disk tries for half a minute to read it.
 #[test]
 fn a_slow_sector_of_the_peer_costs_no_session() {

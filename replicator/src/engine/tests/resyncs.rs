@@ -618,6 +618,24 @@ fn one_unreadable_block_does_not_slow_down_the_others() {
     pair.assert_replicas_equal();
 }
 
+#[test]
+fn a_resync_regains_its_speed_after_a_passing_fault_of_its_source() {
+    let mut pair = behind_by(4000);
+    pair.state(A).disk.bad.extend(0..4000);
+    pair.connect();
+    assert_eq!(pair.snapshot(A).out_of_sync_blocks, 4000);
+    pair.state(A).disk.bad = [3900].into();
+    let reads = pair.state(A).disk.reads;
+    pair.live(Duration::from_secs(3));
+    assert_eq!(pair.snapshot(A).out_of_sync_blocks, 1, "only the bad one");
+    let reads = pair.state(A).disk.reads - reads;
+    assert!(reads < 500, "{reads} reads");
+    pair.written(A, 3900, 3);
+    pair.live(Duration::from_secs(2));
+    pair.add_peer(A);
+    pair.assert_replicas_equal();
+}
+
 /// The link was cut while guests were idle, so nothing has to be copied: B is old but whole, and says so. Before
 /// B is added again, A is lost permanently, and B is promoted by force.
 #[test]
