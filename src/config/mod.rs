@@ -40,6 +40,10 @@ mod units;
 mod usable;
 mod vhost;
 mod volumes;
+#[cfg_attr(
+    not(feature = "daemon"),
+    allow(dead_code, reason = "only the daemon starts workloads")
+)]
 mod workloads;
 
 use replicator::admin::ErrorId;
