@@ -234,7 +234,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "console",
-        synopsis: "[--guest]",
+        synopsis: "[--guest] [--no-browser]",
         summary: "lint and test the Cockpit page, as root also in a browser; screenshots go to target/reports/console",
         run: plan::console,
     },

@@ -171,8 +171,9 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
     report.tests("process", |failures| {
         run_tests(targets::process_tests(), &skipped, &share, failures)
     });
-    report.check("console", cockpit::check);
     report.check("browser", cockpit::browser_tests);
+    // Not earlier: it builds the page anew.
+    let console = beside::start(vec![("console", words("console --no-browser"))]);
     report.tests("test", |failures| {
         run_tests(targets::other_tests()?, &skipped, &share, failures)
     });
@@ -180,6 +181,7 @@ pub(crate) fn test(_arguments: &[String]) -> Outcome {
         share.note(&ended);
         report.beside(ended);
     }
+    console.iter().for_each(|ended| report.beside(ended));
     report.remark(share.line());
     let skipped = std::fs::read_to_string(&skipped).unwrap_or_default();
     let skipped: Vec<String> = skipped.lines().map(str::to_owned).collect();
@@ -316,6 +318,9 @@ pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn console(arguments: &[String]) -> Outcome {
+    if arguments.iter().any(|it| it == "--no-browser") {
+        return cockpit::check();
+    }
     let tests = match arguments.iter().any(|it| it == "--guest") {
         true => cockpit::guest_tests,
         false => cockpit::browser_tests,
