@@ -1,9 +1,12 @@
 //! `twinadm demo` itself: each fault passes, and a corrupted disk fails.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::LazyLock;
+use std::thread;
 
 use serde_json::Value;
 use test_common::TestDir;
@@ -14,18 +17,36 @@ use crate::support::programs::{Ran, run, twinadm};
 /// Longest run, in seconds: what the demo promises a newcomer.
 const WALL_MAX: f64 = 20.0;
 
-fn demo(arguments: &[&str]) -> (Ran, Value) {
+/// The options of each run. A run takes a fifth of a core for 15 s, so those of a row share their turn.
+const RUNS: [[&str; 3]; 2] = [
+    ["--fault kill", "--fault pause", "--fault partition"],
+    [
+        "--fault arbitrator-loss",
+        "--fault both-power-loss",
+        "--corrupt",
+    ],
+];
+
+static ENDED: LazyLock<BTreeMap<&str, Ran>> = LazyLock::new(|| {
     let _turn = Turn::take();
-    let ran = run(Command::new(twinadm())
-        .args(["demo", "--json"])
-        .args(arguments));
+    let start = |options: &'static str| {
+        let mut command = Command::new(twinadm());
+        command.args(["demo", "--json"]).args(options.split(' '));
+        thread::spawn(move || (options, run(&mut command)))
+    };
+    let rows = RUNS.into_iter().flat_map(|row| row.map(start));
+    rows.map(|it| it.join().unwrap()).collect()
+});
+
+fn demo(options: &str) -> (&'static Ran, Value) {
+    let ran = &ENDED[options];
     let verdict =
         serde_json::from_str(&ran.stdout).unwrap_or_else(|error| panic!("{error} in {ran:#?}"));
     (ran, verdict)
 }
 
 fn passes(fault: &str) -> Value {
-    let (ran, verdict) = demo(&["--fault", fault]);
+    let (ran, verdict) = demo(&format!("--fault {fault}"));
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     assert_eq!(verdict["verdict"], "PASS");
     assert_eq!(verdict["lost"], 0);
@@ -72,7 +93,7 @@ fn both_killed_at_once_lose_nothing() {
 
 #[test]
 fn a_corrupted_disk_is_a_fail() {
-    let (ran, verdict) = demo(&["--corrupt"]);
+    let (ran, verdict) = demo("--corrupt");
     assert_eq!(ran.code, Some(1), "{}", ran.stderr);
     assert_eq!(verdict["verdict"], "FAIL");
     assert_eq!(verdict["identical"], false);
