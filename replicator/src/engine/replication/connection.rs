@@ -187,7 +187,11 @@ impl Engine {
         };
         let rtt = self.now.since(sent);
         (session.rtt, session.last_pong) = (Some(rtt), self.now);
-        let (timeout, guests_wait) = (self.config.timeout, self.watches_rate());
+        let waited = || {
+            self.now
+                .since(self.guests.oldest_write().unwrap_or(self.now))
+        };
+        let (timeout, guests_wait) = (self.config.timeout, self.watches_rate().then(waited));
         let link = &mut self.peer.link_health;
         if link.note_pong(self.now, rtt, timeout, guests_wait) {
             self.ping(out);

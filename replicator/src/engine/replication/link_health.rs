@@ -31,6 +31,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 pub(crate) struct LinkHealth {
     /// Bytes known to have crossed the link in the present session.
     delivered: u64,
+    /// The same, when the last ping was sent.
+    delivered_at_ping: u64,
     /// The quickest answer of the present session: about what the link takes when nothing queues on it.
     least_rtt: Option<Duration>,
     window: Option<Window>,
@@ -61,6 +63,7 @@ struct Failures {
 impl LinkHealth {
     pub(super) fn begin_session(&mut self) {
         (self.delivered, self.least_rtt, self.window) = (0, None, None);
+        self.delivered_at_ping = 0;
     }
 
     pub(super) fn note_delivered(&mut self, range: BlockRange) {
@@ -79,6 +82,7 @@ impl LinkHealth {
     }
 
     pub(super) fn note_ping(&mut self, now: Instant) {
+        self.delivered_at_ping = self.delivered;
         self.window.get_or_insert(Window {
             since: now,
             delivered: self.delivered,
@@ -86,18 +90,25 @@ impl LinkHealth {
         });
     }
 
-    /// A ping was answered after `rtt`. Returns whether it was late while `guests_wait`. Another ping must follow then,
-    /// which tells a peer that has paused once from a link on which every ping is late.
+    /// A ping was answered after `rtt`. Returns whether it was late while guests wait, the longest of them for
+    /// `guests_wait`. Another ping must follow then, which tells a peer that has paused once from a link on which every
+    /// ping is late.
     pub(super) fn note_pong(
         &mut self,
         now: Instant,
         rtt: Duration,
         timeout: Duration,
-        guests_wait: bool,
+        guests_wait: Option<Duration>,
     ) -> bool {
-        let late_after = self.least_rtt.unwrap_or_default() + timeout / 3;
+        let least = self.least_rtt.unwrap_or_default();
+        let late_after = least + timeout / 3;
+        // Writes that wait for each other cross the link a few at a time, so a ping behind them waits much less than
+        // they do. If none arrived meanwhile, they wait for a disk.
+        let has_queued = self.delivered > self.delivered_at_ping && rtt >= least + timeout / 30;
+        let is_late = guests_wait
+            .is_some_and(|waited| rtt >= late_after || (has_queued && waited >= late_after));
         self.note_round_trip(rtt);
-        self.window.take_if(|_| rtt < late_after || !guests_wait);
+        self.window.take_if(|_| !is_late);
         if let Some(window) = &mut self.window {
             window.grace.get_or_insert(now.plus(late_after));
         }
@@ -179,7 +190,8 @@ mod tests {
     /// Answers, at `millis`, a ping that was sent `rtt` before, and returns whether that was late.
     fn pong(link: &mut LinkHealth, millis: u64, rtt: u64) -> bool {
         link.note_ping(at(millis - rtt));
-        link.note_pong(at(millis), Duration::from_millis(rtt), TIMEOUT, true)
+        let rtt = Duration::from_millis(rtt);
+        link.note_pong(at(millis), rtt, TIMEOUT, Some(Duration::ZERO))
     }
 
     fn blocks(count: u64) -> BlockRange {
@@ -212,6 +224,26 @@ mod tests {
         link.note_round_trip(Duration::from_millis(1));
         assert!(pong(&mut link, 1_400, 1_400) && pong(&mut link, 2_800, 1_400));
         assert!(link.judge_rate(at(3_000), TIMEOUT));
+    }
+
+    #[test]
+    fn a_trickle_with_a_short_queue_is_found_once_writes_wait_for_long() {
+        for (what, rtt, arrived, waited, is_trickle) in [
+            ("a trickle", 200, 1, 1_100, true),
+            ("nobody waits for long", 200, 1, 900, false),
+            ("a slow disk", 50, 1, 9_000, false),
+            ("a stalled disk, and a crowded link", 200, 0, 9_000, false),
+        ] {
+            let mut link = LinkHealth::default();
+            link.note_round_trip(Duration::from_millis(1));
+            let [took, waited] = [rtt, waited].map(Duration::from_millis);
+            for nr in 0..3_000 / rtt {
+                link.note_ping(at(nr * rtt));
+                link.note_delivered(blocks(arrived));
+                link.note_pong(at(nr * rtt + rtt), took, TIMEOUT, Some(waited));
+            }
+            assert_eq!(link.judge_rate(at(3_000), TIMEOUT), is_trickle, "{what}");
+        }
     }
 
     #[test]
