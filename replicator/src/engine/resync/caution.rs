@@ -19,7 +19,7 @@ impl Caution {
         self.successes_left.is_some()
     }
 
-    /// Whether it ends unless a request under way fails. No other may begin: a disk is slowest at its bad sectors.
+    /// Whether it ends unless a request under way fails. That is worth waiting for: bad sectors answer last.
     pub(super) fn is_ending(self) -> bool {
         self.successes_left == Some(0)
     }

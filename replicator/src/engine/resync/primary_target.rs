@@ -94,7 +94,7 @@ impl OwnResync {
         }
     }
 
-    /// The peer cannot read `range`. If it has several blocks, they are the next marked ones to be requested.
+    /// The peer cannot read `range`. If it has several blocks, they are requested again before later marked ones.
     fn note_unreadable(&mut self, range: BlockRange) {
         self.caution.begin();
         if range.count() > BlockCount(1) {
@@ -289,7 +289,7 @@ impl Engine {
             };
             return Some(request_blocks(rest, max));
         }
-        // Few blocks are marked, so one request at a time is enough.
+        // Unless the peer had a fault, few blocks are marked, so one request at a time is enough.
         let run = self.disk.next_dirty_run(own.marked);
         let max = if own.caution.holds() { 1 } else { max };
         run.filter(|_| own.copies.is_empty())
