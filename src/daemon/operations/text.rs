@@ -131,16 +131,18 @@ pub(super) fn problems(node: &str, records: &[Operation]) -> Vec<Problem> {
 }
 
 fn half_done(it: &Operation) -> Problem {
+    // The interruption may have been a failover.
+    let host = match it.kind.replaces_content() {
+        true => format!("the Primary ({}, if there is none)", it.node),
+        false => it.node.clone(),
+    };
     Problem::new(
         Code::OperationInterrupted,
         format!("{} was interrupted", name(it)),
     )
     .why("it may have made only some of its changes")
     .steps([
-        format!(
-            "finish it, on {}: twinadm tasks --resume {}",
-            it.node, it.id
-        ),
+        format!("finish it, on {host}: twinadm tasks --resume {}", it.id),
         format!("or leave it as it is: twinadm tasks --abandon {}", it.id),
     ])
     .about(&it.resource)

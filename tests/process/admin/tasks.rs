@@ -37,9 +37,24 @@ pub(crate) fn begin(
     id: &str,
     kind: OperationKind,
 ) -> Option<Running> {
+    begin_on(cluster, node, id, &Operation::new(kind, RES))
+}
+
+/// Leaves a restore into `resource` that was killed before it wrote.
+pub(crate) fn interrupt_restore(cluster: &Cluster, node: usize, id: &str, resource: &str) {
+    let restore = Operation::new(OperationKind::Restore, resource);
+    let running = begin_on(cluster, node, id, &restore).unwrap();
+    update(cluster, node, id, &json!({ "step": "the first one" }));
+    drop(running);
+    for node in [A, B] {
+        cluster.wait_problem(node, "W0324", id);
+    }
+}
+
+fn begin_on(cluster: &Cluster, node: usize, id: &str, new: &Operation) -> Option<Running> {
     let file = File::create(cluster.run_dir(node).join(OPERATION_LOCKS).join(id)).unwrap();
     let lock = Flock::lock(file, FlockArg::LockExclusive).unwrap();
-    let mut operation = json!(Operation::new(kind, RES));
+    let mut operation = json!(new);
     operation["id"] = json!(id);
     operation["command"] = json!(["role", RES]);
     operation["from_the_future"] = json!([{ "ratio": 0.5 }, null, -1]);
@@ -92,6 +107,19 @@ fn a_restore_that_was_killed_before_it_wrote_is_not_done() {
     assert_eq!(recovery["state"], "failed", "{recovery}");
     assert_contains!(recovery["error"].to_string(), "earlier content");
     Nbd::attach(&cluster.export_socket(A, RES), RES, PATIENCE).unwrap();
+}
+
+#[test]
+fn the_advice_to_finish_a_restore_holds_after_the_primary_has_changed() {
+    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    interrupt_restore(&cluster, A, "beef", RES);
+    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    cluster.wait_problem(A, "W0324", "finish it, on the Primary");
+    // Its command is `role`.
+    assert_contains!(
+        cluster.adm(B, &["tasks", "--resume", "beef"]).ok(),
+        "Primary"
+    );
 }
 
 #[test]
