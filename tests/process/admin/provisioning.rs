@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
+use super::tasks::{interrupt_restore, task};
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
 use crate::support::programs::{am_root, wait_for};
 
@@ -414,6 +415,25 @@ fn an_adoption_goes_on_where_it_was() {
     cluster.adm(B, &adopt).ok();
     cluster.adm(B, &["wait-sync", NEW, "--timeout", "20s"]).ok();
     assert!(fs::read(&copy).unwrap() == fs::read(&old).unwrap());
+}
+
+#[test]
+fn an_interrupted_clone_cannot_be_resumed_into_what_create_has_made() {
+    let (cluster, pools) = running();
+    let named = [A, B].map(|node| format!("{}:{}", NAMES[node], pools[node].display()));
+    let create = order("8MiB", &named);
+    interrupt_restore(&cluster, A, "beef", NEW);
+    cluster.adm(B, &[&create[..], &["-n"]].concat()).exits(14);
+    assert_eq!(task(&cluster, A, "beef")["state"], "interrupted");
+    cluster.adm(B, &create).ok();
+    assert_contains!(
+        cluster.adm(A, &["tasks", "--resume", "beef"]).exits(4),
+        "abandoned"
+    );
+    // Now `create` changes nothing, and the resource may be the clone's own.
+    interrupt_restore(&cluster, A, "cafe", NEW);
+    cluster.adm(B, &create).ok();
+    assert_eq!(task(&cluster, A, "cafe")["state"], "interrupted");
 }
 
 /// A resource that is up keeps its disk, even if the files name another one since.

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep,
-    ResourceStatus, Verb, exit,
+    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, OperationRequest,
+    PartOrder, PartStep, ResourceStatus, Verb, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk::config::{Config, size_text};
@@ -32,9 +32,11 @@ pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, F
     let (creation, executed) =
         task::run(context, Intent::new(OperationKind::Create, name), |task| {
             let creation = Creation::new(context, arguments)?;
-            let executed = task.execute(&creation.plan(context)?, |(step, _)| {
-                creation.carry_out(context, *step)
-            })?;
+            let plan = creation.plan(context)?;
+            if !creation.is_made && !context.dry_run {
+                abandon_restores(context, name)?;
+            }
+            let executed = task.execute(&plan, |(step, _)| creation.carry_out(context, *step))?;
             Ok((creation, executed))
         })?;
     if creation.is_made {
@@ -53,6 +55,26 @@ pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, F
     let socket = socket_on(&creation.config, &creation.here, &context.run_dir, name);
     tell_how_to_use(context, name, &socket);
     Ok(exit::OK)
+}
+
+/// An interrupted clone or restore that has not made its resource would take this one for its own, and fill it.
+fn abandon_restores(context: &Context, name: &str) -> Result<(), ErrorReport> {
+    for it in task::unfinished(context)? {
+        let is_restore = it.kind == OperationKind::Restore && it.resource == name;
+        if is_restore && it.is_interrupted() && !it.needs_recovery() {
+            context.tell(&format!(
+                "task {} is abandoned: it was to create {name}, too",
+                it.id
+            ));
+            let (id, dry_run) = (it.id, false);
+            task::request(
+                context,
+                Some(&it.node),
+                OperationRequest::Abandon { id, dry_run },
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// A resource with one volume that is to be made, or was made before.
