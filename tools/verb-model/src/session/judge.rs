@@ -189,12 +189,17 @@ impl<'a> Judge<'a> {
         {
             let (name, status) = (&action.resource, self.lab.status());
             // With its root disk a host loses the proof that it made these disks, and says to delete them by hand.
-            if matches!(action.verb, Verb::Create { .. })
+            let made = match &action.verb {
+                Verb::Create { .. } => Some(name),
+                Verb::Clone { new, .. } => Some(new),
+                _ => None,
+            };
+            if let Some(made) = made
                 && !succeeded
                 && turn > 0
-                && !status.names().contains(name.as_str())
+                && !status.names().contains(made.as_str())
             {
-                self.lab.delete_disks_of(name)?;
+                self.lab.delete_disks_of(made)?;
             }
             match &mut action.verb {
                 // The command asks for this after the last volume of a resource without a `layout`.
