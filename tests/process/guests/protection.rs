@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use serde_json::Value;
+use serde_json::{Value, json};
 use test_common::files::{edit, sparse_file};
+use testkit::nbd::Nbd;
 
 use super::{BOOT, Hosts, libvirt_of, processes_with, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, NAMES, Setup};
@@ -278,6 +279,7 @@ fn a_guest_is_protected_and_released_wherever_the_commands_are_killed() {
     require!(have(&programs) && am_root());
     let mut story = Story::begin();
     unfit_guests_are_refused(&story);
+    a_resource_that_somebody_has_filled_since_an_interruption_is_kept(&story);
     a_running_guest_is_protected(&story);
     a_running_guest_is_released(&story);
     a_guest_that_is_off_is_protected(&story);
@@ -359,6 +361,43 @@ fn unfit_guests_are_refused(story: &Story) {
         "define it on kvm-b"
     );
     assert_eq!(fs::read_dir(story.dir.join("a")).unwrap().count(), 0);
+}
+
+fn a_resource_that_somebody_has_filled_since_an_interruption_is_kept(story: &Story) {
+    let cluster = &story.hosts.cluster;
+    let journals = cluster.state_dir(A).join("protecting");
+    fs::create_dir(&journals).unwrap();
+    let journal = json!({
+        "resource": "taken",
+        "disks": ["vda", "vdb"],
+        "task": { "protect": { "pools": [], "generation": null } },
+    });
+    fs::write(
+        journals.join(format!("{}.json", story.uuid)),
+        journal.to_string(),
+    )
+    .unwrap();
+    let pools = [A, B].map(|node| {
+        let dir = story.path(&format!("taken-{node}"));
+        fs::create_dir(&dir).unwrap();
+        format!("--pool={}:{dir}", NAMES[node])
+    });
+    let pools = [pools[A].as_str(), &pools[B]];
+    cluster
+        .adm(
+            A,
+            &[&["create", "taken", "--size=8MiB"], &pools[..]].concat(),
+        )
+        .ok();
+    let attach = || Nbd::attach(&cluster.export_socket(A, "taken"), "taken", LIMIT).unwrap();
+    attach().write(4096, &[7; 4096]).unwrap();
+
+    let refused = cluster.adm(A, &[&["guest", "protect", DOMAIN], &pools[..]].concat());
+    assert_contains!(refused.exits(4), "there is a resource taken already");
+    assert_eq!(attach().read(4096, 4096).unwrap(), [7; 4096]);
+    cluster.adm(A, &["secondary", "taken"]).ok();
+    cluster.adm(A, &["remove", "taken", "--yes"]).ok();
+    fs::remove_dir_all(journals).unwrap();
 }
 
 fn a_running_guest_is_protected(story: &Story) {

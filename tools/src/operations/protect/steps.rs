@@ -11,14 +11,16 @@ use replicator::types::GuestPhase;
 use twinblk::config::MigrationConfig;
 use twinblk::guests::definition::{Source, with_snapshots};
 
-use super::checkpoint::{Checkpoint, Direction};
+use super::checkpoint::{Checkpoint, Direction, KEY};
 use super::domain::{Domain, RunState};
 use super::mover::Mover;
 use super::plan::{Facts, Plan, Step, check_guest};
+use super::refusal::Refusal;
 use super::survey::Hosts;
 use super::switchover::Transfer;
 use crate::cli::selector::Selector;
 use crate::cli::{Pool, Selected};
+use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
 use crate::client::orders::snapshot;
 use crate::client::wait::{Goal, wait};
 use crate::context::clock::{Deadline, POLL, pause};
@@ -270,13 +272,38 @@ impl<'a> Executor<'a> {
     fn create_resource(&mut self, volumes: &[NewVolume]) -> Result<(), Failure> {
         let context = self.hosts.context;
         let (new, data_bytes) = self.new_resource(volumes);
+        let found = self.facts.resource(&new.name).map(|it| it.is_primary);
+        if found == Some(true) {
+            self.check_blank()?;
+        }
         provision::ensure_thin_resource(context, &new, &data_bytes)?;
+        if found == Some(false) {
+            self.check_blank()?;
+        }
         let mut status = snapshot(context, Some(&self.checkpoint.resource))?;
         let made = status.resources.pop().and_then(|it| it.data_generation);
         if let Direction::Protect { generation, .. } = &mut self.checkpoint.direction {
             *generation = Some(made.unwrap_or_default());
         }
         Ok(self.checkpoint.save(self.task)?)
+    }
+
+    /// A resource that an interrupted run was creating may be somebody else's by now. Then that run is forgotten.
+    fn check_blank(&self) -> Result<(), ErrorReport> {
+        let name = &self.checkpoint.resource;
+        let socket = PathBuf::from(self.facts.socket(name));
+        let status = snapshot(self.hosts.context, Some(name))?;
+        let volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        for volume in volumes.filter(|it| it.size_bytes.is_some_and(|len| len > 0)) {
+            let export = format!("{name}/{}", volume.volume);
+            let is_blank =
+                Nbd::connect(&socket, &export, REPLY_TIMEOUT).and_then(|mut it| it.is_blank());
+            if !is_blank.map_err(|error| failed(&socket, &error))? {
+                self.task.clear_data(KEY)?;
+                return Err(Refusal::NameTaken(name.clone()).report(self.facts.domain.name()));
+            }
+        }
+        Ok(())
     }
 
     fn manage(&self, migration: Option<&MigrationConfig>) -> Result<(), ErrorReport> {
