@@ -425,7 +425,9 @@ fn an_interrupted_clone_cannot_be_resumed_into_what_create_has_made() {
     interrupt_restore(&cluster, A, "beef", NEW);
     cluster.adm(B, &[&create[..], &["-n"]].concat()).exits(14);
     assert_eq!(task(&cluster, A, "beef")["state"], "interrupted");
-    cluster.adm(B, &create).ok();
+    let created = cluster.adm(B, &[&create[..], &["-o", "json"]].concat());
+    assert_contains!(created.stderr, "task beef is abandoned");
+    created.ok();
     assert_contains!(
         cluster.adm(A, &["tasks", "--resume", "beef"]).exits(4),
         "abandoned"

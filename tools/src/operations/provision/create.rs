@@ -62,16 +62,16 @@ fn abandon_restores(context: &Context, name: &str) -> Result<(), ErrorReport> {
     for it in task::unfinished(context)? {
         let is_restore = it.kind == OperationKind::Restore && it.resource == name;
         if is_restore && it.is_interrupted() && !it.needs_recovery() {
-            context.tell(&format!(
-                "task {} is abandoned: it was to create {name}, too",
-                it.id
+            let abandon = |node| {
+                let (id, dry_run) = (it.id.clone(), false);
+                task::request(context, node, OperationRequest::Abandon { id, dry_run })
+            };
+            // Its host may run an older version by now.
+            abandon(Some(&it.node)).or_else(|_| abandon(None))?;
+            let id = &it.id;
+            context.tell_result(&format!(
+                "task {id} is abandoned: it was to create {name}, too"
             ));
-            let (id, dry_run) = (it.id, false);
-            task::request(
-                context,
-                Some(&it.node),
-                OperationRequest::Abandon { id, dry_run },
-            )?;
         }
     }
     Ok(())
