@@ -355,11 +355,12 @@ impl Engine {
         let Some(request) = self.resync.target_requests.remove(key) else {
             return;
         };
+        let was_read = !request.unreadable;
         if let Some(target) = self.peer.target_mut() {
             target.requests -= 1;
-            target.caution.note(!request.unreadable, target.requests);
+            target.caution.note(was_read, target.requests);
         }
-        if !request.unreadable {
+        if was_read {
             self.disk.clear_dirty(request.range);
             let range = request.range;
             self.peer.send(
