@@ -51,6 +51,12 @@ impl Status {
                 .any(|&host| self.volumes(host, name).any(waits))
     }
 
+    /// Whether a file was edited on both hosts.
+    pub(crate) fn has_edit_conflict(&self) -> bool {
+        let mut problems = (self.0.iter()).flat_map(|it| items(&it["cluster"]["node_problems"]));
+        problems.any(|it| it["id"] == "W0280")
+    }
+
     pub(crate) fn has_checksums(&self, host: usize, name: &str) -> bool {
         self.resource(host, name)["volumes"][0]["integrity"] == true
     }

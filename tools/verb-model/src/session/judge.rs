@@ -182,6 +182,7 @@ impl<'a> Judge<'a> {
                 self.lab.paste(*host, &confirmed(line, status))?;
             }
         }
+        let has_cut = (self.recent.iter()).any(|it| it.action.kind() == Kind::VolumeDel);
         for Outcome {
             mut action,
             succeeded,
@@ -208,6 +209,8 @@ impl<'a> Judge<'a> {
                         continue;
                     }
                 }
+                // That edit reached the other host's file before this one did; status says how to settle it.
+                Verb::Apply { force, .. } if has_cut && status.has_edit_conflict() => *force = true,
                 _ if succeeded => continue,
                 // Their errors say to repeat them.
                 Verb::Create { .. } | Verb::Clone { .. } | Verb::ReplaceDisk
