@@ -240,7 +240,8 @@ impl Engine {
             .in_sync_from
             .is_some_and(|from| from <= view.number);
         match superblock.state {
-            ReplicaState::InSync { .. } if !named && newer => {
+            // A Primary's hello may have told it of its Add before the voters have.
+            ReplicaState::InSync { since } if !named && newer && view.number >= since => {
                 crate::rare!("a replica hears that it is outdated (R10)");
                 let change = |s: &mut crate::meta::Superblock| {
                     s.state = ReplicaState::Outdated;
