@@ -4,10 +4,11 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use replicator::admin::{Operation, OperationKind};
 use test_common::files::{open_for_writing, sparse_file};
 use testkit::nbd::Nbd;
 
-use super::tasks::{interrupt_restore, task};
+use super::tasks::{interrupt, interrupt_restore, task};
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
 use crate::support::programs::{am_root, wait_for};
 
@@ -436,6 +437,36 @@ fn an_interrupted_clone_cannot_be_resumed_into_what_create_has_made() {
     interrupt_restore(&cluster, A, "cafe", NEW);
     cluster.adm(B, &create).ok();
     assert_eq!(task(&cluster, A, "cafe")["state"], "interrupted");
+}
+
+#[test]
+fn create_and_adopt_abandon_whatever_else_was_to_create_the_resource() {
+    let (cluster, pools) = running();
+    let named = [A, B].map(|node| format!("{}:{}", NAMES[node], pools[node].display()));
+    let protect = |name| Operation::new(OperationKind::Protect, name);
+    interrupt(&cluster, A, "beef", &protect(NEW));
+    interrupt(&cluster, A, "cafe", &protect("vm-2"));
+    interrupt_restore(&cluster, B, "face", "vm-2");
+    let states = || {
+        let ids = [(A, "beef"), (A, "cafe"), (B, "face")];
+        ids.map(|(node, id)| task(&cluster, node, id)["state"].clone())
+    };
+    cluster.adm(B, &order("8MiB", &named)).ok();
+    assert_eq!(states(), ["abandoned", "interrupted", "interrupted"]);
+
+    let old = pools[A].join("old.raw");
+    sparse_file(&old, 8 * MIB);
+    let (old, copy) = (
+        old.display().to_string(),
+        pools[B].join("copy.img").display().to_string(),
+    );
+    cluster
+        .adm(
+            A,
+            &["adopt", "vm-2", "--source", &old, "--peer-disk", &copy],
+        )
+        .ok();
+    assert_eq!(states(), ["abandoned"; 3]);
 }
 
 /// A resource that is up keeps its disk, even if the files name another one since.

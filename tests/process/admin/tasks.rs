@@ -42,8 +42,17 @@ pub(crate) fn begin(
 
 /// Leaves a restore into `resource` that was killed before it wrote.
 pub(crate) fn interrupt_restore(cluster: &Cluster, node: usize, id: &str, resource: &str) {
-    let restore = Operation::new(OperationKind::Restore, resource);
-    let running = begin_on(cluster, node, id, &restore).unwrap();
+    interrupt(
+        cluster,
+        node,
+        id,
+        &Operation::new(OperationKind::Restore, resource),
+    );
+}
+
+/// Leaves an operation that was killed in its first step.
+pub(crate) fn interrupt(cluster: &Cluster, node: usize, id: &str, operation: &Operation) {
+    let running = begin_on(cluster, node, id, operation).unwrap();
     update(cluster, node, id, &json!({ "step": "the first one" }));
     drop(running);
     for node in [A, B] {

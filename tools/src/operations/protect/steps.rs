@@ -288,7 +288,8 @@ impl<'a> Executor<'a> {
         Ok(self.checkpoint.save(self.task)?)
     }
 
-    /// A resource that an interrupted run was creating may be somebody else's by now. Then that run is forgotten.
+    /// A resource that an interrupted run was creating may have been made by hand since, or by an older version, which
+    /// abandons no run. Then that run is forgotten.
     fn check_blank(&self) -> Result<(), ErrorReport> {
         let name = &self.checkpoint.resource;
         let socket = PathBuf::from(self.facts.socket(name));

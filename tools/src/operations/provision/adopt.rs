@@ -14,7 +14,9 @@ use twinblk::host::lvm;
 
 use super::part::has_history;
 use super::plan::{self, AdoptStep, Progress};
-use super::{answering, at, check_apart, check_part, is_soon, known, make, order_part};
+use super::{
+    abandon_rivals, answering, at, check_apart, check_part, is_soon, known, make, order_part,
+};
 use crate::cli;
 use crate::client::local;
 use crate::client::orders::give_one;
@@ -130,9 +132,10 @@ impl Adoption<'_> {
                 AdoptStep::MakeSource => check_part(context, source, &self.data)?,
                 AdoptStep::Serve => format!("{source}: twinadm primary {}", self.data.resource),
                 AdoptStep::MakeCopy => check_part(context, peer, &self.copy)?,
-                AdoptStep::WriteFiles | AdoptStep::CommitSource | AdoptStep::CommitCopy => {
-                    String::new()
-                }
+                AdoptStep::AbandonRivals
+                | AdoptStep::WriteFiles
+                | AdoptStep::CommitSource
+                | AdoptStep::CommitCopy => String::new(),
             };
             Ok((step, text))
         };
@@ -143,6 +146,7 @@ impl Adoption<'_> {
         let (Nodes { source, peer }, name) = (self.nodes, &self.data.resource);
         let commit = |node, order| order_part(context, node, order, PartStep::Finish).map(drop);
         match step {
+            AdoptStep::AbandonRivals => abandon_rivals(context, name)?,
             AdoptStep::WriteFiles => claim(context, &self.data, &self.copy)?,
             AdoptStep::MakeSource => make(context, source, &self.data)?,
             AdoptStep::Serve => {

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, OperationRequest,
-    PartOrder, PartStep, ResourceStatus, Verb, exit,
+    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep,
+    ResourceStatus, Verb, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk::config::{Config, size_text};
@@ -14,7 +14,9 @@ use twinblk::host::lvm;
 use super::part::{has_history, meta_len};
 use super::plan::{self, CreateStep};
 use super::pool::{self, Place};
-use super::{answering, at, check_part, is_soon, known, make, order_disks, order_part};
+use super::{
+    abandon_rivals, answering, at, check_part, is_soon, known, make, order_disks, order_part,
+};
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;
@@ -33,9 +35,6 @@ pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, F
         task::run(context, Intent::new(OperationKind::Create, name), |task| {
             let creation = Creation::new(context, arguments)?;
             let plan = creation.plan(context)?;
-            if !creation.is_made && !context.dry_run {
-                abandon_restores(context, name)?;
-            }
             let executed = task.execute(&plan, |(step, _)| creation.carry_out(context, *step))?;
             Ok((creation, executed))
         })?;
@@ -55,26 +54,6 @@ pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, F
     let socket = socket_on(&creation.config, &creation.here, &context.run_dir, name);
     tell_how_to_use(context, name, &socket);
     Ok(exit::OK)
-}
-
-/// An interrupted clone or restore that has not made its resource would take this one for its own, and fill it.
-fn abandon_restores(context: &Context, name: &str) -> Result<(), ErrorReport> {
-    for it in task::unfinished(context)? {
-        let is_restore = it.kind == OperationKind::Restore && it.resource == name;
-        if is_restore && it.is_interrupted() && !it.needs_recovery() {
-            let abandon = |node| {
-                let (id, dry_run) = (it.id.clone(), false);
-                task::request(context, node, OperationRequest::Abandon { id, dry_run })
-            };
-            // Its host may run an older version by now.
-            abandon(Some(&it.node)).or_else(|_| abandon(None))?;
-            let id = &it.id;
-            context.tell_result(&format!(
-                "task {id} is abandoned: it was to create {name}, too"
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// A resource with one volume that is to be made, or was made before.
@@ -150,7 +129,7 @@ impl Creation {
                 CreateStep::Serve => {
                     format!("{}: twinadm primary {}", self.serving, self.order.resource)
                 }
-                CreateStep::CommitDisks(_) => String::new(),
+                CreateStep::AbandonRivals | CreateStep::CommitDisks(_) => String::new(),
             };
             Ok((step, text))
         };
@@ -173,6 +152,7 @@ impl Creation {
 
     pub(super) fn carry_out(&self, context: &Context, step: CreateStep) -> Result<(), Failure> {
         match step {
+            CreateStep::AbandonRivals => Ok(abandon_rivals(context, &self.order.resource)?),
             CreateStep::MakeReplica(index) => {
                 let (node, order) = self.part(index);
                 Ok(make(context, node, &order)?)

@@ -30,8 +30,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep, Request,
-    ResourceStatus, Response, Verb,
+    DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, OperationRequest, PartOrder,
+    PartReport, PartStep, Request, ResourceStatus, Response, Verb,
 };
 use replicator::meta::MetaOptions;
 use twinblk::config::Config;
@@ -43,6 +43,7 @@ use crate::client::wait::{Goal, wait};
 use crate::client::{CONNECT_PATIENCE, Conversation, ask};
 use crate::context::Context;
 use crate::operations::replica::beside::place;
+use crate::operations::task::{self, Task};
 
 pub(crate) use add_volume::{add_volume, check_addition, number_for};
 pub(crate) use adopt::adopt;
@@ -88,6 +89,30 @@ fn check_apart(
     let what = format!("both nodes would use {}", a.path);
     let report = ErrorReport::new(ErrorId::DeviceTwice, what, "they are on one machine");
     Err(report.next(next(&a.node, &b.node)))
+}
+
+/// A name belongs to the operation that creates its resource. An interrupted clone or `guest protect` that was to create
+/// it, too, would take the resource for its own, and fill it.
+fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
+    let own = task::current(name);
+    let resumed = own.as_ref().and_then(Task::previous).map(|it| &it.id);
+    for it in task::unfinished(context)? {
+        let fills = matches!(it.kind, OperationKind::Restore | OperationKind::Protect);
+        let is_rival = fills && it.resource == name && Some(&it.id) != resumed;
+        if is_rival && it.is_interrupted() && !it.needs_recovery() {
+            let abandon = |node| {
+                let (id, dry_run) = (it.id.clone(), false);
+                task::request(context, node, OperationRequest::Abandon { id, dry_run })
+            };
+            // Its host may run an older version by now.
+            abandon(Some(&it.node)).or_else(|_| abandon(None))?;
+            let id = &it.id;
+            context.tell_result(&format!(
+                "task {id} is abandoned: it was to create {name}, too"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Lets `node` carry out one step of the order.

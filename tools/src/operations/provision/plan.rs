@@ -3,6 +3,7 @@
 /// A number is the index of a data node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CreateStep {
+    AbandonRivals,
     /// File, disk and metadata; then `up`.
     MakeReplica(usize),
     Serve,
@@ -12,8 +13,8 @@ pub(super) enum CreateStep {
 
 /// `is_made`: both nodes have the resource up, and it has been served.
 pub(super) fn create(is_made: bool) -> Vec<CreateStep> {
-    use CreateStep::{CommitDisks, MakeReplica, Serve};
-    let making = [MakeReplica(0), MakeReplica(1), Serve]
+    use CreateStep::{AbandonRivals, CommitDisks, MakeReplica, Serve};
+    let making = [AbandonRivals, MakeReplica(0), MakeReplica(1), Serve]
         .into_iter()
         .filter(|_| !is_made);
     making.chain([CommitDisks(0), CommitDisks(1)]).collect()
@@ -32,6 +33,7 @@ pub(super) enum Progress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AdoptStep {
+    AbandonRivals,
     WriteFiles,
     MakeSource,
     Serve,
@@ -42,9 +44,12 @@ pub(super) enum AdoptStep {
 }
 
 pub(super) fn adopt(progress: Progress) -> Vec<AdoptStep> {
-    use AdoptStep::{CommitCopy, CommitSource, MakeCopy, MakeSource, Serve, WriteFiles};
+    use AdoptStep::{
+        AbandonRivals, CommitCopy, CommitSource, MakeCopy, MakeSource, Serve, WriteFiles,
+    };
     match progress {
         Progress::New => vec![
+            AbandonRivals,
             WriteFiles,
             MakeSource,
             Serve,
@@ -68,6 +73,7 @@ mod tests {
         is_up: [bool; 2],
         is_marked: [bool; 2],
         is_served: bool,
+        owns_name: bool,
     }
 
     const MADE: Pair = Pair {
@@ -75,10 +81,12 @@ mod tests {
         is_up: [true; 2],
         is_marked: [false; 2],
         is_served: true,
+        owns_name: true,
     };
 
     impl Pair {
         fn make(&mut self, node: usize) {
+            assert!(self.owns_name, "a rival would fill it");
             assert!(
                 !self.is_up[node] || self.is_marked[node],
                 "a foreign disk is refused"
@@ -90,6 +98,7 @@ mod tests {
     #[test]
     fn blank_disks_are_served_only_together_wherever_create_is_killed() {
         let apply = |pair: &mut Pair, step: &CreateStep| match *step {
+            CreateStep::AbandonRivals => pair.owns_name = true,
             CreateStep::MakeReplica(node) => pair.make(node),
             CreateStep::Serve => pair.is_served = true,
             CreateStep::CommitDisks(node) => pair.is_marked[node] = false,
@@ -116,6 +125,7 @@ mod tests {
             })
         };
         let apply = |pair: &mut Pair, step: &AdoptStep| match step {
+            AdoptStep::AbandonRivals => pair.owns_name = true,
             AdoptStep::WriteFiles => pair.has_file = [true; 2],
             AdoptStep::MakeSource => pair.make(0),
             AdoptStep::Serve => pair.is_served = pair.is_up[0],
@@ -123,8 +133,14 @@ mod tests {
             AdoptStep::MakeCopy => pair.make(1),
             AdoptStep::CommitCopy => pair.is_marked[1] = false,
         };
-        let invariant =
-            |it: &Pair| assert!(it.has_file == [true; 2] && (it.is_served || !it.is_up[1]));
+        let invariant = |it: &Pair| {
+            let is_untouched = *it
+                == Pair {
+                    owns_name: true,
+                    ..Pair::default()
+                };
+            assert!(is_untouched || it.has_file == [true; 2] && (it.is_served || !it.is_up[1]));
+        };
         assert_eq!(
             after_every_step(&Pair::default(), plan, apply, invariant),
             MADE
