@@ -80,7 +80,10 @@ fn carry() {
     let (Some(from), Some(to)) = (std::env::var_os(CARRY_FROM), std::env::var_os(CARRY_TO)) else {
         return;
     };
-    let listener = UnixListener::bind(Path::new(&from)).unwrap();
+    // A socket has its name before it listens, and the test connects as soon as it sees that name.
+    let hidden = Path::new(&from).with_extension("new");
+    let listener = UnixListener::bind(&hidden).unwrap();
+    std::fs::rename(hidden, from).unwrap();
     for client in listener.incoming() {
         let (client, server) = (
             client.unwrap(),
