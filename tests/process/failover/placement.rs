@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::guests::Hosts;
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::programs::{am_root, have, wait_for};
+use crate::support::programs::{am_root, have, poll, wait_for};
 
 fn word(cluster: &Cluster, node: usize) -> Option<String> {
     let status = cluster.query(node)?;
@@ -137,7 +137,9 @@ fn lose_network(cluster: &Cluster) {
 #[test]
 fn guests_on_a_host_without_their_network_shut_down_together() {
     require!(am_root() && have(&["ip", "nft"]));
+    // With short timeouts, a stalled disk looks like a failed peer, and then the guests stay for another minute.
     let setup = Setup::default()
+        .timing("default")
         .firewalled()
         .quorum("ping = [\"127.0.0.2\"]\n");
     // Long enough to see both guests stopping, also on a busy machine.
@@ -151,7 +153,7 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
         hosts.cluster.adm(node, &["wait-sync", "vm-mail"]).ok();
     }
     let wait_both = |node: usize, state: &str| {
-        wait_for(state, PATIENCE * 3, || {
+        let found = poll(PATIENCE * 3, || {
             let ran = hosts.cluster.adm(node, &["status", "-o", "json"]);
             let status: Value = serde_json::from_str(&ran.stdout).ok()?;
             let mut guests = status["resources"]
@@ -161,6 +163,23 @@ fn guests_on_a_host_without_their_network_shut_down_together() {
             let is_so = |it: &Value| it["state"] == state && it["node"] == NAMES[node];
             guests.all(is_so).then_some(())
         });
+        let history = |name| hosts.cluster.adm(A, &["history", name]).stdout;
+        let newest = |name| {
+            history(name)
+                .lines()
+                .rev()
+                .take(4)
+                .collect::<Vec<_>>()
+                .join(" | ")
+        };
+        assert!(
+            found.is_some(),
+            "not both are {state} on {}\n{}\n{}\n{}",
+            NAMES[node],
+            newest(RES),
+            newest("vm-mail"),
+            hosts.cluster.logs()
+        );
     };
     wait_both(A, "running");
     lose_network(&hosts.cluster);
