@@ -228,8 +228,16 @@ impl World {
         fails || self.is_marked_failed(node) || self.nodes[node.index()].exchanged.is_foreign
     }
 
-    /// A guest got an error: only a broken disk excuses that, or a lost quorum if guests get errors instead of
-    /// waiting. For smaller seeds it is enough that a disk could have broken in that run.
+    /// Whether operators have taken both disks: the node's was given up, and its peer has another one.
+    fn has_no_disk_left(&self, node: NodeId) -> bool {
+        let mut begun = self.plan.faults.iter().filter(|it| it.at <= self.now);
+        begun.any(|it| matches!(it.what, FaultWhat::GiveUpDisk(whose) if whose == node))
+            && self.is_lost(node)
+            && self.nodes[node.peer().index()].exchanged.is_foreign
+    }
+
+    /// A guest got an error: only a broken disk excuses that, or none being left, or a lost quorum if guests get errors
+    /// instead of waiting. For smaller seeds it is enough that a disk could have broken in that run.
     pub(super) fn watch_error(&mut self, node: NodeId, asked: &Asked, error: GuestError) {
         if let Some(write) = asked.write {
             self.history.forget(write);
@@ -255,7 +263,7 @@ impl World {
             breaks && (it.at <= self.now || !is_strict)
         });
         let is_excused = match is_strict {
-            true => broken && matches!(error, GuestError::Io(_)),
+            true => (broken || self.has_no_disk_left(node)) && matches!(error, GuestError::Io(_)),
             false => broken || drawn,
         };
         if !is_excused {
