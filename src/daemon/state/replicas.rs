@@ -58,6 +58,11 @@ pub(crate) fn differs(known: &ResourceBoard) -> bool {
     }
 }
 
+/// Whether a verify has found or mended differences, and a restart would not know that yet.
+pub(crate) fn is_finding_unrecorded(known: &ResourceBoard) -> bool {
+    differs(known) != known.found.is_some()
+}
+
 /// Whether a resync writes to this node's replica, or is about to.
 pub(crate) fn is_target(engine: &Snapshot) -> bool {
     matches!(

@@ -5,8 +5,7 @@ use std::os::unix::fs::FileExt;
 use serde_json::Value;
 use test_common::files::open_for_writing;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
-use crate::support::programs::wait_for;
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, pair};
 
 const MIB: u64 = 1 << 20;
 
@@ -79,12 +78,12 @@ fn what_was_found_is_remembered_and_no_repair_keeps_the_other_copy_unasked() {
     let mut cluster = Cluster::serving(&Setup::default());
     spoil(&mut cluster);
     assert_eq!(cluster.adm(A, &["verify", RES, "--wait"]).code, Some(1));
+    // A crash may follow as soon as the command has ended.
+    let file = cluster.state_dir(A).join("differences");
+    let is_stored = || std::fs::read_to_string(&file).unwrap().contains(RES);
+    assert!(is_stored());
     let differs = |status: &Value| status["problem"] == "W0140";
     cluster.wait_status(A, "it is said", differs);
-    let file = cluster.state_dir(A).join("differences");
-    wait_for("it is written down", PATIENCE, || {
-        file.exists().then_some(())
-    });
     // The next verify is stopped early, before it finds anything.
     let rate = |rate| cluster.adm(A, &["resync", RES, "--max-rate", rate]).ok();
     rate("1MiB/s");
@@ -108,6 +107,7 @@ fn what_was_found_is_remembered_and_no_repair_keeps_the_other_copy_unasked() {
     cluster.wait_both_up_to_date(A);
     let keep = ["verify", RES, "--repair", "--keep", NAMES[A], "--wait"];
     cluster.adm(A, &keep).ok();
+    assert!(!is_stored());
     for node in [A, B] {
         cluster.wait_status(node, "nothing differs", |status| {
             status["problem"].is_null()

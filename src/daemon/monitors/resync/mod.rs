@@ -31,7 +31,7 @@ use crate::daemon::report::status::{Moment, last_verify};
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::granted_timing::Answered;
-use crate::daemon::state::replicas::{Copies, copies, is_target, learnt_at};
+use crate::daemon::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
 use crate::daemon::state::settings::Settings;
 
 /// How often to check, if no resync begins or ends meanwhile.
@@ -51,6 +51,8 @@ pub(crate) struct ResyncMonitor {
     begin: Instant,
     /// How many resyncs had this node for their target at the last pass.
     targets: usize,
+    /// How many findings were unrecorded at the last pass.
+    unrecorded: usize,
 }
 
 impl ResyncMonitor {
@@ -72,6 +74,7 @@ impl ResyncMonitor {
             answered: Answered::open(settings.state_dir(), settings.config().quorum.timing),
             begin: clock::now(),
             targets: 0,
+            unrecorded: 0,
         }
     }
 }
@@ -86,11 +89,12 @@ impl Monitor for ResyncMonitor {
     }
 
     fn has_news(&self, board: &BoardState) -> bool {
-        targets(board) != self.targets
+        targets(board) != self.targets || unrecorded(board) != self.unrecorded
     }
 
     fn run(&mut self) {
         self.targets = self.board.read(targets);
+        self.unrecorded = self.board.read(unrecorded);
         self.answered.look(
             self.board.read(has_other_timing),
             clock::now().since(self.begin),
@@ -129,6 +133,11 @@ fn has_other_timing(board: &BoardState) -> bool {
 fn targets(board: &BoardState) -> usize {
     let engines = board.resources.values().filter_map(|it| it.shard.as_ref());
     engines.filter(|it| is_target(&it.engine)).count()
+}
+
+fn unrecorded(board: &BoardState) -> usize {
+    let all = board.resources.values();
+    all.filter(|it| is_finding_unrecorded(it)).count()
 }
 
 /// Whether an operator holds this resource's resyncs, on either node.

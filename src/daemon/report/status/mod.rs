@@ -35,7 +35,7 @@ use crate::config::{Config, OnNoQuorum, ResourceConfig, VolumeConfig, size_text}
 use crate::daemon::net::udp::source_for;
 use crate::daemon::state::board::{BoardState, Presence, ResourceBoard};
 use crate::daemon::state::counters::Tally;
-use crate::daemon::state::replicas::learnt_at;
+use crate::daemon::state::replicas::{is_finding_unrecorded, learnt_at};
 use crate::daemon::state::shard_snapshot::{
     READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot,
 };
@@ -624,8 +624,9 @@ fn peer_volume_status(
             ResyncStatus::new(bytes(it.done_blocks), bytes(it.total_blocks), rate, held)
                 .limited(engine.and_then(|it| it.resync_pace))
         }),
+        // Whoever waits for its end relies on the result, also after a crash.
         verify: verify
-            .filter(|it| it.end.is_none() && nr == 0)
+            .filter(|it| (it.end.is_none() || is_finding_unrecorded(known)) && nr == 0)
             .map(|it| verify_status(it, known, engine)),
         last_verify: verify
             .filter(|_| !told)
