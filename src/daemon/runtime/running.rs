@@ -80,7 +80,6 @@ use crate::daemon::rpc::resource_verbs;
 use crate::daemon::shard::api::{InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink};
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::settings::timing;
-use crate::daemon::state::shard_snapshot::StoredMarks;
 use crate::daemon::{Program, shard};
 use crate::voter_store::VoterStore;
 
@@ -843,7 +842,7 @@ fn note_marks(node: &Handles, store: &VoterStore) {
     node.board.update(|board| {
         for (resource, record) in store.records() {
             let known = board.resource(resource);
-            known.marks = StoredMarks::of(node.settings.node(), record);
+            known.note_record(node.settings.node(), record);
             known.was_up = record.up;
         }
     });

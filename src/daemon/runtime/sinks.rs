@@ -17,7 +17,7 @@ use crate::daemon::report::decisions::note_transition;
 use crate::daemon::report::transitions::transitions;
 use crate::daemon::shard::api::{ShardEvent, ShardSink};
 use crate::daemon::state::board::Presence;
-use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
+use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
 use crate::daemon::state::shutdown::PanicGuard;
 use crate::daemon::state::snapshots;
 use crate::seam;
@@ -177,8 +177,9 @@ impl StoreSink for NodeSink {
         if self.node.settings.node().is_data() {
             self.node.board.update(|state| {
                 for it in answers.iter().filter(|it| it.ok) {
-                    state.resource(it.resource).marks =
-                        StoredMarks::of(self.node.settings.node(), &it.record);
+                    state
+                        .resource(it.resource)
+                        .note_record(self.node.settings.node(), &it.record);
                 }
             });
         }

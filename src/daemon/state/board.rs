@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{LastVerify, MappedDevice, Problem, UnusedFile};
-use replicator::engine::{HeldReason, Snapshot};
+use replicator::engine::{AttachError, HeldReason, Snapshot};
 use replicator::types::{
     DiskError, GuestPhase, Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId,
 };
@@ -156,6 +156,8 @@ pub struct ResourceBoard {
     pub was_up: bool,
     /// What the voter store says of the replica here.
     pub marks: StoredMarks,
+    /// The newest view in the voter store has removed the resource.
+    pub has_ended: bool,
     /// By order, its resync into this node comes before those of other resources, until it ends.
     pub sync_first: bool,
     /// The engine answered the last `Quiesce` of this process: everything acknowledged is durable.
@@ -399,6 +401,20 @@ impl BoardState {
 }
 
 impl ResourceBoard {
+    /// Takes over what the voter store of `node` has of the resource.
+    pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
+        self.marks = StoredMarks::of(node, record);
+        self.has_ended = record.newest().is_some_and(|it| it.is_end());
+    }
+
+    /// Whether the replica here is of a removed resource. If that had lost a volume, the replica no longer attaches:
+    /// only a view says that the volume, which the metadata still name, is gone.
+    pub(crate) fn is_left_over(&self) -> bool {
+        let failure = self.shard.as_ref().and_then(|it| it.attach_error.as_ref());
+        let is_unfit = matches!(failure, Some(AttachFailure::Engine(AttachError::Foreign)));
+        self.controller.as_ref().is_some_and(|it| it.removed) || self.has_ended && is_unfit
+    }
+
     /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.
     pub(crate) fn unaccepted_loss(&self) -> Option<replicator::types::View> {
         let controller = self.controller.as_ref()?;

@@ -57,6 +57,29 @@ fn log_is_kept(cluster: &Cluster) {
 }
 
 #[test]
+fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_copy() {
+    let (mut cluster, log) = with_log();
+    cluster.demote(A);
+    del(&cluster, A, &log);
+    forget_log(&cluster);
+    del(&cluster, A, &log);
+    let text = fs::read_to_string(cluster.resource_file()).unwrap();
+    cluster.kill(B);
+    cluster.adm(A, &["remove", RES, "--yes"]).ok();
+    fs::write(cluster.resource_file(), text).unwrap();
+    cluster.start(B);
+    cluster.wait_field(B, "/problem", "W0185");
+    // Now it knows of the removal before it attaches.
+    cluster.kill(B);
+    cluster.start(B);
+    cluster.wait_status(B, "the attach has failed", |it| {
+        it["volumes"][0]["disk_error"].is_string()
+    });
+    cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
+    cluster.adm(B, &["status", RES]).exits(7);
+}
+
+#[test]
 fn a_volume_leaves_and_nothing_misses_it() {
     let (mut cluster, log) = with_log();
     cluster.demote(A);

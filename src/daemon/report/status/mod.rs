@@ -172,7 +172,7 @@ fn resource_status(
             .map(|it| nodes_without_vote(config, &it.forgot))
             .unwrap_or_default(),
         too_few_votes: controller.is_some_and(|it| too_few_votes(it.view.as_ref(), &it.forgot)),
-        removed: controller.is_some_and(|it| it.removed),
+        removed: known.is_left_over(),
         view_primary: view.map(|view| config.node_name(view.primary).to_owned()),
         in_sync: view
             .map(|view| in_sync_names(config, view))
