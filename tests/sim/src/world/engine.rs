@@ -315,6 +315,7 @@ impl World {
                 self.watch_attach_error(node, &error);
             }
             EngineEvent::Attached(Ok(_)) => {
+                self.node(node).exchanged.is_given_up = false;
                 if let Some(side) = self.node(node).engine_side() {
                     side.attach_failed = None;
                 }

@@ -37,7 +37,9 @@ pub(super) struct Disks {
     pub(super) remembered: u64,
     /// Another disk or a backup is in place, and not everything was copied to it yet.
     pub(super) is_foreign: bool,
-    /// The node has refused that disk.
+    /// Its disk was given up while the peer had its own, and is not attached again yet.
+    pub(super) is_given_up: bool,
+    /// The node has refused the other disk.
     pub(super) is_refused: bool,
     /// The disks were put back to a backup after the last order to serve by force.
     pub(super) is_reverted_since_force: bool,
@@ -141,6 +143,8 @@ impl World {
         let process = self.nodes[node.index()].process.as_ref();
         let shown = process.and_then(|it| it.controller.snapshot(now, self.resource));
         if shown.is_some_and(|it| it.activated && it.move_blocker.is_none()) {
+            let has_spare = !self.nodes[node.peer().index()].exchanged.is_foreign;
+            self.node(node).exchanged.is_given_up |= has_spare;
             self.admin(node, AdminRequest::Leave);
         }
     }

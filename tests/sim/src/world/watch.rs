@@ -228,10 +228,9 @@ impl World {
         fails || self.is_marked_failed(node) || self.nodes[node.index()].exchanged.is_foreign
     }
 
-    /// Whether operators have taken both disks: the node's was given up, and its peer has another one.
+    /// Whether operators have taken both disks: the node's was given up, and then its peer got another one.
     fn has_no_disk_left(&self, node: NodeId) -> bool {
-        let mut begun = self.plan.faults.iter().filter(|it| it.at <= self.now);
-        begun.any(|it| matches!(it.what, FaultWhat::GiveUpDisk(whose) if whose == node))
+        self.nodes[node.index()].exchanged.is_given_up
             && self.is_lost(node)
             && self.nodes[node.peer().index()].exchanged.is_foreign
     }
