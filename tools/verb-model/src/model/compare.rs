@@ -96,6 +96,11 @@ fn same_content(place: &str, found: &Images, expected: &Content) -> Compared {
 
 /// Checks that a volume which a client could read is that of one of `worlds`, and so not half written.
 pub(crate) fn check_served(worlds: &[World], name: &str, number: u64, found: &Image) -> Compared {
+    // A clone is empty before the copy begins.
+    let is_new = worlds.iter().any(|it| !it.resources.contains_key(name));
+    if is_new && found.written().is_empty() {
+        return Ok(());
+    }
     let place = format!("{name} as served, volume {number}");
     let volumes = worlds
         .iter()

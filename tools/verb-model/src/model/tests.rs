@@ -39,6 +39,17 @@ fn a_repeated_create_keeps_the_data_and_one_of_another_size_fails() {
 }
 
 #[test]
+fn only_a_resource_that_may_not_exist_yet_may_be_served_empty() {
+    let accepts = |worlds: &[World], blocks: [_; 2]| {
+        check_served(worlds, "r", 0, &Image(blocks.into())).is_ok()
+    };
+    let either = [World::default(), written()];
+    assert!(accepts(&either, [0, 0]));
+    assert!(!accepts(&either, [1, 0]));
+    assert!(!accepts(&[written()], [0, 0]));
+}
+
+#[test]
 fn a_failed_restore_may_serve_the_old_or_the_new_data_but_no_mixture() {
     let worlds = [after(written(), [write(0, 2)])];
     let accepted = |succeeded| {

@@ -97,15 +97,7 @@ impl<'a> Judge<'a> {
         let mut all = BTreeMap::new();
         for name in status.names() {
             let served = self.lab.served(status, name);
-            // A clone is empty before the copy begins.
-            let is_new = self
-                .worlds
-                .iter()
-                .any(|it| !it.resources.contains_key(name));
-            for (&number, image) in served
-                .iter()
-                .filter(|it| !(is_new && it.1.written().is_empty()))
-            {
+            for (&number, image) in &served {
                 check_served(&self.worlds, name, number, image)?;
             }
             all.insert(name.to_owned(), served);
