@@ -132,6 +132,31 @@ fn the_advice_to_finish_a_restore_holds_after_the_primary_has_changed() {
 }
 
 #[test]
+fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    // No worker knows this kind, so the lock stays although the volume has no marker.
+    let running = begin(
+        &cluster,
+        A,
+        "beef",
+        OperationKind::Other("scramble".to_owned()),
+    )
+    .unwrap();
+    update(&cluster, A, "beef", &json!({ "incomplete": [0] }));
+    cluster.adm(A, &["secondary", RES]).ok();
+    drop(running);
+    cluster.wait_problem(B, "W0311", RES);
+    let text = fs::read_to_string(cluster.resource_file()).unwrap();
+    cluster.kill(B);
+    cluster.adm(A, &["remove", RES, "--yes"]).ok();
+    fs::write(cluster.resource_file(), text).unwrap();
+    cluster.start(B);
+    cluster.wait_problem(B, "W0185", "--left-over");
+    cluster.wait_no_problem(B, "W0311");
+    cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
+}
+
+#[test]
 fn a_drain_leaves_a_resource_to_its_operation() {
     let cluster = Cluster::serving(&Setup::default().timing("default"));
     let running = begin(&cluster, A, "beef", OperationKind::Restore).unwrap();

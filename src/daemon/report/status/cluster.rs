@@ -1,9 +1,10 @@
 //! The part of `status` that is about the node and the voters.
 
 use replicator::admin::{
-    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, NodeStatus, PingStatus,
+    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, ErrorId, NodeStatus,
+    PingStatus, Problem,
 };
-use replicator::types::{Ailment, Instant, NodeId};
+use replicator::types::{Ailment, Instant, NodeId, ResourceId};
 
 use super::{Moment, StatusContext};
 use crate::controller::placement::reach::Target;
@@ -36,7 +37,7 @@ pub(super) fn cluster_status(
         self_check: (board.self_check.iter())
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
-            .chain(&board.operations.problems)
+            .chain((board.operations.problems.iter()).filter(|it| !locks_left_over(board, it)))
             .chain(&board.notify_failures)
             .chain(
                 board
@@ -96,6 +97,14 @@ pub(super) fn cluster_status(
         nbd_certificate: (board.certificate_valid.as_ref())
             .map(|valid| CertificateStatus::new(valid, moment.unix_millis)),
     }
+}
+
+/// Whether the problem is the lock of a removed resource. No resync or restore ends that, only the removal of the copy.
+fn locks_left_over(board: &BoardState, problem: &Problem) -> bool {
+    let id = problem.resource.as_deref().map(ResourceId::of_name);
+    let known = id.and_then(|it| board.resources.get(&it));
+    problem.id == ErrorId::BeingReplaced.code()
+        && known.is_some_and(|it| it.has_ended && it.is_left_over())
 }
 
 fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus> {
