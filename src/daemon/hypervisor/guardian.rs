@@ -36,6 +36,7 @@ use super::process;
 use super::service::RecordFile;
 use super::service::fence::ServiceFence;
 use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::program_pages;
 use crate::daemon::os::subprocess::name_process;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::RELEASE;
@@ -163,8 +164,10 @@ fn guard(charge: &Charge) -> io::Result<()> {
     let service = ServiceFence::of(record, charge.process);
     // Before the memory is locked, which may leave no room for its thread.
     let freezer = Freezer::start(&charge.name, charge.process);
-    // Both make it react faster; without them it is as fast as any other process.
-    realtime::lock_memory().ok();
+    // These make it react faster; without them it is as fast as any other process.
+    if realtime::lock_memory().is_ok() {
+        program_pages::load().ok();
+    }
     realtime::schedule_current_thread().ok();
     writeln!(io::stdout(), "{READY}")?;
     let mut guardian = Guardian::new(charge.until, charge.kill_after, clock::now());

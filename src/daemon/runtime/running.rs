@@ -64,6 +64,7 @@ use crate::daemon::operations::ENTRY_POINTS;
 use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::program_pages;
 use crate::daemon::os::sd_notify;
 use crate::daemon::os::threads::are_gone;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
@@ -233,6 +234,8 @@ impl Running {
         tell_automation(&node.board, &node.quorum, node.automation_file.now());
         if !lock_memory() {
             node.board.update(|board| board.refused.push("memory"));
+        } else if let Err(error) = program_pages::load() {
+            tracing::warn!(%error, "the program is not loaded in advance: a takeover may wait for its disk");
         }
         let controller = make_controller(settings.clone())?;
         let peer = others[id.peer().index()].clone();

@@ -1,5 +1,6 @@
 //! Which node serves: takeovers, planned moves, quorum and fencing.
 
+mod cold_program;
 mod drill;
 mod fencing;
 mod forced_promotion;

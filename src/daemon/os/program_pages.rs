@@ -1,0 +1,52 @@
+//! Loads this process's program and libraries into memory.
+//!
+//! Memory is locked only from its first use on, and the code of a takeover or a kill is first used in an emergency. By
+//! then the kernel may have dropped it from the page cache, and the disk that holds it may be busy or hang.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
+
+/// Reads every file that is mapped. Call it once memory is locked, so that these pages stay.
+///
+/// # Errors
+/// If `/proc` is missing, or a file cannot be read.
+pub(crate) fn load() -> io::Result<()> {
+    // A read of this file loads a page as an access does, and needs no `unsafe`.
+    let mut memory = File::open("/proc/self/mem")?;
+    let maps = fs::read("/proc/self/maps")?;
+    for range in String::from_utf8_lossy(&maps).lines().filter_map(code_of) {
+        memory.seek(SeekFrom::Start(range.start))?;
+        let mut pages = (&memory).take(range.end - range.start);
+        io::copy(&mut pages, &mut io::sink())?;
+    }
+    Ok(())
+}
+
+/// The addresses in a line of proc_pid_maps(5), if it is a private, readable mapping of a file.
+fn code_of(line: &str) -> Option<Range<u64>> {
+    let mut words = line.split_whitespace();
+    let (start, end) = words.next()?.split_once('-')?;
+    let (access, inode) = (words.next()?, words.nth(2)?);
+    let address = |hex| u64::from_str_radix(hex, 16).ok();
+    let range = address(start)?..address(end)?;
+    (access.starts_with('r') && access.ends_with('p') && inode != "0").then_some(range)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_private_mappings_of_files_are_loaded() {
+        let lines = [
+            "1000-3000 r-xp 00002000 fe:00 77   /usr/sbin/twin blkd (deleted)",
+            "3000-4000 rw-p 00004000 fe:00 77   /usr/sbin/twinblkd",
+            "4000-5000 ---p 00005000 fe:00 77   /usr/sbin/twinblkd",
+            "5000-6000 rw-p 00000000 00:00 0    [stack]",
+            "6000-7000 rw-s 00000000 00:0f 1060 anon_inode:[io_uring]",
+        ];
+        let loaded: Vec<_> = lines.into_iter().filter_map(code_of).collect();
+        assert_eq!(loaded, [0x1000..0x3000, 0x3000..0x4000]);
+    }
+}
