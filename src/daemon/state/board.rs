@@ -158,6 +158,8 @@ pub struct ResourceBoard {
     pub marks: StoredMarks,
     /// The newest view in the voter store has removed the resource.
     pub has_ended: bool,
+    /// That view names the replica that was attached here last: none was attached for a new resource of this name.
+    pub had_ended_replica: bool,
     /// By order, its resync into this node comes before those of other resources, until it ends.
     pub sync_first: bool,
     /// The engine answered the last `Quiesce` of this process: everything acknowledged is durable.
@@ -404,7 +406,10 @@ impl ResourceBoard {
     /// Takes over what the voter store of `node` has of the resource.
     pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
         self.marks = StoredMarks::of(node, record);
-        self.has_ended = record.newest().is_some_and(|it| it.is_end());
+        let end = record.newest().filter(|it| it.is_end());
+        let named = end.and_then(|it| *it.replicas.get(node.index())?);
+        self.has_ended = end.is_some();
+        self.had_ended_replica = named.is_some() && named == record.replica;
     }
 
     /// Whether the replica here is of a removed resource. If that had lost a volume, the replica no longer attaches:
@@ -412,7 +417,7 @@ impl ResourceBoard {
     pub(crate) fn is_left_over(&self) -> bool {
         let failure = self.shard.as_ref().and_then(|it| it.attach_error.as_ref());
         let is_unfit = matches!(failure, Some(AttachFailure::Engine(AttachError::Foreign)));
-        self.controller.as_ref().is_some_and(|it| it.removed) || self.has_ended && is_unfit
+        self.controller.as_ref().is_some_and(|it| it.removed) || self.had_ended_replica && is_unfit
     }
 
     /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.

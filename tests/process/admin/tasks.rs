@@ -153,6 +153,9 @@ fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
     cluster.start(B);
     cluster.wait_problem(B, "W0185", "--left-over");
     cluster.wait_no_problem(B, "W0311");
+    cluster.adm(B, &["down", RES]).ok();
+    cluster.wait_no_problem(B, "W0311");
+    cluster.adm(B, &["up", RES]).ok();
     cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
 }
 

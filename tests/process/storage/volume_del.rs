@@ -80,6 +80,29 @@ fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_co
 }
 
 #[test]
+fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
+    let mut cluster = Cluster::serving(&Setup::default().timing("default").disk_len(8 << 20));
+    let text = fs::read_to_string(cluster.resource_file()).unwrap();
+    cluster.demote(A);
+    cluster.adm(A, &["remove", RES, "--yes"]).ok();
+    fs::write(cluster.resource_file(), text).unwrap();
+    cluster.adm_on_both(&["adjust"]);
+    cluster.adm_on_both(&["create-md", RES, "--force", "--yes"]);
+    cluster.adm_on_both(&["up", RES]);
+    cluster.kill(B);
+    fs::copy(cluster.meta(A), cluster.meta(B)).unwrap();
+    cluster.start(B);
+    cluster.wait_status(B, "the attach has failed", |it| {
+        it["volumes"][0]["disk_error"].is_string()
+    });
+    let said = cluster.adm(B, &["status", RES]).stdout + &cluster.adm(B, &["attach", RES]).stderr;
+    assert!(
+        said.contains("E0407") && !said.contains("--left-over"),
+        "{said}"
+    );
+}
+
+#[test]
 fn a_volume_leaves_and_nothing_misses_it() {
     let (mut cluster, log) = with_log();
     cluster.demote(A);

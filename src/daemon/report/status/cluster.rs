@@ -104,7 +104,7 @@ fn locks_left_over(board: &BoardState, problem: &Problem) -> bool {
     let id = problem.resource.as_deref().map(ResourceId::of_name);
     let known = id.and_then(|it| board.resources.get(&it));
     problem.id == ErrorId::BeingReplaced.code()
-        && known.is_some_and(|it| it.has_ended && it.is_left_over())
+        && known.is_some_and(|it| it.had_ended_replica || it.has_ended && it.is_left_over())
 }
 
 fn other_nodes(context: StatusContext<'_>, board: &BoardState) -> Vec<NodeStatus> {
