@@ -412,12 +412,17 @@ impl ResourceBoard {
         self.had_ended_replica = named.is_some() && named == record.replica;
     }
 
-    /// Whether the replica here is of a removed resource. If that had lost a volume, the replica no longer attaches:
-    /// only a view says that the volume, which the metadata still name, is gone.
+    /// Whether the replica here is of a removed resource.
     pub(crate) fn is_left_over(&self) -> bool {
         let failure = self.shard.as_ref().and_then(|it| it.attach_error.as_ref());
-        let is_unfit = matches!(failure, Some(AttachFailure::Engine(AttachError::Foreign)));
-        self.controller.as_ref().is_some_and(|it| it.removed) || self.had_ended_replica && is_unfit
+        self.controller.as_ref().is_some_and(|it| it.removed)
+            || failure.is_some_and(|it| self.may_be_left_over(it))
+    }
+
+    /// Whether the replica of a removed resource fails so. It does if that had lost a volume: only a view says that the
+    /// volume, which the metadata still name, is gone.
+    pub(crate) fn may_be_left_over(&self, failure: &AttachFailure) -> bool {
+        self.had_ended_replica && *failure == AttachFailure::Engine(AttachError::Foreign)
     }
 
     /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.

@@ -75,6 +75,10 @@ fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_co
     cluster.wait_status(B, "the attach has failed", |it| {
         it["volumes"][0]["disk_error"].is_string()
     });
+    let attach = cluster.adm(B, &["attach", RES]);
+    assert_contains!(attach.stderr, "twinadm remove vm-web --left-over");
+    let force = cluster.adm(B, &["primary", RES, "--force"]);
+    assert_contains!(force.stderr, "data of a removed resource");
     cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
     cluster.adm(B, &["status", RES]).exits(7);
 }
@@ -87,7 +91,7 @@ fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), text).unwrap();
     cluster.adm_on_both(&["adjust"]);
-    cluster.adm_on_both(&["create-md", RES, "--force", "--yes"]);
+    cluster.adm_on_both(&["create-md", RES, "--force"]);
     cluster.adm_on_both(&["up", RES]);
     cluster.kill(B);
     fs::copy(cluster.meta(A), cluster.meta(B)).unwrap();

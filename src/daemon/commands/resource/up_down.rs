@@ -590,12 +590,19 @@ pub(crate) fn attach_disk(
                 board.wait(BUSY_PAUSE, |_| None::<()>);
             }
             Err(failure) => {
-                return Err(errors::attach_report(
-                    &failure,
-                    resource,
-                    settings.node(),
-                    settings.name(),
-                ));
+                let report =
+                    errors::attach_report(&failure, resource, settings.node(), settings.name());
+                let may_be_left_over = board.read(|board| {
+                    let known = board.resources.get(&resource.id());
+                    known.is_some_and(|it| it.may_be_left_over(&failure))
+                });
+                let name = &resource.name;
+                return Err(match may_be_left_over {
+                    true => report.next(format!(
+                        "if this copy is from before {name} was removed: twinadm remove {name} --left-over"
+                    )),
+                    false => report,
+                });
             }
         }
     }

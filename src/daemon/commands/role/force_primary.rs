@@ -16,7 +16,7 @@ use crate::daemon::commands::query::history::newest_history;
 use crate::daemon::commands::query::why::{self, controller_silent};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, ResourceBoard};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::{Settings, timing};
 
@@ -136,8 +136,8 @@ pub(crate) fn forced_order(
 ) -> Result<Order, ErrorReport> {
     check_running(settings, board, resource)?;
     let is_left_over = board.read(|board| {
-        let controller = board.controller_state(resource.id());
-        controller.is_some_and(|it| it.removed)
+        let known = board.resources.get(&resource.id());
+        known.is_some_and(ResourceBoard::is_left_over)
     });
     if is_left_over {
         let (name, node) = (&resource.name, settings.name());
