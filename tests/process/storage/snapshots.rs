@@ -246,6 +246,25 @@ fn a_snapshot_is_one_instant_of_all_volumes_on_both_hosts() {
 }
 
 #[test]
+fn the_snapshots_of_a_left_over_go_without_the_other_host() {
+    let Some(mut lab) = Lab::new(Setup::default().timing("default")) else {
+        return;
+    };
+    lab.snapshot(A, "create", "old").ok();
+    let cluster = &mut lab.cluster;
+    let text = fs::read_to_string(cluster.resource_file()).unwrap();
+    cluster.demote(A);
+    cluster.kill(B);
+    cluster.adm(A, &["snapshot", "remove", RES, "old"]).exits(6);
+    cluster.adm(A, &["remove", RES, "--yes"]).ok();
+    fs::write(cluster.resource_file(), text).unwrap();
+    cluster.start(B);
+    cluster.wait_problem(B, "W0185", "--left-over");
+    cluster.follow_refusal(A, &["remove", RES, "--left-over"], "twinadm snapshot");
+    cluster.adm(B, &["status", RES]).exits(7);
+}
+
+#[test]
 fn bad_input_is_refused_and_earlier_snapshots_stay() {
     let Some(mut lab) = Lab::new(Setup::default().timing("default")) else {
         return;

@@ -53,6 +53,15 @@ pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorRe
     list_on(context, resource, &Nodes::of(context, resource)?)
 }
 
+/// Like [`list`], but a left-over has only the copies here: what the other host has under its name is another resource's.
+fn list_own(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
+    let mut nodes = Nodes::of(context, resource)?;
+    if nodes.status.removed {
+        nodes.names.truncate(1);
+    }
+    list_on(context, resource, &nodes)
+}
+
 fn list_on(context: &Context, resource: &str, nodes: &Nodes) -> Result<Listing, ErrorReport> {
     let nodes = nodes.names.clone();
     let mut listing = Listing {
@@ -139,7 +148,8 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
         format!("it has snapshots on {node}"),
     );
     let steps = report.snapshots.iter();
-    let steps = steps.map(|it| format!("twinadm snapshot remove {resource} {}", it.name));
+    let steps =
+        steps.map(|it| format!("on {node}: twinadm snapshot remove {resource} {}", it.name));
     Err(steps.fold(
         ErrorReport::new(ErrorId::SnapshotExists, what, why),
         ErrorReport::next,

@@ -8,7 +8,8 @@ use serde_json::json;
 use super::clone::clone;
 use super::rollback::{recover_resource, rollback};
 use super::{
-    Listing, exit_code, guest_state, list, omissions, remove_on, storage, warn_of_omissions,
+    Listing, exit_code, guest_state, list, list_own, omissions, remove_on, storage,
+    warn_of_omissions,
 };
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
@@ -22,7 +23,9 @@ use crate::operations::task::{self, Executed, Intent, Step, Task};
 pub(crate) fn snapshot(context: &Context, verb: &SnapshotVerb) -> Result<u8, Failure> {
     match verb {
         SnapshotVerb::Create(arguments) => create(context, arguments),
-        SnapshotVerb::List(it) => put_listing(context, &it.resource, &list(context, &it.resource)?),
+        SnapshotVerb::List(it) => {
+            put_listing(context, &it.resource, &list_own(context, &it.resource)?)
+        }
         SnapshotVerb::Remove(it) => {
             let intent = Intent::new(OperationKind::SnapshotRemove, &it.resource).subject(&it.name);
             task::run(context, intent, |task| remove(context, task, it))
@@ -148,7 +151,7 @@ impl Step for Removal<'_> {
 
 fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8, Failure> {
     let SnapshotName { resource, name } = snapshot;
-    let listing = list(context, resource)?;
+    let listing = list_own(context, resource)?;
     let steps: Vec<_> = listing
         .named(name)
         .map(|(node, _)| Removal { node, snapshot })
