@@ -130,7 +130,11 @@ impl Lab {
     }
 
     /// Waits for the end, and returns whether it has succeeded.
-    pub(crate) fn end(&self, mut running: Running) -> Result<bool> {
+    pub(crate) fn end(&self, running: Running) -> Result<bool> {
+        Ok(self.end_with_output(running)?.0)
+    }
+
+    fn end_with_output(&self, mut running: Running) -> Result<(bool, String)> {
         let (succeeded, output) = running.wait()?;
         let (node, line) = (NAMES[running.host], &running.line);
         let result = if succeeded { "ok" } else { "failed" };
@@ -142,7 +146,7 @@ impl Lab {
         self.note(format!("{node}$ {line} -> {result}\n{without_progress}"));
         match output.contains("panicked at") {
             true => Err(Error::Unreadable(format!("the panic of `{line}`"))),
-            false => Ok(succeeded),
+            false => Ok((succeeded, output)),
         }
     }
 
@@ -166,9 +170,10 @@ impl Lab {
         Self::retry(line, || self.attempt(host, line))
     }
 
-    /// Pastes a line into a shell.
-    pub(crate) fn paste(&self, host: usize, line: &str) -> Result<bool> {
-        self.end(self.spawn(host, line, self.cluster.shell(host, line), true)?)
+    /// Pastes a line into a shell, and returns what it prints.
+    pub(crate) fn paste(&self, host: usize, line: &str) -> Result<String> {
+        let running = self.spawn(host, line, self.cluster.shell(host, line), true)?;
+        Ok(self.end_with_output(running)?.1)
     }
 
     /// The JSON that a command prints, whatever its exit code; `null` if there is none.

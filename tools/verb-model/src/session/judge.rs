@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use testkit::advice::steps;
 use testkit::clock::{now, pause};
 
 use crate::error::{Error, Result};
@@ -171,7 +172,13 @@ impl<'a> Judge<'a> {
         if !advice.is_empty() {
             self.tally.note(Event::AdviceFollowed);
             for (host, line) in &advice[turn % advice.len()] {
-                self.lab.paste(*host, &confirmed(line, status))?;
+                let said = self.lab.paste(*host, &confirmed(line, status))?;
+                // The snapshots of a left-over have to go first.
+                if line.ends_with("--left-over") {
+                    for step in steps(&said, *host, "twinadm snapshot remove") {
+                        self.lab.paste(step.node, step.command)?;
+                    }
+                }
             }
         }
         let has_cut = (self.recent.iter()).any(|it| it.action.kind() == Kind::VolumeDel);
