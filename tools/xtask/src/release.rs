@@ -39,7 +39,10 @@ fn parts(number: u64) -> Vec<Part> {
     add("deb", "deb");
     add("arm64", "arm64");
     add("console-guest", "console --guest");
-    add("verbs", &format!("verbs --rounds 2000 --seed {number}"));
+    add(
+        "verbs",
+        &format!("verbs --rounds 2000 --keep-going --seed {number}"),
+    );
     for bug in verbs::BUGS {
         add(
             &format!("verbs-{}", bug.name),
