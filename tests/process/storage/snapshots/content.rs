@@ -79,6 +79,8 @@ fn corrupt_blocks_reach_no_snapshot_and_survive_no_restore() {
     assert_contains!(lab.run(B, "snapshot remove vm-web s").stderr, "E0546");
     clone.kill().unwrap();
     clone.wait().unwrap();
+    let refusal = lab.run(B, "snapshot remove vm-web s").exits(4);
+    assert_contains!(refusal, "its clone twin is not finished");
     lab.run(A, "snapshot clone vm-web s twin").ok();
     assert!(lab.served(A, "twin") == content(1));
     assert_contains!(

@@ -1,6 +1,8 @@
 //! `snapshot clone`: a new resource with the options of its source and the content of a snapshot.
 
-use replicator::admin::{ContentOrigin, ErrorId, ErrorReport, OperationKind, SnapshotInfo, Verb};
+use replicator::admin::{
+    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, SnapshotInfo, Verb,
+};
 use toml_edit::{DocumentMut, Item, Value};
 
 use super::compare::bytes;
@@ -104,6 +106,30 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
             )
         },
     )
+}
+
+/// Refuses to remove a snapshot from which a clone has begun to make its resource: nothing else could finish that.
+pub(super) fn check_none_unfinished(
+    context: &Context,
+    snapshot: &SnapshotName,
+) -> Result<(), ErrorReport> {
+    let SnapshotName { resource, name } = snapshot;
+    let needs_it = |it: &Operation| {
+        let has_begun = it.step.is_some() || !it.data.is_empty() || !it.incomplete.is_empty();
+        let source = ["snapshot", "clone", resource, name];
+        it.kind == OperationKind::Restore && has_begun && it.command.iter().take(4).eq(source)
+    };
+    let Some(clone) = task::unfinished(context)?.into_iter().find(needs_it) else {
+        return Ok(());
+    };
+    let (id, node) = (&clone.id, &clone.node);
+    let what = format!("the snapshot {name} is not removed");
+    let why = format!("its clone {} is not finished (task {id})", clone.resource);
+    Err(ErrorReport::new(ErrorId::NotReplaced, what, why)
+        .next(format!(
+            "to finish the clone, on {node}: twinadm tasks --resume {id}"
+        ))
+        .next(format!("or to give it up: twinadm tasks --abandon {id}")))
 }
 
 impl Cloning<'_> {

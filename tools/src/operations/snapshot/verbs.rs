@@ -5,7 +5,7 @@ use replicator::admin::{
 };
 use serde_json::json;
 
-use super::clone::clone;
+use super::clone::{check_none_unfinished, clone};
 use super::rollback::{recover_resource, rollback};
 use super::{
     Listing, exit_code, guest_state, list, list_own, omissions, remove_on, storage,
@@ -159,6 +159,7 @@ fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8,
     if steps.is_empty() {
         return Err(listing.missing(resource, name).into());
     }
+    check_none_unfinished(context, snapshot)?;
     if let Executed::DryRun(code) = task.execute(&steps, |it| {
         Ok(remove_on(context, resource, name, it.node)?)
     })? {
