@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{LastVerify, MappedDevice, Problem, UnusedFile};
-use replicator::engine::{AttachError, HeldReason, Snapshot};
+use replicator::engine::{HeldReason, Snapshot};
 use replicator::types::{
     DiskError, GuestPhase, Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId,
 };
@@ -412,17 +412,12 @@ impl ResourceBoard {
         self.had_ended_replica = named.is_some() && named == record.replica;
     }
 
-    /// Whether the replica here is of a removed resource.
+    /// Whether the replica here is of a removed resource. That may not attach: only a view says that a volume, which the
+    /// metadata still name, is gone, and its disks may be gone, too.
     pub(crate) fn is_left_over(&self) -> bool {
-        let failure = self.shard.as_ref().and_then(|it| it.attach_error.as_ref());
+        let has_failed = (self.shard.as_ref()).is_some_and(|it| it.attach_error.is_some());
         self.controller.as_ref().is_some_and(|it| it.removed)
-            || failure.is_some_and(|it| self.may_be_left_over(it))
-    }
-
-    /// Whether the replica of a removed resource fails so. It does if that had lost a volume: only a view says that the
-    /// volume, which the metadata still name, is gone.
-    pub(crate) fn may_be_left_over(&self, failure: &AttachFailure) -> bool {
-        self.had_ended_replica && *failure == AttachFailure::Engine(AttachError::Foreign)
+            || self.had_ended_replica && has_failed
     }
 
     /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.

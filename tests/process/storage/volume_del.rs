@@ -79,6 +79,11 @@ fn a_host_that_missed_the_removal_of_the_whole_resource_is_told_to_remove_its_co
     assert_contains!(attach.stderr, "twinadm remove vm-web --left-over");
     let force = cluster.adm(B, &["primary", RES, "--force"]);
     assert_contains!(force.stderr, "data of a removed resource");
+    // Whatever else keeps it from attaching.
+    cluster.kill(B);
+    fs::remove_file(cluster.disk(B)).unwrap();
+    cluster.start(B);
+    cluster.wait_field(B, "/problem", "W0185");
     cluster.follow_problem(B, "W0185", "twinadm remove vm-web --left-over");
     cluster.adm(B, &["status", RES]).exits(7);
 }
@@ -91,6 +96,11 @@ fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
     cluster.adm(A, &["remove", RES, "--yes"]).ok();
     fs::write(cluster.resource_file(), text).unwrap();
     cluster.adm_on_both(&["adjust"]);
+    let early = cluster.adm(B, &["up", RES]).stderr + &cluster.adm(B, &["status", RES]).stdout;
+    assert!(
+        early.contains("create-md") && !early.contains("--left-over"),
+        "{early}"
+    );
     cluster.adm_on_both(&["create-md", RES, "--force"]);
     cluster.adm_on_both(&["up", RES]);
     cluster.kill(B);

@@ -592,9 +592,13 @@ pub(crate) fn attach_disk(
             Err(failure) => {
                 let report =
                     errors::attach_report(&failure, resource, settings.node(), settings.name());
+                let has_other_volumes = matches!(
+                    failure,
+                    AttachFailure::Engine(AttachError::Foreign | AttachError::DeviceTooSmall)
+                );
                 let may_be_left_over = board.read(|board| {
                     let known = board.resources.get(&resource.id());
-                    known.is_some_and(|it| it.may_be_left_over(&failure))
+                    has_other_volumes && known.is_some_and(|it| it.had_ended_replica)
                 });
                 let name = &resource.name;
                 return Err(match may_be_left_over {
