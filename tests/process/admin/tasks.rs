@@ -160,6 +160,17 @@ fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
 }
 
 #[test]
+fn a_task_whose_volume_is_gone_can_only_be_abandoned() {
+    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let mut resize = Operation::new(OperationKind::Resize, RES);
+    resize.subject = "1".to_owned();
+    interrupt(&cluster, A, "beef", &resize);
+    let again = ["resize", "vm-web/1", "--size", "1GiB", "--extend"];
+    cluster.follow(A, &cluster.adm(A, &again).exits(7), "twinadm tasks");
+    cluster.wait_no_problem(A, "W0324");
+}
+
+#[test]
 fn a_drain_leaves_a_resource_to_its_operation() {
     let cluster = Cluster::serving(&Setup::default().timing("default"));
     let running = begin(&cluster, A, "beef", OperationKind::Restore).unwrap();

@@ -108,7 +108,7 @@ pub(crate) fn run<T>(
     let result = work(&task);
     locked(&RUNNING).retain(|it| !Arc::ptr_eq(&it.shared, &task.shared));
     task.end(&intent, result.as_ref().err());
-    result
+    result.map_err(|failure| task.with_way_out(failure))
 }
 
 /// The operation of this process on `resource`.
@@ -200,6 +200,22 @@ impl Task {
         // A daemon that misses this finds the operation interrupted.
         self.shared.record.update(changes).ok();
         interrupt::defer_stop(false);
+    }
+
+    /// If what an interrupted operation worked on is gone, `status` would go on advising to resume it.
+    fn with_way_out(&self, failure: Failure) -> Failure {
+        let stays = self.previous().filter(|it| {
+            !self.state().has_taken_over && !it.needs_recovery() && it.incomplete.is_empty()
+        });
+        match (failure, stays) {
+            (Failure::Report(report), Some(it)) if report.exit == exit::NOT_FOUND => report
+                .next(format!(
+                    "if the interrupted task cannot be finished any more: twinadm tasks --abandon {}",
+                    it.id
+                ))
+                .into(),
+            (failure, _) => failure,
+        }
     }
 
     /// Carries out a plan, or prints it for `-n`.
