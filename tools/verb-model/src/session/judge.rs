@@ -14,6 +14,14 @@ use crate::tally::{Event, Tally};
 /// How long the daemons have to recover alone before the administrator acts; it grows with each intervention.
 const GRACE: Duration = Duration::from_millis(400);
 
+/// The other verb of a round can make the advice of `status` wrong. These are words of the refusals that may then come,
+/// and the command in each that the administrator follows.
+const REFUSALS: [(&str, &str); 3] = [
+    ("it has snapshots on", "twinadm snapshot remove"),
+    ("is Primary of it", "twinadm secondary"),
+    ("cannot be finished any more", "twinadm tasks --abandon"),
+];
+
 /// How long a cluster that calls itself healthy may differ from the model. Files follow in the background.
 const DIFFERENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -173,10 +181,10 @@ impl<'a> Judge<'a> {
             self.tally.note(Event::AdviceFollowed);
             for (host, line) in &advice[turn % advice.len()] {
                 let said = self.lab.paste(*host, &confirmed(line, status))?;
-                // The snapshots of a left-over have to go first.
-                if line.ends_with("--left-over") {
-                    for step in steps(&said, *host, "twinadm snapshot remove") {
-                        self.lab.paste(step.node, step.command)?;
+                for (_, start) in REFUSALS.iter().filter(|it| said.contains(it.0)) {
+                    for step in steps(&said, *host, start) {
+                        self.lab
+                            .paste(step.node, &confirmed(step.command, status))?;
                     }
                 }
             }
