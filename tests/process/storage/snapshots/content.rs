@@ -117,6 +117,38 @@ fn corrupt_blocks_reach_no_snapshot_and_survive_no_restore() {
 }
 
 #[test]
+fn a_prune_leaves_the_backup_of_a_half_done_restore() {
+    let Some(lab) = Lab::new(Setup::default().timing("default")).filter(|_| have(&["strace"]))
+    else {
+        return;
+    };
+    for stamp in [1, 2] {
+        lab.fill(A, stamp);
+        lab.run(A, "backup vm-web --to DIR").ok();
+    }
+    let dir = lab.cluster.dir.join("backups").display().to_string();
+    let words = [
+        "restore",
+        &dir,
+        "--into",
+        RES,
+        "--at",
+        "1",
+        "--yes-lose=vm-web",
+    ];
+    let (mut restore, mut trace) = lab.begin_traced(A, &words);
+    assert!(advance(&mut trace, &restore, &[":sync"], 1));
+    restore.kill().unwrap();
+    restore.wait().unwrap();
+    lab.cluster.wait_problem(A, "W0311", "--at 1");
+    let prune = "backup prune DIR --keep 1";
+    assert_contains!(lab.run(A, prune).exits(4), "half restored from backup 1");
+    lab.restore("--at 1").ok();
+    assert!(lab.served(A, RES) == content(1));
+    lab.run(A, prune).ok();
+}
+
+#[test]
 fn only_the_same_volumes_come_back_and_holes_cost_nothing() {
     const FAR: u64 = 200 << 30;
     let Some(mut lab) = Lab::new(Setup::default().timing("default")) else {

@@ -8,8 +8,9 @@ mod policy;
 mod pruner;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-use replicator::admin::exit;
+use replicator::admin::{ErrorId, ErrorReport, OperationKind, exit};
 
 pub(super) use self::plan::{Plan, displaced};
 pub(super) use self::policy::Policy;
@@ -22,6 +23,7 @@ use super::verifier::Verifier;
 use crate::cli;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
+use crate::operations::task;
 
 /// `backup prune`.
 pub(crate) fn prune(
@@ -57,6 +59,28 @@ pub(crate) fn prune(
     Ok(exit::OK)
 }
 
+/// Refuses to drop the backup with which an interrupted restore has half written a resource. Without a daemon, none is
+/// known.
+fn check_unneeded(context: &Context, dir: &Directory, surplus: &BTreeSet<u32>) -> Result<()> {
+    if surplus.is_empty() {
+        return Ok(());
+    }
+    for it in task::unfinished(context).unwrap_or_default() {
+        let at = it.command.iter().skip_while(|it| *it != "--at").nth(1);
+        let number = at.and_then(|it| it.parse().ok());
+        let is_of_dir = it.kind == OperationKind::Restore && Path::new(&it.subject) == dir.path;
+        if let Some(number) = number.filter(|it| surplus.contains(it))
+            && is_of_dir
+            && !it.incomplete.is_empty()
+        {
+            let why = format!("{} is half restored from backup {number}", it.resource);
+            let report = ErrorReport::new(ErrorId::BackupBusy, "no backup is dropped", why);
+            return Err(report.next(format!("finish that first: twinadm status {}", it.resource)));
+        }
+    }
+    Ok(())
+}
+
 /// Applies a policy, with progress and warnings.
 pub(super) struct Retention<'a> {
     context: &'a Context,
@@ -85,6 +109,7 @@ impl<'a> Retention<'a> {
             verifier.record();
         }
         let plan = plan?;
+        check_unneeded(self.context, dir, &plan.surplus)?;
         let mut damaged = verifier.damaged();
         damaged.retain(|(number, _)| !plan.surplus.contains(number));
         if let Some((_, damage)) = damaged.first() {
