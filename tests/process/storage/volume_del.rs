@@ -6,9 +6,11 @@ use std::os::unix::fs::symlink;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use replicator::admin::{Operation, OperationKind};
 use test_common::files::sparse_file;
 use testkit::nbd::Nbd;
 
+use crate::admin::tasks::interrupt;
 use crate::storage::verify::while_guests_write;
 use crate::storage::volume_add::{LOG_LEN, bytes, forget_log, log_disk, name_log};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
@@ -114,6 +116,17 @@ fn a_new_resource_with_wrong_metadata_is_not_taken_for_the_removed_one() {
         said.contains("E0407") && !said.contains("--left-over"),
         "{said}"
     );
+}
+
+#[test]
+fn the_removal_of_the_last_volume_ends_an_interrupted_one() {
+    let (cluster, log) = with_log();
+    let mut earlier = Operation::new(OperationKind::VolumeDel, RES);
+    earlier.subject = "1".to_owned();
+    interrupt(&cluster, A, "beef", &earlier);
+    cluster.demote(A);
+    del(&cluster, A, &log);
+    cluster.wait_no_problem(A, "W0324");
 }
 
 #[test]
