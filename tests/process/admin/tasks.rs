@@ -160,14 +160,18 @@ fn a_half_written_copy_of_a_removed_resource_is_only_to_be_removed() {
 }
 
 #[test]
-fn a_task_whose_volume_is_gone_can_only_be_abandoned() {
+fn a_task_that_was_overtaken_can_only_be_abandoned() {
     let cluster = Cluster::serving(&Setup::default().timing("default"));
-    let mut resize = Operation::new(OperationKind::Resize, RES);
-    resize.subject = "1".to_owned();
-    interrupt(&cluster, A, "beef", &resize);
-    let again = ["resize", "vm-web/1", "--size", "1GiB", "--extend"];
-    cluster.follow(A, &cluster.adm(A, &again).exits(7), "twinadm tasks");
-    cluster.wait_no_problem(A, "W0324");
+    // The volume is gone, or it is larger already.
+    for (id, volume, code) in [("beef", "1", 7), ("cafe", "0", 4)] {
+        let mut resize = Operation::new(OperationKind::Resize, RES);
+        resize.subject = volume.to_owned();
+        interrupt(&cluster, A, id, &resize);
+        let label = format!("{RES}/{volume}");
+        let again = ["resize", &label, "--size", "1MiB", "--extend"];
+        cluster.follow(A, &cluster.adm(A, &again).exits(code), "twinadm tasks");
+        cluster.wait_no_problem(A, "W0324");
+    }
 }
 
 #[test]

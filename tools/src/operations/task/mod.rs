@@ -111,6 +111,12 @@ pub(crate) fn run<T>(
     result.map_err(|failure| task.with_way_out(failure))
 }
 
+/// Whether what a command was to work on is gone, or has been made or enlarged in another way.
+fn is_overtaken(report: &ErrorReport) -> bool {
+    let ids = [ErrorId::ResourceExists, ErrorId::WouldShrink];
+    report.exit == exit::NOT_FOUND || ids.iter().any(|id| report.id == id.code())
+}
+
 /// The operation of this process on `resource`.
 pub(crate) fn current(resource: &str) -> Option<Task> {
     locked(&RUNNING)
@@ -202,13 +208,13 @@ impl Task {
         interrupt::defer_stop(false);
     }
 
-    /// If what an interrupted operation worked on is gone, `status` would go on advising to resume it.
+    /// If another command has overtaken an interrupted operation, `status` would go on advising to resume it.
     fn with_way_out(&self, failure: Failure) -> Failure {
         let stays = self.previous().filter(|it| {
             !self.state().has_taken_over && !it.needs_recovery() && it.incomplete.is_empty()
         });
         match (failure, stays) {
-            (Failure::Report(report), Some(it)) if report.exit == exit::NOT_FOUND => report
+            (Failure::Report(report), Some(it)) if is_overtaken(&report) => report
                 .next(format!(
                     "if the interrupted task cannot be finished any more: twinadm tasks --abandon {}",
                     it.id
