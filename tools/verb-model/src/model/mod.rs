@@ -180,8 +180,9 @@ impl World {
             // `create` can be repeated: it succeeds, and changes nothing, if the resource is as it would make it.
             Verb::Create { blocks } => match resource {
                 Some(it) => {
-                    let sizes = it.volumes.iter().map(|(id, it)| (*id, it.image.blocks()));
-                    sizes.eq([(0, *blocks)]).then_some(())?;
+                    // It changes nothing. Further volumes may have been added since it made the first one.
+                    let (_, first) = it.volumes.first_key_value()?;
+                    (first.image.blocks() == *blocks).then_some(())?;
                 }
                 None => world.create(subject, [Volume::blank(0, *blocks)])?,
             },
