@@ -7,11 +7,24 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 
+use super::threads::{STACK_LEN, spawn_named};
+
+/// Does [`load`] on a thread of its own: after a restart, guests wait for their leases.
+pub(crate) fn load_in_background() {
+    let warn = |error: io::Error| {
+        tracing::warn!(%error, "the program is not loaded in advance: a takeover may wait for its disk");
+    };
+    let thread = spawn_named("load", STACK_LEN, move || load().unwrap_or_else(warn));
+    thread.map_or_else(warn, drop);
+}
+
 /// Reads every file that is mapped. Call it once memory is locked, so that these pages stay.
 ///
 /// # Errors
 /// If `/proc` is missing, or a file cannot be read.
 pub(crate) fn load() -> io::Result<()> {
+    // Into the page cache first: the reads below would keep other threads from mapping memory while they wait.
+    io::copy(&mut File::open("/proc/self/exe")?, &mut io::sink())?;
     // A read of this file loads a page as an access does, and needs no `unsafe`.
     let mut memory = File::open("/proc/self/mem")?;
     let maps = fs::read("/proc/self/maps")?;

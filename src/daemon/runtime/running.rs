@@ -232,10 +232,9 @@ impl Running {
         // Before the controller's first turn. At first it takes nothing over anyway, because of grants of an
         // earlier run (R7).
         tell_automation(&node.board, &node.quorum, node.automation_file.now());
-        if !lock_memory() {
+        let is_locked = lock_memory();
+        if !is_locked {
             node.board.update(|board| board.refused.push("memory"));
-        } else if let Err(error) = program_pages::load() {
-            tracing::warn!(%error, "the program is not loaded in advance: a takeover may wait for its disk");
         }
         let controller = make_controller(settings.clone())?;
         let peer = others[id.peer().index()].clone();
@@ -247,6 +246,9 @@ impl Running {
         let data = DataThreads::start(&node, &settings.timing, shards)?;
         let beacon = beacon::start(node.for_beacon(), controller, carrier)
             .map_err(failed("beacon thread"))?;
+        if is_locked {
+            program_pages::load_in_background();
+        }
         Ok(Self {
             node,
             beacon,

@@ -4,7 +4,8 @@ use std::fs;
 
 use crate::guests::Hosts;
 use crate::guests::stopped::guardian;
-use crate::support::cluster::{B, Setup};
+use crate::support::cluster::{B, PATIENCE, Setup};
+use crate::support::programs::wait_until;
 
 /// A guardian outlives the daemon, and an upgrade of the program. So it has to hold its own pages.
 #[test]
@@ -13,10 +14,12 @@ fn a_standby_and_a_guardian_have_all_of_their_code_in_memory() {
         return;
     };
     for pid in [hosts.cluster.pid(B), guardian(&hosts).cast_unsigned()] {
-        let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
-        // The program comes before the libraries.
-        let (_, code) = maps.split_once(" r-xp ").unwrap();
-        let kib = |name| Some(code.lines().find_map(|it| it.strip_prefix(name))?.trim());
-        assert_eq!(kib("Rss:").unwrap(), kib("Size:").unwrap(), "{pid}");
+        wait_until("all code is resident", PATIENCE, || {
+            let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).unwrap();
+            // The program comes before the libraries.
+            let (_, code) = maps.split_once(" r-xp ").unwrap();
+            let kib = |name| Some(code.lines().find_map(|it| it.strip_prefix(name))?.trim());
+            kib("Rss:").unwrap() == kib("Size:").unwrap()
+        });
     }
 }
