@@ -1,7 +1,7 @@
 //! `volume del`. The last volume of a resource without a `layout` leaves by a shorter view, which the daemon arranges
 //! alone, and which earlier versions understand. Any other one gets a tombstone.
 
-use replicator::admin::{ErrorId, ErrorReport, OperationKind, PartStep, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, PartStep, Verb, exit};
 use replicator::types::{VolumeId, VolumeRow};
 use twinblk::config::ResourceConfig;
 
@@ -46,20 +46,33 @@ fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> 
     let resource = usable
         .as_ref()
         .and_then(|it| it.checked.config.resource(name));
-    // One task for both ways: a volume may have become the last one since an interrupted run.
     let intent = Intent::new(OperationKind::VolumeDel, name).subject(volume.0);
-    task::run(context, intent, |task| {
-        if resource.is_some_and(|it| needs_tombstone(it, volume)) {
-            return remove_by_tombstone(context, task, name, volume);
-        }
-        let del = |resource, _: &_| Verb::VolumeDel {
-            resource,
-            volume: volume.0,
-        };
-        match give(context, std::slice::from_ref(selector), del)? {
-            code @ (exit::OK | exit::PENDING) => Ok(code),
-            code => Err(Failure::Told(code)),
-        }
+    if resource.is_some_and(|it| needs_tombstone(it, volume)) {
+        return task::run(context, intent, |task| {
+            remove_by_tombstone(context, task, name, volume)
+        });
+    }
+    let order = || {
+        give(context, std::slice::from_ref(selector), |resource, _| {
+            Verb::VolumeDel {
+                resource,
+                volume: volume.0,
+            }
+        })
+    };
+    // The daemon keeps a task of its own for the order, which outlives this process but resumes none. The volume may
+    // have become the last one since an interrupted run.
+    let is_earlier_run = |it: &Operation| {
+        let is_same = it.resource == name && it.subject == volume.0.to_string();
+        it.kind == OperationKind::VolumeDel && is_same && it.is_interrupted()
+    };
+    let unfinished = task::unfinished(context).unwrap_or_default();
+    if !unfinished.iter().any(is_earlier_run) {
+        return order();
+    }
+    task::run(context, intent, |_| match order()? {
+        code @ (exit::OK | exit::PENDING) => Ok(code),
+        code => Err(Failure::Told(code)),
     })
 }
 
