@@ -117,6 +117,26 @@ fn corrupt_blocks_reach_no_snapshot_and_survive_no_restore() {
 }
 
 #[test]
+fn a_half_copied_clone_is_given_up_before_its_snapshot_goes() {
+    let Some(lab) = Lab::new(Setup::default().timing("default")).filter(|_| have(&["strace"]))
+    else {
+        return;
+    };
+    lab.fill(A, 1);
+    lab.snapshot(A, "create", "s").ok();
+    let (mut clone, mut trace) = lab.begin_traced(A, &["snapshot", "clone", RES, "s", "twin"]);
+    assert!(advance(&mut trace, &clone, &[":sync"], 1));
+    clone.kill().unwrap();
+    clone.wait().unwrap();
+    lab.cluster.wait_problem(A, "W0311", "snapshot clone");
+    let refusal = lab.snapshot(A, "remove", "s").exits(4);
+    assert_contains!(refusal, "twinadm secondary twin; then: twinadm remove twin");
+    lab.run(A, "secondary twin").ok();
+    lab.run(A, "remove twin --yes").ok();
+    lab.snapshot(A, "remove", "s").ok();
+}
+
+#[test]
 fn a_prune_leaves_the_backup_of_a_half_done_restore() {
     let Some(lab) = Lab::new(Setup::default().timing("default")).filter(|_| have(&["strace"]))
     else {

@@ -122,14 +122,21 @@ pub(super) fn check_none_unfinished(
     let Some(clone) = task::unfinished(context)?.into_iter().find(needs_it) else {
         return Ok(());
     };
-    let (id, node) = (&clone.id, &clone.node);
+    let (id, node, new) = (&clone.id, &clone.node, &clone.resource);
     let what = format!("the snapshot {name} is not removed");
-    let why = format!("its clone {} is not finished (task {id})", clone.resource);
+    let why = format!("its clone {new} is not finished (task {id})");
+    // A half-written resource cannot be left as it is.
+    let give_up = match clone.incomplete.is_empty() {
+        true => format!("or to give it up: twinadm tasks --abandon {id}"),
+        false => format!(
+            "or to give it up, on its Primary: twinadm secondary {new}; then: twinadm remove {new}"
+        ),
+    };
     Err(ErrorReport::new(ErrorId::NotReplaced, what, why)
         .next(format!(
             "to finish the clone, on {node}: twinadm tasks --resume {id}"
         ))
-        .next(format!("or to give it up: twinadm tasks --abandon {id}")))
+        .next(give_up))
 }
 
 impl Cloning<'_> {
