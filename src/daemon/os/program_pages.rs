@@ -14,26 +14,42 @@ pub(crate) fn load_in_background() {
     let warn = |error: io::Error| {
         tracing::warn!(%error, "the program is not loaded in advance: a takeover may wait for its disk");
     };
-    let thread = spawn_named("load", STACK_LEN, move || load().unwrap_or_else(warn));
-    thread.map_or_else(warn, drop);
+    let work = move || cache().and_then(|()| load()).unwrap_or_else(warn);
+    spawn_named("load", STACK_LEN, work).map_or_else(warn, drop);
 }
 
-/// Reads every file that is mapped. Call it once memory is locked, so that these pages stay.
+/// Reads the program into the page cache: while [`load`] waits for a disk, no other thread can map memory.
+fn cache() -> io::Result<()> {
+    // What is mapped comes first in the file. Information for debuggers follows, and is much longer.
+    let len = mapped()?.iter().map(|it| it.end - it.start).sum();
+    io::copy(
+        &mut File::open("/proc/self/exe")?.take(len),
+        &mut io::sink(),
+    )
+    .map(drop)
+}
+
+/// Reads all that is mapped of files. Call it once memory is locked, so that these pages stay.
 ///
 /// # Errors
 /// If `/proc` is missing, or a file cannot be read.
 pub(crate) fn load() -> io::Result<()> {
-    // Into the page cache first: the reads below would keep other threads from mapping memory while they wait.
-    io::copy(&mut File::open("/proc/self/exe")?, &mut io::sink())?;
     // A read of this file loads a page as an access does, and needs no `unsafe`.
     let mut memory = File::open("/proc/self/mem")?;
-    let maps = fs::read("/proc/self/maps")?;
-    for range in String::from_utf8_lossy(&maps).lines().filter_map(code_of) {
+    for range in mapped()? {
         memory.seek(SeekFrom::Start(range.start))?;
         let mut pages = (&memory).take(range.end - range.start);
         io::copy(&mut pages, &mut io::sink())?;
     }
     Ok(())
+}
+
+fn mapped() -> io::Result<Vec<Range<u64>>> {
+    let maps = fs::read("/proc/self/maps")?;
+    Ok(String::from_utf8_lossy(&maps)
+        .lines()
+        .filter_map(code_of)
+        .collect())
 }
 
 /// The addresses in a line of proc_pid_maps(5), if it is a private, readable mapping of a file.
