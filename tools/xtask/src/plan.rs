@@ -45,6 +45,9 @@ const PURE: [&str; 2] = ["engine::tests::", "controller::"];
 /// The row of the failure model in which nodes are upgraded.
 const UPGRADE_ROW: u32 = 55;
 
+/// The row in which 200 resources are taken over: its time depends on the speed of the programs.
+const HEAVY_ROW: u32 = 76;
+
 /// May be more than there are cores: a test with processes mostly waits for them.
 const TEST_THREADS: &str = "6";
 
@@ -113,24 +116,31 @@ pub(crate) fn chaos(arguments: &[String]) -> Outcome {
     checked_trials("chaos", arguments)
 }
 
-/// The programs of chaos, and those of the next version if the row of the upgrade is to run.
+/// With the programs of chaos. Two rows need others, which are only built if that row is to run.
 pub(crate) fn scenarios(arguments: &[String]) -> Outcome {
     let mut words = arguments.to_vec();
-    if runs_upgrade(arguments) {
+    if runs_row(arguments, UPGRADE_ROW) {
         words.extend(["--next".to_owned(), next::build()?.display().to_string()]);
+    }
+    if runs_row(arguments, HEAVY_ROW) {
+        if !build_release()? {
+            return Ok(false);
+        }
+        let programs = run::target_dir().join("release");
+        words.extend(["--optimised".to_owned(), programs.display().to_string()]);
     }
     checked_trials("scenarios", &words)
 }
 
-/// Whether these arguments of `scenarios` name [`UPGRADE_ROW`], or no row at all.
-fn runs_upgrade(arguments: &[String]) -> bool {
+/// Whether these arguments of `scenarios` name `row`, or no row at all.
+fn runs_row(arguments: &[String], row: u32) -> bool {
     let before = std::iter::once("").chain(arguments.iter().map(String::as_str));
     let words = before
         .zip(arguments)
         .filter(|(before, _)| *before != "--jobs");
     let rows: Vec<u32> = words.filter_map(|(_, word)| word.parse().ok()).collect();
     let is_help = arguments.iter().any(|it| it == "--help" || it == "-h");
-    !is_help && (rows.is_empty() || rows.contains(&UPGRADE_ROW))
+    !is_help && (rows.is_empty() || rows.contains(&row))
 }
 
 /// Runs trials in which the simulator's checker judges what the clients saw.
@@ -138,7 +148,14 @@ fn checked_trials(name: &str, arguments: &[String]) -> Outcome {
     let programs = run::target_dir().join("debug");
     let mut trials = std::process::Command::new(programs.join("examples").join(name));
     trials.arg("--checker").arg(programs.join("sim"));
-    Ok(run::passes(&mut targets::build_example(name))? && run::passes(trials.args(arguments))?)
+    Ok(run::passes(&mut targets::build_example(name))?
+        && write_back()?
+        && run::passes(trials.args(arguments))?)
+}
+
+/// Writes what was just built to disk, or the syncs of the tests would wait for it.
+fn write_back() -> Outcome {
+    run::passes(&mut std::process::Command::new("sync"))
 }
 
 pub(crate) fn test(_arguments: &[String]) -> Outcome {
@@ -195,8 +212,7 @@ fn run_tests(
     share: &Share,
     failures: &mut Failures,
 ) -> Result<(bool, Counts), String> {
-    // What was just built is written to disk first, or the syncs of the tests would wait for it.
-    run::passes(&mut std::process::Command::new("sync"))?;
+    write_back()?;
     command.args(["--no-fail-fast", "--"]);
     command.args(PURE.into_iter().flat_map(|name| ["--skip", name]));
     command.env("RUST_TEST_THREADS", TEST_THREADS);

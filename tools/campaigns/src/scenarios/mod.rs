@@ -59,6 +59,9 @@ pub struct ScenarioArgs {
     /// The programs of the next version, for row 55; `cargo xtask scenarios` builds them
     #[arg(long, value_name = "DIRECTORY")]
     pub next: Option<PathBuf>,
+    /// The programs of the packages, for row 76, which measures their speed; `cargo xtask scenarios` builds them
+    #[arg(long, value_name = "DIRECTORY")]
+    pub optimised: Option<PathBuf>,
 }
 
 /// Runs the rows, and returns the exit code.
@@ -94,7 +97,16 @@ fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
         interrupt: &interrupt,
     };
     let passes = |row: &Row, seed| {
-        let outcome = play(row, seed, bench)?;
+        let mut outcome = play(row, seed, bench)?;
+        // The first programs have the assertions, the second ones the speed that users get.
+        if let Some(programs) = args.optimised.as_deref()
+            && row.is_heavy()
+            && outcome.violations.is_empty()
+            && outcome.missed.is_none()
+        {
+            outcome.discard()?;
+            outcome = play(row, seed + 1, Bench { programs, ..bench })?;
+        }
         say(&lines(row, &outcome));
         Ok(outcome.found().is_empty())
     };

@@ -38,6 +38,12 @@ impl Outcome {
         all.map(String::as_str).collect()
     }
 
+    /// Removes the row's directory, if it was kept.
+    pub(super) fn discard(self) -> Result<(), TestError> {
+        let removed = self.dir.map_or(Ok(()), fs::remove_dir_all);
+        removed.map_err(|error| TestError::io("removing the directory of a row", error))
+    }
+
     /// Sorts the error that has ended a part of the row. Only Ctrl-C is passed on.
     fn note(&mut self, part: &str, error: TestError) -> Result<(), TestError> {
         let words = format!("{part}: {error}");

@@ -1,7 +1,5 @@
 //! The cheap rows in every run of the tests, with the programs that were built for these.
 
-use std::fs;
-
 use testkit::interrupt::Interrupt;
 
 use super::super::testing;
@@ -10,13 +8,6 @@ use super::*;
 /// How many rows run at once, in each of the tries. They mostly wait. Those whose story went another way are played
 /// again with fewer beside them; a violation gets no second try.
 const JOBS: [u8; 3] = [12, 3, 1];
-
-/// Removes the directory of a row, if it was kept.
-fn remove(outcome: Outcome) {
-    if let Some(dir) = outcome.dir {
-        fs::remove_dir_all(dir).unwrap();
-    }
-}
 
 /// Time bounds are not judged: the machine is busy.
 #[test]
@@ -44,11 +35,11 @@ fn the_cheap_rows_end_as_the_failure_model_says() {
         let is_safe = played.iter().all(|it| it.1.violations.is_empty());
         assert!(is_safe, "a row has found a violation");
         for (_, late) in played.extract_if(.., |it| it.1.missed.is_none()) {
-            remove(late);
+            late.discard().unwrap();
         }
         rows = played.iter().map(|it| it.0).collect();
         let before = std::mem::replace(&mut missed, played);
-        before.into_iter().for_each(|it| remove(it.1));
+        before.into_iter().for_each(|it| it.1.discard().unwrap());
     }
     assert!(missed.is_empty(), "stories went another way each time");
 }
