@@ -292,7 +292,7 @@ catalogue! {
     ];
     /// The arbitrator runs on the machine of a data node, or in a guest there.
     ArbitratorBeside = "W0214", exit::DEGRADED, [
-        "run it on a third machine, for which any small x86-64 system is enough: twinadm voter replace NODE",
+        "run it on a third machine, for which any small x86-64 or arm64 system is enough: twinadm voter replace NODE",
     ];
     /// A node records votes so slowly that guests may be killed when the other host dies.
     VotesSlow = "W0215", exit::DEGRADED, [
