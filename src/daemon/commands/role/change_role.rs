@@ -145,7 +145,10 @@ pub(crate) fn has_lease(board: &Board, resource: &ResourceConfig, patience: Dura
 
 /// The refusal of a command that is of no use without a lease.
 pub(crate) fn without_lease(settings: &Settings, what: String) -> ErrorReport {
-    let why = format!("{} has no lease: too few voters answer", settings.name());
+    let why = format!(
+        "{} has no lease, because it cannot reach a majority of the voters",
+        settings.name()
+    );
     ErrorReport::new(ErrorId::NoQuorum, what, why)
 }
 
