@@ -42,9 +42,15 @@ const RELEASED_JOURNAL: &str = r#"{
 }"#;
 
 /// Runs the real `virsh`. After a change that it has not seen before, it kills the process `VICTIM`. If there is a
-/// script `before-pivot`, it runs that instead.
+/// script `before-pivot`, it runs that instead. If there is a file `fails-last`, it kills nothing, and fails once after
+/// the guest is protected.
 const VIRSH: &str = r#"#!/bin/sh
 dir=$(dirname "$0")
+if [ -e "$dir/fails-last" ]; then
+    grep -q 'is protected:' "$dir/../said" && rm "$dir/fails-last" && exit 1
+    PATH=${PATH#*:}
+    exec virsh "$@"
+fi
 if [ -e "$dir/before-pivot" ]; then
     PATH=${PATH#*:}
     case " $* " in *' --pivot '*) . "$dir/before-pivot"; esac
@@ -542,7 +548,11 @@ fn a_guest_that_is_off_is_protected(story: &Story) {
     let file = story.dir.join("etc/resources.d/again.toml");
     edit(&file, |text| text.replace("replicate-state = true", ""));
     story.hosts.cluster.adm_on_both(&["adjust"]);
-    assert_contains!(ran(story.protect(&[])).exits(0), "it starts on kvm-b");
+    let fails_last = story.dir.join("bin/fails-last");
+    File::create(&fails_last).unwrap();
+    let said = story.interrupted(story.protect(&[]), || false).unwrap();
+    assert_contains!(said, "it starts on kvm-b");
+    assert!(!fails_last.exists(), "no virsh has failed");
     assert_contains!(fs::read_to_string(&file).unwrap(), "replicate-state = true");
     assert_eq!(definition().matches("snapshot='no'").count(), 2);
 }

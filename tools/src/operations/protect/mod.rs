@@ -107,7 +107,7 @@ fn run_protect(
         executor
             .run(&preview)
             .map_err(|it| with_next(it, ways_on))?;
-        tell_protected(hosts, &facts, &plan)?;
+        tell_protected(hosts, &facts, &plan);
     }
     let table = hosts
         .config
@@ -195,7 +195,7 @@ fn with_next(failure: Failure, step: String) -> Failure {
     }
 }
 
-fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), Failure> {
+fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) {
     let Hosts {
         context,
         here,
@@ -220,8 +220,9 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), 
             left.join(", ")
         ));
     }
-    // QEMU cannot change the error policy of a disk that is in use.
-    let now = Domain::read(&hosts.libvirt, before.domain.uuid())?;
+    // QEMU cannot change the error policy of a disk that is in use. So if libvirt is busy, the earlier look will do.
+    let now = Domain::read(&hosts.libvirt, before.domain.uuid());
+    let now = now.as_ref().unwrap_or(&before.domain);
     let mut running = now.live.iter().flat_map(|it| &it.disks);
     if running.any(|it| !it.has_error_policy && !it.is_vhost_user) {
         let when = match reconnects() {
@@ -232,7 +233,6 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) -> Result<(), 
             "{name}: until it is next shut down and started, it gets I/O errors instead of pausing if {resource} {when}"
         ));
     }
-    Ok(())
 }
 
 fn without_migration(hosts: &Hosts<'_>, name: &str, why: NoMigration) -> String {
