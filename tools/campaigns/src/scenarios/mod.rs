@@ -104,7 +104,9 @@ fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
             && outcome.violations.is_empty()
             && outcome.missed.is_none()
         {
-            outcome.discard()?;
+            if !args.keep {
+                outcome.discard()?;
+            }
             outcome = play(row, seed + 1, Bench { programs, ..bench })?;
         }
         say(&lines(row, &outcome));
