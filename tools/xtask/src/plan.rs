@@ -113,7 +113,7 @@ pub(crate) fn failover(arguments: &[String]) -> Outcome {
 /// With the programs of the tests: these have assertions, and marks by which a node can be killed or stopped in a rare
 /// branch.
 pub(crate) fn chaos(arguments: &[String]) -> Outcome {
-    checked_trials("chaos", arguments)
+    checked_trials("chaos", arguments, None)
 }
 
 /// With the programs of chaos. Two rows need others, which are only built if that row is to run.
@@ -122,14 +122,11 @@ pub(crate) fn scenarios(arguments: &[String]) -> Outcome {
     if runs_row(arguments, UPGRADE_ROW) {
         words.extend(["--next".to_owned(), next::build()?.display().to_string()]);
     }
-    if runs_row(arguments, HEAVY_ROW) {
-        if !build_release()? {
-            return Ok(false);
-        }
-        let programs = run::target_dir().join("release");
-        words.extend(["--optimised".to_owned(), programs.display().to_string()]);
+    let optimised = runs_row(arguments, HEAVY_ROW).then(|| run::target_dir().join("release"));
+    if optimised.is_some() && !build_release()? {
+        return Ok(false);
     }
-    checked_trials("scenarios", &words)
+    checked_trials("scenarios", &words, optimised)
 }
 
 /// Whether these arguments of `scenarios` name `row`, or no row at all.
@@ -144,10 +141,11 @@ fn runs_row(arguments: &[String], row: u32) -> bool {
 }
 
 /// Runs trials in which the simulator's checker judges what the clients saw.
-fn checked_trials(name: &str, arguments: &[String]) -> Outcome {
+fn checked_trials(name: &str, arguments: &[String], optimised: Option<PathBuf>) -> Outcome {
     let programs = run::target_dir().join("debug");
     let mut trials = std::process::Command::new(programs.join("examples").join(name));
     trials.arg("--checker").arg(programs.join("sim"));
+    trials.envs(optimised.map(|dir| ("TWINBLK_TEST_OPTIMISED", dir)));
     Ok(run::passes(&mut targets::build_example(name))?
         && write_back()?
         && run::passes(trials.args(arguments))?)

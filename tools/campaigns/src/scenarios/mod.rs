@@ -37,6 +37,9 @@ use story::Row;
 /// The seed of the first row, which is in the name of its directory. No test of chaos has one so high.
 const FIRST_SEED: u64 = 0x5000;
 
+/// Names the directory of the packages' programs, with which row 76 is timed. `cargo xtask scenarios` builds them.
+const OPTIMISED: &str = "TWINBLK_TEST_OPTIMISED";
+
 /// Flags of `cargo xtask scenarios`.
 #[derive(Parser, Clone, Debug)]
 #[command(
@@ -59,9 +62,6 @@ pub struct ScenarioArgs {
     /// The programs of the next version, for row 55; `cargo xtask scenarios` builds them
     #[arg(long, value_name = "DIRECTORY")]
     pub next: Option<PathBuf>,
-    /// The programs of the packages, for row 76, which measures their speed; `cargo xtask scenarios` builds them
-    #[arg(long, value_name = "DIRECTORY")]
-    pub optimised: Option<PathBuf>,
 }
 
 /// Runs the rows, and returns the exit code.
@@ -96,10 +96,11 @@ fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
         in_full: !args.rows.is_empty(),
         interrupt: &interrupt,
     };
+    let optimised = std::env::var_os(OPTIMISED).map(PathBuf::from);
     let passes = |row: &Row, seed| {
         let mut outcome = play(row, seed, bench)?;
         // The first programs have the assertions, the second ones the speed that users get.
-        if let Some(programs) = args.optimised.as_deref()
+        if let Some(programs) = optimised.as_deref()
             && row.is_heavy()
             && outcome.violations.is_empty()
             && outcome.missed.is_none()
