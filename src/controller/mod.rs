@@ -514,8 +514,10 @@ impl Controller {
             }
             Freshness::NewLife => {
                 arrives = true;
-                for resource in self.resources.values_mut() {
-                    resource.on_restart(header.from);
+                if header.from.is_data() {
+                    for resource in self.resources.values_mut() {
+                        resource.on_peer_restart();
+                    }
                 }
                 self.concern_all();
             }

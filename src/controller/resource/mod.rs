@@ -238,13 +238,10 @@ impl Resource {
         self.store.when_durable(version, Dependent::Mark { op });
     }
 
-    /// The process of `node` has begun again.
-    pub(super) fn on_restart(&mut self, node: NodeId) {
+    /// The peer's process has begun again. What the last one said, and what was wrong with it, says nothing of this one.
+    pub(super) fn on_peer_restart(&mut self) {
         self.peer.forget();
-        if node.is_data() {
-            // Whatever was wrong with the last process says nothing of this one.
-            self.session.forget_losses();
-        }
+        self.session.forget_losses();
     }
 
     pub(super) fn on_consent(&mut self, now: Instant, reply: Reply) {

@@ -135,6 +135,20 @@ fn a_peer_said_to_be_dead_is_waited_for_no_more_unless_it_is_heard() {
 }
 
 #[test]
+fn a_peer_said_to_be_dead_stays_so_when_the_arbitrator_restarts() {
+    let mut world = World::new(136, Timing::DEFAULT, true);
+    world.found(A);
+    world.run(ms(3_000));
+    world.kill(A);
+    world.kill(T);
+    world.run(ms(1_100));
+    world.order(8, B, Order::Fenced);
+    world.start(T);
+    let took = world.run_until(ms(5_000), |world| world.serves(B));
+    assert!(took < 1_000, "no wait for what A was promised: {took} ms");
+}
+
+#[test]
 fn a_word_about_one_life_says_nothing_of_the_next() {
     let mut world = World::pair(135);
     world.kill(T);

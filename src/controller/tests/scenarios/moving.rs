@@ -58,6 +58,22 @@ fn a_move_needs_no_arbitrator() {
     both_in_sync(&mut world, B);
 }
 
+/// Story: the arbitrator was restarted, and its first answer arrives while guests are held for the move.
+#[test]
+fn a_restart_of_the_arbitrator_does_not_end_a_move() {
+    let mut world = World::pair(89);
+    world.kill(T);
+    world.run(ms(1_000));
+    both_in_sync(&mut world, A);
+    world.quiesce_takes = ms(4_000);
+    world.order(8, A, Order::Move);
+    world.run_until(ms(200), |world| !world.serves(A));
+    world.start(T);
+    world.run_until(ms(5_000), |world| world.orders.contains_key(&8));
+    assert!(world.orders[&8].is_ok(), "{:?}", world.orders[&8]);
+    both_in_sync(&mut world, B);
+}
+
 #[test]
 fn a_move_does_what_manual_failover_leaves_to_people() {
     let mut world = World::new(82, Timing::FAST, true);
