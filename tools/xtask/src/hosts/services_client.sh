@@ -6,9 +6,10 @@ export PGPASSWORD=secret
 # Debian's wrapper of psql takes a second under emulation.
 PATH=$(echo /usr/lib/postgresql/*/bin):$PATH
 
+# The first argument is how many seconds it waits for a silent server.
 sql() {
-    psql -qAt -v ON_ERROR_STOP=1 "$@" 'host=192.168.1.51 port=5433 user=office dbname=postgres sslmode=disable
-        connect_timeout=2 tcp_user_timeout=2000 keepalives_idle=1 keepalives_interval=1'
+    psql -qAt -v ON_ERROR_STOP=1 "${@:2}" "host=192.168.1.51 port=5433 user=office dbname=postgres sslmode=disable
+        connect_timeout=$1 tcp_user_timeout=${1}000 keepalives_idle=1 keepalives_interval=1"
 }
 
 smb() {
@@ -21,7 +22,7 @@ rows() {
     for nr in $(seq "$1"0000 "$1"9999); do
         echo "insert into rows values ($nr) returning nr;" || break
         sleep 0.5
-    done | sql
+    done | sql 2
 }
 
 files() {
@@ -70,7 +71,8 @@ continues)
     ;;
 check-rows)
     cp rows.journal acknowledged
-    sql -c 'select nr from rows' | has_all rows
+    sql 60 -c 'select nr from rows' > found
+    has_all rows < found
     ;;
 check-files)
     cp files.journal acknowledged
