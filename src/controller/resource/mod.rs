@@ -20,7 +20,7 @@ mod status;
 mod voter;
 
 use replicator::types::{
-    Instant, NodeId, OpId, ReplicaMark, ReplicationProtocol, ResourceId, View, ViewNumber,
+    Instant, OpId, ReplicaMark, ReplicationProtocol, ResourceId, View, ViewNumber,
 };
 
 use super::Configured;
