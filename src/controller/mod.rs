@@ -527,7 +527,7 @@ impl Controller {
             // A node that has just come back should learn at once which node is Primary.
             self.peers[header.from.index()].beacon_at = self.now;
             for resource in self.resources.values_mut() {
-                resource.on_arrival(self.me.node, self.now);
+                resource.on_arrival(self.me.node, header.from, self.now);
             }
             self.concern_all();
         }

@@ -364,10 +364,12 @@ impl Resource {
         }
     }
 
-    /// A node has come back. The Primary of record repeats its question at once, to learn whether it may go on.
+    /// `node` has come back. The Primary of record repeats its question at once, to learn whether it may go on.
     /// Other nodes do not: one that wants to take over may not have heard yet that the Primary is alive.
-    pub(crate) fn on_arrival(&mut self, me: NodeId, now: Instant) {
-        self.session.note_comparison(now);
+    pub(crate) fn on_arrival(&mut self, me: NodeId, node: NodeId, now: Instant) {
+        if node.is_data() {
+            self.session.note_comparison(now);
+        }
         let newest = self.record().newest();
         if newest.is_some_and(|view| view.primary == me)
             && let Some(attempt) = &mut self.proposer.attempt

@@ -3,7 +3,7 @@
 
 use replicator::types::InSync;
 
-use crate::controller::tests::world::{A, B, World, ms};
+use crate::controller::tests::world::{A, B, T, World, ms};
 use crate::controller::*;
 
 /// Runs until the order has ended. Returns its result and how many milliseconds it took.
@@ -83,4 +83,27 @@ fn a_peer_that_does_not_become_equal_is_not_waited_for_long() {
     world.order(10, A, Order::Secondary);
     let (result, took) = ended(&mut world, 10);
     assert!(result.is_ok() && took < 200, "{result:?} {took} ms");
+}
+
+#[test]
+fn a_returning_arbitrator_is_no_reason_to_wait_for_the_peer() {
+    let mut world = World::pair(94);
+    world.data_cut = true;
+    world.run_until(ms(3_000), |world| {
+        world.serves(A) && world.view(A).in_sync != InSync::BOTH
+    });
+    world.kill(T);
+    world.run(ms(6_000));
+    world.start(T);
+    world.run(ms(1_500));
+    world.order(8, A, Order::Move);
+    let (_, took) = ended(&mut world, 8);
+    let blockers = world.blockers(8);
+    assert!(
+        matches!(
+            blockers[..],
+            [Blocker::PeerNotInSync { returns: false, .. }]
+        ) && took < 100,
+        "{blockers:?} after {took} ms"
+    );
 }
