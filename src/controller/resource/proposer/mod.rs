@@ -43,7 +43,7 @@ pub(super) struct Proposer {
     /// The newest view that only another voter's promise named, and that made this node refuse a forced promotion.
     refused_for: ViewNumber,
     last_abort: Option<(ProposalKind, Abort)>,
-    /// The register may hold a view that this node has not heard of.
+    /// The register may hold another view than the newest that this node has heard of.
     may_be_behind: bool,
     /// When another node last ran a round here.
     others_round_at: Instant,

@@ -320,8 +320,10 @@ impl Resource {
         attempt.again_at = cx.now.plus(cx.me.timing.beacon);
         attempt.repeats = 0;
         let ballot = attempt.round.ballot;
+        // From here on the outcome is unknown until a majority answers. If this node wants nothing any more by then, it
+        // still has to find out: its own voter holds the view, and may be the only one.
+        self.proposer.suspect_newer_view();
         if let Some(change) = change {
-            // From here on the outcome is unknown until a majority answers.
             self.proposer.undecided = Some(Undecided { view, change });
             if matches!(change, Change::Add { .. }) {
                 self.prepared.note_add_proposed(view.number);

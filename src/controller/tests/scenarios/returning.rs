@@ -3,7 +3,7 @@
 
 use replicator::types::InSync;
 
-use crate::controller::tests::world::{A, B, T, World, ms};
+use crate::controller::tests::world::{A, B, T, World, lost_its_cache, ms};
 use crate::controller::*;
 
 /// Runs until the order has ended. Returns its result and how many milliseconds it took.
@@ -106,4 +106,32 @@ fn a_returning_arbitrator_is_no_reason_to_wait_for_the_peer() {
         ) && took < 100,
         "{blockers:?} after {took} ms"
     );
+}
+
+/// Story: only the Primary's own voter has accepted the Add when the Primary's disk loses its cache. By that view it
+/// has to wait for the peer, which knows that it is still left out. A read of the register ends that.
+#[test]
+fn a_primary_that_steps_down_finds_out_what_became_of_its_add() {
+    let mut world = World::pair(95);
+    world.kill(B);
+    world.run_until(ms(3_000), |world| {
+        world.serves(A) && world.view(A).in_sync != InSync::BOTH
+    });
+    world.run(ms(100));
+    world.idle = true;
+    let before = world.record(T).acceptor.promised;
+    world.restart(B);
+    world.run_until(ms(3_000), |world| {
+        [B, T].map(|it| world.record(it).acceptor.promised > before) != [false; 2]
+    });
+    world.cut_one_way(A, B);
+    world.cut_one_way(A, T);
+    world.run(ms(100));
+    let has_add = |node| world.record(node).newest().unwrap().in_sync == InSync::BOTH;
+    assert_eq!([A, B, T].map(has_add), [true, false, false]);
+    world.run(ms(4_000));
+    world.report(A, EngineReport::Detached);
+    world.report_facts(A, lost_its_cache(A));
+    world.heal();
+    world.run_until(ms(10_000), |world| world.who_serves().is_some());
 }
