@@ -26,7 +26,7 @@
 //! | `quorum` | the threads of the controller and of the voter store |
 //! | `mapping` | volumes as block devices of this host |
 //! | `shard` | the data path |
-//! | `hypervisor` | libvirt, QEMU, services, guardians, the watchdog |
+//! | `workloads` | runs guests and services: hypervisors, units, guardians, the watchdog |
 //! | `hooks` | runs the administrator's programs |
 //! | `peer` | requests to other nodes |
 //! | `report` | status, metrics, error reports |
@@ -39,7 +39,6 @@ mod arbitrator;
 mod commands;
 mod compat;
 mod hooks;
-mod hypervisor;
 mod mapping;
 mod monitors;
 mod net;
@@ -53,6 +52,7 @@ mod rpc;
 mod runtime;
 pub mod shard;
 mod state;
+mod workloads;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -61,12 +61,12 @@ use std::process::ExitCode;
 
 use commands::node::reexec;
 pub use compat::*;
-use hypervisor::service::keeper;
 use os::{emergency_log, subprocess};
 use replicator::admin::exit;
 use runtime::args::{Command, Flags};
 use runtime::running::End;
 use runtime::start;
+use workloads::service::keeper;
 
 /// Which of the two daemons this process is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,8 +112,8 @@ type Task = fn(&[OsString]) -> ExitCode;
 
 fn data_node_task(name: &str) -> Option<Task> {
     match name {
-        hypervisor::guardian::GUARDIAN => Some(hypervisor::guardian::main),
-        hypervisor::watchdog::WARDEN => Some(hypervisor::watchdog::main),
+        workloads::guardian::GUARDIAN => Some(workloads::guardian::main),
+        workloads::watchdog::WARDEN => Some(workloads::watchdog::main),
         keeper::KEEPER => Some(keeper::main),
         mapping::probe::PROBE => Some(mapping::probe::main),
         rpc::libvirt_hook::HOOK => Some(rpc::libvirt_hook::main),

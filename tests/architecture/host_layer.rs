@@ -37,9 +37,9 @@ fn one_runner_collects_the_output_of_programs() {
     let owners = [
         "src/host/program/",
         // These start the daemon's own helpers, which outlive it, and have a handshake on their pipes.
-        "src/daemon/hypervisor/guardian.rs",
-        "src/daemon/hypervisor/service/mod.rs",
-        "src/daemon/hypervisor/watchdog/mod.rs",
+        "src/daemon/workloads/guardian.rs",
+        "src/daemon/workloads/service/mod.rs",
+        "src/daemon/workloads/watchdog/mod.rs",
     ];
     assert_only_in(&owners, &["Stdio::piped"]);
     assert_only_in(&owners[..1], &["wait_with_output", ".output()"]);

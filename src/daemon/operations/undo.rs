@@ -11,12 +11,12 @@ use replicator::types::Role;
 
 use super::store::{self, Hold};
 use super::{admission, text};
-use crate::daemon::hypervisor::{GuestAgent, GuestMonitor};
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::{GuestAgent, GuestMonitor};
 use crate::guests::Fault;
 use crate::policy::operations::exclusion::is_freezing;
 

@@ -10,7 +10,6 @@ use crate::controller::{ControllerSettings, Timing};
 use crate::daemon::commands::notify::Notifier;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::move_resource::Mover;
-use crate::daemon::hypervisor::watchdog::Warden;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::net::incoming::{INCOMING_CALLS_MAX, IncomingCall};
 use crate::daemon::net::isolation::Isolation;
@@ -29,7 +28,8 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::{Invocation, Settings};
 use crate::daemon::state::shutdown::Shutdown;
-use crate::daemon::{Program, hypervisor, operations};
+use crate::daemon::workloads::watchdog::Warden;
+use crate::daemon::{Program, operations, workloads};
 use crate::guests::watchdog_timeout;
 
 /// All handles of one node. Nothing below `runtime` and `arbitrator` sees this.
@@ -172,7 +172,7 @@ fn make_warden(config: &Config, program: Program, timing: &Timing, flags: &Flags
         Program::Daemon => config.quorum.watchdog,
         Program::Arbitrator => WatchdogMode::Off,
     };
-    let dir = flags.run_dir.join(hypervisor::GUARDIANS);
+    let dir = flags.run_dir.join(workloads::GUARDIANS);
     let longest = watchdog_timeout(timing);
     Arc::new(Warden::new(dir, flags.state_dir.clone(), wanted, longest))
 }

@@ -30,7 +30,6 @@ use crate::daemon::commands::node::maintenance::tell_automation;
 use crate::daemon::commands::resource::up_down::{
     claim_what_was_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all, up_again,
 };
-use crate::daemon::hypervisor::{self, GuestsThread};
 use crate::daemon::monitors::applied_files::AppliedFilesMonitor;
 use crate::daemon::monitors::backups::BackupMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
@@ -81,6 +80,7 @@ use crate::daemon::rpc::resource_verbs;
 use crate::daemon::shard::api::{InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink};
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::settings::timing;
+use crate::daemon::workloads::{self, GuestsThread};
 use crate::daemon::{Program, shard};
 use crate::voter_store::VoterStore;
 
@@ -149,7 +149,7 @@ impl DataThreads {
     ) -> Result<Self, ErrorReport> {
         Ok(Self {
             shards,
-            guests: hypervisor::start(
+            guests: workloads::start(
                 &node.settings,
                 &node.board,
                 &node.placement_file,

@@ -9,10 +9,10 @@ use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport, exit};
 
 use super::libvirt_hook::{libvirt_domain, served};
-use crate::daemon::hypervisor::domains::Domains;
 use crate::daemon::os::state_file;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::domains::Domains;
 use crate::guests::definition::{Inventory, Source, allows_snapshots};
 use crate::policy::libvirt_hook::Served;
 

@@ -7,9 +7,9 @@ use replicator::admin::{Code, Problem};
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::state::GuestState;
-use crate::daemon::hypervisor::domains::Domains;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::domains::Domains;
 use crate::policy::libvirt_hook::Served;
 
 /// What has become of a guest's definition.

@@ -29,7 +29,6 @@ use crate::daemon::commands::role::move_resource::{
     self, HandedOver, peer_claim, see_successor_serve,
 };
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::hypervisor::LiveMigration;
 use crate::daemon::net::dial;
 use crate::daemon::net::request::{Asker, ClientStream};
 use crate::daemon::net::wire::Wire;
@@ -42,6 +41,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::LiveMigration;
 use crate::guests::{Fault, Stop};
 use crate::host::libvirt::Libvirt;
 

@@ -7,13 +7,13 @@ use replicator::admin::{Status, StatusReport, WatchdogStatus};
 use crate::daemon::commands::backup::last_backup;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
 use crate::daemon::commands::role::manual_placement::place_of;
-use crate::daemon::hypervisor::watchdog::Warden;
 use crate::daemon::operations::report::with_operations;
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::metrics::{About, Source};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::watchdog::Warden;
 
 /// Assembles this node's status, for clients, metrics and hooks. It changes nothing.
 pub(crate) struct Reporter {

@@ -20,7 +20,6 @@ use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::snapshot::generations;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, backup, done};
-use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::{self, worker};
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
@@ -30,6 +29,7 @@ use crate::daemon::state::guest_rules::forget_departure;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::power::clear_intent;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 
 /// How long to wait for news of a committed view: the next beacon of the other node repeats it.
 const NEWS_PATIENCE: Duration = Duration::from_secs(5);

@@ -26,11 +26,11 @@ use crate::daemon::commands::resource::suspend_io::{
 };
 use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::replicas::differs;
+use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 use crate::host::libvirt::AGENT_TIMEOUT;
 
 /// `timeout`: for each step that the guest waits for.

@@ -12,10 +12,10 @@ use super::{Subject, compat, step_done};
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::resource::suspend_io::{resume_io, suspend_io};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
-use crate::daemon::hypervisor::guest_state::GuestState;
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations;
 use crate::daemon::os::state_file;
+use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 
 /// Refuses if the guest's files could not be restored at the end.
 pub(super) fn check_guest(it: Subject<'_>, has_guest_files: bool) -> Result<(), ErrorReport> {

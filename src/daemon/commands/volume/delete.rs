@@ -31,10 +31,11 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::{Kept, PeerClient};
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::shard;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::{hypervisor, shard};
+use crate::daemon::workloads::hypervisor;
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);

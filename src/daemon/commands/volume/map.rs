@@ -6,13 +6,13 @@ use replicator::types::VolumeId;
 use crate::config::ResourceConfig;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::hypervisor::service;
 use crate::daemon::mapping::{MapError, Mapper};
 use crate::daemon::os::nbd_device::{find, stable_path};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::DeviceRefusal;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::service;
 
 /// Maps one volume, or all of them or none.
 pub(crate) fn map(

@@ -12,12 +12,12 @@ use replicator::types::{BlockCount, VolumeId};
 use super::resize::snapshot_of;
 use crate::config::ResourceConfig;
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::hypervisor::GuestMonitor;
 use crate::daemon::operations::owe;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::GuestMonitor;
 use crate::guests::Fault;
 
 /// How long QEMU may take to connect again.

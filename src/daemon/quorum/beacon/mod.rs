@@ -23,7 +23,6 @@ use crate::controller::{
     Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
     Input, NodeSnapshot,
 };
-use crate::daemon::hypervisor::watchdog::Warden;
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::{Mismatch, Mismatches, Security};
 use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
@@ -38,6 +37,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::lease_margin::LeaseMargin;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
+use crate::daemon::workloads::watchdog::Warden;
 use crate::identity::sealing::{Seals, named_sender};
 use crate::policy::fencing::PeerProcess;
 use crate::policy::succession::Successions;

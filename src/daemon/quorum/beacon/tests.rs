@@ -28,7 +28,7 @@ use crate::daemon::runtime::handles::Handles;
 use crate::daemon::runtime::sinks::NodeSink;
 use crate::daemon::shard::api::ShardHandle;
 use crate::daemon::state::board::{BoardState, Presence};
-use crate::daemon::{Program, hypervisor};
+use crate::daemon::{Program, workloads};
 use crate::voter_store::{StoreIdentity, VoterStore};
 use test_common::TestDir;
 
@@ -452,7 +452,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         ..(*without).clone()
     };
     node.settings.resources().put(vec![Arc::new(with)]);
-    let thread = hypervisor::start(
+    let thread = workloads::start(
         &node.settings,
         &node.board,
         &node.placement_file,

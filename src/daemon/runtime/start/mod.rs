@@ -19,13 +19,13 @@ use crate::config::canonical::key_text;
 use crate::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
 use crate::daemon::Program;
 use crate::daemon::commands::node::reexec::{HELD_PORTS, collect_children};
-use crate::daemon::hypervisor::watchdog::stop_orphan;
 use crate::daemon::net::security::Security;
 use crate::daemon::os::listeners::InheritedSockets;
 use crate::daemon::os::log::{self, Log};
 use crate::daemon::preflight::prepare;
 use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::report::errors;
+use crate::daemon::workloads::watchdog::stop_orphan;
 use crate::voter_store::VoterStore;
 
 /// Why a daemon did not start, or ended.

@@ -13,11 +13,11 @@ use replicator::admin::{
 
 use super::{Assessment, copy, libvirt_failed};
 use crate::daemon::commands::progress::Voice;
-use crate::daemon::hypervisor::host_check::{HostCheck, fingerprint};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::readiness::{Subject, step, virsh_words};
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::host_check::{HostCheck, fingerprint};
 use crate::guests::Fault;
 use crate::guests::definition::needs::{Footprint, Need, StoreKind};
 use crate::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};

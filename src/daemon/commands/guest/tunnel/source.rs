@@ -14,7 +14,6 @@ use nix::unistd::Uid;
 use replicator::admin::{Call, Command, ErrorId, ErrorReport, Response, TunnelStream};
 
 use super::spawn;
-use crate::daemon::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
 use crate::daemon::net::dial;
 use crate::daemon::net::duplex::{self, Broken};
 use crate::daemon::net::request::Asker;
@@ -22,6 +21,7 @@ use crate::daemon::net::wire::Wire;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
 
 /// Most connections of one migration, which `--parallel` multiplies. The peer needs its other slots for commands.
 const STREAMS_MAX: usize = RELAYS_MAX;

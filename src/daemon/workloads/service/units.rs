@@ -12,9 +12,9 @@ use replicator::io::clock;
 use super::error::ServiceError;
 use super::program;
 use super::record::StartedUnit;
-use crate::daemon::hypervisor::cgroup;
-use crate::daemon::hypervisor::qemu::SYSTEMD;
 use crate::daemon::os::polling::poll_until;
+use crate::daemon::workloads::cgroup;
+use crate::daemon::workloads::hypervisor::qemu::SYSTEMD;
 use crate::host::program::NO_TIMEOUT;
 use crate::policy::readiness::service::{Load, UnitFacts};
 

@@ -11,12 +11,12 @@ pub(super) const LEN_MAX: usize = 64 * 1024;
 
 /// A guest that the warden has to answer for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::daemon::hypervisor) struct Ward {
-    pub(in crate::daemon::hypervisor) resource: ResourceId,
+pub(in crate::daemon::workloads) struct Ward {
+    pub(in crate::daemon::workloads) resource: ResourceId,
     /// Name of the resource, for messages.
-    pub(in crate::daemon::hypervisor) name: String,
-    pub(in crate::daemon::hypervisor) process: ProcessId,
-    pub(in crate::daemon::hypervisor) bound: Bound,
+    pub(in crate::daemon::workloads) name: String,
+    pub(in crate::daemon::workloads) process: ProcessId,
+    pub(in crate::daemon::workloads) bound: Bound,
 }
 
 /// One message.

@@ -17,7 +17,7 @@ use replicator::types::Instant;
 
 use super::virsh::Virsh;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::guests::DomainState;
+use crate::daemon::workloads::backend::Answer;
 
 /// Time for `virsh event` to begin to wait, which usually takes some hundredths of a second. In case it took longer,
 /// libvirt is asked a second time soon after the first one.
@@ -30,22 +30,12 @@ const ASK_EVERY: Duration = Duration::from_secs(50);
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// What libvirt has said about one guest.
-#[derive(Clone, Debug)]
-pub(super) struct Answer {
-    /// When it was asked.
-    pub(super) at: Instant,
-    pub(super) state: DomainState,
-    /// The guest's definition: as it runs, or as it is started next.
-    pub(super) definition: Arc<str>,
-}
-
 /// Answers by the names of domains.
-pub(super) type Answers = BTreeMap<String, Answer>;
+pub(crate) type Answers = BTreeMap<String, Answer>;
 
 /// What is known of all guests.
 #[derive(Debug, Default)]
-pub(super) struct Overview {
+pub(crate) struct Overview {
     state: Mutex<State>,
     stopping: Condvar,
 }
@@ -61,7 +51,7 @@ struct State {
 
 impl Overview {
     /// Starts the thread that asks the libvirt at `uri`. `domains` returns the names of the guests.
-    pub(super) fn start(
+    pub(crate) fn start(
         uri: &str,
         domains: impl Fn() -> Vec<String> + Send + 'static,
     ) -> io::Result<Arc<Self>> {
@@ -86,7 +76,7 @@ impl Overview {
     }
 
     /// Ends the thread and its `virsh event`, without waiting for them.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         let mut state = self.lock();
         state.stopped = true;
         if let Some(events) = &state.events {
@@ -97,7 +87,7 @@ impl Overview {
     }
 
     /// What libvirt has said about a guest, if nothing has changed since.
-    pub(super) fn answer(&self, domain: &str) -> Option<Answer> {
+    pub(crate) fn answer(&self, domain: &str) -> Option<Answer> {
         let state = self.lock();
         // The thread notices a change late if it is just asking a slow libvirt.
         let waits = state.events.as_ref().is_some_and(|it| !it.has_ended());

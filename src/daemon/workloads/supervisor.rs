@@ -18,18 +18,19 @@ use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, Role};
 
 use super::GUARDIANS;
+use super::backend::Backend;
 use super::driver::{Driver, Job};
 use super::freezer::Freezer;
-use super::guest_state::GuestState;
+use super::hypervisor::guest_state::GuestState;
+use super::hypervisor::overview::Overview;
+use super::hypervisor::qemu::Qemu;
+use super::hypervisor::virsh::Virsh;
 use super::memo::MemoFile;
 use super::memory::{SharedRoom, guest_memory};
-use super::overview::Overview;
 use super::process::Mark;
-use super::qemu::Qemu;
 use super::service::fence::Halter;
 use super::service::{self, Failure, RecordFile, Service};
 use super::stopped::Stopped;
-use super::virsh::{Hypervisor, Virsh};
 use super::volume_clients::Hands;
 use super::watchdog::{Ward, Warden};
 use crate::config::{DemoteStep, GuestConfig, ResourceConfig};
@@ -599,7 +600,7 @@ impl Watched {
         let mark = Mark::new(&guest.domain, &absolute(socket)).or_vhost_socket(vhost_socket);
         let mark = mark.of_service(service.clone());
         let log = guardians.join(format!("{}.log", resource.name));
-        let hypervisor: Box<dyn Hypervisor> = match (&guest.service, &guest.qemu) {
+        let hypervisor: Box<dyn Backend> = match (&guest.service, &guest.qemu) {
             (Some(config), _) => {
                 let (name, socket) = (&resource.name, mark.socket());
                 Box::new(Service::new(name, config, record, socket, &all.mapper))

@@ -14,7 +14,7 @@ use crate::policy::readiness::service::Finding;
 
 /// Each message is the reason that `status` shows.
 #[derive(Debug, Error)]
-pub(in crate::daemon::hypervisor) enum ServiceError {
+pub(in crate::daemon::workloads) enum ServiceError {
     #[error("{what}: {error}")]
     Io { what: String, error: io::Error },
     #[error("{program} does not answer")]

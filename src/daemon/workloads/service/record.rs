@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ServiceError;
 use crate::config::ServiceConfig;
-use crate::daemon::hypervisor::process::hold;
 use crate::daemon::os::state_file;
+use crate::daemon::workloads::process::hold;
 use crate::guests::ProcessId;
 
 /// How far the start has come.
@@ -112,11 +112,11 @@ impl Record {
 
 /// The place of a resource's [`Record`].
 #[derive(Clone, Debug)]
-pub(in crate::daemon::hypervisor) struct RecordFile(PathBuf);
+pub(in crate::daemon::workloads) struct RecordFile(PathBuf);
 
 impl RecordFile {
     /// `guardians`: the directory of the guardians' sockets.
-    pub(in crate::daemon::hypervisor) fn new(guardians: &Path, resource: &str) -> Self {
+    pub(in crate::daemon::workloads) fn new(guardians: &Path, resource: &str) -> Self {
         Self(guardians.join(format!("{resource}.service.json")))
     }
 
@@ -134,12 +134,12 @@ impl RecordFile {
     }
 
     /// Whether anything of the service may be on this host.
-    pub(in crate::daemon::hypervisor) fn exists(&self) -> bool {
+    pub(in crate::daemon::workloads) fn exists(&self) -> bool {
         self.0.exists()
     }
 
     /// The keeper, if one lives.
-    pub(in crate::daemon::hypervisor) fn keeper(&self) -> Option<(ProcessId, PidFd)> {
+    pub(in crate::daemon::workloads) fn keeper(&self) -> Option<(ProcessId, PidFd)> {
         let record = self.read().ok()??;
         Some((record.keeper()?, record.hold_keeper()?))
     }

@@ -19,9 +19,10 @@ use thiserror::Error;
 
 pub(crate) use self::files::Stamp;
 use self::store::{Receipt, Store};
-use super::virsh::{ANSWER_PATIENCE, Hypervisor, Virsh};
+use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::backend::Backend;
 use crate::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
 use crate::guests::{DomainState, Fault};
 use crate::policy::guest_state::{Parts, Plan, Step, Versions};

@@ -1,5 +1,6 @@
-//! Runs the guests' pure state machines ([`crate::guests`]): one thread that decides and signals, one driver thread
-//! per guest that may hang with its hypervisor, one guardian process per guest, and one warden per host ([`watchdog`]).
+//! Runs workloads, which are guests and services, by their pure state machines ([`crate::guests`]). One thread decides
+//! and signals. Each workload has a driver thread, which may hang with its hypervisor, and a guardian process. Each host
+//! has one process that feeds the [`watchdog`].
 //!
 //! ```text
 //!   beacon ── lease ends ──▶ guardian process ── SIGKILL ──▶ QEMU        (also when we hang or die)
@@ -11,41 +12,27 @@
 //!
 //! A guest that has a cgroup for itself is frozen by that, too (`freezer.rs`, `cgroup/`).
 //!
-//! Libvirt is asked about all guests at once while nothing changes (`overview.rs`). A guest without libvirt has a
-//! driver of its own (`qemu.rs`, `qmp.rs`). A live migration may take an hour, so the order that moves the resource waits
-//! for it, and not the guest's driver (`migration.rs`). A service on the host is a guest with another driver ([`service`]).
+//! A driver works through a `Backend`: [`hypervisor`] has those of guests, [`service`] that of a service on the host.
 //!
 //! Nothing here runs on the shard, the beacon or a client's thread, except that the beacon thread sends one datagram
 //! when a lease has changed.
 
-mod block_resize;
+mod backend;
 mod cgroup;
-pub(crate) mod domains;
 mod driver;
 mod freezer;
 pub(super) mod guardian;
-mod guest_agent;
-pub(crate) mod guest_state;
-pub(crate) mod host_check;
+pub(crate) mod hypervisor;
 mod memo;
 pub(crate) mod memory;
-mod migration;
-mod overview;
 mod process;
-mod qemu;
-mod qmp;
 pub(super) mod service;
 mod stopped;
 mod supervisor;
-mod virsh;
 mod volume_clients;
 pub(super) mod watchdog;
 
 /// Directory of the sockets of guardians and warden, below the run directory.
 pub(super) const GUARDIANS: &str = "guardian";
 
-pub(super) use block_resize::GuestMonitor;
-pub(super) use guest_agent::{FreezeError, GuestAgent};
-pub(super) use migration::{LiveMigration, sockets};
 pub(super) use supervisor::{GuestsThread, start};
-pub(super) use virsh::guests_with;

@@ -40,10 +40,9 @@ use replicator::types::VolumeId;
 use self::error::ServiceError;
 pub(super) use self::record::{Failure, RecordFile};
 use self::record::{Phase, Record};
+use super::backend::{Answer, Backend};
 use super::guardian::first_line_within;
-use super::overview::Answer;
 use super::process::start_of;
-use super::virsh::Hypervisor;
 use crate::config::ServiceConfig;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::os::nbd_device;
@@ -75,7 +74,7 @@ pub(super) struct Service {
     failure: RefCell<Option<Failure>>,
 }
 
-impl Hypervisor for Service {
+impl Backend for Service {
     /// A service is never off on purpose: whoever ends it, it is started again.
     fn state(&self) -> Result<DomainState, Fault> {
         let Some(record) = self.file.read()? else {

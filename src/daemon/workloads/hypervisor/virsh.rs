@@ -1,4 +1,4 @@
-//! A libvirt domain as a [`Hypervisor`].
+//! A libvirt domain as a [`Backend`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,41 +9,14 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use super::overview::{Answer, Answers, Overview};
-use super::service::Failure;
+use super::overview::{Answers, Overview};
 use crate::daemon::os::subprocess::tied_command;
+use crate::daemon::workloads::backend::{Answer, Backend};
 use crate::guests::definition::names_export;
 use crate::guests::{DomainState, Ended, Fault, PauseReason};
 use crate::host::libvirt::{Libvirt, REPLY_TIMEOUT};
 
-/// What a guest's driver needs from a hypervisor. Each call may take long, and finally ends with a [`Fault`].
-pub(super) trait Hypervisor: Send {
-    fn state(&self) -> Result<DomainState, Fault>;
-    /// The guest's state and definition, if they cost next to nothing: usually what the hypervisor has said about all
-    /// guests, if nothing has changed since.
-    fn known(&self) -> Option<Answer>;
-    /// Which disk of a paused guest has which error.
-    fn disk_error(&self) -> Result<Option<String>, Fault>;
-    /// The guest's definition: as it runs, or as it is started next.
-    fn definition(&self, runs: bool) -> Result<String, Fault>;
-    /// What would keep it from starting on this host, apart from its definition.
-    fn obstacle(&self) -> Option<Fault> {
-        None
-    }
-    /// Why its last process has given up, if that has said why.
-    fn failure(&self) -> Option<Failure> {
-        None
-    }
-    /// Creates the guest, paused.
-    fn create(&self) -> Result<(), Fault>;
-    /// Discards saved memory of the guest; returns whether there was any.
-    fn forget(&self) -> Result<bool, Fault>;
-    fn resume(&self) -> Result<(), Fault>;
-    fn shutdown(&self) -> Result<(), Fault>;
-    fn destroy(&self) -> Result<(), Fault>;
-}
-
-pub(super) const ANSWER_PATIENCE: Duration = REPLY_TIMEOUT;
+pub(crate) const ANSWER_PATIENCE: Duration = REPLY_TIMEOUT;
 
 /// Time to create a guest: memory, disks and networks take a while on a busy host.
 const CREATE_PATIENCE: Duration = Duration::from_secs(60);
@@ -106,15 +79,15 @@ fn guests_among(
 
 /// A libvirt domain, reached through `virsh`.
 #[derive(Clone, Debug)]
-pub(super) struct Virsh {
+pub(crate) struct Virsh {
     /// libvirt's connection URI.
-    pub(super) uri: String,
-    pub(super) domain: String,
+    pub(crate) uri: String,
+    pub(crate) domain: String,
     /// What this libvirt has said about all guests.
-    pub(super) overview: Arc<Overview>,
+    pub(crate) overview: Arc<Overview>,
 }
 
-impl Hypervisor for Virsh {
+impl Backend for Virsh {
     fn state(&self) -> Result<DomainState, Fault> {
         let said = self.run(&["domstate", &self.domain, "--reason"], ANSWER_PATIENCE)?;
         let said = said.trim();
@@ -177,7 +150,7 @@ impl Hypervisor for Virsh {
 
 impl Virsh {
     /// For questions that concern no single domain.
-    pub(super) fn of_host(uri: &str) -> Self {
+    pub(crate) fn of_host(uri: &str) -> Self {
         Self {
             uri: uri.to_owned(),
             domain: String::new(),
@@ -186,7 +159,7 @@ impl Virsh {
     }
 
     /// Starts a process that ends as soon as any guest is started, stopped, paused or resumed, and when libvirt ends.
-    pub(super) fn wait_for_event(&self) -> io::Result<Child> {
+    pub(crate) fn wait_for_event(&self) -> io::Result<Child> {
         let words = ["event", "--event", "lifecycle", "--timeout", EVENT_PATIENCE];
         Libvirt::new(&self.uri)
             .command(tied_command, &words)
@@ -198,7 +171,7 @@ impl Virsh {
 
     /// Asks about several guests at once. Those that libvirt does not know are left out, and so are those whose state
     /// will not last.
-    pub(super) fn ask_about(&self, domains: &[String]) -> Answers {
+    pub(crate) fn ask_about(&self, domains: &[String]) -> Answers {
         let at = clock::now();
         let commands = domains.iter().flat_map(|it| {
             [
@@ -211,7 +184,7 @@ impl Virsh {
     }
 
     /// The definitions for the next start of those `domains` that libvirt knows.
-    pub(super) fn next_definitions(
+    pub(crate) fn next_definitions(
         &self,
         domains: &[String],
         patience: Duration,
@@ -225,7 +198,7 @@ impl Virsh {
         Ok(all.filter(|(_, it)| !it.is_empty()).collect())
     }
 
-    pub(super) fn run(&self, words: &[&str], timeout: Duration) -> Result<String, Fault> {
+    pub(crate) fn run(&self, words: &[&str], timeout: Duration) -> Result<String, Fault> {
         Ok(Libvirt::new(&self.uri).with_timeout(timeout).run(words)?)
     }
 }

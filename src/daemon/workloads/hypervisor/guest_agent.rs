@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::virsh::{Hypervisor, Virsh};
+use super::virsh::Virsh;
+use crate::daemon::workloads::backend::Backend;
 use crate::guests::{DomainState, Fault};
 use crate::host::libvirt::Libvirt;
 

@@ -11,14 +11,13 @@ use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::{Instant, ResourceId};
 
+use super::backend::{Answer, Backend};
 use super::guardian::{self, Charge};
-use super::guest_state::GuestState;
+use super::hypervisor::guest_state::GuestState;
 use super::memory::SharedRoom;
-use super::overview::Answer;
 use super::process::{Mark, hold};
 use super::stopped::Stopped;
 use super::supervisor::Finished;
-use super::virsh::Hypervisor;
 use super::watchdog::{Ward, Warden};
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
@@ -41,7 +40,7 @@ pub(super) type Job = (OrderId, Order);
 pub(super) struct Driver {
     pub(super) id: ResourceId,
     pub(super) resource: String,
-    pub(super) hypervisor: Box<dyn Hypervisor>,
+    pub(super) hypervisor: Box<dyn Backend>,
     pub(super) mark: Mark,
     pub(super) links: Arc<GuardLinks>,
     /// Directory of the guardians' sockets.
@@ -372,8 +371,8 @@ mod tests {
 
     use super::*;
     use crate::config::WatchdogMode;
-    use crate::daemon::hypervisor::process::start_of;
     use crate::daemon::os::polling::poll_until;
+    use crate::daemon::workloads::process::start_of;
     use crate::guests::Ended;
     use test_common::StandIn;
     use test_common::TestDir;
@@ -384,7 +383,7 @@ mod tests {
     const SOCKET: &str = "/run/vm-web.sock";
     const KILL_AFTER: Duration = Duration::from_millis(500);
 
-    impl Hypervisor for Counting {
+    impl Backend for Counting {
         fn definition(&self, _runs: bool) -> Result<String, Fault> {
             Ok(format!("<disk ><source path='{SOCKET}'/></disk>"))
         }

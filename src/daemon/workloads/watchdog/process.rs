@@ -29,10 +29,10 @@ use super::message::{LEN_MAX, Ward, Word};
 use super::settings::Terms;
 use super::state::State;
 use super::{KEEPS, SOCKET};
-use crate::daemon::hypervisor::process;
-use crate::daemon::hypervisor::service::fence::is_keeper;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess::name_process;
+use crate::daemon::workloads::process;
+use crate::daemon::workloads::service::fence::is_keeper;
 use crate::guests::{Feeder, Step, Stillness};
 
 /// How long the warden stays without a guest, so that one that is started again finds it.

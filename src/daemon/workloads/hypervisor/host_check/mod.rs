@@ -16,8 +16,8 @@ use replicator::types::Instant;
 
 pub(crate) use self::files::fingerprint;
 pub(crate) use self::libvirt::{HostLibvirt, is_reachable};
-use super::memory::guest_memory;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::memory::guest_memory;
 use crate::guests::Fault;
 use crate::guests::definition::needs::{Footprint, Need};
 use crate::policy::readiness::guest::{Fact, Guest, Host, Lack, Supply};

@@ -20,15 +20,14 @@ use replicator::io::pidfd::PidFd;
 use replicator::types::Instant;
 use serde_json::{Value, json};
 
-use super::cgroup;
-use super::overview::Answer;
-use super::process::Mark;
 use super::qmp::Monitor;
-use super::virsh::Hypervisor;
 use crate::config::QemuConfig;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::workloads::backend::{Answer, Backend};
+use crate::daemon::workloads::cgroup;
+use crate::daemon::workloads::process::Mark;
 use crate::guests::{DomainState, Ended, Fault, PauseReason};
 
 /// Time for an answer: QEMU answers at once, unless it is frozen or hangs.
@@ -57,10 +56,10 @@ const LOG_LEN_MAX: u64 = 1 << 20;
 const WORDS_LEN_MAX: usize = 300;
 
 /// Exists if systemd runs this host: see `sd_booted(3)`.
-pub(super) const SYSTEMD: &str = "/run/systemd/system";
+pub(crate) const SYSTEMD: &str = "/run/systemd/system";
 
 /// A guest that is a QEMU process, and nothing more.
-pub(super) struct Qemu {
+pub(crate) struct Qemu {
     domain: String,
     config: QemuConfig,
     mark: Mark,
@@ -72,7 +71,7 @@ pub(super) struct Qemu {
     asked: Cell<Option<Instant>>,
 }
 
-impl Hypervisor for Qemu {
+impl Backend for Qemu {
     fn state(&self) -> Result<DomainState, Fault> {
         self.bound_log();
         let Some(mut monitor) = self.connect(ANSWER_PATIENCE)? else {
@@ -176,7 +175,7 @@ impl Hypervisor for Qemu {
 
 impl Qemu {
     /// For the guest `domain`, whose process `mark` recognises.
-    pub(super) fn new(domain: &str, config: &QemuConfig, mark: Mark, log: PathBuf) -> Self {
+    pub(crate) fn new(domain: &str, config: &QemuConfig, mark: Mark, log: PathBuf) -> Self {
         Self {
             domain: domain.to_owned(),
             config: config.clone(),

@@ -1,0 +1,45 @@
+//! The interface through which a driver starts, inspects and stops its workload: libvirt, plain QEMU or a service.
+
+use std::sync::Arc;
+
+use replicator::types::Instant;
+
+use super::service::Failure;
+use crate::guests::{DomainState, Fault};
+
+/// What a driver needs from whatever runs its workload. Each call may take long, and finally ends with a [`Fault`].
+pub(super) trait Backend: Send {
+    fn state(&self) -> Result<DomainState, Fault>;
+    /// The guest's state and definition, if they cost next to nothing: usually what the hypervisor has said about all
+    /// guests, if nothing has changed since.
+    fn known(&self) -> Option<Answer>;
+    /// Which disk of a paused guest has which error.
+    fn disk_error(&self) -> Result<Option<String>, Fault>;
+    /// The guest's definition: as it runs, or as it is started next.
+    fn definition(&self, runs: bool) -> Result<String, Fault>;
+    /// What would keep it from starting on this host, apart from its definition.
+    fn obstacle(&self) -> Option<Fault> {
+        None
+    }
+    /// Why its last process has given up, if that has said why.
+    fn failure(&self) -> Option<Failure> {
+        None
+    }
+    /// Creates the guest, paused.
+    fn create(&self) -> Result<(), Fault>;
+    /// Discards saved memory of the guest; returns whether there was any.
+    fn forget(&self) -> Result<bool, Fault>;
+    fn resume(&self) -> Result<(), Fault>;
+    fn shutdown(&self) -> Result<(), Fault>;
+    fn destroy(&self) -> Result<(), Fault>;
+}
+
+/// What libvirt has said about one guest.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    /// When it was asked.
+    pub(crate) at: Instant,
+    pub(crate) state: DomainState,
+    /// The guest's definition: as it runs, or as it is started next.
+    pub(crate) definition: Arc<str>,
+}

@@ -1,0 +1,21 @@
+//! Talks to libvirt and QEMU.
+//!
+//! Libvirt is asked about all guests at once while nothing changes (`overview.rs`). A guest without libvirt is driven
+//! through QEMU's monitor (`qemu.rs`, `qmp.rs`). A live migration may take an hour, so the command that moves the resource
+//! waits for it, and not the guest's driver (`migration.rs`).
+
+mod block_resize;
+pub(crate) mod domains;
+mod guest_agent;
+pub(crate) mod guest_state;
+pub(crate) mod host_check;
+mod migration;
+pub(super) mod overview;
+pub(super) mod qemu;
+mod qmp;
+pub(super) mod virsh;
+
+pub(crate) use block_resize::GuestMonitor;
+pub(crate) use guest_agent::{FreezeError, GuestAgent};
+pub(crate) use migration::{LiveMigration, sockets};
+pub(crate) use virsh::guests_with;
