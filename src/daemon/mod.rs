@@ -21,6 +21,7 @@
 //! | `rpc` | the control socket, calls from other nodes, dispatch of verbs |
 //! | `monitors` | what acts without a command |
 //! | `commands` | the verbs |
+//! | `notifications` | mail and webhooks |
 //! | `operations` | records and exclusion of long changes; the worker process |
 //! | `preflight` | what a start needs and checks |
 //! | `quorum` | the threads of the controller and of the voter store |
@@ -42,6 +43,7 @@ mod hooks;
 mod mapping;
 mod monitors;
 mod net;
+mod notifications;
 mod operations;
 mod os;
 mod peer;

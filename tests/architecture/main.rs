@@ -169,6 +169,7 @@ const DAEMON: &[(&str, &[&str])] = &[
     ("quorum", &["report", "workloads", "shard"]),
     ("preflight", &["report", "shard"]),
     ("operations", &["report", "peer", "workloads", "shard"]),
+    ("notifications", &["peer"]),
     (
         "commands",
         &[

@@ -6,7 +6,6 @@ pub(crate) mod checks;
 pub(crate) mod disk;
 pub(crate) mod guest;
 pub(crate) mod node;
-pub(crate) mod notify;
 pub(crate) mod power;
 pub(crate) mod progress;
 pub(crate) mod query;

@@ -34,7 +34,6 @@ use crate::daemon::commands::node::maintenance::{
 use crate::daemon::commands::node::reexec::reexec;
 use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
-use crate::daemon::commands::notify::Notifier;
 use crate::daemon::commands::power::{self, Power};
 use crate::daemon::commands::query::events::stream_events;
 use crate::daemon::commands::query::host::describe_host;
@@ -59,6 +58,7 @@ use crate::daemon::commands::volume::delete::report_volume_use;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
+use crate::daemon::notifications::Notifier;
 use crate::daemon::operations::report::send_status;
 use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;

@@ -8,8 +8,8 @@ use replicator::admin::Urgency;
 use replicator::types::{NodeId, ResourceId};
 
 use crate::config::Extensions;
-use crate::daemon::commands::notify::{Notifier, is_cluster_stopping};
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::notifications::{Notifier, is_cluster_stopping};
 use crate::daemon::report::current::board_status;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
