@@ -22,6 +22,7 @@
 //! | `monitors` | what acts without a command |
 //! | `commands` | the verbs |
 //! | `notifications` | mail and webhooks |
+//! | `migration` | the tunnel that carries a live migration |
 //! | `operations` | records and exclusion of long changes; the worker process |
 //! | `preflight` | what a start needs and checks |
 //! | `quorum` | the threads of the controller and of the voter store |
@@ -41,6 +42,7 @@ mod commands;
 mod compat;
 mod hooks;
 mod mapping;
+mod migration;
 mod monitors;
 mod net;
 mod notifications;

@@ -170,6 +170,7 @@ const DAEMON: &[(&str, &[&str])] = &[
     ("preflight", &["report", "shard"]),
     ("operations", &["report", "peer", "workloads", "shard"]),
     ("notifications", &["peer"]),
+    ("migration", &["report", "peer", "workloads"]),
     (
         "commands",
         &[

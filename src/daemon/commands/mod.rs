@@ -17,7 +17,7 @@ pub(crate) mod volume;
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, Response};
+pub(crate) use crate::daemon::report::outcome::{Outcome, done};
 
 /// How long `primary` waits for what can still arrive, unless the client says otherwise.
 pub(crate) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,14 +27,3 @@ pub(crate) const LONGEST_ORDER: Duration = PRIMARY_TIMEOUT;
 
 /// How long every other order waits by default: for a commit and a few disk operations.
 pub(crate) const ORDER_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How an order ended, as the client sees it.
-pub(crate) type Outcome = Result<Response, ErrorReport>;
-
-/// The outcome of a successful order; `changed` is false if nothing had to be done.
-pub(crate) fn done(changed: bool, message: impl Into<String>) -> Outcome {
-    Ok(Response::Done {
-        changed,
-        message: message.into(),
-    })
-}

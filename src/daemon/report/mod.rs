@@ -6,6 +6,7 @@ pub(crate) mod errors;
 pub(crate) mod handshake;
 pub(crate) mod metrics;
 pub(crate) mod no_good_copy;
+pub(crate) mod outcome;
 pub(crate) mod placement;
 pub(crate) mod readiness;
 pub(crate) mod refusals;

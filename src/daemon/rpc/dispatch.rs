@@ -22,7 +22,6 @@ use crate::daemon::commands::guest::check::check_guest;
 use crate::daemon::commands::guest::libvirt_hook::answer_hook;
 use crate::daemon::commands::guest::readiness::answer_readiness;
 use crate::daemon::commands::guest::receive::receive_guest;
-use crate::daemon::commands::guest::tunnel::target::TunnelTarget;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::Drain;
@@ -56,6 +55,7 @@ use crate::daemon::commands::role::move_resource::{
 use crate::daemon::commands::snapshot::{Subject, content};
 use crate::daemon::commands::volume::delete::report_volume_use;
 use crate::daemon::mapping::Mapper;
+use crate::daemon::migration::target::TunnelTarget;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::notifications::Notifier;

@@ -6,9 +6,9 @@ use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Response, UnmetR
 use replicator::types::HostRequirement;
 
 use super::readiness::libvirt_failed;
-use super::tunnel;
 use crate::config::{MigrationConfig, Tls};
 use crate::daemon::commands::Outcome;
+use crate::daemon::migration;
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::readiness::state;
@@ -74,7 +74,7 @@ pub(crate) fn reaches_peer(
     how: &MigrationConfig,
 ) -> bool {
     if how.is_tunnelled() {
-        return tunnel::source::is_usable(peers, resource);
+        return migration::source::is_usable(peers, resource);
     }
     let to = &how.to;
     let migration = MigrationConfig {

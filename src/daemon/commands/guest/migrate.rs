@@ -18,7 +18,6 @@ use replicator::types::{Role, ViewNumber};
 
 use super::receive::RELEASE_PATIENCE;
 use super::stop::{GuestStopped, ask_guest, has_guest};
-use super::tunnel::source::{Tunnel, TunnelError};
 use super::vhost_disks::VhostDisks;
 use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use crate::controller::{Automation, Blocker};
@@ -29,6 +28,7 @@ use crate::daemon::commands::role::move_resource::{
     self, HandedOver, peer_claim, see_successor_serve,
 };
 use crate::daemon::commands::{Outcome, done};
+use crate::daemon::migration::source::{Tunnel, TunnelError};
 use crate::daemon::net::dial;
 use crate::daemon::net::request::{Asker, ClientStream};
 use crate::daemon::net::wire::Wire;

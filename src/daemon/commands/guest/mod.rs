@@ -10,5 +10,4 @@ pub(crate) mod readiness;
 pub(crate) mod receive;
 pub(crate) mod state;
 pub(crate) mod stop;
-pub(crate) mod tunnel;
 mod vhost_disks;

@@ -14,7 +14,7 @@ use std::thread::{Builder, Scope, ScopedJoinHandle};
 
 use crate::daemon::os::threads::STACK_LEN;
 
-pub(super) mod source;
+pub(crate) mod source;
 pub(crate) mod target;
 
 fn spawn<'scope, T: Send + 'scope>(

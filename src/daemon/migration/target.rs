@@ -10,10 +10,10 @@ use replicator::types::ResourceId;
 
 use super::spawn;
 use crate::config::{MigrationConfig, Tls};
-use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::net::{dial, duplex};
+use crate::daemon::report::outcome::{Outcome, done};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::is_reachable;

@@ -1,0 +1,14 @@
+//! The result of a command, as its client receives it.
+
+use replicator::admin::{ErrorReport, Response};
+
+/// How a command ended, as the client sees it.
+pub(crate) type Outcome = Result<Response, ErrorReport>;
+
+/// The outcome of a successful command; `changed` is false if nothing had to be done.
+pub(crate) fn done(changed: bool, message: impl Into<String>) -> Outcome {
+    Ok(Response::Done {
+        changed,
+        message: message.into(),
+    })
+}
