@@ -23,6 +23,7 @@
 //! | `commands` | the verbs |
 //! | `notifications` | mail and webhooks |
 //! | `migration` | the tunnel that carries a live migration |
+//! | `readiness` | whether this host could run a guest or service |
 //! | `operations` | records and exclusion of long changes; the worker process |
 //! | `preflight` | what a start needs and checks |
 //! | `quorum` | the threads of the controller and of the voter store |
@@ -51,6 +52,7 @@ mod os;
 mod peer;
 mod preflight;
 mod quorum;
+mod readiness;
 mod report;
 mod rpc;
 mod runtime;

@@ -170,10 +170,13 @@ const DAEMON: &[(&str, &[&str])] = &[
     ("preflight", &["report", "shard"]),
     ("operations", &["report", "peer", "workloads", "shard"]),
     ("notifications", &["peer"]),
+    ("readiness", &["report", "peer", "workloads"]),
     ("migration", &["report", "peer", "workloads"]),
     (
         "commands",
         &[
+            "readiness",
+            "migration",
             "operations",
             "report",
             "peer",
@@ -188,6 +191,8 @@ const DAEMON: &[(&str, &[&str])] = &[
     (
         "monitors",
         &[
+            "readiness",
+            "notifications",
             "operations",
             "report",
             "peer",
@@ -202,6 +207,8 @@ const DAEMON: &[(&str, &[&str])] = &[
     (
         "rpc",
         &[
+            "migration",
+            "notifications",
             "operations",
             "report",
             "peer",
@@ -214,6 +221,7 @@ const DAEMON: &[(&str, &[&str])] = &[
     (
         "runtime",
         &[
+            "notifications",
             "operations",
             "report",
             "peer",
@@ -230,6 +238,7 @@ const DAEMON: &[(&str, &[&str])] = &[
     (
         "arbitrator",
         &[
+            "notifications",
             "report",
             "quorum",
             "preflight",

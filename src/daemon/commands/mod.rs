@@ -7,7 +7,6 @@ pub(crate) mod disk;
 pub(crate) mod guest;
 pub(crate) mod node;
 pub(crate) mod power;
-pub(crate) mod progress;
 pub(crate) mod query;
 pub(crate) mod resource;
 pub(crate) mod resync;

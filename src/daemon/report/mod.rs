@@ -8,6 +8,7 @@ pub(crate) mod metrics;
 pub(crate) mod no_good_copy;
 pub(crate) mod outcome;
 pub(crate) mod placement;
+pub(crate) mod progress;
 pub(crate) mod readiness;
 pub(crate) mod refusals;
 pub(crate) mod status;

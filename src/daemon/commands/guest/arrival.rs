@@ -11,8 +11,8 @@ use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
 
 use crate::config::{GuestConfig, ResourceConfig};
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use crate::guests::Stop;

@@ -5,12 +5,12 @@ use std::fs;
 use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Response, UnmetRequirement};
 use replicator::types::HostRequirement;
 
-use super::readiness::libvirt_failed;
 use crate::config::{MigrationConfig, Tls};
 use crate::daemon::commands::Outcome;
 use crate::daemon::migration;
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::readiness::libvirt_failed;
 use crate::daemon::report::readiness::state;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::{HostCheck, is_reachable};

@@ -21,7 +21,6 @@ use super::stop::{GuestStopped, ask_guest, has_guest};
 use super::vhost_disks::VhostDisks;
 use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use crate::controller::{Automation, Blocker};
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
 use crate::daemon::commands::role::manual_placement::lost_addresses;
 use crate::daemon::commands::role::move_resource::{
@@ -36,6 +35,7 @@ use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::placement::{Chosen, PlacementFile};

@@ -14,12 +14,12 @@ use replicator::types::ViewNumber;
 
 use super::stop::has_guest;
 use crate::config::{ResourceConfig, is_no_domain_name};
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_state::{is_heard, primary_of};
 use crate::daemon::state::history::History;

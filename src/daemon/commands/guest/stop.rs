@@ -8,7 +8,7 @@ use replicator::io::clock;
 use replicator::types::ResourceId;
 
 use crate::config::{DemoteStep, ResourceConfig};
-use crate::daemon::commands::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
+use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
 use crate::daemon::state::guest_requests::GuestRequests;
 use crate::daemon::state::settings::Settings;

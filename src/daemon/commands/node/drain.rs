@@ -14,7 +14,6 @@ use super::maintenance::change_automation;
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::migrate::migrate_or;
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::move_resource::{
     Mover, clients_left_behind, guest_left_off, starts_by_hand,
 };
@@ -23,6 +22,7 @@ use crate::daemon::net::request::Answers;
 use crate::daemon::operations::check_unpinned;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;

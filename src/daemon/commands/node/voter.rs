@@ -11,11 +11,11 @@ use replicator::types::{NodeId, ResourceId};
 use crate::config::ResourceConfig;
 use crate::controller::Order;
 use crate::daemon::commands::checks::order_result;
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 

@@ -6,7 +6,7 @@ use replicator::admin::{Code, ErrorReport, Operation, OperationKind};
 
 use crate::config::ResourceConfig;
 use crate::daemon::commands::ORDER_TIMEOUT;
-use crate::daemon::commands::progress::Voice;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 

@@ -11,11 +11,11 @@ use replicator::admin::{Call, Command, ErrorId, ErrorReport, PowerRequest, Reply
 
 use self::workload::Workload;
 use super::checks::{asker_words, find_resource, holds_no_data};
-use super::progress::Voice;
 use crate::config::ResourceConfig;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::history::History;
 use crate::daemon::state::replicas::serves;

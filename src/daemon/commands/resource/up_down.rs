@@ -20,7 +20,6 @@ use crate::daemon::commands::disk::attach::{
     check_no_guests_live_here, counts_on_only, make_whole,
 };
 use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
-use crate::daemon::commands::progress::{Voice, WORTH_TELLING};
 use crate::daemon::commands::resync::control::resyncs_take_turns;
 use crate::daemon::commands::role::change_role::{clients_leave, tools_leave};
 use crate::daemon::commands::role::majority::check_majority;
@@ -30,6 +29,7 @@ use crate::daemon::net::request::Answers;
 use crate::daemon::operations;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
+use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::claims::Claims;

@@ -15,7 +15,6 @@ use crate::controller::Order;
 use crate::daemon::commands::checks::{check_running, order_result};
 use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
 use crate::daemon::commands::power::cluster::check_not_stopped;
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::resource::idle_clients::{
     forget_idle_clients, idle_clients, idle_passed_on,
 };
@@ -25,6 +24,7 @@ use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shard_snapshot::NbdClient;

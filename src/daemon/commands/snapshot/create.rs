@@ -20,7 +20,6 @@ use replicator::types::{NodeId, Role};
 use super::local::STAGE_TIMEOUT;
 use super::{STORAGE_TIMEOUT, Subject, freeze, generations, random_id, up_to_date};
 use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::commands::resource::suspend_io::{
     pass, resume_io, suspend_io, withdraw_suspension,
 };
@@ -28,6 +27,7 @@ use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::replicas::differs;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;

@@ -7,9 +7,9 @@ use replicator::admin::{Consistency, ErrorId, ErrorReport, NOT_FROZEN, Undo, Und
 
 use super::Subject;
 use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::operations;
 use crate::daemon::report::errors::guest_fault;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::workloads::hypervisor::{FreezeError, GuestAgent};
 use crate::guests::Fault;
 

@@ -32,12 +32,12 @@ use replicator::engine::Snapshot;
 use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Role};
 
 use self::records::Records;
-use super::progress::Nobody;
 use super::{Outcome, done};
 use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::current::board_status;
+use crate::daemon::report::progress::Nobody;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;

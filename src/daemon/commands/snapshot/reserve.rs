@@ -9,12 +9,12 @@ use replicator::types::Role;
 
 use super::{Subject, step_done};
 use crate::daemon::commands::guest::stop::{ask_guest, has_guest, stop_guest};
-use crate::daemon::commands::progress::{Nobody, Voice};
 use crate::daemon::commands::resource::idle_clients::{forget_idle_clients, idle_clients};
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::{incomplete, store};
+use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::board::BoardState;
 use crate::guests::Stop;

@@ -16,12 +16,12 @@ use crate::controller::{
     Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
 };
 use crate::daemon::commands::disk::attach::detach;
-use crate::daemon::commands::progress::Nobody;
 use crate::daemon::commands::resource::suspend_io::suspend_io;
 use crate::daemon::commands::resource::up_down::{Claim, claim_what_was_up, leave_down, up};
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::quorum::store;
 use crate::daemon::report::current::board_status;
+use crate::daemon::report::progress::Nobody;
 use crate::daemon::report::status::tests::{CONFIG, serving};
 use crate::daemon::runtime::args::Flags;
 use crate::daemon::runtime::handles::Handles;

@@ -19,11 +19,11 @@ use replicator::admin::{
 use replicator::io::clock;
 
 use super::prepare::DESCRIBE_TIMEOUT;
-use crate::daemon::commands::progress::Voice;
-use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::outcome::{Outcome, done};
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::settings::Settings;
 
 const CHUNK_LEN: usize = 1 << 20;
@@ -58,7 +58,7 @@ pub(super) fn describe_file(path: &str) -> Option<GuestFile> {
 }
 
 /// Sends one of the guest's files, and no other.
-pub(super) fn send(
+pub(crate) fn send(
     guest: &GuestDescription,
     path: &str,
     len: u64,

@@ -1,7 +1,7 @@
 //! Assesses this host for guests and services. The monitor, `move` and `guest protect` all get their answer here.
 
-mod copy;
-mod prepare;
+pub(crate) mod copy;
+pub(crate) mod prepare;
 
 use std::time::Duration;
 
@@ -10,10 +10,6 @@ use replicator::admin::{
 };
 
 use crate::config::{GuestConfig, ResourceConfig};
-use crate::daemon::commands::checks::{find_resource, holds_no_data};
-use crate::daemon::commands::guest::stop::had_guest;
-use crate::daemon::commands::progress::Voice;
-use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::readiness::{Subject, problem};
@@ -27,9 +23,6 @@ use crate::guests::Fault;
 use crate::guests::definition::needs::Need;
 use crate::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
 
-/// How long a move waits for the peer's assessment. Without one it goes on.
-const ASSESS_TIMEOUT: Duration = Duration::from_secs(15);
-
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Most paths in one request, which has 16 KiB.
@@ -40,7 +33,7 @@ const PATHS_MAX: usize = 16;
 pub(crate) struct Assessment {
     pub(crate) report: ReadinessReport,
     /// Why the guest must not leave this host.
-    ties: Vec<Problem>,
+    pub(crate) ties: Vec<Problem>,
 }
 
 impl Assessment {
@@ -171,7 +164,11 @@ fn compare_files(peers: &PeerClient, needs: &[Need], host: &mut Host) {
     }
 }
 
-fn assess_now(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Assessment> {
+pub(crate) fn assess_now(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+) -> Option<Assessment> {
     assess_all(
         settings,
         board,
@@ -180,132 +177,6 @@ fn assess_now(settings: &Settings, board: &Board, resource: &ResourceConfig) -> 
         &[resource],
     )
     .pop()?
-}
-
-/// Refuses a move that would leave a disk of the guest behind, or stop a guest or service that the peer cannot start.
-pub(crate) fn check_ready_to_move(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    resource: &ResourceConfig,
-    voice: &mut Voice<'_>,
-) -> Result<(), ErrorReport> {
-    let (runs, is_off_by_hand) = board.read(|board| {
-        let shown = board
-            .resources
-            .get(&resource.id())
-            .and_then(|it| it.guest.shown.as_ref());
-        (
-            had_guest(board, resource.id()),
-            shown.is_some_and(|it| it.off_by_hand),
-        )
-    });
-    // A guest that fails to start here goes back to the host that has its data.
-    let Some(guest) = resource
-        .guest
-        .as_ref()
-        .filter(|it| it.qemu.is_none() && (runs || is_off_by_hand))
-    else {
-        return Ok(());
-    };
-    let (name, here, there) = (&resource.name, settings.name(), settings.peer_name());
-    let refuse = |problems: &[Problem], because: String| {
-        if problems.is_empty() {
-            return Ok(());
-        }
-        let why: Vec<_> = problems.iter().map(|it| it.what.as_str()).collect();
-        let report = ErrorReport::new(
-            ErrorId::PeerCannotRunGuest,
-            format!("{name} stays on {here}: {because}"),
-            why.join("; "),
-        );
-        let mut steps: Vec<_> = problems.iter().filter_map(|it| it.next.first()).collect();
-        steps.dedup();
-        Err(steps.into_iter().fold(report, ErrorReport::next).next(format!(
-            "or move it regardless, on {here}: twinadm secondary {name} && twinadm primary {name} --node {there}"
-        )))
-    };
-    let (noun, domain) = (guest.noun(), &guest.domain);
-    if guest.service.is_none()
-        && let Some(own) = assess_now(settings, board, resource)
-    {
-        refuse(&own.ties, format!("a disk of {domain} would stay behind"))?;
-    }
-    if !runs {
-        return Ok(());
-    }
-    voice.remind_after(Duration::from_secs(1), || {
-        format!("checking that {there} can run {domain}")
-    });
-    let step = ReadinessStep::Assess {
-        resource: name.clone(),
-    };
-    match peers.ask_peer(Command::Readiness(step), ASSESS_TIMEOUT) {
-        Ok(Reply::Readiness(report)) => refuse(
-            &report.obstacles,
-            format!("its {noun} {domain} could not be started on {there}"),
-        ),
-        _ => Ok(()),
-    }
-}
-
-/// Answers [`Command::Readiness`].
-pub(crate) fn answer_readiness(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    step: &ReadinessStep,
-    asker: Asker,
-    answers: &mut dyn Answers,
-) -> Result<Reply, ErrorReport> {
-    if !settings.node().is_data() {
-        return Err(holds_no_data(settings));
-    }
-    let unknown = |why| {
-        ErrorReport::new(
-            ErrorId::BadRequest,
-            format!("{} does not check a guest", settings.name()),
-            why,
-        )
-    };
-    if asker.relayed_by.is_some_and(|it| !it.is_data()) {
-        return Err(unknown("the arbitrator has nothing to do with guests"));
-    }
-    match step {
-        ReadinessStep::Assess { resource } => {
-            let assessment = assess_now(settings, board, &*find_resource(settings, resource)?);
-            Ok(Reply::Readiness(
-                assessment
-                    .ok_or_else(|| libvirt_failed(settings, &Fault::TimedOut))?
-                    .report,
-            ))
-        }
-        ReadinessStep::Prepare {
-            domain,
-            home,
-            agreed,
-        } => {
-            let subject = Subject {
-                domain,
-                node: settings.name(),
-                home,
-                offers_copy: false,
-            };
-            prepare::prepare(settings, peers, &subject, agreed, &mut Voice::new(answers))
-                .map(Reply::Readiness)
-        }
-        ReadinessStep::Fingerprints { paths } => Ok(Reply::Fingerprints {
-            files: paths.iter().map(|it| fingerprint(it)).collect(),
-        }),
-        ReadinessStep::Describe { domain } => {
-            prepare::describe(settings, domain).map(Reply::GuestDescription)
-        }
-        ReadinessStep::SendFile { domain, path, len } => {
-            copy::send(&prepare::describe(settings, domain)?, path, *len, answers)
-                .map(Reply::Response)
-        }
-        _ => Err(unknown("the request is not known")),
-    }
 }
 
 pub(crate) fn libvirt_failed(settings: &Settings, fault: &Fault) -> ErrorReport {

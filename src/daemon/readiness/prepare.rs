@@ -12,9 +12,9 @@ use replicator::admin::{
 };
 
 use super::{Assessment, copy, libvirt_failed};
-use crate::daemon::commands::progress::Voice;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::report::readiness::{Subject, step, virsh_words};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::{HostCheck, fingerprint};
@@ -25,7 +25,7 @@ use crate::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, asse
 /// Time for the other host to read a definition, and to look at its files.
 pub(super) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(super) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
+pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
     let (mut check, mut description) = (HostCheck::new(settings), GuestDescription::default());
     let failed = |fault| libvirt_failed(settings, &fault);
     description.definition = check
@@ -59,7 +59,7 @@ fn guest_of(description: &GuestDescription) -> Result<Guest, Fault> {
 }
 
 /// Carries out the `agreed` remedies, and reports what is left.
-pub(super) fn prepare(
+pub(crate) fn prepare(
     settings: &Settings,
     peers: &PeerClient,
     subject: &Subject<'_>,
