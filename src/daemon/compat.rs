@@ -17,9 +17,9 @@ pub mod board {
         Presence, RateMeter, ResourceBoard, WayBackShown,
     };
 
-    use crate::controller::{Done, OrderId, OrderRefusal};
     use crate::daemon::state::guest_requests::Stops;
-    use crate::guests::Stop;
+    use twinblk_control::controller::{Done, OrderId, OrderRefusal};
+    use twinblk_control::guests::Stop;
 
     impl GuestBoard {
         /// Records that one more order wants the guest stopped. Returns the number of the wish.

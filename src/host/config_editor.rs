@@ -13,8 +13,8 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use replicator::admin::{ErrorId, ErrorReport};
 
-use crate::host::files;
-use crate::host::output_file::replace_text;
+use crate::files;
+use crate::output_file::replace_text;
 
 /// An edit takes a few `fsync`s. A holder that needs longer is stopped, or its disk hangs.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -142,8 +142,7 @@ impl ConfigEditor {
     }
 
     /// Keeps the present text of a file as `NAME.toml.replaced~`.
-    #[cfg(feature = "daemon")]
-    pub(crate) fn keep_copy(&self, path: &Path) -> Result<(), EditError> {
+    pub fn keep_copy(&self, path: &Path) -> Result<(), EditError> {
         let copy = path.with_extension("toml.replaced~");
         self.remove(&copy)?;
         fs::copy(path, &copy)

@@ -24,8 +24,7 @@ impl ReadError {
     /// The remedy, if a limit of the system is to blame and not the file.
     pub(crate) fn limit_remedy(&self) -> Option<&'static str> {
         match &self.cause {
-            #[cfg(feature = "identity")]
-            Cause::Io(error) => crate::host::system_error::limit_remedy(error),
+            Cause::Io(error) => crate::system_error::limit_remedy(error),
             _ => None,
         }
     }
@@ -146,7 +145,6 @@ pub fn read_text(path: &Path, limit: u64) -> Result<Text, ReadError> {
 ///
 /// # Errors
 /// Those of [`read_text`], and a FIFO without a writer.
-#[cfg(feature = "identity")]
 pub fn read_argument(path: &Path, limit: u64) -> Result<Text, ReadError> {
     let bytes = if path == Path::new("-") || path == Path::new("/dev/stdin") {
         read_stream(io::stdin().lock(), limit)
@@ -158,7 +156,6 @@ pub fn read_argument(path: &Path, limit: u64) -> Result<Text, ReadError> {
     bytes.and_then(decode).map_err(|cause| cause.at(path))
 }
 
-#[cfg(feature = "identity")]
 fn read_fifo(path: &Path, limit: u64) -> Result<Vec<u8>, Cause> {
     use std::os::fd::AsFd;
     use std::os::unix::fs::OpenOptionsExt;
@@ -251,7 +248,7 @@ fn from_utf8_or_latin1(bytes: &[u8]) -> Text {
     Text { text, latin1 }
 }
 
-#[cfg(all(test, feature = "identity"))]
+#[cfg(test)]
 mod tests {
     use nix::sys::stat::Mode;
 

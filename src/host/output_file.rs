@@ -8,8 +8,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
-use crate::host::files::{Durability, replace_with};
-use crate::host::input_file;
+use crate::files::{Durability, replace_with};
+use crate::input_file;
 
 /// How much of a file is read to see how it is encoded.
 const SAMPLE_LEN: u64 = 64 << 10;

@@ -82,7 +82,7 @@ fn one_function_renames_a_file_into_place() {
     let owners = [
         "src/host/files.rs",
         // These rename directories of keys, a socket and a full log, and replace no file's content.
-        "src/identity/files.rs",
+        "src/host/identity/files.rs",
         "tools/src/commands/cluster/identity/further.rs",
         "src/daemon/rpc/control_socket.rs",
         "src/daemon/state/history_file.rs",

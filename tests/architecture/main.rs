@@ -32,13 +32,7 @@ const PURE: &[&str] = &[
     "replicator/src/protocol/",
     "replicator/src/meta/",
     "replicator/src/engine/",
-    "src/controller/",
-    "src/explorer/",
-    "src/guests/",
-    "src/bridge.rs",
-    "src/dialer.rs",
-    "src/policy/",
-    "src/seam.rs",
+    "src/control/",
     "nbd-frontend/src/",
 ];
 
@@ -93,60 +87,49 @@ const ARROWS: &[Arrow] = &[
         "crate",
         &["io", "engine", "protocol", "meta", "types"],
     ),
-    arrow("src/controller/", "crate", &["controller"]),
+    arrow("src/control/controller/", "crate", &["controller"]),
     arrow(
-        "src/controller/",
+        "src/control/controller/",
         "replicator",
         &["types", "buggify", "rare"],
     ),
-    arrow("src/explorer/", "crate", &["explorer", "controller"]),
-    arrow("src/explorer/", "replicator", &["types"]),
-    arrow("src/guests/", "crate", &["guests", "controller"]),
-    arrow("src/guests/", "replicator", &["types"]),
-    arrow("src/policy/", "crate", &["policy", "guests", "controller"]),
-    arrow("src/policy/", "replicator", &["types", "admin"]),
-    arrow("src/bridge.rs", "crate", &[]),
-    arrow("src/bridge.rs", "replicator", &["engine", "types"]),
-    arrow("src/seam.rs", "crate", &["controller"]),
-    arrow("src/seam.rs", "replicator", &["engine", "types"]),
-    arrow("src/identity/", "crate", &["identity", "host"]),
-    arrow("src/identity/", "replicator", &["types", "protocol"]),
-    arrow("src/host/", "crate", &["host", "config", "guests"]),
-    arrow("src/config/", "crate", &["config", "host"]),
-    arrow("src/config/", "replicator", &["types", "admin", "meta"]),
+    arrow(
+        "src/control/explorer/",
+        "crate",
+        &["explorer", "controller"],
+    ),
+    arrow("src/control/explorer/", "replicator", &["types"]),
+    arrow("src/control/guests/", "crate", &["guests", "controller"]),
+    arrow("src/control/guests/", "replicator", &["types"]),
+    arrow(
+        "src/control/policy/",
+        "crate",
+        &["policy", "guests", "controller"],
+    ),
+    arrow("src/control/policy/", "replicator", &["types", "admin"]),
+    arrow("src/control/bridge.rs", "crate", &[]),
+    arrow("src/control/bridge.rs", "replicator", &["engine", "types"]),
+    arrow("src/control/seam.rs", "crate", &["controller"]),
+    arrow("src/control/seam.rs", "replicator", &["engine", "types"]),
+    arrow("src/host/identity/", "replicator", &["types", "protocol"]),
+    arrow("src/host/identity/", "twinblk_control", &[]),
+    arrow("src/host/config/", "twinblk_control", &[]),
+    arrow(
+        "src/host/config/",
+        "replicator",
+        &["types", "admin", "meta"],
+    ),
     arrow("tools/src/", "replicator", &["types", "meta", "admin"]),
     arrow(
         "tools/src/",
-        "twinblk",
-        &[
-            "config",
-            "controller",
-            "explorer",
-            "guests",
-            "identity",
-            "host",
-            "policy",
-            "voter_store",
-        ],
+        "twinblk_control",
+        &["controller", "explorer", "guests", "policy"],
     ),
+    arrow("src/daemon/", "crate", &["daemon"]),
     arrow(
         "tests/sim/src/",
         "replicator",
         &["types", "protocol", "meta", "engine", "choices", "marks"],
-    ),
-    arrow(
-        "tests/sim/src/",
-        "twinblk",
-        &[
-            "bridge",
-            "config",
-            "controller",
-            "dialer",
-            "explorer",
-            "guests",
-            "policy",
-            "seam",
-        ],
     ),
 ];
 
@@ -269,19 +252,18 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "Cargo.toml",
         &[
+            "twinblk-control",
+            "twinblk-host",
             "replicator",
             "nbd-frontend",
             "base64",
-            "blake3",
             "crc32c",
             "netlink-packet-core",
             "netlink-packet-generic",
             "netlink-packet-sock-diag",
             "netlink-sys",
             "nix",
-            "rcgen",
             "ring",
-            "roxmltree",
             "rustix",
             "rustls",
             "rustls-webpki",
@@ -295,12 +277,48 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         ],
         &[
             "proptest",
+            "rcgen",
+            "roxmltree",
             "test-common",
             "testkit",
             "vhost-blk",
             "virtio-driver",
             "xtask",
         ],
+    ),
+    (
+        "src/control/Cargo.toml",
+        &[
+            "replicator",
+            "nbd-frontend",
+            "crc32c",
+            "roxmltree",
+            "serde",
+            "thiserror",
+        ],
+        &["proptest", "serde_json"],
+    ),
+    (
+        "src/host/Cargo.toml",
+        &[
+            "twinblk-control",
+            "replicator",
+            "base64",
+            "blake3",
+            "crc32c",
+            "nix",
+            "rcgen",
+            "ring",
+            "roxmltree",
+            "rustix",
+            "rustls",
+            "rustls-webpki",
+            "serde",
+            "serde_json",
+            "thiserror",
+            "toml",
+        ],
+        &["proptest", "test-common"],
     ),
     (
         "replicator/Cargo.toml",
@@ -337,7 +355,8 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "tools/Cargo.toml",
         &[
-            "twinblk",
+            "twinblk-control",
+            "twinblk-host",
             "replicator",
             "nbd-frontend",
             "base64",
@@ -394,7 +413,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
     (
         "tests/sim/Cargo.toml",
         &[
-            "twinblk",
+            "twinblk-control",
             "replicator",
             "nbd-frontend",
             "crc32c",
@@ -411,7 +430,8 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "replicator",
             "serde_json",
             "sim",
-            "twinblk",
+            "twinblk-control",
+            "twinblk-host",
             "twinblk-tools",
             "vhost-blk",
             "test-common",
@@ -451,6 +471,29 @@ fn modules_use_only_what_the_arrows_allow() {
                 }
             }
         }
+    }
+    assert_none(&found, "see the arrows in docs/ARCHITECTURE.md");
+}
+
+/// Within `src/host`, everything may use the host layer itself. Keys and the voter store are built on top of it.
+#[test]
+fn the_host_layer_uses_neither_keys_nor_the_voter_store() {
+    let mut found = Vec::new();
+    for source in sources() {
+        let Some(inner) = source.path.strip_prefix("src/host/") else {
+            continue;
+        };
+        let code = source.production();
+        let forbidden: &[&str] = match inner.split('/').next() {
+            Some("identity") => &["config", "voter_store"],
+            Some("voter_store") => continue,
+            _ => &["identity", "voter_store"],
+        };
+        let own = used_modules(&code, "crate").into_iter();
+        let own = own.filter(|used| forbidden.contains(&used.as_str()));
+        let pure = used_modules(&code, "twinblk_control").into_iter();
+        let wrong = own.chain(pure.filter(|used| used != "guests"));
+        found.extend(wrong.map(|used| format!("{}: {used}", source.path)));
     }
     assert_none(&found, "see the arrows in docs/ARCHITECTURE.md");
 }
@@ -705,7 +748,7 @@ fn every_cited_rule_is_in_the_list() {
 fn no_other_test_is_named_like_those_of_engine_and_controller() {
     let mut found = Vec::new();
     for source in sources() {
-        if source.is_under("replicator/src/engine/") || source.is_under("src/controller/") {
+        if source.is_under("replicator/src/engine/") || source.is_under("src/control/controller/") {
             continue;
         }
         let module = source.path.trim_end_matches(".rs").trim_end_matches("/mod");
@@ -769,7 +812,7 @@ fn production_code_goes_on_below_the_declaration_of_its_tests() {
     assert_eq!(production("a();\n#[cfg(test)]\nmod tests {}\n"), "a();\n");
     for (path, word) in [
         ("replicator/src/engine/mod.rs", "fn handle("),
-        ("src/controller/mod.rs", "fn handle("),
+        ("src/control/controller/mod.rs", "fn handle("),
     ] {
         let source = sources().iter().find(|it| it.path == path).unwrap();
         assert!(source.production().contains(word), "{path}");

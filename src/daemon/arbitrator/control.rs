@@ -16,7 +16,6 @@ use replicator::protocol::ForwardPreamble;
 use super::cluster::Cluster;
 use super::ports::ports_of;
 use super::shared::Shared;
-use crate::config::FurtherCluster;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::log::about_cluster;
@@ -28,6 +27,7 @@ use crate::daemon::rpc::incoming_calls::IncomingCalls;
 use crate::daemon::runtime::handles::Handles;
 use crate::daemon::runtime::running::call_policy;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::FurtherCluster;
 
 /// How requests reach one cluster. The limits on their number are its own.
 pub(super) struct Entrance {

@@ -20,7 +20,6 @@ use super::cluster::Cluster;
 use super::ports::Ports;
 use super::shared::{CLUSTERS_MAX, Shared};
 use super::stores::try_if_due;
-use crate::config::FurtherCluster;
 use crate::daemon::Program;
 use crate::daemon::monitors::key_rotation;
 use crate::daemon::net::security::LogRateLimiter;
@@ -31,8 +30,9 @@ use crate::daemon::report::errors;
 use crate::daemon::runtime::args::Flags;
 use crate::daemon::runtime::running::{log_running, read_files_again};
 use crate::daemon::runtime::start::{Failure, NodeFiles};
-use crate::policy::notify::findings;
-use crate::policy::notify::incidents::Observation;
+use twinblk_control::policy::notify::findings;
+use twinblk_control::policy::notify::incidents::Observation;
+use twinblk_host::config::FurtherCluster;
 
 /// How often the directories and the keys are checked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

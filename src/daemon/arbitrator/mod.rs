@@ -33,13 +33,13 @@ use replicator::admin::{ErrorId, ErrorReport};
 
 use self::keeper::Keeper;
 use self::shared::Shared;
-use crate::config::{FurtherCluster, LogConfig, LogTarget};
 use crate::daemon::Program;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::are_gone;
 use crate::daemon::runtime::args::Flags;
 use crate::daemon::runtime::running::{ENDING_PATIENCE, End, failed, tell_ready};
 use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_path};
+use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
 
 /// Runs the arbitrator until a signal or an order ends it, or until it can vote in no cluster.
 pub(super) fn run(flags: &Flags) -> Result<End, Failure> {

@@ -21,7 +21,7 @@ use crate::daemon::os::polling::timeout_until;
 use crate::daemon::os::threads::STACK_LEN;
 use crate::daemon::quorum::beacon::{Beacon, take_priority};
 use crate::daemon::runtime::running::lock_memory;
-use crate::identity::sealing::named_cluster;
+use twinblk_host::identity::sealing::named_cluster;
 
 /// Most datagrams that are taken from one socket at a time: 2 MiB at worst.
 const DATAGRAMS_PER_SOCKET: usize = 1024;

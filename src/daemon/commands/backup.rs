@@ -20,12 +20,12 @@ pub(crate) use self::log::Pending;
 use self::log::{BackupLog, Entry, default_schedule};
 use super::checks::{find_resource, holds_no_data};
 use super::{Outcome, done};
-use crate::config::{ResourceConfig, Schedule};
 use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
-use crate::host::system_error;
+use twinblk_host::config::{ResourceConfig, Schedule};
+use twinblk_host::system_error;
 
 const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,15 +8,15 @@ use replicator::engine::Snapshot;
 use replicator::types::NodeId;
 
 use super::role::pre_promote::quote_hook;
-use crate::config::ResourceConfig;
-use crate::controller::{Done, Order, OrderRefusal};
 use crate::daemon::net::request::Asker;
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::report::no_good_copy::steps_without_copy;
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
-use crate::policy::preconditions;
+use twinblk_control::controller::{Done, Order, OrderRefusal};
+use twinblk_control::policy::preconditions;
+use twinblk_host::config::ResourceConfig;
 
 pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("there is no resource {name}");

@@ -18,13 +18,13 @@ use replicator::admin::{MappedDevice, MappingState};
 use replicator::io::clock;
 use replicator::types::{ResourceId, Role, VolumeId};
 
-use crate::config::OnNoQuorum;
 use crate::daemon::os::nbd_device::{self, Device, stable_path};
 use crate::daemon::os::nbd_driver::Driver;
 use crate::daemon::shard::api::{DeviceAction, DeviceRefusal, Shards};
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::settings::Settings;
-use crate::policy::mapping::{Service, Step, Volume, next_step};
+use twinblk_control::policy::mapping::{Service, Step, Volume, next_step};
+use twinblk_host::config::OnNoQuorum;
 
 /// How long the shard may take for one step.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use nix::fcntl::OFlag;
 
 use crate::daemon::os::nbd_device::Device;
 use crate::daemon::os::subprocess;
-use crate::host::disk_users;
-use crate::host::program::{Output, Program, ProgramError};
+use twinblk_host::disk_users;
+use twinblk_host::program::{Output, Program, ProgramError};
 
 /// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
 pub(crate) const PROBE: &str = "--probe-device";

@@ -9,7 +9,6 @@ use replicator::admin::{ErrorId, ErrorReport, Response, TunnelStream};
 use replicator::types::ResourceId;
 
 use super::spawn;
-use crate::config::{MigrationConfig, Tls};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::net::{dial, duplex};
@@ -18,8 +17,9 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::is_reachable;
 use crate::daemon::workloads::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
-use crate::guests::Arrival;
-use crate::host::libvirt::Libvirt;
+use twinblk_control::guests::Arrival;
+use twinblk_host::config::{MigrationConfig, Tls};
+use twinblk_host::libvirt::Libvirt;
 
 /// How soon the end of a stream frees its slot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -16,13 +16,13 @@ use replicator::types::{DiskState, GuestPhase, Instant, Role, ViewNumber};
 use rustix::process::setpriority_process;
 
 use super::scheduler::{IDLE, Monitor};
-use crate::config::{Extensions, ResourceConfig};
 use crate::daemon::commands::backup::{self, Pending};
 use crate::daemon::operations::{store, worker};
 use crate::daemon::peer::relay::{Kept, PeerClient};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::{Extensions, ResourceConfig};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 

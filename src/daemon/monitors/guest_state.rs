@@ -19,9 +19,9 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_state::{StateCopy, is_heard, primary_of};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
-use crate::guests::definition::{StateFiles, state_files};
-use crate::guests::{PrimaryChange, Stop};
-use crate::policy::guest_state::Schedule;
+use twinblk_control::guests::definition::{StateFiles, state_files};
+use twinblk_control::guests::{PrimaryChange, Stop};
+use twinblk_control::policy::guest_state::Schedule;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ use super::scheduler::Monitor;
 use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::identity::files::{self, KeysError};
+use twinblk_host::identity::files::{self, KeysError};
 
 /// How often to check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use replicator::types::{ResourceId, VolumeId};
 use super::scheduler::{IDLE, Monitor};
 use crate::daemon::mapping::{Mapper, claims};
 use crate::daemon::state::board::{Board, BoardState};
-use crate::policy::mapping::Volume;
+use twinblk_control::policy::mapping::Volume;
 
 /// For what the board does not show: a step that failed, or a device that was closed or disconnected by others.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -9,7 +9,6 @@ use replicator::io::clock;
 use replicator::types::ResourceId;
 
 use super::scheduler::{IDLE, Monitor};
-use crate::config::ResourceConfig;
 use crate::daemon::commands::guest::check::reaches_peer;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::{HostCheck, assess_all};
@@ -17,6 +16,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// With the copy of a changed definition before it, and the peer's probe after it, a change shows within 30 s. A pass
 /// costs one or two `virsh`, however many guests there are.

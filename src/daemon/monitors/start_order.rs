@@ -10,13 +10,13 @@ use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use super::scheduler::{IDLE, Monitor};
-use crate::config::{ResourceConfig, Workloads};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
-use crate::policy::workloads::{Progress, waits};
+use twinblk_control::policy::workloads::{Progress, waits};
+use twinblk_host::config::{ResourceConfig, Workloads};
 
 pub(crate) struct StartOrderMonitor {
     settings: Arc<Settings>,

@@ -192,9 +192,9 @@ mod tests {
     use replicator::types::NodeId;
 
     use super::*;
-    use crate::config::Tls;
     use crate::daemon::net::security::tests::keys_of;
-    use crate::identity::authority::Authority;
+    use twinblk_host::config::Tls;
+    use twinblk_host::identity::authority::Authority;
 
     fn wires() -> [Wire; 2] {
         let authority = Authority::new("lab", 5).unwrap();

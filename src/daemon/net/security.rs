@@ -15,11 +15,11 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
 
-use crate::config::{Config, Tls};
-use crate::controller::{Header, Versions};
-use crate::identity::files::{self, KeysError, KeysStamp, NodeKeys};
-use crate::identity::peers::PeerTls;
-use crate::identity::sealing::{DatagramKeys, Seals, split};
+use twinblk_control::controller::{Header, Versions};
+use twinblk_host::config::{Config, Tls};
+use twinblk_host::identity::files::{self, KeysError, KeysStamp, NodeKeys};
+use twinblk_host::identity::peers::PeerTls;
+use twinblk_host::identity::sealing::{DatagramKeys, Seals, split};
 
 /// TLS mode and keys of this node. There is none with `tls = "off"`.
 pub struct Security {
@@ -376,8 +376,8 @@ pub(crate) mod tests {
     use replicator::types::VoterId;
 
     use super::*;
-    use crate::controller::Datagram;
-    use crate::identity::authority::{Authority, NodeKey};
+    use twinblk_control::controller::Datagram;
+    use twinblk_host::identity::authority::{Authority, NodeKey};
 
     /// The keys of a node, made for a test and in no file.
     pub(crate) fn keys_of(

@@ -12,7 +12,7 @@ use replicator::types::Instant;
 use rustls::Connection;
 
 use super::request::ClientStream;
-use crate::identity::stream::SecureStream;
+use twinblk_host::identity::stream::SecureStream;
 
 /// Longest first line of an answer that is read: an error with its next steps.
 const FIRST_ANSWER_LEN_MAX: usize = 16 * 1024;

@@ -6,7 +6,7 @@ use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::state::settings::Settings;
-use crate::policy::notify::incidents::{Incident, Notice};
+use twinblk_control::policy::notify::incidents::{Incident, Notice};
 
 const SCHEMA: &str = "twinblk.notification/1";
 

@@ -31,8 +31,8 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::operations::Guarded;
 use crate::daemon::state::settings::Settings;
-use crate::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
-use crate::policy::notify::outbox::Outbox;
+use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
+use twinblk_control::policy::notify::outbox::Outbox;
 
 const STATE_FILE: &str = "notifications";
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -7,10 +7,10 @@ use std::{fmt, io};
 use super::mail::{self, Envelope};
 use super::message::Message;
 use super::webhook::{Webhook, curl_failure};
-use crate::config::NotifyTable;
 use crate::daemon::os::subprocess::tied_command;
-use crate::host::input_file::ReadError;
-use crate::host::program::{Output, Program, ProgramError};
+use twinblk_host::config::NotifyTable;
+use twinblk_host::input_file::ReadError;
+use twinblk_host::program::{Output, Program, ProgramError};
 
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const OUTPUT_LEN_MAX: usize = 4096;

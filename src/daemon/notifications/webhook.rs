@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::message::Message;
 use super::receiver::{DeliveryError, run};
-use crate::host::input_file::read_text;
+use twinblk_host::input_file::read_text;
 
 const FILE_LEN_MAX: u64 = 16 << 10;
 

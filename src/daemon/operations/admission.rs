@@ -12,8 +12,8 @@ use crate::daemon::net::request::Answers;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::policy::operations::exclusion::{Obstacle, obstacle};
-use crate::policy::operations::lifecycle;
+use twinblk_control::policy::operations::exclusion::{Obstacle, obstacle};
+use twinblk_control::policy::operations::lifecycle;
 
 /// How long to wait for a conflicting operation, unless the client names a timeout.
 pub(super) const WAIT: Duration = Duration::from_secs(5);

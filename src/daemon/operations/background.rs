@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use super::{Operations, store, text, worker};
 use crate::daemon::net::request::Asker;
 use crate::daemon::state::settings::Settings;
-use crate::host::files;
+use twinblk_host::files;
 
 const DIRECTORY: &str = "tasks";
 

@@ -12,7 +12,7 @@ use super::admission::{Announcement, Mode, WAIT, admit};
 use super::store::{self, Hold};
 use super::{Operations, Serve, reconcile, text};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::policy::operations::exclusion::preemptor;
+use twinblk_control::policy::operations::exclusion::preemptor;
 
 /// Calls `serve` once no other operation is in the way of `request`.
 ///

@@ -9,9 +9,9 @@ use super::store;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
-use crate::policy::operations::exclusion::lock_of;
-use crate::policy::operations::lifecycle;
+use twinblk_control::guests::Stop;
+use twinblk_control::policy::operations::exclusion::lock_of;
+use twinblk_control::policy::operations::lifecycle;
 
 /// The record that locks the resource on this node.
 pub(crate) fn incomplete(board: &Board, resource: &str) -> Option<Operation> {

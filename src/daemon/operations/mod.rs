@@ -1,4 +1,4 @@
-//! The records of long changes to resources. [`crate::policy::operations`] makes the decisions.
+//! The records of long changes to resources. [`twinblk_control::policy::operations`] makes the decisions.
 //!
 //! | file | job |
 //! |---|---|

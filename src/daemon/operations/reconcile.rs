@@ -9,11 +9,11 @@ use replicator::admin::{Command, ErrorId, ErrorReport, OperationList, OperationR
 use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
 
 use super::{Operations, lock, store};
-use crate::controller::EngineReport;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::policy::operations::lifecycle;
-use crate::policy::operations::merge::{Authority, Standing, covers, merge};
+use twinblk_control::controller::EngineReport;
+use twinblk_control::policy::operations::lifecycle;
+use twinblk_control::policy::operations::merge::{Authority, Standing, covers, merge};
 
 const PULL_TIMEOUT: Duration = Duration::from_secs(3);
 

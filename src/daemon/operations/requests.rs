@@ -11,7 +11,7 @@ use replicator::types::{ResourceId, Role};
 use super::admission::{Mode, admit};
 use super::{Operations, background, lock, reconcile, store, text};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
+use twinblk_control::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
 
 pub(crate) fn answer(
     it: Operations<'_>,

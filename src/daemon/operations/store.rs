@@ -18,7 +18,7 @@ use super::text;
 use crate::daemon::os::state_file;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::policy::operations::lifecycle;
+use twinblk_control::policy::operations::lifecycle;
 
 const FILE: &str = "operations.json";
 

@@ -5,7 +5,7 @@ use replicator::admin::{
     Code, ErrorId, ErrorReport, Operation, OperationKind, Problem, UndoAction,
 };
 
-use crate::policy::operations::exclusion::{is_half_done, lock_of};
+use twinblk_control::policy::operations::exclusion::{is_half_done, lock_of};
 
 pub(super) fn name(it: &Operation) -> String {
     format!("{} on {} (task {})", title(it), it.node, it.id)

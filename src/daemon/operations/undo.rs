@@ -17,8 +17,8 @@ use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::{GuestAgent, GuestMonitor};
-use crate::guests::Fault;
-use crate::policy::operations::exclusion::is_freezing;
+use twinblk_control::guests::Fault;
+use twinblk_control::policy::operations::exclusion::is_freezing;
 
 const SETTLED: [OperationChange; 2] = [OperationChange::Undo(Vec::new()), OperationChange::Discard];
 

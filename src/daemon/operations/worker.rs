@@ -9,7 +9,7 @@ use replicator::admin::{ErrorId, ErrorReport, Job, REQUEST_LEN_MAX, Response};
 use crate::daemon::net::request::Answers;
 use crate::daemon::os::subprocess;
 use crate::daemon::state::settings::Settings;
-use crate::host::program::{NO_TIMEOUT, Program, Running};
+use twinblk_host::program::{NO_TIMEOUT, Program, Running};
 
 /// Longest answer line that is passed on: steps and paths.
 const LINE_LEN_MAX: u64 = 4 * REQUEST_LEN_MAX as u64;

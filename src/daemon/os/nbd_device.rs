@@ -179,7 +179,7 @@ impl Device {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         fs::remove_file(&fresh).ok();
         symlink(format!("../../nbd{}", self.index), &fresh)?;
-        crate::host::files::rename(&fresh, &path)
+        twinblk_host::files::rename(&fresh, &path)
     }
 
     /// See [`abort`].

@@ -5,8 +5,8 @@
 use std::io;
 use std::path::Path;
 
-use crate::host::files;
-pub(crate) use crate::host::files::replace_volatile;
+use twinblk_host::files;
+pub(crate) use twinblk_host::files::replace_volatile;
 
 /// Longest file in bytes: a few short lines for each resource that a voter can know.
 const LEN_MAX: u64 = 4 << 20;
@@ -16,7 +16,7 @@ const LEN_MAX: u64 = 4 << 20;
 /// # Errors
 /// If it cannot be read, or is longer than any of ours.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
-    let bytes = crate::host::input_file::read_bytes(path, LEN_MAX)?;
+    let bytes = twinblk_host::input_file::read_bytes(path, LEN_MAX)?;
     String::from_utf8(bytes)
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is not UTF-8 text"))
 }

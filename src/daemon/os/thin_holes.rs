@@ -3,8 +3,8 @@
 use replicator::io::{Holes, ThinVolume};
 
 use super::subprocess;
-use crate::host::lvm::LvmError;
-use crate::host::lvm::thin::ThinPool;
+use twinblk_host::lvm::LvmError;
+use twinblk_host::lvm::thin::ThinPool;
 
 /// Why the holes of a thin volume are not known.
 #[derive(Debug, thiserror::Error)]

@@ -16,7 +16,6 @@ use replicator::io::clock;
 use replicator::types::{NodeId, VoterId};
 
 use super::restart_changes::of_place;
-use crate::config::{Config, MetricsConfig};
 use crate::daemon::net::binding::{self, How};
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::os::listeners::InheritedSockets;
@@ -24,8 +23,9 @@ use crate::daemon::os::socket_group;
 use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::metrics::Listen;
 use crate::daemon::shard::api::NbdTcp;
-use crate::host::system_error;
-use crate::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
+use twinblk_host::config::{Config, MetricsConfig};
+use twinblk_host::system_error;
+use twinblk_host::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
 
 /// How long to retry an address that a killed predecessor may still hold. Its end took up to 0.4 s on a busy
 /// machine, and `control.sock` is promised within 5 s.
@@ -411,6 +411,7 @@ fn identity(config: &Config, node: NodeId) -> Result<StoreIdentity, ErrorReport>
     })
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
     let what = format!("cannot use {}", dir.display());
     let why = error.to_string();
@@ -427,6 +428,7 @@ fn store_refusal(dir: &Path, error: &OpenStoreError) -> ErrorReport {
                 quoted(&path.to_string_lossy())
             ))
         }
+        _ => ErrorReport::new(ErrorId::DirectoryUnusable, what, why),
     }
 }
 

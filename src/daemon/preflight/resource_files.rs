@@ -9,8 +9,8 @@ use replicator::admin::{ErrorId, ErrorReport, UnusedFile, text::quoted};
 use replicator::io::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
 use crate::daemon::os::state_file;
+use twinblk_host::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
 
 /// Name of the record in the state directory.
 const NAME: &str = "resource-files";

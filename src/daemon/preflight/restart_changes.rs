@@ -9,7 +9,7 @@ use std::path::Path;
 use replicator::admin::text::quoted;
 use replicator::types::{BlockCount, NodeId};
 
-use crate::config::{Config, Difference, ResourceConfig};
+use twinblk_host::config::{Config, Difference, ResourceConfig};
 
 /// What runs of a resource on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -197,7 +197,7 @@ mod tests {
     use replicator::types::ByteLen;
 
     use super::*;
-    use crate::config::{FileKind, SourceFile, parse};
+    use twinblk_host::config::{FileKind, SourceFile, parse};
 
     const BASE: &str = r#"
 config-version = 1

@@ -10,13 +10,13 @@ use replicator::io::clock;
 use replicator::types::{Instant, NodeId, OpId, ResourceId};
 
 use super::store::{STORE_REQUESTS_MAX, StoreRequest};
-use crate::config::ResourceConfig;
-use crate::controller::{
-    Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
-};
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::state::outcomes::Outcomes;
 use crate::daemon::state::shutdown::Shutdown;
+use twinblk_control::controller::{
+    Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
+};
+use twinblk_host::config::ResourceConfig;
 
 /// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
 /// thread is stuck, and this process must not go on.

@@ -15,11 +15,11 @@ use nix::poll::{PollFd, PollFlags};
 use replicator::io::clock;
 use replicator::types::{Instant, OpId, ReplicaMark, ResourceId};
 
-use crate::controller::VoterRecord;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::spawn_named;
-use crate::voter_store::VoterStore;
+use twinblk_control::controller::VoterRecord;
+use twinblk_host::voter_store::VoterStore;
 
 /// How many requests may wait. The controller has one outstanding per resource: if there are more, the root disk
 /// hangs, and then a voter must refuse.
@@ -309,8 +309,8 @@ mod tests {
     use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
     use super::*;
-    use crate::voter_store::StoreIdentity;
     use test_common::TestDir;
+    use twinblk_host::voter_store::StoreIdentity;
 
     /// The answers: operation, seal in its record, and whether it is durable.
     type Answers = Arc<Mutex<Vec<(OpId, ViewNumber, bool)>>>;

@@ -90,7 +90,7 @@ pub(crate) fn send(
             false => Err(io::Error::other("it changed during the copy")),
         }
     };
-    transfer().map_err(|error| crate::host::system_error::without_device(what, &error))?;
+    transfer().map_err(|error| twinblk_host::system_error::without_device(what, &error))?;
     done(false, format!("{path} is sent"))
 }
 
@@ -202,5 +202,5 @@ fn receive(wire: &mut Wire, file: &File, len: u64, voice: &mut Voice<'_>) -> io:
 
 /// Like `mkdir -p`, but durable, and such that QEMU's user may enter whatever the daemon's umask is.
 pub(super) fn create_directories(path: &Path) -> io::Result<()> {
-    crate::host::files::create_shared_dir_all(path, 0o755)
+    twinblk_host::files::create_shared_dir_all(path, 0o755)
 }

@@ -9,7 +9,6 @@ use replicator::admin::{
     Command, ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply,
 };
 
-use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::readiness::{Subject, problem};
@@ -19,9 +18,10 @@ use crate::daemon::state::settings::Settings;
 pub(crate) use crate::daemon::workloads::hypervisor::host_check::HostCheck;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
 use crate::daemon::workloads::service;
-use crate::guests::Fault;
-use crate::guests::definition::needs::Need;
-use crate::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::needs::Need;
+use twinblk_control::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(6);
 

@@ -18,9 +18,9 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::report::readiness::{Subject, step, virsh_words};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::{HostCheck, fingerprint};
-use crate::guests::Fault;
-use crate::guests::definition::needs::{Footprint, Need, StoreKind};
-use crate::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::needs::{Footprint, Need, StoreKind};
+use twinblk_control::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
 
 /// Time for the other host to read a definition, and to look at its files.
 pub(super) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -133,7 +133,7 @@ pub(crate) fn prepare(
                 Remedy::CreateDirectory(path) => copy::create_directories(Path::new(path)),
                 _ => Ok(()),
             };
-            done.map_err(|error| crate::host::system_error::without_device(&what, &error))?;
+            done.map_err(|error| twinblk_host::system_error::without_device(&what, &error))?;
             if let Some((verb, name)) = virsh_words(remedy) {
                 check.libvirt.ask(&[verb, "--", name]).map_err(|fault| {
                     ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(

@@ -5,12 +5,12 @@ use replicator::io::clock;
 use replicator::types::{BLOCK_LEN, ResourceId, View, ViewCause, ViewNumber};
 
 use super::transitions::Transition;
-use crate::controller::{ControllerEvent, Evidence, StepDownReason};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::FENCE;
 use crate::daemon::state::settings::Settings;
-use crate::policy::fencing::Witness;
+use twinblk_control::controller::{ControllerEvent, Evidence, StepDownReason};
+use twinblk_control::policy::fencing::Witness;
 
 /// Log level of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +113,7 @@ pub(crate) fn note_history(
     history.note(&resource, entry);
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn decision(settings: &Settings, event: &ControllerEvent) -> Option<Decision> {
     use Level::{Error, Info, Warn};
     let said = |resource: &ResourceId, level, kind, view, text: String| {
@@ -201,6 +202,7 @@ fn decision(settings: &Settings, event: &ControllerEvent) -> Option<Decision> {
         ControllerEvent::NodeSeen { .. }
         | ControllerEvent::NodeLost { .. }
         | ControllerEvent::ConsentWanted { .. } => None,
+        _ => None,
     }
 }
 
@@ -233,7 +235,7 @@ fn view_words(settings: &Settings, view: &View) -> String {
         ),
         ViewCause::Resized => format!(
             "its size is now {}",
-            crate::config::size_text(view.size_blocks.saturating_mul(BLOCK_LEN))
+            twinblk_host::config::size_text(view.size_blocks.saturating_mul(BLOCK_LEN))
         ),
     };
     let lossy = if view.lossy {

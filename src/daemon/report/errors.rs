@@ -11,14 +11,14 @@ use replicator::protocol::PreambleStatus;
 use replicator::types::{DiskError, NodeId, ResourceId};
 
 use super::refusals::Names;
-use crate::config::ResourceConfig;
-use crate::controller::{Blocker, Order, OrderRefusal};
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
-use crate::guests::{Blocked, Fault, KillReason, State};
-use crate::host::disk_users;
-use crate::host::system_error::remedy;
+use twinblk_control::controller::{Blocker, Order, OrderRefusal};
+use twinblk_control::guests::{Blocked, Fault, KillReason, State};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::disk_users;
+use twinblk_host::system_error::remedy;
 
 pub(crate) use replicator::admin::STILL_LEAVING;
 
@@ -45,11 +45,13 @@ pub(crate) fn names_for<'a>(settings: &'a Settings, resource: &'a str) -> Names<
 }
 
 /// The id of the error catalogue for a refusal of the controller.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn id_of(refusal: &OrderRefusal) -> ErrorId {
     let blockers = match refusal {
         OrderRefusal::UnknownResource => return ErrorId::NoSuchResource,
         OrderRefusal::Busy | OrderRefusal::Superseded => return ErrorId::OrderUnderWay,
         OrderRefusal::Blocked { blockers, .. } => blockers,
+        _ => return ErrorId::NoQuorum,
     };
     let Some(blocker) = Blocker::first_of(blockers.iter().copied()) else {
         return ErrorId::NoQuorum;
@@ -95,6 +97,7 @@ fn id_of(refusal: &OrderRefusal) -> ErrorId {
         | Blocker::Maintenance
         | Blocker::Frozen
         | Blocker::HeadStart { .. } => ErrorId::NoQuorum,
+        _ => ErrorId::NoQuorum,
     }
 }
 
@@ -104,7 +107,7 @@ pub(crate) fn refusal_report(
     order: Order,
     names: Names<'_>,
 ) -> ErrorReport {
-    let explanation = refusal.explain(order, &names);
+    let explanation = names.explain(&refusal, order);
     let id = id_of(refusal);
     let mut report = ErrorReport::new(id, explanation.what, explanation.why.join("; "));
     let steps = match (id, order) {
@@ -147,7 +150,7 @@ pub(crate) fn what_is_missing(board: &BoardState, resource: ResourceId) -> &'sta
 pub(crate) fn waiting_for(blockers: &[Blocker], names: Names<'_>) -> String {
     // Others, such as that the peer serves, will soon be either confirmed or outdated.
     let waits = blockers.iter().filter(|blocker| blocker.may_pass());
-    let words: Vec<_> = waits.map(|blocker| blocker.why(&names)).collect();
+    let words: Vec<_> = waits.map(|blocker| names.why(*blocker)).collect();
     if words.is_empty() {
         String::new()
     } else {
@@ -541,7 +544,7 @@ pub(crate) fn service_overdue(state: &State) -> Option<String> {
 /// Formats a report for stderr: what, why, and what to do next.
 #[must_use]
 pub(crate) fn render(report: &ErrorReport) -> String {
-    let report = crate::host::system_error::attribute(report.clone());
+    let report = twinblk_host::system_error::attribute(report.clone());
     let mut text = format!("error[{}]: {}\n", report.id, report.what);
     if !report.why.is_empty() {
         text.push_str(&format!("  why    {}\n", report.why));

@@ -6,10 +6,10 @@ use replicator::types::{NodeId, View};
 
 use super::errors::names_of;
 use super::refusals::Names;
-use crate::config::ResourceConfig;
-use crate::controller::{Blocker, PeerClaim};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::{Blocker, PeerClaim};
+use twinblk_host::config::ResourceConfig;
 
 /// The steps in place of those for `blockers`, which keep this node from serving; `None` if the other node may be
 /// able to serve.

@@ -5,14 +5,14 @@ use std::time::Duration;
 use replicator::admin::{PlacementStatus, rfc3339_seconds};
 use replicator::types::{Failback, Instant};
 
-use crate::config::{duration_text, failback_text};
-use crate::controller::Automation;
-use crate::controller::placement::{
-    Away, Busy, FAILBACKS_MAX, PlacementState, Stay, Wish, flap_limit,
-};
 use crate::daemon::report::refusals::Names;
 use crate::daemon::state::board::PlacementShown;
 use crate::daemon::state::placement::{Chosen, Mark};
+use twinblk_control::controller::Automation;
+use twinblk_control::controller::placement::{
+    Away, Busy, FAILBACKS_MAX, PlacementState, Stay, Wish, flap_limit,
+};
+use twinblk_host::config::{duration_text, failback_text};
 
 /// The facts that the description uses.
 pub(crate) struct Told<'a> {
@@ -220,7 +220,7 @@ fn stay_words(told: &Told<'_>, stay: Stay, left: Option<Duration>) -> String {
         ),
         Stay::Busy(Busy::Resync) => "until the resync ends".to_owned(),
         Stay::Busy(Busy::Verify) => "until the verify ends".to_owned(),
-        Stay::Blocked(blocker) => blocker.why(&told.names),
+        Stay::Blocked(blocker) => told.names.why(blocker),
     }
 }
 
@@ -260,7 +260,7 @@ pub(crate) fn wish_text(wish: &Wish) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::Blocker;
+    use twinblk_control::controller::Blocker;
 
     const NAMES: Names<'_> = Names {
         workload: "guest",

@@ -1,12 +1,12 @@
-//! The sentences and the advice for the findings of [`crate::policy::readiness::guest`].
+//! The sentences and the advice for the findings of [`twinblk_control::policy::readiness::guest`].
 
 use std::collections::BTreeSet;
 
 use replicator::admin::text::{quoted, size};
 use replicator::admin::{Code, Problem};
 
-use crate::guests::definition::needs::{Need, StoreKind};
-use crate::policy::readiness::guest::{Finding, Lack, Remedy};
+use twinblk_control::guests::definition::needs::{Need, StoreKind};
+use twinblk_control::policy::readiness::guest::{Finding, Lack, Remedy};
 
 /// Whom a finding is about.
 pub(crate) struct Subject<'a> {

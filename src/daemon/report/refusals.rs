@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use replicator::types::ViewNumber;
 
-use crate::controller::{Blocker, Keeper, Order, OrderRefusal, Precondition};
+use twinblk_control::controller::{Blocker, Keeper, Order, OrderRefusal, Precondition};
 
 /// A refusal in words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,92 +67,61 @@ impl Names<'_> {
             _ => format!("twinadm {} {}", order.word(), self.resource),
         }
     }
-}
 
-impl OrderRefusal {
     /// Explains the refusal to the person who gave `order`.
-    pub(crate) fn explain(&self, order: Order, names: &Names<'_>) -> Explanation {
-        let Names { resource, node, .. } = names;
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn explain(&self, refusal: &OrderRefusal, order: Order) -> Explanation {
+        let Names { resource, node, .. } = self;
         let verb = order.word();
         let one = |what: String, why: &str, next: String| Explanation {
             what,
             why: vec![why.to_owned()],
             next: vec![next],
         };
-        match self {
-            Self::UnknownResource => one(
+        match refusal {
+            OrderRefusal::UnknownResource => one(
                 format!("no resource {resource} on {node}"),
                 "it is not in this node's configuration",
                 "twinadm status".to_owned(),
             ),
-            Self::Busy => one(
+            OrderRefusal::Busy => one(
                 format!("{verb} {resource}: another command for it is still running on {node}"),
                 "only one command for a resource can run at a time",
-                format!("wait until it ends, then: {}", names.command(order)),
+                format!("wait until it ends, then: {}", self.command(order)),
             ),
-            Self::Superseded => one(
+            OrderRefusal::Superseded => one(
                 format!("{verb} {resource} was cancelled on {node}"),
                 "a later command for the resource replaced it",
                 format!("twinadm status {resource}"),
             ),
-            Self::Blocked { blockers, waited } => explain_blocked(order, names, blockers, *waited),
+            OrderRefusal::Blocked { blockers, waited } => {
+                explain_blocked(order, self, blockers, *waited)
+            }
+            _ => explain_blocked(order, self, &[], Duration::ZERO),
         }
     }
-}
 
-fn explain_blocked(
-    order: Order,
-    names: &Names<'_>,
-    blockers: &[Blocker],
-    waited: Duration,
-) -> Explanation {
-    let Names { resource, node, .. } = names;
-    let first = Blocker::first_of(blockers.iter().copied()).unwrap_or(Blocker::Undecided);
-    // A peer that is not there is not resynced either, so waiting for that would not help.
-    let is_away = |it: &Blocker| matches!(it, Blocker::PeerNotUp | Blocker::PeerSilent);
-    let cause = match first {
-        Blocker::PeerNotInSync { .. } => blockers.iter().copied().find(is_away).unwrap_or(first),
-        _ => first,
-    };
-    let what = match order {
-        Order::Primary | Order::Force => {
-            format!("{node} may not become Primary for {resource}")
-        }
-        Order::Move => format!("{resource} was not moved to {}", names.peer),
-        _ => format!("{} {resource} on {node} was not carried out", order.word()),
-    };
-    let mut why: Vec<_> = blockers.iter().map(|blocker| blocker.why(names)).collect();
-    if !waited.is_zero() {
-        why.push(format!("waited {:.1} s for it", waited.as_secs_f64()));
-    }
-    Explanation {
-        what,
-        why,
-        next: cause.next(order, names),
-    }
-}
-
-impl Blocker {
     /// The reason in one line.
-    pub(crate) fn why(&self, names: &Names<'_>) -> String {
+    pub(crate) fn why(&self, blocker: Blocker) -> String {
         // The same for every order.
-        self.advice(Order::Primary, names).0
+        self.advice(blocker, Order::Primary).0
     }
 
     /// What the person who gave `order` can do about it, one step a line.
-    pub(crate) fn next(&self, order: Order, names: &Names<'_>) -> Vec<String> {
-        self.advice(order, names).1
+    pub(crate) fn next_steps(&self, blocker: Blocker, order: Order) -> Vec<String> {
+        self.advice(blocker, order).1
     }
 
     /// The reason in one line, and what the person who gave `order` can do about it.
-    fn advice(&self, order: Order, names: &Names<'_>) -> (String, Vec<String>) {
+    #[deny(clippy::wildcard_enum_match_arm)]
+    fn advice(&self, blocker: Blocker, order: Order) -> (String, Vec<String>) {
         let Names {
             resource,
             node,
             peer,
             ..
-        } = names;
-        let again = || format!("then: {}", names.command(order));
+        } = self;
+        let again = || format!("then: {}", self.command(order));
         let by_hand = || format!("twinadm primary {resource} --node {node}");
         // Steps that several reasons have in common.
         let look = || vec![format!("twinadm status {resource}"), again()];
@@ -186,16 +155,16 @@ impl Blocker {
                 ),
             ]
         };
-        match self {
-            Self::NotUp => (
+        match &blocker {
+            Blocker::NotUp => (
                 format!("the resource is not up on {node}"),
                 vec![format!("twinadm up {resource}"), again()],
             ),
-            Self::NoReplica => (
+            Blocker::NoReplica => (
                 format!("no backing device is attached on {node}"),
                 vec![format!("twinadm attach {resource}"), again()],
             ),
-            Self::Ineligible => (
+            Blocker::Ineligible => (
                 format!("the replica on {node} is incomplete: it records an unfinished resync or a disk failure"),
                 match order {
                     // Force asks only whether the disk works.
@@ -203,7 +172,7 @@ impl Blocker {
                     _ => serve_on_peer(),
                 },
             ),
-            Self::OtherDevice => (
+            Blocker::OtherDevice => (
                 format!(
                     "the disk on {node} is not the one used before, or was restored from a backup, so it may not hold \
                      the newest data"
@@ -220,7 +189,7 @@ impl Blocker {
                     ),
                 ],
             ),
-            Self::OutsideWrites => (
+            Blocker::OutsideWrites => (
                 format!(
                     "somebody wrote directly to the disk of {node} while twinblk did not use it, so the disks of \
                      {node} and {peer} differ"
@@ -231,28 +200,28 @@ impl Blocker {
                     format!("then copy it to the other node: twinadm split-brain show {resource}"),
                 ],
             ),
-            Self::WrongReplica => (
+            Blocker::WrongReplica => (
                 format!("the replica attached on {node} is not the one that was last in sync"),
                 serve_on_peer(),
             ),
-            Self::NotBlank => (
+            Blocker::NotBlank => (
                 format!("the replica on {node} was in use before, but no voter knows its resource"),
                 begin_again(),
             ),
-            Self::PeerNotBlank => (
+            Blocker::PeerNotBlank => (
                 format!("the replica on {peer} was in use before, but no voter knows its resource"),
                 begin_again(),
             ),
-            Self::LeftOver { here } => {
+            Blocker::LeftOver { here } => {
                 let place = if *here { node } else { peer };
                 (
                     format!("the replica on {place} belongs to a removed resource that had the same name"),
                     vec![format!("to see what to do with it: twinadm status {resource}")],
                 )
             }
-            Self::NotInSync { view, returns } => (left_out(*view, node, *returns), serve_on_peer()),
-            Self::PeerKeptMore { keeper, ahead } => (
-                lost_writes(*keeper, *ahead, names),
+            Blocker::NotInSync { view, returns } => (left_out(*view, node, *returns), serve_on_peer()),
+            Blocker::PeerKeptMore { keeper, ahead } => (
+                lost_writes(*keeper, *ahead, self),
                 match ahead {
                     true => vec![
                         format!("to continue with the data of {peer}, on {peer}: twinadm primary {resource}"),
@@ -274,7 +243,7 @@ impl Blocker {
                     ],
                 },
             ),
-            Self::PeerActive { view, last_seen } => (
+            Blocker::PeerActive { view, last_seen } => (
                 format!(
                     "{peer} is Primary in view {view} and is alive: last seen {:.1} s ago",
                     last_seen.as_secs_f64()
@@ -284,78 +253,78 @@ impl Blocker {
                     format!("if {peer} is dead, wait until its lease has expired, {}", again()),
                 ],
             ),
-            Self::NoQuorum { seen } => (
+            Blocker::NoQuorum { seen } => (
                 format!("no quorum: {node} reaches {seen} of the 2 votes that it needs"),
                 vec![
-                    format!("start {}, or repair the network", names.other_voters()),
+                    format!("start {}, or repair the network", self.other_voters()),
                     again(),
-                    names.last_resort(),
+                    self.last_resort(),
                 ],
             ),
-            Self::LeaseWait { remaining } => (
+            Blocker::LeaseWait { remaining } => (
                 format!(
                     "{peer} may still serve: its lease ends within {:.1} s",
                     remaining.as_secs_f64()
                 ),
                 look(),
             ),
-            Self::Undecided => (
+            Blocker::Undecided => (
                 "the voters have not decided yet: the change may still happen when they are back".to_owned(),
                 look(),
             ),
-            Self::NotQuiet => ("guests' writes are still being made durable".to_owned(), look()),
-            Self::StoreSlow => ("the voter store has not finished writing yet".to_owned(), look()),
-            Self::NobodyServes => (
+            Blocker::NotQuiet => ("guests' writes are still being made durable".to_owned(), look()),
+            Blocker::StoreSlow => ("the voter store has not finished writing yet".to_owned(), look()),
+            Blocker::NobodyServes => (
                 format!("neither {node} nor {peer} is Primary now"),
                 vec![
                     format!("on the node that should serve it: twinadm primary {resource}"),
                     again(),
                 ],
             ),
-            Self::Leaving => (
+            Blocker::Leaving => (
                 format!("{node} is carrying out a command to stop serving"),
                 look(),
             ),
-            Self::NotFounded => (
+            Blocker::NotFounded => (
                 "it never had a Primary: an operator must choose the first one".to_owned(),
                 vec![by_hand()],
             ),
-            Self::AwaitsPeer => (
+            Blocker::AwaitsPeer => (
                 format!("waiting for {peer} to report its replica"),
                 look(),
             ),
-            Self::Held { view } => (
+            Blocker::Held { view } => (
                 format!("it was demoted by hand (view {view}): no node promotes itself"),
                 vec![by_hand()],
             ),
-            Self::ByHandOnly { has_arbitrator } => (
+            Blocker::ByHandOnly { has_arbitrator } => (
                 match has_arbitrator {
                     true => "failover is manual: no node takes over without an operator".to_owned(),
                     false => "there is no arbitrator, so no node takes over without an operator".to_owned(),
                 },
                 vec![by_hand()],
             ),
-            Self::PeerNotInSync { view, returns } => (
+            Blocker::PeerNotInSync { view, returns } => (
                 left_out(*view, peer, *returns),
                 vec![
                     format!("wait for its resync: twinadm wait-sync {resource}"),
                     again(),
                 ],
             ),
-            Self::PeerNotUp => (
+            Blocker::PeerNotUp => (
                 format!("the resource is not up on {peer}"),
                 vec![format!("on {peer}: twinadm up {resource}"), again()],
             ),
-            Self::PeerSilent => (format!("{peer} does not answer"), look_at_peer()),
-            Self::PeerNotReady => (
+            Blocker::PeerSilent => (format!("{peer} does not answer"), look_at_peer()),
+            Blocker::PeerNotReady => (
                 format!("the replica on {peer} is not attached, or is incomplete"),
                 look_at_peer(),
             ),
-            Self::NotTaken => (
+            Blocker::NotTaken => (
                 format!("{peer} did not take over, so {node} serves again: nothing was lost"),
                 look_at_peer(),
             ),
-            Self::NoData => (
+            Blocker::NoData => (
                 format!("the replica on {node} is new: it holds no data of the resource"),
                 vec![
                     format!("attach the replica that was in use: twinadm attach {resource}"),
@@ -366,34 +335,34 @@ impl Blocker {
                     ),
                 ],
             ),
-            Self::ViewMoved { view } => (
+            Blocker::ViewMoved { view } => (
                 format!(
                     "the state has changed since the loss was shown (now view {view}), so more may be lost"
                 ),
                 vec![format!("see what would be lost now: twinadm primary {resource} --force")],
             ),
-            Self::Standby => (
+            Blocker::Standby => (
                 format!("{node} is in standby: it takes nothing over automatically"),
                 vec![
                     format!("twinadm node resume {node}"),
                     format!("or by hand: {}", by_hand()),
                 ],
             ),
-            Self::Maintenance => (
+            Blocker::Maintenance => (
                 format!("maintenance is on at {node}: it takes nothing over automatically"),
                 vec![
                     "twinadm maintenance off".to_owned(),
                     format!("or by hand: {}", by_hand()),
                 ],
             ),
-            Self::Frozen => (
+            Blocker::Frozen => (
                 format!("automation is frozen at {node}: it starts nothing automatically"),
                 vec![
                     "twinadm freeze-automation off".to_owned(),
                     format!("or by hand: {}", by_hand()),
                 ],
             ),
-            Self::DecidedAlone { view, heard: false } => (
+            Blocker::DecidedAlone { view, heard: false } => (
                 format!(
                     "{node} was promoted by force without quorum (view {view}): {peer} may have newer data"
                 ),
@@ -402,7 +371,7 @@ impl Blocker {
                     format!("otherwise start {peer}, which then serves it"),
                 ],
             ),
-            Self::DecidedAlone { view, heard: true } => (
+            Blocker::DecidedAlone { view, heard: true } => (
                 format!(
                     "{node} was promoted by force without quorum (view {view}); another voter is back, and {peer} may \
                      have newer data"
@@ -419,7 +388,7 @@ impl Blocker {
                     ),
                 ],
             ),
-            Self::HeadStart { remaining } => (
+            Blocker::HeadStart { remaining } => (
                 format!(
                     "waiting another {:.1} s for {peer}, which is preferred and may be starting, too",
                     remaining.as_secs_f64()
@@ -429,9 +398,9 @@ impl Blocker {
                     format!("to serve it on {node} now: {}", by_hand()),
                 ],
             ),
-            Self::HookAsked => (format!("the hook pre-promote on {node} has not answered yet"), look()),
+            Blocker::HookAsked => (format!("the hook pre-promote on {node} has not answered yet"), look()),
             // `quote_hook` adds the hook's own words.
-            Self::HookRefused => (
+            Blocker::HookRefused => (
                 format!("the hook pre-promote on {node} refuses"),
                 vec![
                     format!("fix what it names, {}", again()),
@@ -441,7 +410,7 @@ impl Blocker {
                     ),
                 ],
             ),
-            Self::PeerHeard { last_seen } => (
+            Blocker::PeerHeard { last_seen } => (
                 format!(
                     "{peer} is alive: it was heard {:.1} s ago",
                     last_seen.as_secs_f64()
@@ -451,7 +420,7 @@ impl Blocker {
                     format!("or power {peer} off first, then: twinadm confirm-fenced {peer}"),
                 ],
             ),
-            Self::NoVote => (
+            Blocker::NoVote => (
                 format!("the voter store of {node} is new: {node} has no vote, and takes nothing over"),
                 vec![
                     format!("if {peer} serves: twinadm voter readmit {node}, {}", again()),
@@ -465,11 +434,11 @@ impl Blocker {
                     ),
                 ],
             ),
-            Self::MayServe { here: true } => (
+            Blocker::MayServe { here: true } => (
                 format!("{node} serves it"),
                 vec![format!("twinadm secondary {resource} --node {node}"), again()],
             ),
-            Self::MayServe { here: false } => (
+            Blocker::MayServe { here: false } => (
                 format!("{peer} served it last, and may still serve it"),
                 vec![
                     format!("twinadm secondary {resource} --node {peer}"),
@@ -480,14 +449,14 @@ impl Blocker {
                     ),
                 ],
             ),
-            Self::VoterSilent => (
+            Blocker::VoterSilent => (
                 "that voter does not answer".to_owned(),
                 vec![
                     "start its daemon, then run the command again".to_owned(),
                     "if it will be away for longer, you can end its vote now: twinadm voter replace NODE".to_owned(),
                 ],
             ),
-            Self::VoterAlive => (
+            Blocker::VoterAlive => (
                 "that voter is reachable, and has not lost its vote".to_owned(),
                 vec![
                     "if its store is unchanged, there is nothing to do".to_owned(),
@@ -497,11 +466,11 @@ impl Blocker {
                         .to_owned(),
                 ],
             ),
-            Self::OthersNeeded { gone: true } => (
+            Blocker::OthersNeeded { gone: true } => (
                 "both other voters must agree, but there is only one".to_owned(),
                 vec![format!("to see what force would lose: twinadm primary {resource} --force")],
             ),
-            Self::OthersNeeded { gone: false } => (
+            Blocker::OthersNeeded { gone: false } => (
                 "both other voters must agree, but one of them does not answer, or also lost its store".to_owned(),
                 vec![
                     "to see which voters answer: twinadm quorum show".to_owned(),
@@ -514,7 +483,84 @@ impl Blocker {
                         .to_owned(),
                 ],
             ),
+            _ => (format!("{blocker:?}"), look()),
         }
+    }
+
+    /// What `twinadm why` prints if the precondition holds.
+    pub(crate) fn when_met(&self, precondition: Precondition) -> String {
+        let Names { node, peer, .. } = self;
+        match precondition {
+            Precondition::Up => format!("the resource is up on {node}"),
+            Precondition::NotLeaving => {
+                "the node is not carrying out a command to stop serving".to_owned()
+            }
+            Precondition::Attached => format!("a backing device is attached on {node}"),
+            Precondition::Founded => "an operator chooses the first Primary".to_owned(),
+            Precondition::Blank => format!("the replica on {node} was never used"),
+            Precondition::PeerBlank => {
+                format!("the replica on {peer} was never used either, as far as is known")
+            }
+            Precondition::PeerMet => {
+                format!("{peer} had enough time to report which replica it has")
+            }
+            Precondition::InSync => format!(
+                "{node} is in sync: it has every acknowledged write (under protocol A: \
+                 every flushed one)"
+            ),
+            Precondition::SameReplica => {
+                "the attached replica is the one that was last in sync".to_owned()
+            }
+            Precondition::Whole => {
+                "the replica has no unfinished resync and no disk failure".to_owned()
+            }
+            Precondition::KeptEverything => {
+                "the replica lost nothing that the peer may have kept".to_owned()
+            }
+            Precondition::NotOverruled => {
+                "no reachable voter may have continued without this node".to_owned()
+            }
+            Precondition::HasVote => format!("{node} has its vote"),
+            Precondition::NotHeld => "the resource was not demoted by hand".to_owned(),
+            Precondition::Allowed => {
+                "the node may take over automatically, or was ordered to".to_owned()
+            }
+            Precondition::PeerGone => format!("{peer} certainly does not serve any more"),
+            Precondition::Consented => "the hook pre-promote agrees".to_owned(),
+            Precondition::Majority => "the node sees a majority of the voters".to_owned(),
+        }
+    }
+}
+
+fn explain_blocked(
+    order: Order,
+    names: &Names<'_>,
+    blockers: &[Blocker],
+    waited: Duration,
+) -> Explanation {
+    let Names { resource, node, .. } = names;
+    let first = Blocker::first_of(blockers.iter().copied()).unwrap_or(Blocker::Undecided);
+    // A peer that is not there is not resynced either, so waiting for that would not help.
+    let is_away = |it: &Blocker| matches!(it, Blocker::PeerNotUp | Blocker::PeerSilent);
+    let cause = match first {
+        Blocker::PeerNotInSync { .. } => blockers.iter().copied().find(is_away).unwrap_or(first),
+        _ => first,
+    };
+    let what = match order {
+        Order::Primary | Order::Force => {
+            format!("{node} may not become Primary for {resource}")
+        }
+        Order::Move => format!("{resource} was not moved to {}", names.peer),
+        _ => format!("{} {resource} on {node} was not carried out", order.word()),
+    };
+    let mut why: Vec<_> = blockers.iter().map(|blocker| names.why(*blocker)).collect();
+    if !waited.is_zero() {
+        why.push(format!("waited {:.1} s for it", waited.as_secs_f64()));
+    }
+    Explanation {
+        what,
+        why,
+        next: names.next_steps(cause, order),
     }
 }
 
@@ -547,42 +593,6 @@ fn left_out(view: ViewNumber, node: &str, returns: bool) -> String {
     match returns {
         true => format!("{node} is not in sync yet (view {view}): its data is being compared"),
         false => format!("{node} is outdated (view {view}), and may lack acknowledged writes"),
-    }
-}
-
-impl Precondition {
-    /// What `twinadm why` prints if the precondition holds.
-    pub(crate) fn when_met(self, names: &Names<'_>) -> String {
-        let Names { node, peer, .. } = names;
-        match self {
-            Self::Up => format!("the resource is up on {node}"),
-            Self::NotLeaving => "the node is not carrying out a command to stop serving".to_owned(),
-            Self::Attached => format!("a backing device is attached on {node}"),
-            Self::Founded => "an operator chooses the first Primary".to_owned(),
-            Self::Blank => format!("the replica on {node} was never used"),
-            Self::PeerBlank => {
-                format!("the replica on {peer} was never used either, as far as is known")
-            }
-            Self::PeerMet => format!("{peer} had enough time to report which replica it has"),
-            Self::InSync => format!(
-                "{node} is in sync: it has every acknowledged write (under protocol A: \
-                 every flushed one)"
-            ),
-            Self::SameReplica => "the attached replica is the one that was last in sync".to_owned(),
-            Self::Whole => "the replica has no unfinished resync and no disk failure".to_owned(),
-            Self::KeptEverything => {
-                "the replica lost nothing that the peer may have kept".to_owned()
-            }
-            Self::NotOverruled => {
-                "no reachable voter may have continued without this node".to_owned()
-            }
-            Self::HasVote => format!("{node} has its vote"),
-            Self::NotHeld => "the resource was not demoted by hand".to_owned(),
-            Self::Allowed => "the node may take over automatically, or was ordered to".to_owned(),
-            Self::PeerGone => format!("{peer} certainly does not serve any more"),
-            Self::Consented => "the hook pre-promote agrees".to_owned(),
-            Self::Majority => "the node sees a majority of the voters".to_owned(),
-        }
     }
 }
 
@@ -686,7 +696,7 @@ mod tests {
                 blockers: vec![blocker],
                 waited: Duration::ZERO,
             };
-            let words = refusal.explain(Order::Primary, &NAMES);
+            let words = NAMES.explain(&refusal, Order::Primary);
             assert!(!words.next.is_empty() && !words.why.is_empty(), "{words:?}");
         }
         for refusal in [
@@ -694,7 +704,7 @@ mod tests {
             OrderRefusal::Busy,
             OrderRefusal::Superseded,
         ] {
-            let words = refusal.explain(Order::Down, &NAMES);
+            let words = NAMES.explain(&refusal, Order::Down);
             assert!(!words.next.is_empty(), "{words:?}");
         }
     }
@@ -702,7 +712,7 @@ mod tests {
     /// There may be two voters or three, so the refusal names neither number.
     #[test]
     fn a_refusal_without_quorum_is_true_without_an_arbitrator() {
-        let why = Blocker::NoQuorum { seen: 1 }.why(&NAMES);
+        let why = NAMES.why(Blocker::NoQuorum { seen: 1 });
         let wanted = "no quorum: kvm-b reaches 1 of the 2 votes that it needs";
         assert_eq!(why, wanted);
     }
@@ -712,7 +722,7 @@ mod tests {
     fn a_primary_with_a_new_voter_store_says_what_its_peer_may_lack() {
         for ahead in [false, true] {
             let keeper = Keeper::Newer;
-            let why = Blocker::PeerKeptMore { ahead, keeper }.why(&NAMES);
+            let why = NAMES.why(Blocker::PeerKeptMore { ahead, keeper });
             assert_eq!(why.contains("may lack writes"), ahead, "{why}");
         }
     }
@@ -727,7 +737,7 @@ mod tests {
         let first_step = |blockers| {
             let waited = Duration::ZERO;
             let refusal = OrderRefusal::Blocked { blockers, waited };
-            refusal.explain(Order::Move, &NAMES).next.swap_remove(0)
+            NAMES.explain(&refusal, Order::Move).next.swap_remove(0)
         };
         assert!(first_step(vec![left_out]).contains("twinadm wait-sync"));
         let down = first_step(vec![left_out, Blocker::PeerNotUp]);
@@ -737,7 +747,7 @@ mod tests {
     #[test]
     fn a_command_about_a_voter_is_repeated_with_the_voter() {
         let order = Order::ReplaceVoter(NodeId::ARBITRATOR);
-        let steps = Blocker::NobodyServes.next(order, &NAMES);
+        let steps = NAMES.next_steps(Blocker::NobodyServes, order);
         assert_eq!(steps[1], "then: twinadm voter replace NODE");
     }
 
@@ -753,7 +763,7 @@ mod tests {
             ],
             waited: Duration::ZERO,
         };
-        let words = refusal.explain(Order::Primary, &NAMES);
+        let words = NAMES.explain(&refusal, Order::Primary);
         assert_eq!(words.what, "kvm-b may not become Primary for vm-web");
         assert_eq!(
             words.why[1],

@@ -34,7 +34,7 @@ use crate::daemon::net::security::{LogRateLimiter, Security};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::peer::relay::SERVED_MAX;
-use crate::identity::message::ANY_CLUSTER;
+use twinblk_host::identity::message::ANY_CLUSTER;
 
 /// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
 /// other nodes have as many permits of their own, so that a flood cannot keep their orders out.

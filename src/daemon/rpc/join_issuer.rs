@@ -16,19 +16,19 @@ use replicator::io::clock;
 use rustls::Connection;
 
 use super::incoming_calls::CallPolicy;
-use crate::config::{FileKind, read_source};
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::state::settings::Settings;
-use crate::identity::authority::Authority;
-use crate::identity::files::{self, NodeKeys};
-use crate::identity::message::{
+use twinblk_host::config::{FileKind, read_source};
+use twinblk_host::identity::authority::Authority;
+use twinblk_host::identity::files::{self, NodeKeys};
+use twinblk_host::identity::message::{
     ASKS_CONFIGURATION, Admission, JoinAnswer, JoinRefusal, JoinRequest, MESSAGE_LEN_MAX,
     encode_answer,
 };
-use crate::identity::peers::join_server;
-use crate::identity::stream::SecureStream;
-use crate::identity::tokens::{Redeemed, present};
+use twinblk_host::identity::peers::join_server;
+use twinblk_host::identity::stream::SecureStream;
+use twinblk_host::identity::tokens::{Redeemed, present};
 
 /// Most nodes that may join at the same time: a cluster has only two others.
 const JOINS_MAX: usize = 4;

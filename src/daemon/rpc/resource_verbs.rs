@@ -7,8 +7,6 @@ use replicator::admin::{ErrorId, ErrorReport, Verb};
 use replicator::types::ViewNumber;
 
 use super::dispatch::Dispatcher;
-use crate::config::ResourceConfig;
-use crate::controller::Order;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::backup::backup_done;
 use crate::daemon::commands::checks::{check_peer, check_volume, find_resource};
@@ -40,7 +38,9 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
+use twinblk_control::controller::Order;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::ResourceConfig;
 
 /// The type of [`carry_out`].
 pub(crate) type ResourceVerbs =

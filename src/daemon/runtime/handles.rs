@@ -5,8 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::args::Flags;
-use crate::config::{Config, WatchdogMode};
-use crate::controller::{ControllerSettings, Timing};
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::mapping::Mapper;
@@ -30,7 +28,9 @@ use crate::daemon::state::settings::{Invocation, Settings};
 use crate::daemon::state::shutdown::Shutdown;
 use crate::daemon::workloads::watchdog::Warden;
 use crate::daemon::{Program, operations, workloads};
-use crate::guests::watchdog_timeout;
+use twinblk_control::controller::{ControllerSettings, Timing};
+use twinblk_control::guests::watchdog_timeout;
+use twinblk_host::config::{Config, WatchdogMode};
 
 /// All handles of one node. Nothing below `runtime` and `arbitrator` sees this.
 pub(crate) struct Handles {

@@ -11,11 +11,11 @@ use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, View};
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::resource::up_down::running_resources;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::{Settings, timing};
+use twinblk_host::config::ResourceConfig;
 
 /// How long to wait for the views of all resources together: a few round trips and fsyncs each. If a Primary cannot
 /// go on alone, the wait ends after this time or after twice the suspicion timeout, whichever is longer.
@@ -93,8 +93,8 @@ mod tests {
     use replicator::types::{InSync, ViewNumber};
 
     use super::*;
-    use crate::controller::{PeerClaim, ResourceSnapshot};
     use crate::daemon::report::status::tests::{known_to_the_controller, view, vm};
+    use twinblk_control::controller::{PeerClaim, ResourceSnapshot};
 
     #[test]
     fn a_peer_that_is_stopping_too_is_not_waited_for() {

@@ -23,8 +23,6 @@ use super::handles::Handles;
 use super::leave_view::part_from_primaries;
 use super::sinks::NodeSink;
 use super::start::Failure;
-use crate::config::Config;
-use crate::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
 use crate::daemon::commands::node::adjust::{self, configured as configured_as};
 use crate::daemon::commands::node::maintenance::tell_automation;
 use crate::daemon::commands::resource::up_down::{
@@ -82,7 +80,9 @@ use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::settings::timing;
 use crate::daemon::workloads::{self, GuestsThread};
 use crate::daemon::{Program, shard};
-use crate::voter_store::VoterStore;
+use twinblk_control::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
+use twinblk_host::config::Config;
+use twinblk_host::voter_store::VoterStore;
 
 /// How long an orderly stop waits for its last threads, all together. The end of an io_uring alone may take 2 s.
 pub(crate) const ENDING_PATIENCE: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
 /// What was opened and checked before any thread is started.
 pub(crate) struct Prepared {
     pub(crate) unused_files: Vec<UnusedFile>,
-    pub(crate) extensions: crate::config::Extensions,
+    pub(crate) extensions: twinblk_host::config::Extensions,
     pub(crate) store: VoterStore,
     pub(crate) sockets: Sockets,
     pub(crate) nbd_tcp: Option<NbdTcp>,

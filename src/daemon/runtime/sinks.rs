@@ -9,7 +9,6 @@ use replicator::io::clock;
 use replicator::types::{QuiesceId, ResourceId};
 
 use super::handles::Handles;
-use crate::controller::{EngineReport, Input};
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::operations::reconcile::defer_add;
 use crate::daemon::quorum::store::{Persisted, StoreRequest, StoreSink};
@@ -20,7 +19,8 @@ use crate::daemon::state::board::Presence;
 use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
 use crate::daemon::state::shutdown::PanicGuard;
 use crate::daemon::state::snapshots;
-use crate::seam;
+use twinblk_control::controller::{EngineReport, Input};
+use twinblk_control::seam;
 
 /// Passes what the shard and the store report to the controller and the board.
 pub(crate) struct NodeSink {

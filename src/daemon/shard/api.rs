@@ -26,15 +26,15 @@ use replicator::types::{
 };
 
 use super::{Devices, Moved};
-use crate::config::{MetaPlace, NbdAllow, ResourceConfig};
 use crate::daemon::net::certificates::Certificates;
 use crate::daemon::net::forward::Caller;
 use crate::daemon::net::incoming::IncomingCall;
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
-use crate::host::disk_identity::Identified;
-use crate::host::disk_owner::Neighbour;
+use twinblk_host::config::{MetaPlace, NbdAllow, ResourceConfig};
+use twinblk_host::disk_identity::Identified;
+use twinblk_host::disk_owner::Neighbour;
 
 pub(crate) use crate::daemon::state::shard_snapshot::{
     AttachFailure, DeviceClaim, NbdClient, OpenDevices, PathTraffic, READ_ONLY_SUFFIX,

@@ -9,9 +9,9 @@ use replicator::meta::recovery::choose_with_care;
 use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{Superblock, SuperblockWriter};
 
-use crate::config::MetaPlace;
-use crate::host::disk_owner::superblock_copies;
-use crate::host::meta_area::MetaArea;
+use twinblk_host::config::MetaPlace;
+use twinblk_host::disk_owner::superblock_copies;
+use twinblk_host::meta_area::MetaArea;
 
 /// Applies `change` to the superblock of the metadata at `meta`; durable when this returns. Writes nothing if the
 /// change has been made before. May block.
@@ -62,8 +62,8 @@ mod tests {
     use replicator::types::{BlockCount, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
 
     use super::*;
-    use crate::host::disk_owner::superblock_in;
     use test_common::TestDir;
+    use twinblk_host::disk_owner::superblock_in;
 
     /// Story: after a power cut one superblock copy cannot be read, and libvirt has started a guest on the disk itself.
     #[test]

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use crate::controller::Automation;
 use crate::daemon::os::state_file;
+use twinblk_control::controller::Automation;
 
 /// The file, under the state directory.
 const NAME: &str = "automation";

@@ -27,12 +27,12 @@ use super::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
 use super::snapshot_board::SnapshotBoard;
 use super::snapshots::{Kept, Question};
 use super::times::StateTimes;
-use crate::config::ResourceConfig;
-use crate::controller::placement::PlacementState;
-use crate::controller::placement::reach::Target;
-use crate::controller::{self, Automation, NodeSnapshot};
-use crate::guests::definition::Build;
-use crate::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
+use twinblk_control::controller::placement::PlacementState;
+use twinblk_control::controller::placement::reach::Target;
+use twinblk_control::controller::{self, Automation, NodeSnapshot};
+use twinblk_control::guests::definition::Build;
+use twinblk_control::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
+use twinblk_host::config::ResourceConfig;
 
 /// Most samples of a resync's progress: two a second for [`RATE_WINDOW`], with some reserve.
 const RATE_SAMPLES_MAX: usize = 128;
@@ -621,7 +621,7 @@ pub(crate) struct Probed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guests::State;
+    use twinblk_control::guests::State;
 
     fn at(seconds: u64) -> Instant {
         Instant::ZERO.plus(Duration::from_secs(seconds))

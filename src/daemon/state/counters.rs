@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use replicator::types::{Instant, LatencyCounts, NodeId, View, ViewCause};
 
-use crate::controller::Evidence;
+use twinblk_control::controller::Evidence;
 
 /// Counters of one resource since this process started.
 #[derive(Clone, Debug, Default)]

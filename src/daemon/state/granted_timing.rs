@@ -9,9 +9,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::config::TimingProfile;
-use crate::controller::Timing;
 use crate::daemon::os::state_file;
+use twinblk_control::controller::Timing;
+use twinblk_host::config::TimingProfile;
 
 /// The file, under the state directory.
 const NAME: &str = "timing";

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
-use crate::guests::ProcessId;
+use twinblk_control::guests::ProcessId;
 
 /// Most guardians of one resource: one for the guest's process, and those of processes that are just ending.
 const LINKS_MAX: usize = 4;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use replicator::types::ResourceId;
 
 use super::board::{Board, GuestBoard};
-use crate::guests::Stop;
+use twinblk_control::guests::Stop;
 
 /// Clones share their requests.
 #[derive(Clone, Debug, Default)]

@@ -7,9 +7,9 @@ use replicator::types::ResourceId;
 
 use super::board::{Board, BoardState};
 use super::settings::Settings;
-use crate::config::ResourceConfig;
 use crate::daemon::os::state_file;
-use crate::policy::workloads::Separation;
+use twinblk_control::policy::workloads::Separation;
+use twinblk_host::config::ResourceConfig;
 
 /// Why a guest has left this host, as long as that matters for its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use replicator::engine::HeldReason;
 use replicator::types::{Ailment, DiskError, Instant};
 
 use super::shard_snapshot::ShardSnapshot;
-use crate::controller::Health;
 use crate::daemon::state::board::BoardState;
+use twinblk_control::controller::Health;
 
 /// A voter store hangs if a write has taken this long: as long as a grant of the slowest timing.
 const STORE_HANGS_AFTER: Duration = Duration::from_secs(10);

@@ -14,9 +14,9 @@ use replicator::admin::HistoryEntry;
 use replicator::types::ResourceId;
 
 use super::history_file::{HistoryFile, Line};
-use crate::config::ResourceConfig;
-use crate::controller::RESOURCES_MAX;
 use crate::daemon::os::threads::spawn_named;
+use twinblk_control::controller::RESOURCES_MAX;
+use twinblk_host::config::ResourceConfig;
 
 /// Decisions kept of each resource: months of a quiet one, and all of a bad day.
 const ENTRIES_MAX: usize = 256;

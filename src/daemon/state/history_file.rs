@@ -117,7 +117,7 @@ fn decode(line: &[u8]) -> Option<Line> {
 fn read_lines(path: &Path) -> io::Result<Vec<Line>> {
     let mut bytes = Vec::new();
     // Twice the limit, since the last batch of lines may exceed it.
-    crate::host::input_file::open(path)?
+    twinblk_host::input_file::open(path)?
         .take(2 * FILE_LEN_MAX)
         .read_to_end(&mut bytes)?;
     let lines = bytes.split(|byte| *byte == b'\n');

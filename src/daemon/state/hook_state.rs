@@ -1,4 +1,4 @@
-//! What the board knows about the two hooks that can veto. [`crate::policy::fencing`] decides which guests wait for the
+//! What the board knows about the two hooks that can veto. [`twinblk_control::policy::fencing`] decides which guests wait for the
 //! hook `fence`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,11 +9,11 @@ use std::path::Path;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use super::board::ResourceBoard;
-use crate::controller::Blocker;
 use crate::daemon::state::board::{BoardState, GuestBoard};
-use crate::guests::Fence;
-use crate::policy::fencing::{Fencing, Witness};
-use crate::policy::succession::Predecessor;
+use twinblk_control::controller::Blocker;
+use twinblk_control::guests::Fence;
+use twinblk_control::policy::fencing::{Fencing, Witness};
+use twinblk_control::policy::succession::Predecessor;
 
 /// File names of the two hooks that can veto.
 pub(crate) const FENCE: &str = "fence";
@@ -143,8 +143,8 @@ mod tests {
 
     use super::*;
     use crate::daemon::state::board::GuestShown;
-    use crate::guests::PrimaryChange;
     use test_common::TestDir;
+    use twinblk_control::guests::PrimaryChange;
 
     const VM: ResourceId = ResourceId(1);
     const OWED: Fence = Fence::Owed { failure: None };

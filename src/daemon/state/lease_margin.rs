@@ -8,8 +8,8 @@ use replicator::admin::{LatencyStatus, LeasesStatus};
 use replicator::types::{Instant, LatencyCounts};
 
 use super::settings::timing;
-use crate::config::TimingProfile;
-use crate::controller::Timing;
+use twinblk_control::controller::Timing;
+use twinblk_host::config::TimingProfile;
 
 /// For how many hours the smallest margin of each hour is kept.
 const HOURS: u64 = 24;

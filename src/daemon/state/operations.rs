@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use replicator::admin::{Operation, Problem};
 use replicator::types::ResourceId;
 
-use crate::controller::EngineReport;
+use twinblk_control::controller::EngineReport;
 
 /// What other threads may read without waiting for a disk.
 #[derive(Debug, Default)]

@@ -28,9 +28,9 @@ use replicator::io::clock;
 use replicator::types::Instant;
 
 use super::newer_there::NewerThere;
-use crate::controller::placement::FAILBACKS_MAX;
 use crate::daemon::os::state_file;
-use crate::guests::Trial;
+use twinblk_control::controller::placement::FAILBACKS_MAX;
+use twinblk_control::guests::Trial;
 
 /// Name of the file in the state directory.
 const NAME: &str = "placement";

@@ -10,8 +10,8 @@ use replicator::types::ResourceId;
 use super::board::{Board, BoardState};
 use super::settings::Settings;
 use crate::daemon::os::state_file;
-use crate::guests::Hold;
-use crate::policy::cluster_stop::ClusterStop;
+use twinblk_control::guests::Hold;
+use twinblk_control::policy::cluster_stop::ClusterStop;
 
 /// In the state directory. Older versions ignore it.
 const FILE: &str = "run-intents.json";

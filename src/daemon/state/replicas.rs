@@ -4,7 +4,7 @@ use replicator::engine::{Snapshot, VerifyEnd};
 use replicator::types::{Instant, ReplicationState, Role};
 
 use super::board::{BoardState, ResourceBoard};
-use crate::config::ResourceConfig;
+use twinblk_host::config::ResourceConfig;
 
 /// Whether both copies are equal, as far as the engine knows.
 #[derive(Clone, Debug, PartialEq)]

@@ -14,7 +14,7 @@ use super::claims::Claims;
 use super::guardian_links::GuardLinks;
 use super::guest_requests::GuestRequests;
 use super::operations::Guarded;
-use crate::config::ResourceConfig;
+use twinblk_host::config::ResourceConfig;
 
 /// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
 /// the readers.

@@ -11,10 +11,10 @@ use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 use super::file_ledger::FileLedger;
 use super::operations::OperationClaims;
 use super::resources::Resources;
-use crate::config::{
+use twinblk_control::controller::Timing;
+use twinblk_host::config::{
     Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
 };
-use crate::controller::Timing;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
     match profile {

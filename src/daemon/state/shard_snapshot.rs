@@ -7,7 +7,7 @@ use replicator::engine::{AttachError, GuestKind, KnownReplicas, Snapshot};
 use replicator::io::{DiskNumber, OpenError};
 use replicator::types::{BlockIndex, DiskError, Instant, NodeId, ViewNumber, VolumeId};
 
-use crate::controller::VoterRecord;
+use twinblk_control::controller::VoterRecord;
 
 /// Suffix in the name of a read-only export.
 pub const READ_ONLY_SUFFIX: &str = "/ro";

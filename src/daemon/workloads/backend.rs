@@ -5,7 +5,7 @@ use std::sync::Arc;
 use replicator::types::Instant;
 
 use super::service::Failure;
-use crate::guests::{DomainState, Fault};
+use twinblk_control::guests::{DomainState, Fault};
 
 /// What a driver needs from whatever runs its workload. Each call may take long, and finally ends with a [`Fault`].
 pub(super) trait Backend: Send {

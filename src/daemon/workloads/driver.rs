@@ -23,8 +23,10 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in, socket_of};
 use crate::daemon::state::newer_there::NewerThere;
-use crate::guests::definition::{Build, build_of};
-use crate::guests::{Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen};
+use twinblk_control::guests::definition::{Build, build_of};
+use twinblk_control::guests::{
+    Bound, DomainState, Fault, Order, OrderId, PauseReason, ProcessId, Seen,
+};
 
 /// A guest's state machine has at most one job under way.
 const JOBS_MAX: usize = 1;
@@ -370,12 +372,12 @@ mod tests {
     use nix::poll::{PollFd, PollFlags};
 
     use super::*;
-    use crate::config::WatchdogMode;
     use crate::daemon::os::polling::poll_until;
     use crate::daemon::workloads::process::start_of;
-    use crate::guests::Ended;
     use test_common::StandIn;
     use test_common::TestDir;
+    use twinblk_control::guests::Ended;
+    use twinblk_host::config::WatchdogMode;
 
     /// Counts the orders to create the guest.
     struct Counting(Arc<AtomicUsize>);

@@ -15,7 +15,7 @@ use nix::sys::signal::Signal;
 use super::cgroup::{Cgroup, Version};
 use super::process::hold;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::guests::ProcessId;
+use twinblk_control::guests::ProcessId;
 
 /// What `status` says of a guest that only gets signals.
 const BY_SIGNAL: &str = "signal";

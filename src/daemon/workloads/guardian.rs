@@ -40,7 +40,7 @@ use crate::daemon::os::program_pages;
 use crate::daemon::os::subprocess::name_process;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::RELEASE;
-use crate::guests::ProcessId;
+use twinblk_control::guests::ProcessId;
 
 /// First argument with which the daemon's program runs as a guardian.
 pub(crate) const GUARDIAN: &str = "--guardian";

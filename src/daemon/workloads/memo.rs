@@ -23,7 +23,7 @@ use replicator::io::clock;
 use replicator::types::Instant;
 
 use crate::daemon::os::state_file;
-use crate::guests::Memo;
+use twinblk_control::guests::Memo;
 
 /// The file of one guest, and its content.
 pub(super) struct MemoFile {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::daemon::state::settings::Settings;
-use crate::guests::Room;
+use twinblk_control::guests::Room;
 
 /// The one [`Room`] of this host. Nobody waits for anything while holding its lock.
 #[derive(Clone, Debug, Default)]

@@ -16,8 +16,8 @@ use replicator::types::Instant;
 use super::service::RecordFile;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
-use crate::guests::definition::check_disk;
-use crate::guests::{Fault, ProcessId};
+use twinblk_control::guests::definition::check_disk;
+use twinblk_control::guests::{Fault, ProcessId};
 
 /// Extended attribute in which Linux keeps a file's access control list.
 const ACCESS_LIST: &str = "system.posix_acl_access";

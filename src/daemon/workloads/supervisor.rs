@@ -33,8 +33,6 @@ use super::service::{self, Failure, RecordFile, Service};
 use super::stopped::Stopped;
 use super::volume_clients::Hands;
 use super::watchdog::{Ward, Warden};
-use crate::config::{DemoteStep, GuestConfig, ResourceConfig};
-use crate::controller::Timing;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::mailbox::Mailbox;
@@ -48,12 +46,14 @@ use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::power::recall_intents;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
-use crate::guests::definition::Build;
-use crate::guests::{
+use twinblk_control::controller::Timing;
+use twinblk_control::guests::definition::Build;
+use twinblk_control::guests::{
     ActivationFacts, Arrival, Blocked, Bound, Fault, Guest, GuestSettings, GuestTiming, Memo,
     Order, OrderId, PrimaryChange, ProcessId, ResourceRole, Room, Seen, State, Stop, StopStep,
     Tenant,
 };
+use twinblk_host::config::{DemoteStep, GuestConfig, ResourceConfig};
 
 /// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
 const ANSWERS_MAX: usize = 8 * 1024;

@@ -10,11 +10,11 @@ use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{PAGE_LEN, Superblock, probe};
 use replicator::types::{DeviceIdentity, NodeId, ResourceId, VolumeRow};
 
+use crate::bad_sectors::read_by;
 use crate::config::{MetaPlace, ResourceConfig};
-use crate::host::bad_sectors::read_by;
-use crate::host::disk_identity;
-use crate::host::disk_users::is_same;
-use crate::host::meta_area::MetaArea;
+use crate::disk_identity;
+use crate::disk_users::is_same;
+use crate::meta_area::MetaArea;
 
 /// Another resource with its devices on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -96,8 +96,7 @@ pub fn why_taken(disk: &Path) -> (String, Vec<String>) {
 }
 
 /// Where a block device is mounted.
-#[cfg(feature = "daemon")]
-pub(crate) fn mounted_on(device: &Path) -> Option<String> {
+pub fn mounted_on(device: &Path) -> Option<String> {
     mount_point(fs::metadata(device).ok()?.rdev())
 }
 

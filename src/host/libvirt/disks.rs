@@ -6,8 +6,8 @@ use std::io;
 use std::process::{Child, Command, Stdio};
 
 use super::{Libvirt, LibvirtError, reply, script};
-use crate::guests::definition::without_address;
-use crate::host::program::{NO_TIMEOUT, Program};
+use crate::program::{NO_TIMEOUT, Program};
+use twinblk_control::guests::definition::without_address;
 
 /// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
 /// rename, which it does not make durable.

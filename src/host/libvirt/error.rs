@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 
-use crate::guests::Fault;
-use crate::host::program::{Output, ProgramError};
+use crate::program::{Output, ProgramError};
+use twinblk_control::guests::Fault;
 
 /// Why a command for libvirt failed.
 #[derive(Debug, thiserror::Error)]
@@ -25,10 +25,7 @@ pub enum LibvirtError {
 }
 
 /// The output of a `virsh` that has run `verb`.
-pub(crate) fn reply(
-    verb: &str,
-    result: Result<Output, ProgramError>,
-) -> Result<String, LibvirtError> {
+pub fn reply(verb: &str, result: Result<Output, ProgramError>) -> Result<String, LibvirtError> {
     result.and_then(Output::success).map_err(|error| {
         let verb = verb.to_owned();
         match error {

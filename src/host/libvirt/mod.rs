@@ -14,10 +14,10 @@ use replicator::admin::text::quoted;
 
 pub use self::backup::BACKUP_PREFIX;
 pub use self::error::LibvirtError;
-pub(crate) use self::error::reply;
+pub use self::error::reply;
 use crate::config::NodeConfig;
-use crate::guests::definition::{Source, pool_path};
-use crate::host::program::{NO_TIMEOUT, Program};
+use crate::program::{NO_TIMEOUT, Program};
+use twinblk_control::guests::definition::{Source, pool_path};
 
 /// The libvirt of a node that is not configured.
 pub const SYSTEM_URI: &str = "qemu:///system";
@@ -26,7 +26,7 @@ pub const SYSTEM_URI: &str = "qemu:///system";
 pub const AGENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// libvirt answers queries at once, or something is wrong with it.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for each of the many queries that check a host.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -185,7 +185,7 @@ impl Libvirt {
     }
 
     /// The command line for `words`. `launcher` turns the name of a program into the command that starts it.
-    pub(crate) fn command(&self, launcher: fn(&'static str) -> Command, words: &[&str]) -> Command {
+    pub fn command(&self, launcher: fn(&'static str) -> Command, words: &[&str]) -> Command {
         let mut command = launcher("virsh");
         command
             .env("LC_ALL", "C")
@@ -214,7 +214,7 @@ fn script(commands: &[Vec<&str>], separator: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::program::is_installed;
+    use crate::program::is_installed;
 
     #[test]
     fn a_batch_has_one_reply_for_each_command_whatever_its_words() {

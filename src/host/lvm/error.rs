@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Volume;
 use crate::config::size_text;
-use crate::host::program::ProgramError;
+use crate::program::ProgramError;
 
 /// Why a command for LVM failed.
 #[derive(Debug, thiserror::Error)]

@@ -16,7 +16,7 @@ pub use self::error::{LvmError, PoolDefect};
 use self::report::query;
 pub(crate) use self::volume::SnapshotSpace;
 pub use self::volume::{Found, Volume, is_name, split_path};
-use crate::host::program::{NO_TIMEOUT, Output, Program};
+use crate::program::{NO_TIMEOUT, Output, Program};
 
 /// A query waits for the lock of its volume group, which a change may hold for a while.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -13,7 +13,7 @@ use nix::sys::stat::{major, makedev, minor};
 use rustix::fs::{FlockOperation, flock};
 
 use super::{LvmError, QUERY_TIMEOUT, Volume, run, thin_dump, with_environment};
-use crate::host::program::{NO_TIMEOUT, Output, Program, ProgramError};
+use crate::program::{NO_TIMEOUT, Output, Program, ProgramError};
 
 /// Runs a command while the snapshot is reserved. This shell releases it whatever happens to its caller; if both die, a
 /// tag on the pool tells the next one whose it is. A pool outside LVM has no name, and gets no tag.
@@ -43,7 +43,7 @@ const DELTA_MEMORY_KIB_MAX: u32 = 256 << 10;
 
 /// An active thin pool, by the numbers of its devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ThinPool {
+pub struct ThinPool {
     pub(crate) device: u64,
     pub(crate) metadata: u64,
     pub(crate) chunk_len: u64,
@@ -60,7 +60,7 @@ pub struct ThinVolume {
 impl ThinPool {
     /// Passes the mapped ranges among the first `len` bytes of volume `id` to `mapped`, in any order. After an error they
     /// are incomplete. `shell` starts `sh`.
-    pub(crate) fn mappings(
+    pub fn mappings(
         self,
         shell: Command,
         id: u64,

@@ -7,7 +7,7 @@ use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport};
 
 use crate::config::size_text;
-use crate::host::lvm::{LvmError, Volume};
+use crate::lvm::{LvmError, Volume};
 
 /// Why a snapshot cannot be taken, removed or merged.
 #[derive(Debug, thiserror::Error)]

@@ -11,9 +11,9 @@ use replicator::admin::{
 };
 
 use super::{Obstacle, SnapshotError, reflink};
-use crate::host::files;
-use crate::host::lvm::report::{Listing, Row, Usage};
-use crate::host::lvm::{self, LvmError, SnapshotSpace, Volume};
+use crate::files;
+use crate::lvm::report::{Listing, Row, Usage};
+use crate::lvm::{self, LvmError, SnapshotSpace, Volume};
 
 /// From this usage on, a thick snapshot or a thin pool counts as filling up.
 const FILLING_PERCENT: u8 = 80;

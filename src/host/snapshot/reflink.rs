@@ -10,7 +10,7 @@ use std::path::Path;
 
 use rustix::fs::{IFlags, copy_file_range, ioctl_ficlone, ioctl_getflags, ioctl_setflags};
 
-use crate::host::files::sync_parent;
+use crate::files::sync_parent;
 
 /// Bytes that are cloned at once while the guest writes: at most 4,096 extents.
 const STAGE_LEN: usize = 16 << 20;

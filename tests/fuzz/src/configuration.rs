@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 
 use replicator::admin::ErrorId;
 use tools::cli::{from_drbd, help};
-use twinblk::config::{Checked, Diagnostic, FileKind, SourceFile, parse};
+use twinblk_host::config::{Checked, Diagnostic, FileKind, SourceFile, parse};
 
 /// How a command line begins. No configuration does.
 const PROGRAM: &[u8] = b"twinadm ";

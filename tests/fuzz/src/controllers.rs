@@ -15,13 +15,13 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use replicator::types::{Instant, NodeId, OpId, ResourceId, VoterId};
-use twinblk::controller::wire::header::HEADER_LEN;
-use twinblk::controller::{
+use twinblk_control::controller::wire::header::HEADER_LEN;
+use twinblk_control::controller::{
     Action, Configured, Controller, ControllerSettings, DATAGRAM_LEN_MAX, Datagram, Input, Order,
     OrderId, Timing, VoterRecord,
 };
-use twinblk::identity::SECRET_LEN;
-use twinblk::identity::sealing::DatagramKeys;
+use twinblk_host::identity::SECRET_LEN;
+use twinblk_host::identity::sealing::DatagramKeys;
 
 use votes::Votes;
 

@@ -7,7 +7,7 @@
 
 use tools::drbd::metadata::{self, SUPERBLOCK_LEN};
 use tools::import_drbd::import_text;
-use twinblk::config::{FileKind, SourceFile, parse};
+use twinblk_host::config::{FileKind, SourceFile, parse};
 
 /// Fuzzes one file.
 pub fn import(data: &[u8]) {

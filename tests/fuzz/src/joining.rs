@@ -5,8 +5,8 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
-use twinblk::identity::message::{JoinRequest, encode_answer, parse_answer};
-use twinblk::identity::token::Token;
+use twinblk_host::identity::message::{JoinRequest, encode_answer, parse_answer};
+use twinblk_host::identity::token::Token;
 
 const PREFIX: &str = "tbj1.";
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";

@@ -15,8 +15,8 @@ use replicator::types::{
     ViewNumber,
 };
 
-use twinblk::controller::VoterRecord;
-use twinblk::identity::message::{Admission, JoinRequest, encode_answer};
+use twinblk_control::controller::VoterRecord;
+use twinblk_host::identity::message::{Admission, JoinRequest, encode_answer};
 
 use xtask::packed_corpus::inputs;
 

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use replicator::types::{ResourceId, VoterId};
-use twinblk::controller::VoterRecord;
-use twinblk::voter_store::{StoreIdentity, VoterStore};
+use twinblk_control::controller::VoterRecord;
+use twinblk_host::voter_store::{StoreIdentity, VoterStore};
 
 use test_common::TestDir;
 

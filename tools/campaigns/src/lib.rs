@@ -16,7 +16,7 @@ pub mod trials;
 
 use replicator::types::{NodeId, ResourceId};
 use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE};
-use twinblk::voter_store::VoterStore;
+use twinblk_host::voter_store::VoterStore;
 
 /// Which data nodes have every acknowledged write, according to the newest view that any voter has recorded. A
 /// Primary acknowledges nothing alone before that is recorded, so this is true also right after its death.

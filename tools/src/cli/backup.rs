@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use replicator::admin::unix_seconds;
-use twinblk::config::{Rate, duration_text, parse_rate, parse_size};
+use twinblk_host::config::{Rate, duration_text, parse_rate, parse_size};
 
 use super::duration;
 use crate::cli::selector::one_resource;

@@ -108,7 +108,7 @@ pub struct BenchCompare {
 
 /// Parses the size of the file to make: at least 1 MiB, the largest block that is measured.
 fn bench_size(text: &str) -> Result<u64, String> {
-    match twinblk::config::parse_size(text)? {
+    match twinblk_host::config::parse_size(text)? {
         0..0x10_0000 => Err("at least 1MiB".to_owned()),
         size => Ok(size),
     }

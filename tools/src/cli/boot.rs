@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use twinblk::host::libvirt::SYSTEM_URI;
+use twinblk_host::libvirt::SYSTEM_URI;
 
 use super::backup::restore_point;
 

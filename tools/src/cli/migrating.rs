@@ -46,7 +46,7 @@ fn volume_size(text: &str) -> Result<VolumeSize, String> {
     Ok(VolumeSize {
         resource: resource.to_owned(),
         volume,
-        bytes: twinblk::config::parse_size(size)?,
+        bytes: twinblk_host::config::parse_size(size)?,
     })
 }
 
@@ -57,7 +57,7 @@ pub struct Create {
     #[arg(value_name = "RES", value_parser = new_name)]
     pub resource: String,
     /// Size of its volume, such as 40GiB
-    #[arg(long, value_name = "SIZE", value_parser = twinblk::config::parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
     pub size: u64,
     /// The preferred node, which also serves it at first [default: no preference; the node that answers
     /// serves it]
@@ -79,7 +79,7 @@ pub struct Pool {
 }
 
 pub(super) fn new_name(text: &str) -> Result<String, String> {
-    match twinblk::config::name_fault(text) {
+    match twinblk_host::config::name_fault(text) {
         None => Ok(text.to_owned()),
         Some(fault) => Err(fault.to_owned()),
     }

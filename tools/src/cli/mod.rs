@@ -104,14 +104,14 @@ fn duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse::<u32>() {
         return Ok(Duration::from_secs(seconds.into()));
     }
-    twinblk::config::parse_duration(text)
+    twinblk_host::config::parse_duration(text)
 }
 
 /// Parses a size in bytes; `all` is `u64::MAX`.
 fn discard(text: &str) -> Result<u64, String> {
     match text {
         "all" => Ok(u64::MAX),
-        size => twinblk::config::parse_size(size),
+        size => twinblk_host::config::parse_size(size),
     }
 }
 

@@ -62,7 +62,7 @@ pub struct SnapshotCreate {
     #[allow(missing_docs, reason = "clap would take the text for the verb's")]
     pub snapshot: SnapshotName,
     /// Space for the changes of each thick logical volume, such as 5GiB [default: a fifth of the volume]
-    #[arg(long, value_name = "SIZE", value_parser = twinblk::config::parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
     pub size: Option<u64>,
     /// Do not ask the guest's agent to freeze its filesystems
     #[arg(long)]

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use replicator::admin::MaxRate;
-use twinblk::config::Rate;
+use twinblk_host::config::Rate;
 
 use super::{OneResource, discard};
 use crate::cli::selector::{Selector, one_resource, whole_resource};
@@ -97,7 +97,7 @@ pub struct Resolve {
 }
 
 fn max_rate(text: &str) -> Result<MaxRate, String> {
-    twinblk::config::parse_rate(text).map(|rate| match rate {
+    twinblk_host::config::parse_rate(text).map(|rate| match rate {
         Rate::Auto => MaxRate::Auto,
         Rate::Unlimited => MaxRate::Unlimited,
         Rate::BytesPerSecond(rate) => MaxRate::BytesPerSecond(rate),

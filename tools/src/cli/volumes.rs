@@ -43,7 +43,7 @@ pub struct VolumeAdd {
     #[arg(long, conflicts_with = "size")]
     pub force: bool,
     /// Create its disks with this size, such as 20GiB
-    #[arg(long, value_name = "SIZE", value_parser = twinblk::config::parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
     pub size: Option<u64>,
     /// Where to create them, as for `create` [default: where the disk of volume 0 is]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool, requires = "size")]
@@ -65,7 +65,7 @@ pub struct Resize {
     #[arg(value_name = "RES[/VOL]", value_parser = one_volume)]
     pub resource: Selector,
     /// The new size of the volume, such as 50GiB [default: as large as both disks allow]
-    #[arg(long, value_name = "SIZE", value_parser = twinblk::config::parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
     pub size: Option<u64>,
     /// Also extend the disks and the metadata on both nodes, update the files, and tell the running guest
     #[arg(long, requires = "size")]

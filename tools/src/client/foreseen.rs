@@ -5,7 +5,7 @@
 use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport, PairWork, PeerStatus, ResourceStatus, Unmet, Verb};
 use replicator::types::{ConnectionState, DiskState, Role};
-use twinblk::policy::preconditions;
+use twinblk_control::policy::preconditions;
 
 /// The refusal that `node` would give to an order about this resource, if it can be predicted.
 pub(crate) fn refusal(verb: &Verb, node: &str, resource: &ResourceStatus) -> Option<ErrorReport> {

@@ -3,8 +3,8 @@
 use std::io::{self, Read};
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::identity::authority::{Authority, IssueError, NodeKey};
-use twinblk::identity::files::{KeysError, NodeKeys};
+use twinblk_host::identity::authority::{Authority, IssueError, NodeKey};
+use twinblk_host::identity::files::{KeysError, NodeKeys};
 
 /// Creates an authority, the keys that it gives this node, and a secret for the cluster. Writes nothing.
 pub(crate) fn new_keys(
@@ -14,7 +14,7 @@ pub(crate) fn new_keys(
 ) -> Result<(NodeKeys, Authority), ErrorReport> {
     let failed = |error: IssueError| no_randomness(&error.to_string());
     let (first, second) = (random_bytes()?, random_bytes()?);
-    let mut secret = [0; twinblk::identity::SECRET_LEN];
+    let mut secret = [0; twinblk_host::identity::SECRET_LEN];
     secret[..16].copy_from_slice(&first);
     secret[16..].copy_from_slice(&second);
     let authority = Authority::new(cluster, cluster_id).map_err(failed)?;

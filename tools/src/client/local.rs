@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response, Verb};
 use replicator::types::NodeId;
-use twinblk::config::{Config, ResourceConfig, VolumeConfig};
+use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use crate::cli;
 use crate::cli::selector::Selector;

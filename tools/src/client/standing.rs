@@ -10,8 +10,8 @@ use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, InSync, NodeId,
     ReplicaId, View, ViewNumber, VolumeRow,
 };
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::voter_store::VoterStore;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::voter_store::VoterStore;
 
 use crate::client::ask_within;
 use crate::context::Context;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::config::IGNORED_BECAUSE;
+use twinblk_host::config::IGNORED_BECAUSE;
 
 use crate::context::Context;
 

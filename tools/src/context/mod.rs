@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use serde::Serialize;
-use twinblk::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
+use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
 
 use crate::cli::selector::Selector;
 use crate::cli::{self, ColorChoice, Globals, OutputForm};
@@ -37,8 +37,8 @@ pub enum Failure {
     ReaderGone,
 }
 
-impl From<twinblk::host::libvirt::LibvirtError> for Failure {
-    fn from(error: twinblk::host::libvirt::LibvirtError) -> Self {
+impl From<twinblk_host::libvirt::LibvirtError> for Failure {
+    fn from(error: twinblk_host::libvirt::LibvirtError) -> Self {
         ErrorReport::from(error).into()
     }
 }
@@ -180,7 +180,7 @@ impl Context {
 
     /// Prints an error on stderr.
     pub fn tell_error(&self, report: &ErrorReport) {
-        let report = &twinblk::host::system_error::attribute(report.clone());
+        let report = &twinblk_host::system_error::attribute(report.clone());
         FIRST_ERROR.get_or_init(|| report.clone());
         match self.output {
             Output::Plain => tell(&message::coloured(&message::error_text(report), self.color)),

@@ -2,7 +2,7 @@
 
 use replicator::admin::ErrorReport;
 use serde_json::json;
-use twinblk::config::Diagnostic;
+use twinblk_host::config::Diagnostic;
 
 /// Most characters of a line that are quoted. Generated files may have everything on one line.
 const QUOTED_MAX: usize = 60;
@@ -75,7 +75,7 @@ pub fn coloured(text: &str, color: bool) -> String {
 mod tests {
     use replicator::admin::ErrorId;
 
-    use twinblk::config::SourceSpan;
+    use twinblk_host::config::SourceSpan;
 
     use super::*;
 

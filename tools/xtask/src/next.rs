@@ -9,7 +9,7 @@ use crate::{copy, run};
 
 /// Each file that says which versions are spoken, and the field that has the newest one.
 const NEWEST: [(&str, &str); 2] = [
-    ("src/controller/wire/header.rs", "newest: "),
+    ("src/control/controller/wire/header.rs", "newest: "),
     ("replicator/src/protocol/preamble.rs", "max: "),
 ];
 

@@ -8,7 +8,6 @@ use replicator::admin::{ErrorId, ErrorReport, FileOffer, FileState, Response, Ve
 use replicator::types::NodeId;
 
 use super::replica_check;
-use crate::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
 use crate::daemon::commands::node::adjust::{is_away, load_usable};
 use crate::daemon::net::request::Asker;
 use crate::daemon::net::security::Security;
@@ -17,6 +16,7 @@ use crate::daemon::preflight::prepare;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
 
 pub(super) const CLUSTER_FILE: &str = "twinblk.toml";
 

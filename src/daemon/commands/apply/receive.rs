@@ -15,7 +15,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
 use crate::daemon::state::settings::Settings;
-use crate::host::config_editor::{ConfigEditor, EditError};
+use twinblk_host::config_editor::{ConfigEditor, EditError};
 
 /// Describes this node's files to the node that asks.
 pub(crate) fn list_files(settings: &Settings, asker: Asker) -> Outcome {

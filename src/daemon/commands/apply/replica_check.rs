@@ -12,13 +12,13 @@ use replicator::engine::KnownReplicas;
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{BlockCount, ByteLen, DiskState, NodeId, VolumeRow};
 
-use crate::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};
-use crate::host::{disk_identity, disk_users, system_error};
-use crate::policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
+use twinblk_control::policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
+use twinblk_host::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
+use twinblk_host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};
+use twinblk_host::{disk_identity, disk_users, system_error};
 
 /// How long the devices of one resource may take to answer.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,7 +11,6 @@ use replicator::types::NodeId;
 
 use super::files::{self, Texts};
 use super::receive::conflict;
-use crate::config::Extensions;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::net::request::Asker;
@@ -21,6 +20,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::Extensions;
 
 /// How long a node may take to fetch the files and adjust.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(40);

@@ -8,7 +8,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_seconds};
 use serde::{Deserialize, Serialize};
 
-use crate::config::Schedule;
+use twinblk_host::config::Schedule;
 
 /// A table's backup is overdue this long after its time. A time further in the future comes from a wrong clock.
 const DAY_SECONDS: u64 = 24 * 3600;

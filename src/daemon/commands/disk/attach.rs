@@ -7,8 +7,6 @@ use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
 
-use crate::config::ResourceConfig;
-use crate::controller::Input;
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::resource::connection::set_connected;
 use crate::daemon::commands::resource::up_down::{Claim, attach_disk};
@@ -23,6 +21,8 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::Input;
+use twinblk_host::config::ResourceConfig;
 
 /// How long `detach` waits for a peer that cannot serve now, but may in a moment.
 const PEER_PATIENCE: Duration = Duration::from_secs(4);
@@ -323,7 +323,7 @@ fn leave_guests_to_peer(
     if let Some(blocker) = blocker {
         let why = format!(
             "it is Primary here, and no other disk can serve its guests: {}",
-            blocker.why(&names_of(settings, resource))
+            names_of(settings, resource).why(blocker)
         );
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!("twinadm wait-sync {name}"))

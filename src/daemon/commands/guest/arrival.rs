@@ -10,12 +10,12 @@ use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
 
-use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// How long guests are waited for. The other node tries five times in a quarter of a minute; if it gives the resource
 /// back, the guest is started here after that. libvirt may be slow each time.

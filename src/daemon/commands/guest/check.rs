@@ -5,7 +5,6 @@ use std::fs;
 use replicator::admin::{ErrorId, ErrorReport, GuestCheckReport, Response, UnmetRequirement};
 use replicator::types::HostRequirement;
 
-use crate::config::{MigrationConfig, Tls};
 use crate::daemon::commands::Outcome;
 use crate::daemon::migration;
 use crate::daemon::net::request::Asker;
@@ -14,9 +13,10 @@ use crate::daemon::readiness::libvirt_failed;
 use crate::daemon::report::readiness::state;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::{HostCheck, is_reachable};
-use crate::guests::definition::needs::Need;
-use crate::host::libvirt::{Libvirt, SYSTEM_URI};
-use crate::policy::readiness::guest::{Finding, Guest, assess};
+use twinblk_control::guests::definition::needs::Need;
+use twinblk_control::policy::readiness::guest::{Finding, Guest, assess};
+use twinblk_host::config::{MigrationConfig, Tls};
+use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 
 pub(crate) fn check_guest(
     settings: &Settings,

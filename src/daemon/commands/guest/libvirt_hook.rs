@@ -1,4 +1,4 @@
-//! Answers libvirt's qemu hook, by [`crate::policy::libvirt_hook`].
+//! Answers libvirt's qemu hook, by [`twinblk_control::policy::libvirt_hook`].
 //!
 //! libvirt has the domain locked until the hook ends. So nothing here asks libvirt, or waits for a thread that does.
 
@@ -8,15 +8,15 @@ use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport, LibvirtAction, LibvirtOperation};
 use replicator::types::{NodeId, ResourceId, Role};
 
-use crate::config::{self, Config, Earlier, ResourceConfig};
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
-use crate::guests::definition::{Source, sources};
-use crate::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
+use twinblk_control::guests::definition::{Source, sources};
+use twinblk_control::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
+use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
 
 /// The daemon's answer.
 pub(crate) fn answer_hook(

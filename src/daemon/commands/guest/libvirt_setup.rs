@@ -13,8 +13,8 @@ use crate::daemon::os::state_file;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::domains::Domains;
-use crate::guests::definition::{Inventory, Source, allows_snapshots};
-use crate::policy::libvirt_hook::Served;
+use twinblk_control::guests::definition::{Inventory, Source, allows_snapshots};
+use twinblk_control::policy::libvirt_hook::Served;
 
 /// First argument of a `twinblkd` that prints the hook's script.
 pub(crate) const PRINT_HOOK: &str = "--print-libvirt-hook";

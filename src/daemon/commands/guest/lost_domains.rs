@@ -10,7 +10,7 @@ use super::state::GuestState;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::domains::Domains;
-use crate::policy::libvirt_hook::Served;
+use twinblk_control::policy::libvirt_hook::Served;
 
 /// What has become of a guest's definition.
 enum Loss<'a> {

@@ -19,8 +19,6 @@ use replicator::types::{Role, ViewNumber};
 use super::receive::RELEASE_PATIENCE;
 use super::stop::{GuestStopped, ask_guest, has_guest};
 use super::vhost_disks::VhostDisks;
-use crate::config::{GuestConfig, MigrationConfig, ResourceConfig};
-use crate::controller::{Automation, Blocker};
 use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
 use crate::daemon::commands::role::manual_placement::lost_addresses;
 use crate::daemon::commands::role::move_resource::{
@@ -42,8 +40,10 @@ use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::LiveMigration;
-use crate::guests::{Fault, Stop};
-use crate::host::libvirt::Libvirt;
+use twinblk_control::controller::{Automation, Blocker};
+use twinblk_control::guests::{Fault, Stop};
+use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig};
+use twinblk_host::libvirt::Libvirt;
 
 /// How often a migration is checked, and a step after it that has failed is repeated.
 const CHECK_EVERY: Duration = Duration::from_millis(200);

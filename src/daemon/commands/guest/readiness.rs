@@ -5,7 +5,6 @@ use std::time::Duration;
 use replicator::admin::{Command, ErrorId, ErrorReport, Problem, ReadinessStep, Reply};
 
 use super::stop::had_guest;
-use crate::config::ResourceConfig;
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
@@ -15,7 +14,8 @@ use crate::daemon::report::readiness::Subject;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
-use crate::guests::Fault;
+use twinblk_control::guests::Fault;
+use twinblk_host::config::ResourceConfig;
 
 /// How long a move waits for the peer's assessment. Without one it goes on.
 const ASSESS_TIMEOUT: Duration = Duration::from_secs(15);

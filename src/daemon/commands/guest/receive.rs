@@ -2,7 +2,7 @@
 //! side is [`super::migrate`].
 //!
 //! A guest is awaited for as long as the source keeps one connection open, so nothing is left behind whatever happens
-//! to the source. What becomes of the guest's process is decided by its state machine ([`crate::guests`]).
+//! to the source. What becomes of the guest's process is decided by its state machine ([`twinblk_control::guests`]).
 //!
 //! Invariant: a guest is released only if this node is the first to serve its volume after the source.
 
@@ -15,15 +15,15 @@ use replicator::types::{DiskState, Instant, NodeId, ResourceId, Role, ViewNumber
 
 use super::migrate::tell_of_migration;
 use super::state::GuestState;
-use crate::config::ResourceConfig;
-use crate::controller::Automation;
 use crate::daemon::commands::checks::find_resource;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::shard::api::{MigrationSide, Shards};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard, Incoming, Presence};
 use crate::daemon::state::settings::Settings;
-use crate::guests::{Arrival, Stop};
+use twinblk_control::controller::Automation;
+use twinblk_control::guests::{Arrival, Stop};
+use twinblk_host::config::ResourceConfig;
 
 /// How long a release may take: this node has to serve, and libvirt to resume the guest.
 pub(crate) const RELEASE_PATIENCE: Duration = Duration::from_secs(10);
@@ -268,7 +268,7 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::guests::PrimaryChange;
+    use twinblk_control::guests::PrimaryChange;
 
     /// Story: the target did not take the volume, so the source served again and booted the guest. Then it died, the
     /// target took over, and the old release arrived.

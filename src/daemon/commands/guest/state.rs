@@ -13,7 +13,6 @@ use replicator::admin::{ErrorId, ErrorReport, GuestStateReport, GuestStateStep, 
 use replicator::types::ViewNumber;
 
 use super::stop::has_guest;
-use crate::config::{ResourceConfig, is_no_domain_name};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
@@ -26,9 +25,10 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
 use crate::daemon::workloads::hypervisor::guest_state::{Installed, StateError};
-use crate::guests::definition::{check_disk, escaped};
-use crate::guests::{Fault, Stop};
-use crate::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
+use twinblk_control::guests::definition::{check_disk, escaped};
+use twinblk_control::guests::{Fault, Stop};
+use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
+use twinblk_host::config::{ResourceConfig, is_no_domain_name};
 
 /// Time for the Primary to read the state, and for a whole transfer. libvirt may be slow on both hosts.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(12);

@@ -7,12 +7,12 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::ResourceId;
 
-use crate::config::{DemoteStep, ResourceConfig};
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
 use crate::daemon::state::guest_requests::GuestRequests;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{DemoteStep, ResourceConfig};
 
 /// Added to the time that `on-demote` allows: to give up a hung hypervisor, and to let the kernel end the process.
 const STOP_GRACE: Duration = Duration::from_secs(65);

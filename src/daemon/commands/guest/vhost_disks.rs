@@ -6,9 +6,9 @@
 
 use std::fs;
 
-use crate::config::ResourceConfig;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// The vhost-user connections of a guest, as they were when its migration began.
 pub(super) struct VhostDisks {

@@ -15,10 +15,6 @@ use replicator::engine::{AdminRequest, ResyncOrder, ResyncPolicy};
 use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
-use crate::config::{
-    self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
-};
-use crate::controller::{Configured, Input};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::apply::files::note_versions;
 use crate::daemon::commands::checks::no_such_resource;
@@ -34,7 +30,11 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::{NbdAccess, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
-use crate::host::disk_users;
+use twinblk_control::controller::{Configured, Input};
+use twinblk_host::config::{
+    self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
+};
+use twinblk_host::disk_users;
 
 /// How long `adjust` waits until the guests whose tables it has removed are released. One that is being started,
 /// stopped or migrated is released afterwards.
@@ -703,7 +703,7 @@ fn of_device(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{FileKind, SourceFile, parse};
+    use twinblk_host::config::{FileKind, SourceFile, parse};
 
     const BASE: &str = r#"
 config-version = 1

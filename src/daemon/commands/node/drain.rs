@@ -11,7 +11,6 @@ use replicator::admin::{ErrorId, ErrorReport, Status};
 use replicator::types::Role;
 
 use super::maintenance::change_automation;
-use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::role::move_resource::{
@@ -26,7 +25,8 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// What happened to the resources that were served.
 #[derive(Default)]

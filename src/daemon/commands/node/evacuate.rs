@@ -11,7 +11,6 @@ use replicator::admin::{ErrorId, ErrorReport, Problem};
 
 use super::drain::{Drain, peer_is_drained};
 use super::maintenance::tell_automation;
-use crate::config::ResourceConfig;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::power::cluster::await_stop;
 use crate::daemon::commands::role::manual_placement::wish_of;
@@ -20,7 +19,8 @@ use crate::daemon::net::request::Answers;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::guest_rules::{Departure, set_departure};
 use crate::daemon::state::replicas::serves;
-use crate::guests::Stop;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::ResourceConfig;
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());

@@ -7,8 +7,6 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, NodeId, Role};
 
-use crate::config::ResourceConfig;
-use crate::controller::{Automation, Blocker, Input, Order};
 use crate::daemon::commands::checks::order_result;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
 use crate::daemon::commands::role::move_resource::no_such_node;
@@ -18,7 +16,9 @@ use crate::daemon::report::errors::{directory_refusal, names_of};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::policy::fencing::Witness;
+use twinblk_control::controller::{Automation, Blocker, Input, Order};
+use twinblk_control::policy::fencing::Witness;
+use twinblk_host::config::ResourceConfig;
 
 /// How long a Primary may take to go on without a dead peer, if a majority of the voters is left.
 const LEASE_PATIENCE: Duration = Duration::from_secs(1);
@@ -218,7 +218,7 @@ fn check_none_waits(
                 let Some(blocker) = lacks_votes_to_take_over(settings, board, resource) else {
                     continue;
                 };
-                ErrorReport::new(ErrorId::NoQuorum, what, blocker.why(&names))
+                ErrorReport::new(ErrorId::NoQuorum, what, names.why(blocker))
             }
         };
         let back = format!("bring back {}", names.other_voters());

@@ -20,7 +20,6 @@ use replicator::types::{Role, VoterSet};
 
 use super::adjust::{self, config_in_force, is_away, load_usable};
 use super::hung_disk::hanging_disk;
-use crate::config::{Config, ResourceConfig};
 use crate::daemon::commands::disk::attach::needs_peers_disk;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::power::cluster::check_not_stopped;
@@ -41,8 +40,9 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::state::shutdown::Shutdown;
-use crate::guests::Stop;
-use crate::host::program::{Program, ProgramError};
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::program::{Program, ProgramError};
 
 /// First argument of a program that should only report whether it would start.
 pub(crate) const REHEARSAL: &str = "--rehearse";

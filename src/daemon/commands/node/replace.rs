@@ -12,10 +12,10 @@ use crate::daemon::operations::worker;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
-use crate::identity::authority::fingerprint;
-use crate::identity::files::{self, KeysError, NodeKeys};
-use crate::identity::joining::{JoinError, Joiner, join};
-use crate::identity::token::{Token, TokenError};
+use twinblk_host::identity::authority::fingerprint;
+use twinblk_host::identity::files::{self, KeysError, NodeKeys};
+use twinblk_host::identity::joining::{JoinError, Joiner, join};
+use twinblk_host::identity::token::{Token, TokenError};
 
 #[derive(Debug, thiserror::Error)]
 enum RenewalError {

@@ -8,8 +8,6 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId};
 
-use crate::config::ResourceConfig;
-use crate::controller::Order;
 use crate::daemon::commands::checks::order_result;
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
@@ -18,6 +16,8 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::Order;
+use twinblk_host::config::ResourceConfig;
 
 /// How long to wait for a voter that is not heard before the order is refused.
 const SILENT_PATIENCE: Duration = Duration::from_secs(5);

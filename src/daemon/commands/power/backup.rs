@@ -4,11 +4,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use replicator::admin::{Code, ErrorReport, Operation, OperationKind};
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::ORDER_TIMEOUT;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// The process that has reserved the resource.
 fn holder(board: &BoardState, resource: &ResourceConfig) -> Option<i32> {

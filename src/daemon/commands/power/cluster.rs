@@ -10,13 +10,13 @@ use replicator::types::{GuestPhase, InSync};
 
 use super::Power;
 use super::exchange::{exchange, pull};
-use crate::config::ResourceConfig;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::policy::cluster_stop::ClusterStop;
+use twinblk_control::policy::cluster_stop::ClusterStop;
+use twinblk_host::config::ResourceConfig;
 
 /// How long after the deadline the reports of both hosts are waited for.
 const REPORT_GRACE: Duration = Duration::from_secs(1);

@@ -11,7 +11,6 @@ use replicator::admin::{Call, Command, ErrorId, ErrorReport, PowerRequest, Reply
 
 use self::workload::Workload;
 use super::checks::{asker_words, find_resource, holds_no_data};
-use crate::config::ResourceConfig;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
@@ -20,6 +19,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::history::History;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// The handles that these commands need.
 #[derive(Clone, Copy)]

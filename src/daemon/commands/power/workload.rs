@@ -13,8 +13,6 @@ use super::backup::{end_reserving_backup, reserving_backup};
 use super::cluster::check_not_stopped;
 use super::exchange::{exchange, pull};
 use super::{Power, is_on_peer};
-use crate::config::{GuestConfig, ResourceConfig};
-use crate::controller::Order;
 use crate::daemon::commands::guest::stop::{ask_guest, has_guest, time_to_shut_down, time_to_stop};
 use crate::daemon::commands::role::change_role::clients_leave;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
@@ -26,7 +24,9 @@ use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{Board, BoardState, GuestShown};
 use crate::daemon::state::power::{clear_intent, set_intent};
 use crate::daemon::state::replicas::serves;
-use crate::guests::Stop;
+use twinblk_control::controller::Order;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// Longer than `after` delays a start.
 const START_TIMEOUT: Duration = Duration::from_secs(300);

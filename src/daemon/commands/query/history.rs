@@ -3,10 +3,10 @@
 use replicator::admin::{HISTORY_SCHEMA, HistoryEntry, HistoryReport, Response};
 use replicator::types::ResourceId;
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::Outcome;
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 pub(crate) fn show_history(
     settings: &Settings,

@@ -6,13 +6,13 @@ use replicator::admin::{
 use replicator::types::{Ballot, NodeId, ResourceId, ViewNumber, VoterSet};
 
 use super::why::{controller_silent, view_report, votes_needed};
-use crate::config::TimingProfile;
-use crate::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
 use crate::daemon::commands::Outcome;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::current::moment;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
+use twinblk_control::controller::{NodeSnapshot, VoterRecord, VotersSnapshot};
+use twinblk_host::config::TimingProfile;
 
 pub(crate) fn show_quorum(settings: &Settings, board: &Board, quorum: &QuorumHandle) -> Outcome {
     let Some(Answer::Voters(voters)) = quorum.ask(Question::Voters) else {

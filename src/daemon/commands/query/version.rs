@@ -4,10 +4,12 @@ use replicator::admin::{ConfigDigest, VersionInfo};
 use replicator::meta::activity_log::SLOTS_DEFAULT;
 use ring::digest::{Context, SHA256};
 
-use crate::config::Configuration;
-use crate::config::canonical::Value;
+use twinblk_host::config::Configuration;
+
 use crate::daemon::commands::node::adjust::config_in_force;
 use crate::daemon::state::settings::Settings;
+
+use twinblk_host::config::canonical::Value;
 
 /// Which program answers, and what it runs with.
 pub(crate) fn version(settings: &Settings) -> VersionInfo {
@@ -22,10 +24,7 @@ pub(crate) fn version(settings: &Settings) -> VersionInfo {
 
 /// Digest of the configuration that this node runs with.
 pub(crate) fn config_digest(settings: &Settings) -> ConfigDigest {
-    let config = Configuration {
-        base: config_in_force(settings),
-        extensions: (*settings.extensions()).clone(),
-    };
+    let config = settings.extensions().with_base(config_in_force(settings));
     digest_of(&config, settings.node().is_data())
 }
 
@@ -58,7 +57,7 @@ fn digest_of(config: &Configuration, is_data: bool) -> ConfigDigest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{FileKind, SourceFile};
+    use twinblk_host::config::{FileKind, SourceFile};
 
     fn digest(more: &str, is_data: bool) -> ConfigDigest {
         let file = SourceFile {

@@ -11,8 +11,6 @@ use replicator::types::{NodeId, ResourceId, Role};
 use super::quorum::outlook_now;
 use super::status::Reporter;
 use super::why::controller_silent;
-use crate::config::ResourceConfig;
-use crate::controller::{Blocker, Fate, Order};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
@@ -22,6 +20,8 @@ use crate::daemon::report::refusals::Names;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::readiness;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::{Blocker, Fate, Order};
+use twinblk_host::config::ResourceConfig;
 
 /// Readdresses the request to `left`, a node that would survive.
 pub(crate) fn as_asked_of(mut request: Request, left: &str) -> Request {
@@ -220,7 +220,7 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
             let text =
                 format!("stays on {node}, but its guests wait: {dead} cannot be left behind");
             Told {
-                why: vec![blocker.why(names)],
+                why: vec![names.why(*blocker)],
                 help: vec!["bring back the other voters first: twinadm quorum show".to_owned()],
                 ..told(FateKind::Held, text)
             }
@@ -242,9 +242,9 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
             };
             let first = Blocker::first_of(blockers.iter().copied());
             Told {
-                why: blockers.iter().map(|it| it.why(names)).collect(),
+                why: blockers.iter().map(|it| names.why(*it)).collect(),
                 help: first
-                    .map(|it| it.next(Order::Primary, names))
+                    .map(|it| names.next_steps(it, Order::Primary))
                     .unwrap_or_default(),
                 ..told(FateKind::NobodyServes, text)
             }

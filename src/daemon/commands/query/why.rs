@@ -16,8 +16,6 @@ use replicator::types::{
 use super::history::newest_history;
 use super::quorum::voter_reports;
 use super::status::Reporter;
-use crate::config::{Config, ResourceConfig};
-use crate::controller::{Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Why};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::steps_without_vote;
 use crate::daemon::commands::role::manual_placement::place_of;
@@ -31,6 +29,10 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::history::History;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::{
+    Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Why,
+};
+use twinblk_host::config::{Config, ResourceConfig};
 
 /// How many past decisions are shown with the answer.
 const HISTORY_SHOWN: usize = 3;
@@ -212,7 +214,7 @@ impl Told<'_> {
             return format!("{text}: {}", self.lease_words());
         }
         let blocker = self.why.first_blocker();
-        let reason = blocker.map(|blocker| blocker.why(&self.names));
+        let reason = blocker.map(|blocker| self.names.why(blocker));
         match (self.verdict(), reason) {
             (Verdict::Secondary, Some(reason)) => {
                 format!("{node} is Secondary for {resource}: {reason}")
@@ -285,7 +287,7 @@ impl Told<'_> {
 
     fn precondition(&self, it: Precondition, check: Check) -> PreconditionReport {
         let (met, text) = match check {
-            Check::Met => (Some(true), it.when_met(&self.names)),
+            Check::Met => (Some(true), self.names.when_met(it)),
             Check::Unmet(blocker) => (Some(false), self.evidence(blocker)),
             Check::NotAsked => (None, "does not apply now".to_owned()),
         };
@@ -320,7 +322,7 @@ impl Told<'_> {
     }
 
     fn evidence(&self, blocker: Blocker) -> String {
-        let text = blocker.why(&self.names);
+        let text = self.names.why(blocker);
         match blocker {
             Blocker::LeaseWait { .. } if self.why.grant.boot_wait => {
                 format!("{text} (the daemon here has just started, and may have granted it before)")
@@ -341,7 +343,7 @@ impl Told<'_> {
             ForceLoss::Replica(blocker) => Some(format!(
                 "{}: {}. {peer} may have this data",
                 self.lacks_at_most(view, &blocker),
-                blocker.why(&self.names)
+                self.names.why(blocker)
             )),
             ForceLoss::MayBeOverruled => Some(format!(
                 "any writes that {peer} has acknowledged since {node} was promoted without quorum (view {number})"
@@ -442,7 +444,7 @@ impl Told<'_> {
             ],
             _ => {
                 let blocker = self.blocker_to_remove();
-                let next = blocker.map(|blocker| blocker.next(Order::Primary, &self.names));
+                let next = blocker.map(|blocker| self.names.next_steps(blocker, Order::Primary));
                 next.unwrap_or_else(|| vec![format!("twinadm status {resource}")])
             }
         }

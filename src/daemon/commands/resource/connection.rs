@@ -6,7 +6,6 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::AdminRequest;
 use replicator::types::ConnectionState;
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
@@ -14,6 +13,7 @@ use crate::daemon::report::status;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 pub(crate) fn set_connected(
     settings: &Settings,

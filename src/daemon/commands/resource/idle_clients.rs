@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use replicator::admin::text::quoted;
 
-use crate::config::ResourceConfig;
 use crate::daemon::shard;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
+use twinblk_host::config::ResourceConfig;
 
 /// Running processes and mapped devices of this host that have a volume of the resource to write to, but no connection now.
 pub(crate) fn idle_clients(

@@ -13,8 +13,6 @@ use replicator::types::{NodeId, ResourceId, Role};
 
 use super::idle_clients::{forget_idle_clients, idle_clients};
 use super::up_down::Claim;
-use crate::config::{ResourceConfig, name_fault};
-use crate::controller::Order;
 use crate::daemon::commands::checks::{asker_words, find_resource};
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::role::change_role::client_names;
@@ -30,6 +28,8 @@ use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::power::clear_intent;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
+use twinblk_control::controller::Order;
+use twinblk_host::config::{ResourceConfig, name_fault};
 
 /// How long to wait for news of a committed view: the next beacon of the other node repeats it.
 const NEWS_PATIENCE: Duration = Duration::from_secs(5);
@@ -133,7 +133,7 @@ pub(crate) fn end_resource(
         None => {
             let what = format!(
                 "no answer about {name} within {}",
-                crate::config::duration_text(timeout)
+                twinblk_host::config::duration_text(timeout)
             );
             let why = "it may still end: run the command again";
             Err(ErrorReport::new(ErrorId::TimedOut, what, why))

@@ -12,12 +12,12 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::types::Role;
 
 use super::connection::set_connected;
-use crate::config::ResourceConfig;
 use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// How long the event loop may take to answer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(3);

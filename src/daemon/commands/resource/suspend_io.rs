@@ -6,7 +6,6 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::checks::{asker_words, check_running};
 use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
@@ -17,7 +16,8 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::claims::Claims;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
-use crate::policy::preconditions;
+use twinblk_control::policy::preconditions;
+use twinblk_host::config::ResourceConfig;
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {

@@ -13,8 +13,6 @@ use replicator::types::{
 use super::final_flush::await_flushes;
 use super::idle_clients::idle_clients;
 use super::suspend_io::check_not_suspended;
-use crate::config::{OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig};
-use crate::controller::{Order, OrderRefusal};
 use crate::daemon::commands::checks::{check_running, no_such_resource, order_result};
 use crate::daemon::commands::disk::attach::{
     check_no_guests_live_here, counts_on_only, make_whole,
@@ -36,8 +34,12 @@ use crate::daemon::state::claims::Claims;
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
-use crate::guests::Stop;
-use crate::host::disk_owner::neighbours;
+use twinblk_control::controller::{Order, OrderRefusal};
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{
+    OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig,
+};
+use twinblk_host::disk_owner::neighbours;
 
 /// How long bringing a resource up may take: the metadata of a large volume has to be read.
 const UP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,7 +7,6 @@ use replicator::admin::{ErrorId, ErrorReport, MaxRate, Request, Verb};
 use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResyncRate, Role};
 
-use crate::config::{ResourceConfig, size_text};
 use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
@@ -15,6 +14,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::{ResourceConfig, size_text};
 
 pub(crate) fn pause_resync(
     settings: &Settings,

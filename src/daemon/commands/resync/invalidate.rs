@@ -11,15 +11,15 @@ use replicator::admin::{ErrorId, ErrorReport, Request, Verb};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceId, Role, View};
 
-use crate::config::{ResourceConfig, size_text};
-use crate::controller::PeerClaim;
 use crate::daemon::commands::checks::{check_peer, check_running, find_resource, require};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::policy::preconditions;
+use twinblk_control::controller::PeerClaim;
+use twinblk_control::policy::preconditions;
+use twinblk_host::config::{ResourceConfig, size_text};
 
 /// How long to wait for a record that had begun when the order was taken back.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);

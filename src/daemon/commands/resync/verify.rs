@@ -6,7 +6,6 @@ use replicator::admin::{ErrorId, ErrorReport, LastVerify, PairWork, Request, Unm
 use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
 use replicator::types::{ReplicationState, Role};
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource, require};
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::volume::delete::has_left;
@@ -16,7 +15,8 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::policy::preconditions;
+use twinblk_control::policy::preconditions;
+use twinblk_host::config::ResourceConfig;
 
 /// What a `verify` order asks for.
 pub(crate) enum Compare {

@@ -8,9 +8,9 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::Equality;
 use replicator::types::ConnectionState;
 
-use crate::config::ResourceConfig;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// How long a new resource waits for the peer's replica to connect, if the resource is up there.
 const MEETING_PATIENCE: Duration = Duration::from_secs(5);

@@ -7,10 +7,10 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
 
-use crate::config::ResourceConfig;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// Guests are held for the move once the peer is less than this far behind.
 const LAG_MAX: Duration = Duration::from_secs(1);

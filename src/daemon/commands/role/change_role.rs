@@ -10,8 +10,6 @@ use replicator::types::Role;
 use super::assumed_clean::check_said_equal;
 use super::majority::check_majority;
 use super::pre_promote::waive_hook;
-use crate::config::ResourceConfig;
-use crate::controller::Order;
 use crate::daemon::commands::checks::{check_running, order_result};
 use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
 use crate::daemon::commands::power::cluster::check_not_stopped;
@@ -28,7 +26,9 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shard_snapshot::NbdClient;
-use crate::guests::Stop;
+use twinblk_control::controller::Order;
+use twinblk_control::guests::Stop;
+use twinblk_host::config::ResourceConfig;
 
 /// How long `primary` waits for its first lease beyond the suspicion timeout: by then the peer has connected, or
 /// the view leaves it out.

@@ -1,4 +1,4 @@
-//! Examines the disks of both nodes before the first `primary` of a resource, for [`crate::policy::first_promotion`].
+//! Examines the disks of both nodes before the first `primary` of a resource, for [`twinblk_control::policy::first_promotion`].
 
 use core::time::Duration;
 use std::path::PathBuf;
@@ -11,7 +11,6 @@ use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ByteLen, NodeId};
 
 use super::assumed_clean::WORD_PATIENCE;
-use crate::config::{MetaPlace, ResourceConfig, size_text};
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
@@ -20,8 +19,9 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::shard::offline_metadata::change_superblock;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::settings::{Settings, timing};
-use crate::host::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
-use crate::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
+use twinblk_control::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
+use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
+use twinblk_host::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
 /// dozen reads.
@@ -132,7 +132,7 @@ pub(crate) fn give_way(
             };
             change_superblock(&resource.meta(settings.node()), change).map_err(|error| {
                 let what = format!("the metadata of {name} on {node} cannot be changed");
-                crate::host::system_error::report(what, &error)
+                twinblk_host::system_error::report(what, &error)
             })?;
         }
         _ => shards.admin(resource, AdminRequest::GiveWay),

@@ -8,8 +8,6 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 
 use super::change_role::Promote;
-use crate::config::ResourceConfig;
-use crate::controller::{Blocker, ForceLoss, Keeper, Order, Why};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::{check_running, steps_without_vote};
 use crate::daemon::commands::query::history::newest_history;
@@ -19,6 +17,8 @@ use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::state::board::{Board, ResourceBoard};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::{Settings, timing};
+use twinblk_control::controller::{Blocker, ForceLoss, Keeper, Order, Why};
+use twinblk_host::config::ResourceConfig;
 
 /// Waited in addition to the longest lease: by then a silent voter counts as absent, and a replica that may have more
 /// data had time to appear.

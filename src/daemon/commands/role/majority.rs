@@ -5,11 +5,11 @@ use std::time::Duration;
 use replicator::admin::ErrorReport;
 use replicator::types::VoterSet;
 
-use crate::config::ResourceConfig;
-use crate::controller::{Blocker, Order, OrderRefusal};
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::{Blocker, Order, OrderRefusal};
+use twinblk_host::config::ResourceConfig;
 
 /// How long to wait for a majority to be reachable again before an order that needs one is refused.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(4);

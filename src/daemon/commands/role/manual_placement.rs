@@ -7,9 +7,6 @@ use replicator::admin::{PlacementStatus, Response, Verb};
 use replicator::io::clock;
 use replicator::types::{Failback, Failover};
 
-use crate::config::ResourceConfig;
-use crate::controller::placement::Wish;
-use crate::controller::placement::reach::{Seen, lost};
 use crate::daemon::commands::checks::asker_words;
 use crate::daemon::commands::node::adjust::configured_now;
 use crate::daemon::commands::{LONGEST_ORDER, Outcome};
@@ -21,7 +18,10 @@ use crate::daemon::state::placement::{Chosen, Mark, PlacementFile};
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Trial;
+use twinblk_control::controller::placement::Wish;
+use twinblk_control::controller::placement::reach::{Seen, lost};
+use twinblk_control::guests::Trial;
+use twinblk_host::config::ResourceConfig;
 
 /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
 /// on, whatever happens to this process. `None` for any other order.

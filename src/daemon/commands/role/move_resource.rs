@@ -19,8 +19,6 @@ use super::catch_up::let_peer_catch_up;
 use super::change_role::client_names;
 use super::manual_placement::note_left;
 use super::pre_promote::check_peer_agrees;
-use crate::config::{GuestConfig, QemuConfig, ResourceConfig, Workloads};
-use crate::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::migrate::Migrate;
@@ -47,7 +45,9 @@ use crate::daemon::state::guest_rules::{Departure, set_departure};
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::{Settings, timing};
-use crate::guests::Stop;
+use twinblk_control::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
+use twinblk_control::guests::Stop;
+use twinblk_host::config::{GuestConfig, QemuConfig, ResourceConfig, Workloads};
 
 /// How long to wait for the successor's engine to report that it serves, after its view is committed. That takes a
 /// record in its metadata and a new session. Clients retry on their own meanwhile.

@@ -10,9 +10,6 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb};
 use replicator::types::{ResourceId, Role};
 
-use crate::config::ResourceConfig;
-use crate::controller::promotion::consent::{Occasion, Question, Reply};
-use crate::controller::{Blocker, Input};
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
@@ -27,6 +24,9 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::PRE_PROMOTE;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::promotion::consent::{Occasion, Question, Reply};
+use twinblk_control::controller::{Blocker, Input};
+use twinblk_host::config::ResourceConfig;
 
 /// Name of its file.
 const NAME: &str = PRE_PROMOTE;
@@ -155,7 +155,7 @@ pub(crate) fn pre_promote(
     let what = format!("{name} was not moved to {node}");
     let why = format!(
         "{}: {words}",
-        Blocker::HookRefused.why(&names_of(settings, resource))
+        names_of(settings, resource).why(Blocker::HookRefused)
     );
     let peer = settings.peer_name();
     Err(ErrorReport::new(ErrorId::HookRefused, what, why)
@@ -209,7 +209,7 @@ pub(crate) fn quote_hook(
     resource: &ResourceConfig,
     text: &str,
 ) -> String {
-    let plain = Blocker::HookRefused.why(&names_of(settings, resource));
+    let plain = names_of(settings, resource).why(Blocker::HookRefused);
     let said = board.read(|board| {
         let known = board.resources.get(&resource.id());
         known.map(|it| it.hook_said.clone()).unwrap_or_default()
@@ -270,8 +270,8 @@ fn note_no_answer(settings: &Settings, history: &History, id: ResourceId, why: &
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::ResourceSnapshot;
     use crate::daemon::report::status::tests::known_to_the_controller;
+    use twinblk_control::controller::ResourceSnapshot;
 
     fn ask(board: &mut BoardState, id: u64, number: u64) {
         let occasion = Occasion::Takeover;

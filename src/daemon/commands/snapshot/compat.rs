@@ -10,12 +10,12 @@ use replicator::types::Role;
 use super::records::{self, Records};
 use super::reserve::{LEAVE_TIMEOUT, check_unused, refusal};
 use super::{Subject, step_done};
-use crate::config::ResourceConfig;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome};
 use crate::daemon::operations;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// The operation that locks the resource here, in the old form.
 pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {

@@ -11,9 +11,9 @@ use replicator::types::DiskState;
 use super::{Subject, check_asker, check_name, generations, reserve};
 use crate::daemon::net::request::Asker;
 use crate::daemon::state::replicas::is_target;
-use crate::host::files::free_bytes;
-use crate::host::image::{RawImage, digest};
-use crate::host::lvm::Volume;
+use twinblk_host::files::free_bytes;
+use twinblk_host::image::{RawImage, digest};
+use twinblk_host::lvm::Volume;
 
 pub(crate) fn answer(
     it: Subject<'_>,

@@ -31,7 +31,7 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::replicas::differs;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
-use crate::host::libvirt::AGENT_TIMEOUT;
+use twinblk_host::libvirt::AGENT_TIMEOUT;
 
 /// `timeout`: for each step that the guest waits for.
 pub(super) fn create(

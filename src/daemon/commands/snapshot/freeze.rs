@@ -11,7 +11,7 @@ use crate::daemon::operations;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::workloads::hypervisor::{FreezeError, GuestAgent};
-use crate::guests::Fault;
+use twinblk_control::guests::Fault;
 
 /// Runs `take` while the guest's filesystems are frozen, if a guest with an agent runs here.
 pub(super) fn while_frozen(

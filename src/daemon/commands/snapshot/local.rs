@@ -14,12 +14,12 @@ use replicator::admin::{
 use super::content::attached_disk;
 use super::records::{self, Records};
 use super::{Subject, compat, step_done};
-use crate::config::duration_text;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::{store, worker};
 use crate::daemon::state::settings::Settings;
-use crate::host::files;
+use twinblk_host::config::duration_text;
+use twinblk_host::files;
 
 /// Time to reflink files with millions of extents.
 pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(180);

@@ -33,7 +33,6 @@ use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Ro
 
 use self::records::Records;
 use super::{Outcome, done};
-use crate::config::{GuestConfig, ResourceConfig};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::current::board_status;
@@ -42,6 +41,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshot_board::SnapshotBoard;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// Time for LVM where no guest waits for it.
 pub(crate) const STORAGE_TIMEOUT: Duration = Duration::from_secs(60);

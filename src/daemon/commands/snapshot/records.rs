@@ -146,7 +146,7 @@ impl Records {
     }
 
     fn create_dir(&self) -> io::Result<()> {
-        crate::host::files::create_dir_all(&self.dir, 0o700)
+        twinblk_host::files::create_dir_all(&self.dir, 0o700)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::daemon::operations::{incomplete, store};
 use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::board::BoardState;
-use crate::guests::Stop;
+use twinblk_control::guests::Stop;
 
 /// How long to wait for a guest or a client that has just ended to be seen as gone.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -20,7 +20,6 @@ use super::resize::{
     Growing, Resize, await_growth, check_may_resize, growing, grown_outcome, room_here, room_there,
     snapshot_of,
 };
-use crate::config::{ResourceConfig, VolumeConfig, size_text};
 use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::{Outcome, done};
@@ -32,9 +31,10 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
-use crate::host::disk_identity;
-use crate::host::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
-use crate::host::disk_users;
+use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::disk_identity;
+use twinblk_host::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
+use twinblk_host::disk_users;
 
 /// How long opening a busy device is retried: the process that held it may still be exiting (R14).
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);

@@ -19,8 +19,6 @@ use replicator::types::{
 
 use super::add::adjust_there;
 use super::resize::{check_may_resize, room_here, room_there, snapshot_of};
-use crate::config::ResourceConfig;
-use crate::controller::Order;
 use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::node::adjust::{adjust, read_files};
 use crate::daemon::commands::resource::up_down::Claim;
@@ -36,6 +34,8 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor;
+use twinblk_control::controller::Order;
+use twinblk_host::config::ResourceConfig;
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
@@ -558,7 +558,10 @@ fn shorten(
         Some(Ok(_)) => return Ok(()),
         Some(Err(refusal)) => errors::refusal_report(&refusal, order, names_of(settings, resource)),
         None => {
-            let why = format!("no answer within {}", crate::config::duration_text(timeout));
+            let why = format!(
+                "no answer within {}",
+                twinblk_host::config::duration_text(timeout)
+            );
             ErrorReport::new(ErrorId::TimedOut, String::new(), why)
         }
     };

@@ -3,7 +3,6 @@
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::VolumeId;
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::mapping::{MapError, Mapper};
@@ -13,6 +12,7 @@ use crate::daemon::shard::api::DeviceRefusal;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::service;
+use twinblk_host::config::ResourceConfig;
 
 /// Maps one volume, or all of them or none.
 pub(crate) fn map(

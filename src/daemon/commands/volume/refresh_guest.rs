@@ -10,7 +10,6 @@ use replicator::io::clock;
 use replicator::types::{BlockCount, VolumeId};
 
 use super::resize::snapshot_of;
-use crate::config::ResourceConfig;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::operations::owe;
 use crate::daemon::report::errors::guest_fault;
@@ -18,7 +17,8 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::GuestMonitor;
-use crate::guests::Fault;
+use twinblk_control::guests::Fault;
+use twinblk_host::config::ResourceConfig;
 
 /// How long QEMU may take to connect again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,7 +13,6 @@ use replicator::meta::Layout;
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DiskState};
 
 use super::add;
-use crate::config::{ResourceConfig, VolumeConfig, size_text};
 use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource};
 use crate::daemon::commands::role::first_primary::{self, give_way};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
@@ -22,6 +21,7 @@ use crate::daemon::peer::relay::{Kept, PeerClient};
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 
 /// How often the client gets a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(1);

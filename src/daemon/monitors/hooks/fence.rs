@@ -1,5 +1,5 @@
 //! Ends the wait of guests for a fence: by the hook `fence` while the peer is silent, and by a question to the peer while
-//! it answers. [`crate::policy::fencing`] decides which, and when.
+//! it answers. [`twinblk_control::policy::fencing`] decides which, and when.
 //!
 //! Invariant: the hook runs only for a guest whose volume is served here. No volume waits for it.
 
@@ -18,8 +18,8 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::FENCE;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Fence;
-use crate::policy::fencing::{ArbitratorReport, Contact, Method, Step, Witness};
+use twinblk_control::guests::Fence;
+use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step, Witness};
 
 /// Name of its file.
 const NAME: &str = FENCE;
@@ -245,11 +245,11 @@ mod tests {
     use replicator::types::ViewNumber;
 
     use super::*;
-    use crate::controller::{NodeSnapshot, VoterSnapshot};
     use crate::daemon::report::status::tests::of_a_serving_primary;
     use crate::daemon::state::board::GuestShown;
-    use crate::guests::PrimaryChange;
-    use crate::policy::succession::Predecessor;
+    use twinblk_control::controller::{NodeSnapshot, VoterSnapshot};
+    use twinblk_control::guests::PrimaryChange;
+    use twinblk_control::policy::succession::Predecessor;
 
     const VM: ResourceId = ResourceId(1);
 

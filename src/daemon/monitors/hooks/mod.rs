@@ -24,7 +24,6 @@ use serde::Serialize;
 
 use self::fence::Fencer;
 use self::triggers::{Call, Observer};
-use crate::controller::Input;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
 use crate::daemon::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
@@ -36,6 +35,7 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::Installed;
 use crate::daemon::state::settings::{Settings, timing};
+use twinblk_control::controller::Input;
 
 /// How long a hook may run. Those behind it in the queue wait meanwhile.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -14,8 +14,8 @@ use crate::daemon::operations::{store, undo, worker};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::host::program::NO_TIMEOUT;
-use crate::policy::operations::exclusion::{lock_of, obstacle};
+use twinblk_control::policy::operations::exclusion::{lock_of, obstacle};
+use twinblk_host::program::NO_TIMEOUT;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

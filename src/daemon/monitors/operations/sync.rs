@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::controller::Input;
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
 use crate::daemon::operations::reconcile::{self, PeerError, is_peer_seen};
 use crate::daemon::operations::{Operations, store, unlock_in_use};
@@ -12,6 +11,7 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::Input;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

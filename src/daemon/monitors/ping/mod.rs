@@ -16,10 +16,10 @@ use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::scheduler::Monitor;
-use crate::controller::placement::reach::{ROUND, Seen, Target};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use echo::{Echo, Token};
+use twinblk_control::controller::placement::reach::{ROUND, Seen, Target};
 
 /// Pings all addresses once in each round.
 pub(crate) struct PingMonitor {

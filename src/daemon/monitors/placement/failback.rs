@@ -5,7 +5,7 @@
 
 use replicator::admin::PlacementStatus;
 
-use crate::controller::placement::Away;
+use twinblk_control::controller::placement::Away;
 
 /// The parts of the preferred node's status that matter.
 pub(super) struct Said<'a> {

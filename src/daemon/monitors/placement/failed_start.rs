@@ -1,7 +1,7 @@
 //! Moves a resource back to the node that it came from, if its guest does not start here.
 //!
 //! The order is `move`, with its checks and its way back. [`WayBack`] says whether it is time. What has to survive
-//! a restart of the daemon is in the [`Trial`](crate::guests::Trial) of the placement file.
+//! a restart of the daemon is in the [`Trial`](twinblk_control::guests::Trial) of the placement file.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,8 +12,6 @@ use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
 
 use super::{Placer, facts};
-use crate::config::{GuestConfig, ResourceConfig};
-use crate::controller::placement::{Facts, Placement, Wish};
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::peer::relay::PeerClient;
@@ -25,7 +23,9 @@ use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::ShardSnapshot;
-use crate::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_control::controller::placement::{Facts, Placement, Wish};
+use twinblk_control::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// How often the other node is asked whether it takes a guest back.
 const ASK_EVERY: Duration = Duration::from_secs(5);

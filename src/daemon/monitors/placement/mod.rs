@@ -18,9 +18,6 @@ use replicator::io::clock;
 
 use super::ping;
 use super::scheduler::Monitor;
-use crate::config::ResourceConfig;
-use crate::controller::placement::reach::may_go_back;
-use crate::controller::placement::{Away, Busy, Clocks, Ended, Facts, Placement, PlacementState};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
@@ -38,11 +35,16 @@ use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::replicas::{self, serves};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
-use crate::guests::Stop;
-use crate::policy::operations::exclusion::pins_primary;
 use failed_start::Trials;
 use network_loss::Loss;
 use relocation::Relocation;
+use twinblk_control::controller::placement::reach::may_go_back;
+use twinblk_control::controller::placement::{
+    Away, Busy, Clocks, Ended, Facts, Placement, PlacementState,
+};
+use twinblk_control::guests::Stop;
+use twinblk_control::policy::operations::exclusion::pins_primary;
+use twinblk_host::config::ResourceConfig;
 
 /// How often to check whether a resource may go back.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -563,8 +565,8 @@ impl PlacementShown {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{FileKind, SourceFile, parse};
     use crate::daemon::report::status::tests::{CONFIG, known_to_the_controller, serving, vm};
+    use twinblk_host::config::{FileKind, SourceFile, parse};
 
     /// Story: a host lost its uplink while everything was copied to its new disk. A guest without a `[guest]` table
     /// lost its volume to the other host, where nothing started it.

@@ -1,6 +1,6 @@
 //! Moves resources away from a host that lost the network of their guests, while the other host has it.
 //!
-//! The order is `move`, with its checks and its way back. [`reach`](crate::controller::placement::reach) says whether the
+//! The order is `move`, with its checks and its way back. [`reach`](twinblk_control::controller::placement::reach) says whether the
 //! other host is better off, [`Placement::may_leave`] which resource may go. Resources move one after the other, but
 //! their guests shut down at the same time, since that may take a minute.
 
@@ -14,9 +14,6 @@ use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
 use super::{Placer, clocks, count_idle_clients, facts_of};
-use crate::config::ResourceConfig;
-use crate::controller::placement::reach::{is_reason_to_leave, lost};
-use crate::controller::placement::{Ended, Placement};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
 use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};
 use crate::daemon::commands::role::pre_promote::check_peer_agrees;
@@ -29,7 +26,10 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
+use twinblk_control::controller::placement::reach::{is_reason_to_leave, lost};
+use twinblk_control::controller::placement::{Ended, Placement};
+use twinblk_control::guests::Stop;
+use twinblk_host::config::ResourceConfig;
 
 /// How often the peer is asked what it reaches, while this node does not reach everything.
 const ASK_EVERY: Duration = Duration::from_secs(5);
@@ -316,7 +316,7 @@ mod tests {
     use replicator::types::Failback;
 
     use super::*;
-    use crate::controller::placement::{Facts, Wish};
+    use twinblk_control::controller::placement::{Facts, Wish};
 
     /// Story: a host's uplink came and went every half minute. Each time sixteen guests shut down, and started again
     /// where they were.

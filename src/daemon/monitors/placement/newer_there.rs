@@ -4,14 +4,14 @@
 use replicator::admin::{GuestObstacle, NEWEST_ELSEWHERE, Status};
 use replicator::types::Role;
 
-use crate::config::ResourceConfig;
 use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Trial;
-use crate::policy::newer_data::{self, GuestReport, NewestData};
+use twinblk_control::guests::Trial;
+use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
+use twinblk_host::config::ResourceConfig;
 
 /// Whether every guest of the node with this status has its newest data in its volume. The status of a single resource
 /// is enough: the problems of all are counted in it, and such a guest is one.

@@ -12,9 +12,6 @@ use replicator::io::clock;
 use replicator::types::{Failback, Instant, ResourceId, Role};
 
 use super::{Placer, clocks, facts};
-use crate::config::{ResourceConfig, Workloads};
-use crate::controller::placement::Placement;
-use crate::controller::placement::reach::may_go_back;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::role::manual_placement::{reached, wish_of};
@@ -22,8 +19,11 @@ use crate::daemon::monitors::ping;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::guest_rules::{Departure, RulesBoard, set_departure};
 use crate::daemon::state::replicas::serves;
-use crate::guests::Stop;
-use crate::policy::workloads::{Member, Separation, separate};
+use twinblk_control::controller::placement::Placement;
+use twinblk_control::controller::placement::reach::may_go_back;
+use twinblk_control::guests::Stop;
+use twinblk_control::policy::workloads::{Member, Separation, separate};
+use twinblk_host::config::{ResourceConfig, Workloads};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 

@@ -12,8 +12,6 @@ use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, InSync, Instant, Role};
 
 use super::workloads::Shutdowns;
-use crate::config::ResourceConfig;
-use crate::controller::Order;
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::node::maintenance::tell_automation;
 use crate::daemon::commands::power::cluster::is_on_here;
@@ -27,8 +25,10 @@ use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
-use crate::policy::cluster_stop::ClusterStop;
+use twinblk_control::controller::Order;
+use twinblk_control::guests::Stop;
+use twinblk_control::policy::cluster_stop::ClusterStop;
+use twinblk_host::config::ResourceConfig;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
-use crate::config::{DemoteStep, GuestConfig, Rank, ResourceConfig, Workloads};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
 use crate::daemon::commands::power::cluster::{is_on, is_on_here};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::guests::Stop;
-use crate::policy::cluster_stop::ClusterStop;
+use twinblk_control::guests::Stop;
+use twinblk_control::policy::cluster_stop::ClusterStop;
+use twinblk_host::config::{DemoteStep, GuestConfig, Rank, ResourceConfig, Workloads};
 
 /// The shutdown time of the default `on-demote`.
 const USUAL_SHUTDOWN: Duration = Duration::from_secs(60);

@@ -7,14 +7,14 @@ use std::time::Duration;
 use replicator::admin::Urgency;
 use replicator::types::{NodeId, ResourceId};
 
-use crate::config::Extensions;
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
 use crate::daemon::notifications::{Notifier, is_cluster_stopping};
 use crate::daemon::report::current::board_status;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::policy::notify::findings;
-use crate::policy::notify::incidents::Observation;
+use twinblk_control::policy::notify::findings;
+use twinblk_control::policy::notify::incidents::Observation;
+use twinblk_host::config::Extensions;
 
 const PASSES_PER_DELAY: u32 = 4;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);

@@ -23,7 +23,6 @@ use self::first_verify::Proofs;
 use self::queue::{Resync, Turns};
 use self::verify_schedule::{Looked, Rounds};
 use super::scheduler::Monitor;
-use crate::config::ResourceConfig;
 use crate::daemon::commands::resync::control::resyncs_take_turns;
 use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
 use crate::daemon::peer::relay::PeerClient;
@@ -33,6 +32,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
 
 /// How often to check, if no resync begins or ends meanwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

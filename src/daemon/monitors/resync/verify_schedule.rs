@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use replicator::types::{Instant, ResourceId};
 
-use crate::config::Schedule;
+use twinblk_host::config::Schedule;
 
 /// A verify begins only after this long without any: the peer compares what it serves by the same schedule.
 const QUIET_MIN: Duration = Duration::from_secs(3);

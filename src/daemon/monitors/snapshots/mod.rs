@@ -22,14 +22,14 @@ use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 
 use super::scheduler::Monitor;
-use crate::config::ResourceConfig;
 use crate::daemon::operations::worker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshots::{Kept, KeptFile, Question};
-use crate::host::program::Running;
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::program::Running;
 
 /// How often to check whether snapshots are still needed and usable.
 const LOOK_EVERY: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@ use std::panic::catch_unwind;
 
 use rustls::pki_types::CertificateDer;
 
-use crate::config::{AttributeKind, CertificateSubject};
+use twinblk_host::config::{AttributeKind, CertificateSubject};
 
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;

@@ -29,7 +29,7 @@ use self::journal::{Journal, Records};
 use super::mailbox::Mailbox;
 use super::polling::poll_until;
 use super::threads::spawn_named;
-use crate::config::LogTarget;
+use twinblk_host::config::LogTarget;
 
 /// How many lines may wait: some seconds of a very talkative daemon. More are counted and dropped.
 const LINES_MAX: usize = 4096;

@@ -19,10 +19,6 @@ use replicator::types::{Instant, NodeId, ResourceId, View};
 use super::handle::{Answer, ControllerRequest, Question, QuorumHandle};
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
 use super::store::StoreRequest;
-use crate::controller::{
-    Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
-    Input, NodeSnapshot,
-};
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::{Mismatch, Mismatches, Security};
 use crate::daemon::net::udp::{Carrier, DATAGRAM_LEN_MAX};
@@ -38,10 +34,14 @@ use crate::daemon::state::lease_margin::LeaseMargin;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::daemon::workloads::watchdog::Warden;
-use crate::identity::sealing::{Seals, named_sender};
-use crate::policy::fencing::PeerProcess;
-use crate::policy::succession::Successions;
-use crate::seam;
+use twinblk_control::controller::{
+    Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
+    Input, NodeSnapshot,
+};
+use twinblk_control::policy::fencing::PeerProcess;
+use twinblk_control::policy::succession::Successions;
+use twinblk_control::seam;
+use twinblk_host::identity::sealing::{Seals, named_sender};
 
 /// A turn of the thread renews all snapshots for `status` if they are older than this: what they say of waiting times
 /// and of other nodes changes without an input.

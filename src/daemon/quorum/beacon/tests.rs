@@ -11,10 +11,6 @@ use replicator::engine::{AdminRequest, Suspension};
 use replicator::types::{NodeId, ReplicaId, Role, ViewNumber, VoterId};
 
 use super::*;
-use crate::config::{DemoteStep, FileKind, GuestConfig, ResourceConfig, SourceFile, parse};
-use crate::controller::{
-    Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
-};
 use crate::daemon::commands::disk::attach::detach;
 use crate::daemon::commands::resource::suspend_io::suspend_io;
 use crate::daemon::commands::resource::up_down::{Claim, claim_what_was_up, leave_down, up};
@@ -29,8 +25,12 @@ use crate::daemon::runtime::sinks::NodeSink;
 use crate::daemon::shard::api::ShardHandle;
 use crate::daemon::state::board::{BoardState, Presence};
 use crate::daemon::{Program, workloads};
-use crate::voter_store::{StoreIdentity, VoterStore};
 use test_common::TestDir;
+use twinblk_control::controller::{
+    Configured, ControllerSettings, EngineReport, Order, ReplicaFacts, Timing,
+};
+use twinblk_host::config::{DemoteStep, FileKind, GuestConfig, ResourceConfig, SourceFile, parse};
+use twinblk_host::voter_store::{StoreIdentity, VoterStore};
 
 /// Longer than anything here takes, however busy the machine.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -150,7 +150,7 @@ impl Lab {
             .tell(Input::Engine { resource, report });
     }
 
-    fn order(&self, node: usize, what: Order) -> crate::controller::Done {
+    fn order(&self, node: usize, what: Order) -> twinblk_control::controller::Done {
         let node = &self.nodes[node];
         let outcome =
             node.quorum

@@ -7,10 +7,10 @@ use replicator::admin::{
 use replicator::types::{Ailment, Instant, NodeId, ResourceId};
 
 use super::{Moment, StatusContext};
-use crate::controller::placement::reach::Target;
 use crate::daemon::state::board::BoardState;
 use crate::daemon::state::health;
 use crate::daemon::state::readiness;
+use twinblk_control::controller::placement::reach::Target;
 
 pub(super) fn cluster_status(
     context: StatusContext<'_>,

@@ -4,13 +4,13 @@ use replicator::admin::{GuestStateStatus, GuestStatus};
 use replicator::types::View;
 
 use super::StatusContext;
-use crate::config::{GuestConfig, Workloads};
-use crate::controller::Automation;
 use crate::daemon::report::errors;
 use crate::daemon::state::board::{GuestBoard, ResourceBoard};
 use crate::daemon::state::guest_rules::{Departure, RulesBoard};
-use crate::guests::Fault;
-use crate::policy::workloads::Separation;
+use twinblk_control::controller::Automation;
+use twinblk_control::guests::Fault;
+use twinblk_control::policy::workloads::Separation;
+use twinblk_host::config::{GuestConfig, Workloads};
 
 /// The status of a guest. A node knows only its own side: if the guest is on the other one, that is taken from the
 /// view.

@@ -31,7 +31,6 @@ use self::compared::{
 use self::guest::guest_status;
 use self::votes::{nodes_without_vote, too_few_votes};
 use super::errors;
-use crate::config::{Config, OnNoQuorum, ResourceConfig, VolumeConfig, size_text};
 use crate::daemon::net::udp::source_for;
 use crate::daemon::state::board::{BoardState, Presence, ResourceBoard};
 use crate::daemon::state::counters::Tally;
@@ -39,6 +38,7 @@ use crate::daemon::state::replicas::{is_finding_unrecorded, learnt_at};
 use crate::daemon::state::shard_snapshot::{
     READ_ONLY_SUFFIX, ShardSnapshot, Traffic, VolumeSnapshot,
 };
+use twinblk_host::config::{Config, OnNoQuorum, ResourceConfig, VolumeConfig, size_text};
 
 pub(crate) use self::compared::{last_verify, why_words};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use replicator::admin::text::duration;
 use replicator::admin::{Code, Problem, ResourceStatus, Status, StopPhase, WorkloadStatus};
 
-use crate::config::{ResourceConfig, Workloads};
 use crate::daemon::state::power::PowerBoard;
+use twinblk_host::config::{ResourceConfig, Workloads};
 
 pub(crate) fn workloads(power: &PowerBoard, status: &Status) -> Vec<WorkloadStatus> {
     let of = |resource: &ResourceStatus| {

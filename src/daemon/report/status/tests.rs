@@ -14,9 +14,9 @@ use replicator::types::{
 };
 
 use super::*;
-use crate::config::{FileKind, SourceFile, parse};
-use crate::controller;
 use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient};
+use twinblk_control::controller;
+use twinblk_host::config::{FileKind, SourceFile, parse};
 
 /// Two data nodes, an arbitrator and one resource.
 pub(crate) const CONFIG: &str = r#"

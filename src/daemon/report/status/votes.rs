@@ -2,7 +2,7 @@
 
 use replicator::types::{NodeId, View, VoterSet};
 
-use crate::config::Config;
+use twinblk_host::config::Config;
 
 /// The names of the voters that answer with another store than the view records.
 pub(super) fn nodes_without_vote(config: &Config, forgot: &[bool; 3]) -> Vec<String> {

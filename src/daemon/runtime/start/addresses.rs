@@ -6,8 +6,8 @@ use nix::net::if_::if_nametoindex;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 
-use crate::config::Config;
 use crate::daemon::net::binding;
+use twinblk_host::config::Config;
 
 /// Resolves interface names, and lets an arbitrator behind NAT listen. Returns what the operator should be told.
 ///

@@ -15,8 +15,6 @@ use replicator::types::NodeId;
 
 use super::args::Flags;
 use super::running::{End, Prepared, Running};
-use crate::config::canonical::key_text;
-use crate::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
 use crate::daemon::Program;
 use crate::daemon::commands::node::reexec::{HELD_PORTS, collect_children};
 use crate::daemon::net::security::Security;
@@ -26,7 +24,9 @@ use crate::daemon::preflight::prepare;
 use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::report::errors;
 use crate::daemon::workloads::watchdog::stop_orphan;
-use crate::voter_store::VoterStore;
+use twinblk_host::config::canonical::key_text;
+use twinblk_host::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
+use twinblk_host::voter_store::VoterStore;
 
 /// Why a daemon did not start, or ended.
 #[derive(Debug)]

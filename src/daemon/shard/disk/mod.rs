@@ -22,7 +22,6 @@ use replicator::types::{
 use super::api::{AttachSetup, ShardEvent, ShardSetup};
 use super::reactor::{KeyMap, Reactor, Timer};
 use super::resources::{Resource, Resources};
-use crate::host::disk_identity::Identified;
 use attach::Attacher;
 pub(super) use jobs::VolumeChange;
 use jobs::{Jobs, Lengths, Outcome, off_shard};
@@ -31,6 +30,7 @@ use open::row_len;
 pub use open::{Devices, Opener};
 use replica::{DiskStatus, Replica};
 use survey::{AGAIN_AFTER, Surveyor};
+use twinblk_host::disk_identity::Identified;
 
 /// How often block devices are checked for a cache, and for trims if those have freed nothing.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);

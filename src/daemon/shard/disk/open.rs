@@ -10,11 +10,11 @@ use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, NodeId, VolumeRow};
 
 use super::outside_writes::may_be_written;
 use super::owner_check::{Expected, is_filled};
-use crate::config::MetaPlace;
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup};
-use crate::host::disk_identity;
-use crate::host::disk_identity::Identified;
-use crate::host::disk_users;
+use twinblk_host::config::MetaPlace;
+use twinblk_host::disk_identity;
+use twinblk_host::disk_identity::Identified;
+use twinblk_host::disk_users;
 
 /// The data device of each volume and the metadata area, open and locked.
 pub type Devices = (Vec<Disk>, Disk);

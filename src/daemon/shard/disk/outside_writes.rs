@@ -15,7 +15,7 @@ use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ReplicaId, ReplicaMark};
 
 use crate::daemon::os::state_file;
-use crate::host::disk_identity;
+use twinblk_host::disk_identity;
 
 /// What the engine has last said about the metadata of its replica.
 #[derive(Clone, Copy, Debug, Default)]

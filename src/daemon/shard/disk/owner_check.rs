@@ -22,11 +22,11 @@ use replicator::types::{BlockCount, DeviceIdentity, DiskError, NodeId, ResourceI
 
 use super::open::Devices;
 use super::outside_writes::first_written;
-use crate::config::MetaPlace;
 use crate::daemon::shard::offline_metadata::{change_locked, change_superblock};
-use crate::host::disk_identity::{self, path_of};
-use crate::host::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
-use crate::host::disk_users;
+use twinblk_host::config::MetaPlace;
+use twinblk_host::disk_identity::{self, path_of};
+use twinblk_host::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
+use twinblk_host::disk_users;
 
 /// What is known about an attach before its devices are opened.
 pub(super) struct Expected {

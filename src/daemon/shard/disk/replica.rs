@@ -12,11 +12,11 @@ use replicator::types::{BLOCK_LEN, DiskError, DiskState, OpId, ReplicaMark, Volu
 use super::jobs::{Job, Outcome, VolumeChange, Wanted, measure};
 use super::open::Devices;
 use super::outside_writes::LastRecord;
-use crate::config::size_text;
 use crate::daemon::shard::api::{AttachFailure, OpenDevices, ResourceSetup, ShardEvent};
 use crate::daemon::shard::reactor::{Owner, Place, Reactor};
 use crate::daemon::shard::resources::Resource;
-use crate::host::disk_identity;
+use twinblk_host::config::size_text;
+use twinblk_host::disk_identity;
 
 /// The data devices and the metadata area of a resource, and what went wrong with them.
 #[derive(Default)]

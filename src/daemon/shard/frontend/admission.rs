@@ -33,7 +33,7 @@ use super::process::ClientProcess;
 use crate::daemon::shard::api::{DeviceClaim, MigrationSide, ResourceSetup};
 use crate::daemon::shard::reactor::KeyMap;
 use crate::daemon::shard::resources::{Resource, Resources};
-use crate::policy::ownership::{
+use twinblk_control::policy::ownership::{
     Claim, ClaimState, Loss, LossDetector, Ownership, Sharing, Staleness,
 };
 

@@ -13,7 +13,7 @@ use replicator::types::{DataGeneration, ViewNumber};
 use super::Identity;
 use super::process::{ClientProcess, is_running};
 use crate::daemon::os::state_file;
-use crate::policy::ownership::{
+use twinblk_control::policy::ownership::{
     Claim, ClaimState, Ownership, Process, Processes, Sharing, Staleness,
 };
 
@@ -291,9 +291,9 @@ mod tests {
 
     use super::*;
     use crate::daemon::os::process_stat::ProcessStat;
-    use crate::policy::ownership::Program;
     use test_common::StandIn;
     use test_common::TestDir;
+    use twinblk_control::policy::ownership::Program;
 
     fn view(number: u64, primary: NodeId, lossy: bool) -> View {
         View {

@@ -9,7 +9,7 @@ use core::fmt;
 
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::policy::ownership::{Process, Program};
+use twinblk_control::policy::ownership::{Process, Program};
 
 /// A process that connects again by itself, and then relies on what it has in memory: usually a guest.
 #[derive(Clone, Debug)]

@@ -32,11 +32,11 @@ use replicator::types::slab::{Key, Slab};
 use replicator::types::{BLOCK_LEN, ByteRange, Instant, Payload};
 
 use super::shared::SharedNbd;
-use crate::bridge;
-use crate::bridge::StatusQuestion;
 use crate::daemon::shard::frontend::{Context, Volume};
 use crate::daemon::shard::reactor::{Counted, NbdOp, NbdTimer};
 use crate::daemon::shard::resources::Resource;
+use twinblk_control::bridge;
+use twinblk_control::bridge::StatusQuestion;
 
 /// Most searches for holes at once, of all resources. Each occupies one of the backend's eight threads for blocking
 /// file operations, for as long as its disk hangs; the other threads are left for reads and writes. Further
@@ -119,7 +119,7 @@ impl StatusQueries {
                 file,
                 offset: question.range.offset().0,
                 len: question.range.len().0,
-                count_max: question.count_max(),
+                count_max: extent_count_max(question),
                 found: Vec::new(),
             };
             cx.io.submit(NbdOp::Extents(key), find);
@@ -188,7 +188,7 @@ impl StatusQuery {
         let mut known = BlockStatus::default();
         let (key, place) = (self.volume.resource(), self.volume.place());
         if let (Some(resource), Some(replica)) = (cx.resources.get(key), cx.disks.replica(key)) {
-            let count_max = self.question.count_max();
+            let count_max = extent_count_max(self.question);
             if replica.file_of_guests(resource, place).is_some() {
                 known.allocation = self.holes.iter().map(allocation).collect();
             } else if self.question.contexts.allocation {
@@ -226,9 +226,11 @@ fn marks(
     Some(runs)
 }
 
-impl StatusQuestion {
-    fn count_max(self) -> usize {
-        if self.one { 1 } else { STATUS_EXTENT_COUNT_MAX }
+fn extent_count_max(question: StatusQuestion) -> usize {
+    if question.one {
+        1
+    } else {
+        STATUS_EXTENT_COUNT_MAX
     }
 }
 

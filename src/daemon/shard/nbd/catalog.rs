@@ -14,10 +14,10 @@ use replicator::types::slab::Key;
 use super::client::Client;
 use super::exports::{Choice, describe, exports, refuse_held, restrict};
 use super::shared::SharedNbd;
-use crate::config::{CertificateSubject, NbdAllow};
 use crate::daemon::net::certificates::subject_of;
 use crate::daemon::shard::api::NbdAccess;
 use crate::daemon::shard::frontend::{ClientInfo, Context, Identity};
+use twinblk_host::config::{CertificateSubject, NbdAllow};
 
 /// Refusal of a volume that was offered before its resource, or itself, was removed.
 const TAKEN_DOWN: &str = "this volume was taken down on this node";

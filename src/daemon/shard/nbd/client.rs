@@ -80,7 +80,7 @@ pub(super) struct Client {
     seen: Option<(u64, Presence)>,
     /// It no longer receives: answers are dropped, but the requests that it sent are still carried out.
     pub(super) is_deaf: bool,
-    /// Its zeroes become holes: see [`sparse_marker`](crate::config::sparse_marker).
+    /// Its zeroes become holes: see [`sparse_marker`](twinblk_host::config::sparse_marker).
     pub(super) is_sparse: bool,
     pub(super) account: Account,
     reads: ReadAnswers,

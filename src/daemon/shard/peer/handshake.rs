@@ -32,7 +32,7 @@ use crate::daemon::shard::api::ShardEvent;
 use crate::daemon::shard::net::{ACCEPT_PAUSE, Tls, peer_address, send_at_once};
 use crate::daemon::shard::reactor::{LinkOp, LinkTimer, Reactor};
 use crate::daemon::shard::resources::Resources;
-use crate::dialer::{Attempt, Dialer};
+use twinblk_control::dialer::{Attempt, Dialer};
 
 /// Time for the preamble of a connection that does not come from one of the peer's addresses.
 const SET_UP_TIMEOUT: Duration = Duration::from_secs(1);

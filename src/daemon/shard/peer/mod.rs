@@ -32,11 +32,11 @@ use super::reactor::{LinkOp, LinkTimer, Reactor};
 use super::resources::{Resource, Resources};
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::net::udp::{address_of_path, source_for};
-use crate::dialer::Dialer;
 use link::{Arrived, Incoming, Link, LinkPhase, Partial, Receive};
 use link_end::{LinkEnd, close_words};
 use peering::{PathStatus, Peering, Peerings};
 use tls::{Opened, TELL_INTERVAL};
+use twinblk_control::dialer::Dialer;
 
 /// Time to send what is queued when this side closes a link.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use super::link::Link;
 use crate::daemon::shard::api::PathTraffic;
 use crate::daemon::shard::reactor::KeyMap;
 use crate::daemon::shard::resources::{Resource, Resources};
-use crate::dialer::{Attempt, Dialer};
+use twinblk_control::dialer::{Attempt, Dialer};
 
 /// A resource's connection to the peer, and the attempts to make one.
 pub(super) struct Peering {

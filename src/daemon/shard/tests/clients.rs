@@ -14,11 +14,11 @@ use replicator::io::clock;
 use replicator::types::NodeId;
 
 use super::rig::{Guest, NBD_CONNECTIONS_MAX, Node, RESOURCE, Register, SIZE, backends};
-use crate::config::NbdAllow;
 use crate::daemon::shard::Surroundings;
 use crate::daemon::shard::api::{AttachFailure, NbdAccess, ShardCommand, ShardEvent};
 use crate::daemon::shard::buffers::SUSPENDED_BYTES_MAX;
 use test_common::TestDir;
+use twinblk_host::config::NbdAllow;
 
 /// Runs the test on a node that serves alone, on each backend.
 fn each_primary(test: impl Fn(&mut Node, &mut Register)) {

@@ -14,11 +14,11 @@ use replicator::io::{OpenError, clock};
 use replicator::types::DiskState;
 
 use super::rig::Node;
-use crate::config::MetaPlace;
 use crate::daemon::shard::api::ShardEvent;
 use crate::daemon::shard::disk::open_devices;
 use crate::daemon::shard::{Surroundings, engines};
 use test_common::TestDir;
+use twinblk_host::config::MetaPlace;
 
 /// Devices that open when the test says so.
 fn slow_devices(go: Receiver<()>) -> Surroundings {

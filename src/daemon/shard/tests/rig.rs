@@ -324,7 +324,7 @@ impl Node {
     pub(super) fn attach(&self) {
         let setup = AttachSetup {
             disks: self.images(),
-            meta: crate::config::MetaPlace::external(self.file("md")),
+            meta: twinblk_host::config::MetaPlace::external(self.file("md")),
             options: MetaOptions::with_slots(67),
             stored: StoredMarks::default(),
             neighbours: Vec::new(),

@@ -16,11 +16,11 @@ use super::clients::pattern;
 use super::pair::Pair;
 use super::rig::{PATIENCE, backends};
 use super::tap::{Tap, play};
-use crate::config::Tls;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::security::tests::keys_of;
 use crate::daemon::net::wire::Wire;
-use crate::identity::authority::Authority;
+use twinblk_host::config::Tls;
+use twinblk_host::identity::authority::Authority;
 
 const CLUSTER: u64 = 0xc1;
 

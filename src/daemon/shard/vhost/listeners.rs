@@ -14,11 +14,11 @@ use replicator::io::{Completion, Done, Op, OpKey, Socket};
 use replicator::types::VolumeId;
 use replicator::types::slab::{Key, Slab};
 
-use crate::config::vhost_socket_of;
 use crate::daemon::os::socket_group;
 use crate::daemon::shard::api::ResourceSetup;
 use crate::daemon::shard::net::ACCEPT_PAUSE;
 use crate::daemon::shard::reactor::{KeyMap, Reactor, VhostOp, VhostTimer};
+use twinblk_host::config::vhost_socket_of;
 
 /// A listening socket. Its path is removed with it.
 pub(crate) struct VolumeSocket {

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::qmp::Monitor;
 use super::virsh::{ANSWER_PATIENCE, Virsh};
-use crate::config::GuestConfig;
-use crate::guests::Fault;
+use twinblk_control::guests::Fault;
+use twinblk_host::config::GuestConfig;
 
 /// The monitor of a running guest: its own socket, or libvirt's.
 pub(crate) struct GuestMonitor<'a> {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::virsh::Virsh;
 use crate::daemon::workloads::backend::Backend;
-use crate::guests::{DomainState, Fault};
-use crate::host::libvirt::Libvirt;
+use twinblk_control::guests::{DomainState, Fault};
+use twinblk_host::libvirt::Libvirt;
 
 /// Why a freeze did not succeed.
 pub(crate) enum FreezeError {

@@ -15,9 +15,9 @@ use replicator::types::Instant;
 use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::guests::Fault;
-use crate::host::libvirt::{Libvirt, LibvirtError, reply};
-use crate::host::program::{Program, Running};
+use twinblk_control::guests::Fault;
+use twinblk_host::libvirt::{Libvirt, LibvirtError, reply};
+use twinblk_host::program::{Program, Running};
 
 /// Options of every migration. With the last two, QEMU slows a guest down that changes its memory faster than the link
 /// takes it, and gives up if the guest stops for a disk error.
@@ -80,7 +80,7 @@ impl LiveMigration {
         };
         // A domain has one job at a time, and a backup can be repeated. If it stays, the migration reports that.
         Libvirt::new(uri)
-            .end_backup(domain, crate::host::libvirt::BACKUP_PREFIX)
+            .end_backup(domain, twinblk_host::libvirt::BACKUP_PREFIX)
             .ok();
         let (_asking, news) = keep_asking(virsh.clone())?;
         let words = ["migrate"].into_iter().chain(OPTIONS).chain([domain]);

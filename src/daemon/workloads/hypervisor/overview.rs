@@ -13,7 +13,6 @@ use nix::poll::PollTimeout;
 use nix::sys::signal::Signal;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
-use replicator::types::Instant;
 
 use super::virsh::Virsh;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
@@ -142,7 +141,7 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::guests::Ended;
+    use twinblk_control::guests::{DomainState, Ended};
 
     /// Ends when its input is closed, as `virsh event` does when a guest changes.
     fn events() -> Child {

@@ -21,14 +21,14 @@ use replicator::types::Instant;
 use serde_json::{Value, json};
 
 use super::qmp::Monitor;
-use crate::config::QemuConfig;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::workloads::backend::{Answer, Backend};
 use crate::daemon::workloads::cgroup;
 use crate::daemon::workloads::process::Mark;
-use crate::guests::{DomainState, Ended, Fault, PauseReason};
+use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason};
+use twinblk_host::config::QemuConfig;
 
 /// Time for an answer: QEMU answers at once, unless it is frozen or hangs.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(10);

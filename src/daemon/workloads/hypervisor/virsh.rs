@@ -12,9 +12,9 @@ use replicator::types::Instant;
 use super::overview::{Answers, Overview};
 use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::workloads::backend::{Answer, Backend};
-use crate::guests::definition::names_export;
-use crate::guests::{DomainState, Ended, Fault, PauseReason};
-use crate::host::libvirt::{Libvirt, REPLY_TIMEOUT};
+use twinblk_control::guests::definition::names_export;
+use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason};
+use twinblk_host::libvirt::{Libvirt, REPLY_TIMEOUT};
 
 pub(crate) const ANSWER_PATIENCE: Duration = REPLY_TIMEOUT;
 

@@ -7,11 +7,11 @@ use nix::net::if_::if_nametoindex;
 
 use super::error::ServiceError;
 use super::{neighbors, netlink, readiness};
-use crate::config::{Address, Mac};
-use crate::policy::readiness::service::network::{
+use twinblk_control::policy::readiness::service::network::{
     AddressFault, Change, Cidr, FloatingAddress, Network, Plan, Sysctls,
 };
-use crate::policy::readiness::service::{Facts, Finding};
+use twinblk_control::policy::readiness::service::{Facts, Finding};
+use twinblk_host::config::{Address, Mac};
 
 /// The IPv4 sysctls of a macvlan device, whatever the host's defaults are.
 const MACVLAN_SYSCTLS: [(&str, i32); 5] = [

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use thiserror::Error;
 
 use super::readiness::text::refusal;
-use crate::config::Mac;
 use crate::daemon::mapping::MapError;
-use crate::guests::Fault;
-use crate::policy::readiness::service::Finding;
+use twinblk_control::guests::Fault;
+use twinblk_control::policy::readiness::service::Finding;
+use twinblk_host::config::Mac;
 
 /// Each message is the reason that `status` shows.
 #[derive(Debug, Error)]

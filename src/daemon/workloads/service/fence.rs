@@ -21,7 +21,7 @@ use crate::daemon::os::nbd_device;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::workloads::process::hold;
-use crate::guests::ProcessId;
+use twinblk_control::guests::ProcessId;
 
 /// Takes the service off the network, freezes its units and kills its keeper. After an error the keeper lives.
 pub(super) fn halt(file: &RecordFile, keeper: &PidFd) -> Result<(), ServiceError> {

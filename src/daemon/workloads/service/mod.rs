@@ -43,11 +43,11 @@ use self::record::{Phase, Record};
 use super::backend::{Answer, Backend};
 use super::guardian::first_line_within;
 use super::process::start_of;
-use crate::config::ServiceConfig;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::os::nbd_device;
 use crate::daemon::os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
-use crate::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
+use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
+use twinblk_host::config::ServiceConfig;
 
 /// How long systemd may take to give the keeper a scope.
 const SPAWN_TIMEOUT: Duration = Duration::from_secs(30);

@@ -15,11 +15,11 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use super::error::ServiceError;
 use super::program::{self, run};
 use super::record::Record;
-use crate::config::Mount;
 use crate::daemon::os::nbd_device;
 use crate::daemon::os::polling::poll_until;
-use crate::host::program::{NO_TIMEOUT, is_installed};
-use crate::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
+use twinblk_control::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
+use twinblk_host::config::Mount;
+use twinblk_host::program::{NO_TIMEOUT, is_installed};
 
 /// Time for what does no I/O on a volume.
 const TIMEOUT: Duration = Duration::from_secs(10);

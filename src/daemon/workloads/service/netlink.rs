@@ -22,7 +22,7 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
 
-use crate::config::{Address, Mac};
+use twinblk_host::config::{Address, Mac};
 
 /// From `linux/if_addr.h` and `linux/if_link.h`.
 const IFA_CACHEINFO: u16 = 6;

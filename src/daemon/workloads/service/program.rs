@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::error::ServiceError;
 use crate::daemon::os::subprocess::tied_command;
-use crate::host::program::{Output, Program, ProgramError};
+use twinblk_host::program::{Output, Program, ProgramError};
 
 /// Bytes that are kept of the output. A repair must not fail because it prints more.
 const OUTPUT_LEN_MAX: usize = 1 << 20;

@@ -8,9 +8,9 @@ use replicator::admin::{Code, Problem, ReadinessReport};
 
 use super::error::ServiceError;
 use super::{RecordFile, addresses, mounts, units};
-use crate::config::ServiceConfig;
 use crate::daemon::workloads::GUARDIANS;
-use crate::policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
+use twinblk_control::policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
+use twinblk_host::config::ServiceConfig;
 
 /// Why this host could not run the service usably, whatever its role. It may wait for systemd, but never for a volume.
 pub(in crate::daemon) fn report(

@@ -13,10 +13,10 @@ use replicator::types::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::error::ServiceError;
-use crate::config::ServiceConfig;
 use crate::daemon::os::state_file;
 use crate::daemon::workloads::process::hold;
-use crate::guests::ProcessId;
+use twinblk_control::guests::ProcessId;
+use twinblk_host::config::ServiceConfig;
 
 /// How far the start has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

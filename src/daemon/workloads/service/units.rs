@@ -15,8 +15,8 @@ use super::record::StartedUnit;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::workloads::cgroup;
 use crate::daemon::workloads::hypervisor::qemu::SYSTEMD;
-use crate::host::program::NO_TIMEOUT;
-use crate::policy::readiness::service::{Load, UnitFacts};
+use twinblk_control::policy::readiness::service::{Load, UnitFacts};
+use twinblk_host::program::NO_TIMEOUT;
 
 /// Time for an answer of systemd, which gives none while it reloads.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(25);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::types::{Instant, ResourceId};
 
-use crate::guests::{Bound, ProcessId};
+use twinblk_control::guests::{Bound, ProcessId};
 
 /// Longest datagram, in bytes.
 pub(super) const LEN_MAX: usize = 64 * 1024;

@@ -6,7 +6,7 @@
 //!   guests thread ◀── its end ─┘
 //! ```
 //!
-//! [`crate::guests::Feeder`] says when the watchdog is fed, and why. Like guardians, the warden outlives the daemon;
+//! [`twinblk_control::guests::Feeder`] says when the watchdog is fed, and why. Like guardians, the warden outlives the daemon;
 //! it ends a while after the last guest. This module is the daemon's side of it.
 
 mod device;
@@ -32,9 +32,9 @@ use replicator::types::{Instant, ResourceId};
 
 use super::GUARDIANS;
 use super::guardian::first_line;
-use crate::config::WatchdogMode;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::state::guardian_links::GuardLinks;
+use twinblk_host::config::WatchdogMode;
 
 use marker::Marker;
 pub(super) use message::Ward;
@@ -361,11 +361,11 @@ mod tests {
     use replicator::io::clock;
 
     use super::*;
-    use crate::config::TimingProfile;
     use crate::daemon::os::polling::poll_until;
     use crate::daemon::state::settings::timing;
-    use crate::guests::watchdog_timeout;
     use test_common::TestDir;
+    use twinblk_control::guests::watchdog_timeout;
+    use twinblk_host::config::TimingProfile;
 
     /// The configuration's reader refuses a watchdog by the name of the timing profile, so the two must agree.
     #[test]

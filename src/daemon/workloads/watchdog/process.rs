@@ -33,7 +33,7 @@ use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::subprocess::name_process;
 use crate::daemon::workloads::process;
 use crate::daemon::workloads::service::fence::is_keeper;
-use crate::guests::{Feeder, Step, Stillness};
+use twinblk_control::guests::{Feeder, Step, Stillness};
 
 /// How long the warden stays without a guest, so that one that is started again finds it.
 const IDLE_MAX: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@
 
 use nix::errno::Errno;
 
-use crate::config::WatchdogMode;
+use twinblk_host::config::WatchdogMode;
 
 /// Shortest timeout, in seconds, with which "auto" arms a watchdog.
 const CALM_MIN: u32 = 10;
@@ -69,8 +69,8 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::lease::Timing;
-    use crate::guests::watchdog_timeout;
+    use twinblk_control::controller::lease::Timing;
+    use twinblk_control::guests::watchdog_timeout;
 
     #[test]
     fn by_default_no_host_is_armed_that_a_busy_cpu_could_cost() {

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::host::files::{Durability, replace_with};
+use twinblk_host::files::{Durability, replace_with};
 
 /// The file's name.
 const NAME: &str = "warden.state";

@@ -5,8 +5,8 @@
 
 use super::SUFFIX;
 use super::origin::{MERGED_TAG, Origin, State};
-use crate::host::lvm::Volume;
-use crate::host::snapshot::SnapshotError;
+use crate::lvm::Volume;
+use crate::snapshot::SnapshotError;
 
 /// Whether the snapshot can be merged, or was by an interrupted command. `began`: the replica's metadata say that such a
 /// command has begun, and that nothing was copied to the replica since.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use self::origin::{MERGED_TAG, Origin, Pool, State, TAG};
 use super::SnapshotError;
-use crate::host::lvm::{SnapshotSpace, Volume};
+use crate::lvm::{SnapshotSpace, Volume};
 
 /// A snapshot has the name of its origin with this suffix.
 pub const SUFFIX: &str = ".before-resync";

@@ -1,8 +1,8 @@
 //! The state of a volume and of its snapshot from before a resync.
 
 use super::SUFFIX;
-use crate::host::lvm::report::{Listing, Row, Usage};
-use crate::host::lvm::{LvmError, Volume};
+use crate::lvm::report::{Listing, Row, Usage};
+use crate::lvm::{LvmError, Volume};
 
 /// Tag of snapshots that were made here.
 pub(super) const TAG: &str = "twinblk.before-resync";

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use twinblk::explorer::{
+use twinblk_control::explorer::{
     ReplicationProtocol, Report, Rules, Scope, Start, compare, mutants, run_plain, run_with, walk,
 };
 

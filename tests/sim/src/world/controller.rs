@@ -4,11 +4,11 @@ use replicator::engine::{AdminRequest, Input as EngineInput};
 use replicator::protocol::Refusal;
 use replicator::types::time::Duration;
 use replicator::types::{DiskState, Failover, InSync, Instant, NodeId, OpId, Role, View};
-use twinblk::controller::{
+use twinblk_control::controller::{
     Action, Blocker, Configured, Controller, ControllerSettings, Datagram, EngineCommand, Input,
     Order, OrderId, Timing, VoterRecord,
 };
-use twinblk::seam;
+use twinblk_control::seam;
 
 use crate::draws::Whose;
 use crate::net::{Path, Wire};
@@ -440,7 +440,7 @@ impl World {
 }
 
 fn is_dull(input: &Input) -> bool {
-    use twinblk::controller::wire::message::Part;
+    use twinblk_control::controller::wire::message::Part;
     match input {
         Input::Tick => true,
         Input::Received { datagram, .. } => datagram
@@ -452,7 +452,7 @@ fn is_dull(input: &Input) -> bool {
 }
 
 fn is_dull_action(action: &Action) -> bool {
-    use twinblk::controller::wire::message::Part;
+    use twinblk_control::controller::wire::message::Part;
     match action {
         Action::Send { datagram, .. } => datagram
             .parts

@@ -16,7 +16,7 @@ use nbd_frontend::{
 };
 use replicator::engine::{GuestError, GuestReply, GuestRequest, Input};
 use replicator::types::{BlockIndex, ByteOffset, NodeId, Payload, RequestId, Role, VolumeRow};
-use twinblk::bridge::{self, Order};
+use twinblk_control::bridge::{self, Order};
 
 use crate::checkers::Violation;
 use crate::clock::MICROS;

@@ -9,7 +9,9 @@ use replicator::types::{
     DataGeneration, Instant, NodeId, OpId, ReplicaId, ReplicationProtocol, RequestId, SessionId,
     VolumeRow, VoterId,
 };
-use twinblk::controller::{Controller, Input as ControllerInput, Order, OrderId, VoterRecord};
+use twinblk_control::controller::{
+    Controller, Input as ControllerInput, Order, OrderId, VoterRecord,
+};
 
 use crate::checkers::fence::Fence;
 use crate::checkers::quorum::Bond;

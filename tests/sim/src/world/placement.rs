@@ -5,10 +5,10 @@
 
 use replicator::engine::Snapshot;
 use replicator::types::{Failback, Failover, NodeId, ReplicationProtocol, Role, View};
-use twinblk::controller::placement::{
+use twinblk_control::controller::placement::{
     Away, Busy, Clocks, Ended, Facts, Placement, PlacementState, Stay, Wish,
 };
-use twinblk::controller::{Automation, Order, OrderId, ResourceSnapshot};
+use twinblk_control::controller::{Automation, Order, OrderId, ResourceSnapshot};
 
 use crate::clock::MILLIS;
 

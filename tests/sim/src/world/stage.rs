@@ -33,12 +33,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk::controller::wire::message::Part;
-use twinblk::controller::{
+use twinblk_control::controller::wire::message::Part;
+use twinblk_control::controller::{
     Action, Configured, ControllerEvent, ControllerSettings, Done, Input, Order, OrderId,
     OrderRefusal, Timing,
 };
-use twinblk::policy::fencing::Witness;
+use twinblk_control::policy::fencing::Witness;
 
 use crate::clock::{MILLIS, SECS, SimTime, nanos};
 use crate::plan::{Op, draw_op};

@@ -8,7 +8,7 @@ use replicator::types::{DiskState, Role, ViewCause};
 use testkit::clock::now;
 use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE, both_up_to_date};
 use testkit::error::TestError;
-use twinblk::controller::Timing;
+use twinblk_control::controller::Timing;
 
 use super::stage::Stage;
 use super::story::Fact;

@@ -137,7 +137,7 @@ pub(crate) fn compare(context: &Context, arguments: &cli::BenchCompare) -> Resul
 fn read(path: &Path) -> Result<Report, Failure> {
     /// A result has some KiB.
     const LEN_MAX: u64 = 1 << 20;
-    let text = twinblk::host::input_file::read_argument(path, LEN_MAX).map_err(|error| {
+    let text = twinblk_host::input_file::read_argument(path, LEN_MAX).map_err(|error| {
         let what = format!("{} cannot be used", path.display());
         ErrorReport::new(ErrorId::DeviceUnusable, what, error.cause.to_string())
             .next("name a file that `twinadm bench --export-json FILE` has written")

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, Response, Verb, exit};
 use serde_json::{Map, Value as Json};
-use twinblk::config::canonical::{Table, Value};
-use twinblk::config::{
+use twinblk_host::config::canonical::{Table, Value};
+use twinblk_host::config::{
     Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
 };
 

@@ -2,7 +2,7 @@
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
-use twinblk::config::{Config, ResourceConfig, VolumeConfig};
+use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use crate::cli;
 use crate::cli::selector::Selector;
@@ -132,7 +132,7 @@ pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failu
     let replicas = local::replicas(&all, &arguments.resources)?;
     let whole = context
         .load_usable()
-        .and_then(|it| twinblk::config::Configuration::parse(&it.files));
+        .and_then(|it| twinblk_host::config::Configuration::parse(&it.files));
     let mut config = whole.map_err(|found| context.refuse(&found))?;
     config.base.resources = replicas.iter().map(|it| it.resource.clone()).collect();
     put_config(context, &config, arguments)

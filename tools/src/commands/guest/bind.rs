@@ -4,7 +4,7 @@ use std::fs::File;
 
 use replicator::admin::exit;
 use replicator::admin::text::quoted;
-use twinblk::guests::definition::Backing;
+use twinblk_control::guests::definition::Backing;
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{IntoResource, ToPath, Transport};

@@ -3,9 +3,9 @@
 use replicator::admin::exit;
 use serde::Serialize;
 use serde_json::json;
-use twinblk::config::Config;
-use twinblk::guests::definition::{Inventory, Source};
-use twinblk::host::libvirt::Libvirt;
+use twinblk_control::guests::definition::{Inventory, Source};
+use twinblk_host::config::Config;
+use twinblk_host::libvirt::Libvirt;
 
 use crate::client::local;
 use crate::context::{Context, Failure, Output};

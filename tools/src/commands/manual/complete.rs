@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::{Arg, Command, CommandFactory};
 use clap_complete::Shell;
 use replicator::admin::exit;
-use twinblk::config::{Config, Earlier, load_usable};
+use twinblk_host::config::{Config, Earlier, load_usable};
 
 use crate::cli::{self, CommandLine};
 use crate::context::{Context, Failure};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 use replicator::admin::Code;
 use serde_json::Value;
-use twinblk::config::{FileKind, ResourceConfig, SourceFile, parse};
+use twinblk_host::config::{FileKind, ResourceConfig, SourceFile, parse};
 
 use crate::cli::CommandLine;
 
@@ -119,7 +119,7 @@ impl Reference {
     /// When a change of the key at `path` takes effect, unless that is at once.
     fn applies(&self, path: &str) -> &'static str {
         let Some(own) = path.strip_prefix("resource.NAME.") else {
-            let is_live = twinblk::config::is_live_cluster_key(path);
+            let is_live = twinblk_host::config::is_live_cluster_key(path);
             return if is_live { "" } else { " *Restart.*" };
         };
         match own {

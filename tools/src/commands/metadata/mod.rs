@@ -11,7 +11,7 @@ use std::io;
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
-use twinblk::config::Config;
+use twinblk_host::config::Config;
 
 use self::generations::{Generations, Surroundings};
 use crate::cli;

@@ -291,7 +291,7 @@ fn line(told: &Told, left: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use twinblk::controller::Timing;
+    use twinblk_control::controller::Timing;
 
     use super::*;
 

@@ -36,7 +36,7 @@ fn of_status() -> Result<Value, ErrorReport> {
 
 #[cfg(test)]
 mod tests {
-    use twinblk::config::{Configuration, FileKind, SourceFile, parse};
+    use twinblk_host::config::{Configuration, FileKind, SourceFile, parse};
 
     use super::*;
 

@@ -11,7 +11,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::unistd::{Whence, lseek};
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::host::system_error;
+use twinblk_host::system_error;
 
 use super::copy::Content;
 use super::error::Result;

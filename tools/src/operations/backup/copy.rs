@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
-use twinblk::host::system_error;
+use twinblk_host::system_error;
 
 use super::chain::open_digests;
 use super::digests::{self, Digest, digest};

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::host::system_error;
+use twinblk_host::system_error;
 
 pub(super) type Result<T> = std::result::Result<T, ErrorReport>;
 

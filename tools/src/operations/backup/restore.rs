@@ -9,7 +9,7 @@ use replicator::admin::{
     ContentOrigin, ErrorId, ErrorReport, Generations, GuestStateReport, GuestStateStep,
     OperationKind, Response, Verb, exit,
 };
-use twinblk::host::image::coalesce;
+use twinblk_host::image::coalesce;
 
 use super::chain::{Chain, Stored};
 use super::directory::Directory;

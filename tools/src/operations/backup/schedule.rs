@@ -9,8 +9,8 @@ use replicator::admin::{
     BackupEvent, BackupPlan, Call, Command, ErrorId, ErrorReport, Response, Status, Verb, exit,
 };
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
-use twinblk::config::Configuration;
-use twinblk::host::system_error;
+use twinblk_host::config::Configuration;
+use twinblk_host::system_error;
 
 use super::error::Result;
 use crate::client::orders::{self, put_plan};

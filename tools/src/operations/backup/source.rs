@@ -7,8 +7,8 @@ use replicator::admin::{
     ResourceStatus, Response, SnapshotHosts, SnapshotInfo, SnapshotKind, Status, Verb,
 };
 use replicator::types::{DiskState, Role};
-use twinblk::host::files::try_reflink;
-use twinblk::host::lvm::{self, thin::ThinVolume};
+use twinblk_host::files::try_reflink;
+use twinblk_host::lvm::{self, thin::ThinVolume};
 
 use super::content::Export;
 use super::digests::checksum;

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Seek};
 use std::path::Path;
 
-use twinblk::host::lvm::LvmError;
-use twinblk::host::lvm::thin::ThinVolume;
+use twinblk_host::lvm::LvmError;
+use twinblk_host::lvm::thin::ThinVolume;
 
 use super::error::{Result, reading};
 use super::extents::{Extent, Extents};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorReport, LastVerify, Status, rfc3339_seconds};
-use twinblk::host::lvm::thin::ThinVolume;
+use twinblk_host::lvm::thin::ThinVolume;
 
 use super::content::Disk;
 use super::copy::{self, Content};

@@ -7,7 +7,7 @@ use replicator::admin::{
     Response, Verb, exit,
 };
 use serde::Serialize;
-use twinblk::config::{Scope, load};
+use twinblk_host::config::{Scope, load};
 
 use super::reexec::Restarted;
 use super::rolling;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, TableLike, Value};
-use twinblk::config::{
+use twinblk_host::config::{
     Config, Diagnostic, Difference, Earlier, ResourceConfig, SourceFile, load_usable, parse,
 };
-use twinblk::host::config_editor::ConfigEditor;
+use twinblk_host::config_editor::ConfigEditor;
 
 use super::document::{put, restore_comments};
 use crate::client::local::no_such_resource;

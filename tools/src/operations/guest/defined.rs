@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::config::{Config, NodeConfig};
-use twinblk::guests::definition::{Source, sources};
-use twinblk::host::disk_users::{is_partition_of, is_same};
-use twinblk::host::libvirt::Libvirt;
+use twinblk_control::guests::definition::{Source, sources};
+use twinblk_host::config::{Config, NodeConfig};
+use twinblk_host::disk_users::{is_partition_of, is_same};
+use twinblk_host::libvirt::Libvirt;
 
 use super::overlay::lies_on;
 use crate::client::local;

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, exit};
-use twinblk::config::{Config, is_no_domain_name};
-use twinblk::guests::definition::{
+use twinblk_control::guests::definition::{
     Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
 };
-use twinblk::host::libvirt::Libvirt;
+use twinblk_host::config::{Config, is_no_domain_name};
+use twinblk_host::libvirt::Libvirt;
 
 use super::with_storage;
 use crate::cli::GuestDisk;

@@ -8,8 +8,8 @@ use std::path::Path;
 
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
-use twinblk::guests::definition::Source;
-use twinblk::host::disk_users::is_same;
+use twinblk_control::guests::definition::Source;
+use twinblk_host::disk_users::is_same;
 
 use super::defined::is_export_of;
 use super::disk::{Found, unfit};

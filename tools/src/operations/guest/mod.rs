@@ -11,10 +11,12 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
-use twinblk::config::Config;
-use twinblk::guests::definition::{Backing, VHOST_USER, escaped, with_backing, with_snapshots};
-use twinblk::host::disk_users::is_device;
-use twinblk::host::libvirt::Libvirt;
+use twinblk_control::guests::definition::{
+    Backing, VHOST_USER, escaped, with_backing, with_snapshots,
+};
+use twinblk_host::config::Config;
+use twinblk_host::disk_users::is_device;
+use twinblk_host::libvirt::Libvirt;
 
 pub(crate) use self::defined::{check_no_snapshot, defined_with};
 pub(crate) use self::format::image_format;

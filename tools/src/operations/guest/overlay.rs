@@ -6,7 +6,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
-use twinblk::host::disk_users::is_same;
+use twinblk_host::disk_users::is_same;
 
 /// How many snapshots of snapshots are followed.
 const DEPTH_MAX: usize = 64;

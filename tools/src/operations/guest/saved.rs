@@ -5,8 +5,8 @@ use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::config::Config;
-use twinblk::host::libvirt::Libvirt;
+use twinblk_host::config::Config;
+use twinblk_host::libvirt::Libvirt;
 
 use super::defined::uses;
 use crate::client::local;

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::guests::definition::{Backing, Inventory, VHOST_USER, escaped, shares_memory};
-use twinblk::host::libvirt::Libvirt;
+use twinblk_control::guests::definition::{Backing, Inventory, VHOST_USER, escaped, shares_memory};
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::libvirt::Libvirt;
 
 use super::defined::is_export_of;
 use super::disk::{DEFINITION, Found, unfit};

@@ -9,8 +9,8 @@ use nix::libc::O_EXCL;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ByteLen, NodeId, Role};
-use twinblk::config::{Config, ResourceConfig, size_text};
-use twinblk::guests::definition::{Source, sources};
+use twinblk_control::guests::definition::{Source, sources};
+use twinblk_host::config::{Config, ResourceConfig, size_text};
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyTo, GuestDisk};

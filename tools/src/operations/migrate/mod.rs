@@ -10,9 +10,9 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorReport, OperationKind, exit};
-use twinblk::config::Config;
-use twinblk::guests::definition::Backing;
-use twinblk::host::files::sync_parent;
+use twinblk_control::guests::definition::Backing;
+use twinblk_host::config::Config;
+use twinblk_host::files::sync_parent;
 
 use self::fitness::{
     CopyTarget, check_export_unused, check_no_other_guest, check_path_unused, check_resource,

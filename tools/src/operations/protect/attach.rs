@@ -7,8 +7,8 @@
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind};
-use twinblk::config::GuestConfig;
-use twinblk::guests::definition::{Source, WritableDisk, disk_with};
+use twinblk_control::guests::definition::{Source, WritableDisk, disk_with};
+use twinblk_host::config::GuestConfig;
 
 use super::domain::Domain;
 use super::refusal::Refusal;

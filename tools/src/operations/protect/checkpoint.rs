@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorReport, Undo, UndoAction};
 use serde::{Deserialize, Serialize};
-use twinblk::host::files;
-use twinblk::host::input_file::read_bytes;
+use twinblk_host::files;
+use twinblk_host::input_file::read_bytes;
 
 use crate::operations::replica::create_md::failed;
 use crate::operations::task::Task;

@@ -3,8 +3,8 @@
 use std::fs;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::guests::definition::{Inventory, Source, WritableDisk};
-use twinblk::host::libvirt::Libvirt;
+use twinblk_control::guests::definition::{Inventory, Source, WritableDisk};
+use twinblk_host::libvirt::Libvirt;
 
 use super::image::Image;
 use super::refusal::Refusal;

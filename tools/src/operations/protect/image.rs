@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use serde_json::{Value, json};
-use twinblk::guests::definition::{Source, disk_of};
-use twinblk::host::program::{NO_TIMEOUT, Program, ProgramError};
+use twinblk_control::guests::definition::{Source, disk_of};
+use twinblk_host::program::{NO_TIMEOUT, Program, ProgramError};
 
 use super::domain::Domain;
 use crate::context::interrupt::spawn_interruptible;

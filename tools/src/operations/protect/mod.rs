@@ -28,7 +28,7 @@ mod tests;
 use replicator::admin::text::quoted;
 use replicator::admin::{OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
-use twinblk::config::Config;
+use twinblk_host::config::Config;
 
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;

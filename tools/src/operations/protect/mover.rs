@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::BLOCK_LEN;
-use twinblk::config::sparse_marker;
-use twinblk::guests::definition::{
+use twinblk_control::guests::definition::{
     Backing, Source, disk_with, with_volume_path, without_encryption,
 };
-use twinblk::host::files::{create_dir_all, sync_parent};
-use twinblk::host::libvirt::Libvirt;
+use twinblk_host::config::sparse_marker;
+use twinblk_host::files::{create_dir_all, sync_parent};
+use twinblk_host::libvirt::Libvirt;
 
 use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::{Domain, RunState};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, Response, Verb, exit};
-use twinblk::config::is_no_domain_name;
+use twinblk_host::config::is_no_domain_name;
 
 use super::checkpoint::{Checkpoint, KEY, LegacyFile};
 use super::mover::Mover;

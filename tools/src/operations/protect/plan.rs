@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::UnmetRequirement;
 use replicator::types::BLOCK_LEN;
-use twinblk::config::{GuestConfig, MigrationConfig};
-use twinblk::guests::Fault;
-use twinblk::guests::definition::{
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::{
     Source, WritableDisk, allows_snapshots, check_disk, sources, state_files,
 };
+use twinblk_host::config::{GuestConfig, MigrationConfig};
 
 use super::checkpoint::{Checkpoint, Direction};
 use super::domain::Domain;

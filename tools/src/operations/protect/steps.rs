@@ -8,8 +8,8 @@ use replicator::admin::{
     ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION, Verb,
 };
 use replicator::types::GuestPhase;
-use twinblk::config::MigrationConfig;
-use twinblk::guests::definition::{Source, with_snapshots};
+use twinblk_control::guests::definition::{Source, with_snapshots};
+use twinblk_host::config::MigrationConfig;
 
 use super::checkpoint::{Checkpoint, Direction, KEY};
 use super::domain::{Domain, RunState};

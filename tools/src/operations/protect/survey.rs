@@ -9,11 +9,11 @@ use replicator::admin::{
     ErrorId, ErrorReport, GuestCheckReport, GuestStateStep, Request, Response, Verb, VolumeStatus,
 };
 use replicator::types::{HostRequirement, NodeId, Role};
-use twinblk::config::{Config, MigrationConfig};
-use twinblk::guests::definition::{Source, WritableDisk};
-use twinblk::host::files::free_bytes;
-use twinblk::host::libvirt::Libvirt;
-use twinblk::host::lvm::{self, Volume};
+use twinblk_control::guests::definition::{Source, WritableDisk};
+use twinblk_host::config::{Config, MigrationConfig};
+use twinblk_host::files::free_bytes;
+use twinblk_host::libvirt::Libvirt;
+use twinblk_host::lvm::{self, Volume};
 
 use super::checkpoint::Direction;
 use super::domain::Domain;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use twinblk::config::GuestConfig;
-use twinblk::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
+use twinblk_control::guests::definition::{Inventory, LocalDevice, Mirror, Source, WritableDisk};
+use twinblk_host::config::GuestConfig;
 
 use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::{Domain, RunState};

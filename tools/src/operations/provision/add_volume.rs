@@ -6,7 +6,7 @@ use replicator::admin::{
     DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, SizedDisk, Verb, exit,
 };
 use replicator::types::{NodeId, VolumeId};
-use twinblk::config::size_text;
+use twinblk_host::config::size_text;
 
 use super::lines_of;
 use super::mirrored::{Mirrored, VOLUME_KEY, put_done};

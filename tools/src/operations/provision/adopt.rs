@@ -9,8 +9,8 @@ use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
     Verb, exit,
 };
-use twinblk::config::Config;
-use twinblk::host::lvm;
+use twinblk_host::config::Config;
+use twinblk_host::lvm;
 
 use super::part::has_history;
 use super::plan::{self, AdoptStep, Progress};

@@ -8,8 +8,8 @@ use replicator::admin::{
     ResourceStatus, Verb, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
-use twinblk::config::{Config, size_text};
-use twinblk::host::lvm;
+use twinblk_host::config::{Config, size_text};
+use twinblk_host::lvm;
 
 use super::part::{has_history, meta_len};
 use super::plan::{self, CreateStep};
@@ -342,7 +342,7 @@ fn part_order(
 
 #[cfg(test)]
 mod tests {
-    use twinblk::config::{FileKind, SourceFile, parse};
+    use twinblk_host::config::{FileKind, SourceFile, parse};
 
     use super::*;
 

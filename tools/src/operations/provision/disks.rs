@@ -15,9 +15,9 @@ use replicator::admin::{
 };
 use replicator::meta::MetaOptions;
 use replicator::types::NodeId;
-use twinblk::config::{Config, MetaPlace, ResourceConfig, size_text};
-use twinblk::host::files::create_dir_all;
-use twinblk::host::lvm::Volume;
+use twinblk_host::config::{Config, MetaPlace, ResourceConfig, size_text};
+use twinblk_host::files::create_dir_all;
+use twinblk_host::lvm::Volume;
 
 use super::part::answer_order;
 use super::snapshot_support;

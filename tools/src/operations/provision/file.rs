@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use replicator::admin::{ErrorId, ErrorReport, PartOrder};
-use twinblk::config::canonical::{Value, key_text, toml_text};
-use twinblk::config::{
+use twinblk_host::config::canonical::{Value, key_text, toml_text};
+use twinblk_host::config::{
     Config, Diagnostic, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
 };
 

@@ -15,7 +15,7 @@ use replicator::types::{
     VolumeRow,
 };
 use serde_json::json;
-use twinblk::config::{Config, ResourceConfig, layout_text, size_text};
+use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 
 use super::{PART_WAIT, at, order_disks};
 use crate::cli::selector::Selector;

@@ -34,7 +34,7 @@ use replicator::admin::{
     PartReport, PartStep, Request, ResourceStatus, Response, Verb,
 };
 use replicator::meta::MetaOptions;
-use twinblk::config::Config;
+use twinblk_host::config::Config;
 
 use crate::cli::Selected;
 use crate::cli::selector::Selector;

@@ -7,8 +7,8 @@ use std::path::Path;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
 use replicator::types::NodeId;
-use twinblk::config::{ResourceConfig, VolumeConfig, size_text};
-use twinblk::host::lvm::{self, Volume};
+use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::lvm::{self, Volume};
 
 use super::part::{answer_order, failure_report};
 use super::space::{Space, check_room};

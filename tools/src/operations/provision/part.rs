@@ -22,7 +22,7 @@ use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::{BlockCount, ByteLen, NodeId};
-use twinblk::config::{Config, size_text};
+use twinblk_host::config::{Config, size_text};
 
 use super::file::ResourceFile;
 use super::space::check_room;

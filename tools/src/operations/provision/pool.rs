@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{Allocation, ErrorId, ErrorReport, NodePath};
 use replicator::types::NodeId;
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::host::lvm::Volume;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::lvm::Volume;
 
 use super::check_apart;
 use crate::cli::Pool;

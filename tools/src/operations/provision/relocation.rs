@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
-use twinblk::config::{Config, ResourceConfig};
+use twinblk_host::config::{Config, ResourceConfig};
 
 use super::pool::Place;
 use crate::cli::Pool;

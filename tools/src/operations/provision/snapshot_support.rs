@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
-use twinblk::host::files::{free_bytes, try_reflink};
-use twinblk::host::lvm;
+use twinblk_host::files::{free_bytes, try_reflink};
+use twinblk_host::lvm;
 
 use super::space::Space;
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::host::files::free_bytes;
-use twinblk::host::lvm::{self, Volume};
+use twinblk_host::files::free_bytes;
+use twinblk_host::lvm::{self, Volume};
 
 use crate::operations::replica::create_md::failed;
 

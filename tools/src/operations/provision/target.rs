@@ -10,9 +10,9 @@ use nix::fcntl::OFlag;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ByteLen;
-use twinblk::config::size_text;
-use twinblk::host::files::{create_dir_all, is_too_large, nearest_existing};
-use twinblk::host::lvm::{self, Volume};
+use twinblk_host::config::size_text;
+use twinblk_host::files::{create_dir_all, is_too_large, nearest_existing};
+use twinblk_host::lvm::{self, Volume};
 
 use super::space::Space;
 use crate::operations::replica::create_md::{first_byte, is_device};

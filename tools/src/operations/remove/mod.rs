@@ -18,9 +18,9 @@ use replicator::admin::{
     exit,
 };
 use replicator::types::{NodeId, Role};
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::host::disk_owner::{replica_ids_in, superblock_in};
-use twinblk::host::lvm;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_owner::{replica_ids_in, superblock_in};
+use twinblk_host::lvm;
 
 use self::plan::{Step, plan};
 use crate::cli;
@@ -534,7 +534,7 @@ mod tests {
     use replicator::meta::layout::SUPERBLOCK_OFFSETS;
     use replicator::meta::{NewReplica, Superblock};
     use replicator::types::{BlockCount, ReplicaId, VolumeId, VolumeRow};
-    use twinblk::config::{FileKind, SourceFile, parse};
+    use twinblk_host::config::{FileKind, SourceFile, parse};
 
     use super::*;
     use crate::render::samples;

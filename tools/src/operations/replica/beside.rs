@@ -6,7 +6,7 @@ use std::path::Path;
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen};
-use twinblk::host::lvm;
+use twinblk_host::lvm;
 
 use crate::operations::replica::create_md::is_device;
 

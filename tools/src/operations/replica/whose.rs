@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::host::disk_identity;
-use twinblk::host::disk_owner::{
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_identity;
+use twinblk_host::disk_owner::{
     Content, Facts, Owner, Ownership, content_of, neighbours, owner_among,
 };
 

@@ -4,7 +4,7 @@
 
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, PartStep, Verb};
 use replicator::types::VolumeId;
-use twinblk::config::size_text;
+use twinblk_host::config::size_text;
 
 use crate::cli;
 use crate::client::orders::give;

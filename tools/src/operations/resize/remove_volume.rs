@@ -3,7 +3,7 @@
 
 use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, PartStep, Verb, exit};
 use replicator::types::{VolumeId, VolumeRow};
-use twinblk::config::ResourceConfig;
+use twinblk_host::config::ResourceConfig;
 
 use crate::cli;
 use crate::cli::selector::Selector;

@@ -11,8 +11,8 @@ mod undo;
 use std::path::PathBuf;
 
 use replicator::admin::{ErrorReport, Response, exit};
-use twinblk::config::Config;
-use twinblk::host::snapshot::{SnapshotError, resync};
+use twinblk_host::config::Config;
+use twinblk_host::snapshot::{SnapshotError, resync};
 
 use crate::cli::{self, KeepStep};
 use crate::client::local;

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
-use twinblk::config::Config;
-use twinblk::host::lvm::Volume;
-use twinblk::host::snapshot::resync::{SUFFIX, merge, volumes_of};
+use twinblk_host::config::Config;
+use twinblk_host::lvm::Volume;
+use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
 
 use super::disks;
 use super::plan::{Step, plan};

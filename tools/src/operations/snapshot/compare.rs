@@ -5,7 +5,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use replicator::admin::{ContentQuery, ErrorReport};
-use twinblk::host::image::{CHUNK_LEN, coalesce};
+use twinblk_host::image::{CHUNK_LEN, coalesce};
 
 use super::query;
 use crate::context::Context;

@@ -2,7 +2,7 @@
 
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport, GuestStateReport, Status};
-use twinblk::guests::definition::{Inventory, Source, WritableDisk};
+use twinblk_control::guests::definition::{Inventory, Source, WritableDisk};
 
 use crate::client::orders;
 use crate::context::Context;

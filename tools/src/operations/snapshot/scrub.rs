@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, LastVerify, SnapshotInfo, VERIFY_DONE, Verb};
-use twinblk::host::image::{CHUNK_LEN, chunk_len, digest};
+use twinblk_host::image::{CHUNK_LEN, chunk_len, digest};
 
 use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
 use super::source::{open_copy, unreadable};

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, SnapshotInfo, SnapshotVolume};
-use twinblk::host::image::RawImage;
+use twinblk_host::image::RawImage;
 
 /// A volume as a snapshot or a backup has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

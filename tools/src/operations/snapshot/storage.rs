@@ -1,8 +1,8 @@
 //! The worker's part of a named snapshot: one step on this host's storage.
 
 use replicator::admin::{Response, SnapshotReport, StorageOrder, exit};
-use twinblk::host::snapshot::named;
-pub(super) use twinblk::host::snapshot::named::FULL_PERCENT;
+use twinblk_host::snapshot::named;
+pub(super) use twinblk_host::snapshot::named::FULL_PERCENT;
 
 use crate::context::{Context, Failure};
 use crate::operations::provision::said_of;

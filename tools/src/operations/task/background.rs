@@ -13,7 +13,7 @@ use replicator::admin::{
     exit,
 };
 use serde_json::json;
-use twinblk::host::files;
+use twinblk_host::files;
 
 use super::delegation::Delegation;
 use crate::client::{self, orders::unexpected};

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
-use twinblk::config::ResourceConfig;
-use twinblk::guests::definition::{
+use twinblk_control::guests::definition::{
     Inventory, Source, disk_of, vhost_user_obstacle, with_shared_memory,
 };
+use twinblk_host::config::ResourceConfig;
 
 use crate::cli::selector::VolumeName;
 use crate::operations::guest::disk::unfit;

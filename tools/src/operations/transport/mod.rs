@@ -13,9 +13,9 @@ use replicator::admin::{
 };
 use replicator::types::Role;
 use serde_json::json;
-use twinblk::config::canonical::Value;
-use twinblk::config::{Configuration, ResourceConfig, is_no_domain_name};
-use twinblk::host::libvirt::Libvirt;
+use twinblk_host::config::canonical::Value;
+use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
+use twinblk_host::libvirt::Libvirt;
 
 use self::definition::{Sockets, switched, volumes_in};
 use crate::cli::{GuestTransport, Transport};

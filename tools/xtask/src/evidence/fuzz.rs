@@ -345,7 +345,8 @@ mod tests {
             ("nbd-frontend", "nbd-frontend"),
             ("replicator", "replicator"),
             ("sim", "tests/sim"),
-            ("twinblk", "."),
+            ("twinblk-control", "src/control"),
+            ("twinblk-host", "src/host"),
             ("twinblk-tools", "tools"),
             ("vhost-blk", "src/vhost-blk"),
         ] {

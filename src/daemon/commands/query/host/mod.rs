@@ -20,7 +20,6 @@ use replicator::io::{Unmapping, clock, unmapping};
 
 use super::status::Reporter;
 use super::version::version;
-use crate::controller::Timing;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
 use crate::daemon::commands::guest::libvirt_setup::{libvirt_findings, unmarked_disks};
@@ -29,9 +28,10 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::workloads::hypervisor::domains::Domains;
 use crate::daemon::workloads::memory::guest_memory;
-use crate::guests::GuestTiming;
-use crate::guests::definition::build_of;
-use crate::host::disk_users::Holders;
+use twinblk_control::controller::Timing;
+use twinblk_control::guests::GuestTiming;
+use twinblk_control::guests::definition::build_of;
+use twinblk_host::disk_users::Holders;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";

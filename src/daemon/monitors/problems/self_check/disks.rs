@@ -10,9 +10,9 @@ use replicator::io::DiskNumber;
 use replicator::meta::layout::BITMAP_OFFSET;
 use replicator::types::{BlockCount, Role};
 
-use crate::config::{Config, ResourceConfig};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config::{Config, ResourceConfig};
 
 /// One problem for each such path. `files`: the configuration that a start would read.
 pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config>) -> Vec<Problem> {

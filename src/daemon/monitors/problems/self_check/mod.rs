@@ -20,9 +20,6 @@ use replicator::types::Instant;
 
 use self::host_name::HostName;
 use self::service::Service;
-use crate::config::{
-    self, Config, Diagnostic, Earlier, RefusedFile, TimingProfile, Usable, WatchdogMode,
-};
 use crate::daemon::commands::node::reexec::restart_harms;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{apply, backup};
@@ -33,7 +30,10 @@ use crate::daemon::preflight::prepare;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::identity::files::KEYS_DIR;
+use twinblk_host::config::{
+    self, Config, Diagnostic, Earlier, RefusedFile, TimingProfile, Usable, WatchdogMode,
+};
+use twinblk_host::identity::files::KEYS_DIR;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -12,7 +12,6 @@ use replicator::io::Socket;
 use replicator::types::slab::Key;
 
 use super::Sessions;
-use crate::config::sparse_marker;
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::shard::api::NbdAccess;
 use crate::daemon::shard::frontend::{
@@ -26,6 +25,7 @@ use crate::daemon::shard::nbd::{Handover, NbdHandover};
 use crate::daemon::shard::net::{Tls, peer_address};
 use crate::daemon::shard::reactor::NbdTimer;
 use crate::daemon::shard::resources::Resource;
+use twinblk_host::config::sparse_marker;
 
 /// Most handshakes on a resource's socket, at some 5 KiB each: as many as may attach by default can come at once.
 const LOCAL_MAX: usize = 1024;

@@ -23,13 +23,13 @@ use super::memory_waiters::MemoryWaiters;
 use super::shared::SharedNbd;
 use super::successors::Successors;
 use super::tcp::TlsAcceptor;
-use crate::bridge;
-use crate::bridge::Order;
 use crate::daemon::shard::api::NbdTcp;
 use crate::daemon::shard::buffers::Account;
 use crate::daemon::shard::frontend::{Context, Frontend, Requester, Stage, Volume};
 use crate::daemon::shard::reactor::{KeyMap, NbdOp};
 use closing::LEAVERS_MIN;
+use twinblk_control::bridge;
+use twinblk_control::bridge::Order;
 
 /// The clients with an NBD session on this shard.
 pub(super) struct Sessions {

@@ -9,7 +9,7 @@ use nix::fcntl::OFlag;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::StateError;
-use crate::host::files::{self, Durability};
+use twinblk_host::files::{self, Durability};
 
 /// Names the path in an error.
 pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> StateError {

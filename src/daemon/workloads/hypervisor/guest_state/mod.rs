@@ -23,9 +23,9 @@ use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::backend::Backend;
-use crate::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
-use crate::guests::{DomainState, Fault};
-use crate::policy::guest_state::{Parts, Plan, Step, Versions};
+use twinblk_control::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
+use twinblk_control::guests::{DomainState, Fault};
+use twinblk_control::policy::guest_state::{Parts, Plan, Step, Versions};
 
 /// Most bytes of all parts together, encoded: they travel in one line of an answer. OVMF's variables need 0.7 MiB.
 const STATE_LEN_MAX: usize = 3 << 20;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::{self, at};
 use super::{STATE_LEN_MAX, StateError, decode};
-use crate::policy::guest_state::Parts;
+use twinblk_control::policy::guest_state::Parts;
 
 /// How many copies of replaced state are kept. The oldest always stays: it is the host's own, from before the first
 /// transfer.

@@ -18,8 +18,8 @@ use nix::unistd::{Gid, User, getgrouplist};
 
 use super::kernel::{entries, text};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
-use crate::guests::definition::needs::Need;
-use crate::policy::readiness::guest::{Fact, Lack, Supply};
+use twinblk_control::guests::definition::needs::Need;
+use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -8,8 +8,8 @@ use nix::ifaddrs::getifaddrs;
 use nix::net::if_::{InterfaceFlags, if_nametoindex};
 use nix::sys::sysinfo::sysinfo;
 
-use crate::guests::definition::needs::{Need, id_set};
-use crate::policy::readiness::guest::{Lack, Supply};
+use twinblk_control::guests::definition::needs::{Need, id_set};
+use twinblk_control::policy::readiness::guest::{Lack, Supply};
 
 /// The files, and directories of files, by which huge pages are usually reserved at boot.
 const BOOT_SETTINGS: [&str; 9] = [

@@ -8,11 +8,11 @@ use std::time::Duration;
 use replicator::types::Platform;
 
 use crate::daemon::state::settings::Settings;
-use crate::guests::Fault;
-use crate::guests::definition::needs::{Need, network_needs};
-use crate::guests::definition::{pool_path, security_label};
-use crate::host::libvirt::Libvirt;
-use crate::policy::readiness::guest::{Fact, Lack, Supply};
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::needs::{Need, network_needs};
+use twinblk_control::guests::definition::{pool_path, security_label};
+use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
+use twinblk_host::libvirt::Libvirt;
 
 /// Time for an answer. libvirt may first have to ask a new QEMU what it can do.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);

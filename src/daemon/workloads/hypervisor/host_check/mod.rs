@@ -1,4 +1,4 @@
-//! Collects the facts about this host for [`crate::policy::readiness::guest`]. Changes nothing.
+//! Collects the facts about this host for [`twinblk_control::policy::readiness::guest`]. Changes nothing.
 
 mod files;
 mod kernel;
@@ -18,9 +18,9 @@ pub(crate) use self::files::fingerprint;
 pub(crate) use self::libvirt::{HostLibvirt, is_reachable};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::memory::guest_memory;
-use crate::guests::Fault;
-use crate::guests::definition::needs::{Footprint, Need};
-use crate::policy::readiness::guest::{Fact, Guest, Host, Lack, Supply};
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::needs::{Footprint, Need};
+use twinblk_control::policy::readiness::guest::{Fact, Guest, Host, Lack, Supply};
 
 /// Most levels of needs that build on each other, as in a backing chain.
 const DEPTH_MAX: usize = 16;

@@ -13,7 +13,9 @@ use nix::libc::{
 use nix::sys::socket::{MsgFlags, recv};
 
 use super::{HEADER_LEN, IFA_RT_PRIORITY, METRIC, send_request};
-use crate::policy::readiness::service::network::{Assigned, Cidr, Link, LinkKind, LinkState};
+use twinblk_control::policy::readiness::service::network::{
+    Assigned, Cidr, Link, LinkKind, LinkState,
+};
 
 /// Sizes of `ifinfomsg` and `ifaddrmsg`.
 const LINK_LEN: usize = 16;

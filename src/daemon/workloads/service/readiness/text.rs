@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, Problem};
 
-use crate::policy::readiness::service::network::AddressFault;
-use crate::policy::readiness::service::{Effect, Finding, Lack, MountFault, UnitFault};
+use twinblk_control::policy::readiness::service::network::AddressFault;
+use twinblk_control::policy::readiness::service::{Effect, Finding, Lack, MountFault, UnitFault};
 
 enum Remedy {
     /// A command for the host.

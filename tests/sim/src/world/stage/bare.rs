@@ -5,7 +5,7 @@
 //! records that wait with one fsync, as `src/daemon/quorum/store.rs` does.
 
 use replicator::types::{InSync, NodeId, OpId, ReplicaId, ResourceId, View, ViewNumber};
-use twinblk::controller::{
+use twinblk_control::controller::{
     Action, ControllerEvent, EngineCommand, EngineReport, Input, Order, ReplicaFacts, VoterRecord,
 };
 

@@ -1,7 +1,7 @@
 //! Carries out the faults and orders of a story. Faults join the plan when they begin, so that every checker knows them.
 
 use replicator::types::{NodeId, ResourceId};
-use twinblk::controller::{Automation, Input};
+use twinblk_control::controller::{Automation, Input};
 
 use crate::checkers::Violation;
 use crate::clock::{MILLIS, SECS};

@@ -2,8 +2,8 @@
 //! controller hands the resource over (`src/daemon/commands/guest/migrate.rs` has the real one).
 
 use replicator::types::NodeId;
-use twinblk::controller::{Input, Order};
-use twinblk::guests::{Arrival, DomainState, Ended, PauseReason, Stop};
+use twinblk_control::controller::{Input, Order};
+use twinblk_control::guests::{Arrival, DomainState, Ended, PauseReason, Stop};
 
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::Whose;

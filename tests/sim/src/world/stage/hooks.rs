@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use replicator::types::{Instant, NodeId};
-use twinblk::controller::promotion::consent::Reply;
-use twinblk::controller::{Input, VoterSnapshot};
-use twinblk::guests::Fence;
-use twinblk::policy::fencing::{
+use twinblk_control::controller::promotion::consent::Reply;
+use twinblk_control::controller::{Input, VoterSnapshot};
+use twinblk_control::guests::Fence;
+use twinblk_control::policy::fencing::{
     ArbitratorReport, Contact, Fencing, Method, PeerProcess, Step, Witness,
 };
-use twinblk::policy::succession::Successions;
+use twinblk_control::policy::succession::Successions;
 
 use crate::clock::{MILLIS, SECS, SimTime};
 use crate::draws::Whose;

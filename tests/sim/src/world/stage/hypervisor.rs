@@ -10,7 +10,7 @@
 use core::time::Duration;
 
 use replicator::types::{Instant, NodeId};
-use twinblk::guests::{
+use twinblk_control::guests::{
     Bound, DomainState, Ended, Fault, Feeder, GuestTiming, Order, OrderId, PauseReason, ProcessId,
     Seen, Step, watchdog_timeout,
 };

@@ -8,9 +8,11 @@ use core::net::{IpAddr, Ipv4Addr};
 use core::time::Duration;
 
 use replicator::types::{Failback, Instant, NodeId};
-use twinblk::controller::placement::reach::{self, Target};
-use twinblk::controller::placement::{Clocks, Ended, Facts, Placement, PlacementState, Wish};
-use twinblk::guests::{Attempt, PeerSays, State, WayBack};
+use twinblk_control::controller::placement::reach::{self, Target};
+use twinblk_control::controller::placement::{
+    Clocks, Ended, Facts, Placement, PlacementState, Wish,
+};
+use twinblk_control::guests::{Attempt, PeerSays, State, WayBack};
 
 use crate::clock::SECS;
 use crate::net::{Path, Wire};

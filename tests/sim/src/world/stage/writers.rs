@@ -5,8 +5,8 @@
 //! requests.
 
 use replicator::types::NodeId;
-use twinblk::controller::{Action, ControllerEvent, EngineCommand};
-use twinblk::policy::ownership::{
+use twinblk_control::controller::{Action, ControllerEvent, EngineCommand};
+use twinblk_control::policy::ownership::{
     Claim, ClaimState, Ownership, Process, Processes, Program, Sharing,
 };
 

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::config::canonical::{Value, key_text, toml_text};
-use twinblk::config::{Config, FileKind, SourceFile, parse};
-use twinblk::host::config_editor::ConfigEditor;
+use twinblk_host::config::canonical::{Value, key_text, toml_text};
+use twinblk_host::config::{Config, FileKind, SourceFile, parse};
+use twinblk_host::config_editor::ConfigEditor;
 
 use crate::context::{Context, Failure};
 

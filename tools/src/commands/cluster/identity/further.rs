@@ -9,10 +9,10 @@ use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ResourceId;
-use twinblk::config::{FileKind, FurtherCluster, SourceFile, parse, read_source};
-use twinblk::host::config_editor::ConfigEditor;
-use twinblk::host::input_file;
-use twinblk::identity::token::Token;
+use twinblk_host::config::{FileKind, FurtherCluster, SourceFile, parse, read_source};
+use twinblk_host::config_editor::ConfigEditor;
+use twinblk_host::identity::token::Token;
+use twinblk_host::input_file;
 
 use super::{Place, get_keys};
 use crate::context::{Context, Failure};

@@ -11,13 +11,15 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
 use replicator::types::NodeId;
 use serde_json::json;
-use twinblk::config::{Config, Scope, load};
-use twinblk::host::input_file;
-use twinblk::identity::authority::fingerprint;
-use twinblk::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
-use twinblk::identity::joining::{JoinError, Joiner, fetch_configuration, join as join_cluster};
-use twinblk::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
-use twinblk::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::config::{Config, Scope, load};
+use twinblk_host::identity::authority::fingerprint;
+use twinblk_host::identity::files::{self, KEYS_DIR, KeysError, NodeKeys};
+use twinblk_host::identity::joining::{
+    JoinError, Joiner, fetch_configuration, join as join_cluster,
+};
+use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
+use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::input_file;
 
 use crate::cli;
 use crate::client::ask_within;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
 use serde_json::json;
-use twinblk::config::Tls;
-use twinblk::identity::files::{self, NodeKeys};
+use twinblk_host::config::Tls;
+use twinblk_host::identity::files::{self, NodeKeys};
 
 use super::{Place, keys_report, make_token, new_keys, put_tokens};
 use crate::cli;

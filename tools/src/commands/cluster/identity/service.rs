@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::host::program::{NO_TIMEOUT, Program};
+use twinblk_host::program::{NO_TIMEOUT, Program};
 
 use super::Place;
 use crate::cli::RUN_DIR;

@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use replicator::types::ByteLen;
-use twinblk::host::lvm;
+use twinblk_host::lvm;
 
 use super::translate::{Size, Sizes};
 use crate::drbd::metadata::{DataState, SUPERBLOCK_LEN, Superblock, decode, internal_superblock};

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorId;
-use twinblk::config::{Diagnostic, FileKind, SourceFile, SourceSpan};
-use twinblk::host::input_file::{ReadError, Text, read_argument, read_text};
+use twinblk_host::config::{Diagnostic, FileKind, SourceFile, SourceSpan};
+use twinblk_host::input_file::{ReadError, Text, read_argument, read_text};
 
 use super::patterns::{ExpandError, Expander, NAMES_MAX, is_pattern};
 use crate::drbd;

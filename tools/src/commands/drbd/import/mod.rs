@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
-use twinblk::host::config_editor::ConfigEditor;
-use twinblk::host::input_file::read_bytes;
+use twinblk_host::config_editor::ConfigEditor;
+use twinblk_host::input_file::read_bytes;
 
 use crate::cli;
 use crate::client::orders::put_plan;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use twinblk::config::canonical::{Value, key_text, toml_text};
+use twinblk_host::config::canonical::{Value, key_text, toml_text};
 
 use crate::drbd::model::{Drbd, Host, Resource};
 

@@ -3,9 +3,9 @@
 use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::ReplicationProtocol;
-use twinblk::config::canonical::{Value, key_text, toml_text};
-use twinblk::config::{duration_text, name_fault, size_text};
-use twinblk::host::lvm;
+use twinblk_host::config::canonical::{Value, key_text, toml_text};
+use twinblk_host::config::{duration_text, name_fault, size_text};
+use twinblk_host::lvm;
 
 use super::notes::Verdict;
 use super::pair::{Pair, data_hosts, is_on};

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use twinblk::config::canonical::{Value, toml_text};
-use twinblk::config::{Diagnostic, FileKind, SourceFile, parse, size_text};
+use twinblk_host::config::canonical::{Value, toml_text};
+use twinblk_host::config::{Diagnostic, FileKind, SourceFile, parse, size_text};
 
 use super::fates::{Fate, fate, reason};
 use super::notes::{Notes, Verdict};

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
 use replicator::admin::Status;
-use twinblk::guests::definition::{Source, VHOST_USER, sources};
-use twinblk::host::libvirt::{Libvirt, LibvirtError};
+use twinblk_control::guests::definition::{Source, VHOST_USER, sources};
+use twinblk_host::libvirt::{Libvirt, LibvirtError};
 
 use super::judge::{Barred, Guest};
 use crate::client::local::node_name;

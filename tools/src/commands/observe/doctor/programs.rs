@@ -8,13 +8,13 @@ use std::path::Path;
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
-use twinblk::config::Config;
-use twinblk::guests::definition::security_label;
-use twinblk::host::disk_users::{
+use twinblk_control::guests::definition::security_label;
+use twinblk_host::config::Config;
+use twinblk_host::disk_users::{
     Holders, is_partition_of, is_same, lvm_filter_step, may_be_scanned_by_lvm,
 };
-use twinblk::host::libvirt::Libvirt;
-use twinblk::host::lvm;
+use twinblk_host::libvirt::Libvirt;
+use twinblk_host::lvm;
 
 use super::judge::{Check, Facts};
 use crate::client::local::{data_node, node_name};

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb, exit, rfc3339_seconds};
 use serde_json::json;
-use twinblk::host::program::{Program, ProgramError};
+use twinblk_host::program::{Program, ProgramError};
 
 use self::scrub::scrub;
 use crate::cli;
@@ -231,7 +231,7 @@ fn config_files(dir: &Path) -> Vec<Piece> {
     let read = all.filter_map(|path| {
         let name = path.strip_prefix(dir).ok()?.display().to_string();
         // As UTF-8, so that secrets are found in it whatever its encoding.
-        let text = twinblk::host::input_file::read_text(&path, CONFIG_LEN_MAX);
+        let text = twinblk_host::input_file::read_text(&path, CONFIG_LEN_MAX);
         let text = text.map_or_else(|error| format!("({})\n", error.cause), |it| it.text);
         let bytes = text.into_bytes();
         Some(Piece {

@@ -23,7 +23,7 @@ use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
 use replicator::admin::{ErrorId, ErrorReport, Verb, exit};
-use twinblk::host::program::{NO_TIMEOUT, Program};
+use twinblk_host::program::{NO_TIMEOUT, Program};
 
 use self::draw::Look;
 use self::feed::News;

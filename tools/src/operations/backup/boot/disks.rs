@@ -8,7 +8,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 use rustix::process::{FlockType, Signal, fcntl_getlk, kill_process};
 use serde_json::json;
-use twinblk::host::program::{Output, Program, ProgramError};
+use twinblk_host::program::{Output, Program, ProgramError};
 
 use super::instance::{Instance, unusable};
 use super::survey::Backup;

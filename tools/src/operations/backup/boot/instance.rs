@@ -12,8 +12,8 @@ use nix::fcntl::{Flock, FlockArg};
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use serde::{Deserialize, Serialize};
-use twinblk::host::libvirt::SYSTEM_URI;
-use twinblk::host::{files, input_file, system_error};
+use twinblk_host::libvirt::SYSTEM_URI;
+use twinblk_host::{files, input_file, system_error};
 
 use super::refusal::Refusal;
 use crate::cli::BackupBoot;

@@ -2,7 +2,7 @@
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::guests::definition::UnsupportedState;
+use twinblk_control::guests::definition::UnsupportedState;
 
 use super::instance::Instance;
 use crate::operations::backup::error::printable;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use replicator::admin::ErrorReport;
-use twinblk::host::files;
-use twinblk::host::libvirt::LibvirtError;
+use twinblk_host::files;
+use twinblk_host::libvirt::LibvirtError;
 
 use super::disks;
 use super::instance::{create_traversable, unusable};

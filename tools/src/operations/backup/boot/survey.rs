@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::GuestStateReport;
-use twinblk::guests::definition::isolated::{Isolation, Network};
-use twinblk::guests::definition::{Source, security_label, sources, state_files};
-use twinblk::host::libvirt::{Libvirt, LibvirtError};
+use twinblk_control::guests::definition::isolated::{Isolation, Network};
+use twinblk_control::guests::definition::{Source, security_label, sources, state_files};
+use twinblk_host::libvirt::{Libvirt, LibvirtError};
 
 use super::instance::{Instance, Record, unusable};
 use super::plan::{Disks, Domain, Facts, Goal};

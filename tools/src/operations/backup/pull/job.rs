@@ -9,8 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use replicator::admin::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
-use twinblk::host::libvirt::{AGENT_TIMEOUT, BACKUP_PREFIX, Libvirt};
-use twinblk::host::system_error;
+use twinblk_host::libvirt::{AGENT_TIMEOUT, BACKUP_PREFIX, Libvirt};
+use twinblk_host::system_error;
 
 use super::super::digests::checksum;
 use super::super::error::Result;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use replicator::admin::text::quoted;
 use replicator::admin::{Consistency, ErrorReport, Response, SnapshotStep, Status, Verb};
-use twinblk::host::system_error;
+use twinblk_host::system_error;
 
 use self::disks::Disks;
 use self::job::Job;

@@ -1,7 +1,7 @@
 //! Why a key or a value on the command line is not understood.
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::config::did_you_mean;
+use twinblk_host::config::did_you_mean;
 
 use super::schema::Schema;
 

@@ -1,7 +1,7 @@
 //! Finds the file and the place that a typed key means, and edits the text there. Pure.
 
 use toml_edit::{DocumentMut, InlineTable, Item, Key, Value};
-use twinblk::config::SourceFile;
+use twinblk_host::config::SourceFile;
 
 use super::error::{KeyError, Part};
 use super::schema::Schema;

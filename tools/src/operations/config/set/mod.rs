@@ -10,8 +10,10 @@ mod schema;
 use std::path::Path;
 
 use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, FileChange, OperationKind, exit};
-use twinblk::config::{Config, Diagnostic, FileKind, SourceFile, parse, read_source, read_sources};
-use twinblk::host::config_editor::ConfigEditor;
+use twinblk_host::config::{
+    Config, Diagnostic, FileKind, SourceFile, parse, read_source, read_sources,
+};
+use twinblk_host::config_editor::ConfigEditor;
 
 use self::error::KeyError;
 use self::files::Files;

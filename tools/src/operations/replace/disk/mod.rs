@@ -18,7 +18,7 @@ use replicator::admin::{
     VolumeStatus, exit,
 };
 use replicator::types::{ConnectionState, DiskState, ReplicationProtocol, Role};
-use twinblk::config::{Config, ResourceConfig, size_text};
+use twinblk_host::config::{Config, ResourceConfig, size_text};
 
 use self::plan::{Step, plan};
 pub(crate) use self::pool::replace_disk_in_pool;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep, Response, Verb};
 use serde_json::json;
-use twinblk::config::Tls;
-use twinblk::identity::authority::fingerprint;
-use twinblk::identity::files::NodeKeys;
-use twinblk::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::config::Tls;
+use twinblk_host::identity::authority::fingerprint;
+use twinblk_host::identity::files::NodeKeys;
+use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
 
 use super::nodes::{Nodes, POLL_INTERVAL};
 use crate::client::keys::{keys_report, new_keys};

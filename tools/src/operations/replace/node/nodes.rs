@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
 use replicator::types::NodeId;
-use twinblk::config::Config;
+use twinblk_host::config::Config;
 
 use crate::client::orders::{snapshot, unexpected};
 use crate::client::{call, local};

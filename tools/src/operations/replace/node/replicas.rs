@@ -8,7 +8,7 @@ use replicator::admin::{
     Response, ResyncStatus, Verb,
 };
 use replicator::types::DiskState;
-use twinblk::host::lvm::Volume;
+use twinblk_host::lvm::Volume;
 
 use super::nodes::{Nodes, POLL_INTERVAL};
 use super::plan::{find, is_mirrored};

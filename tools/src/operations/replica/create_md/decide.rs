@@ -7,8 +7,8 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
 use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId, VolumeRow};
-use twinblk::config::{MetaPlace, size_text};
-use twinblk::host::disk_users::is_device;
+use twinblk_host::config::{MetaPlace, size_text};
+use twinblk_host::disk_users::is_device;
 
 use crate::drbd::metadata::DataState;
 use replicator::admin::text::size;

@@ -2,9 +2,9 @@
 
 use replicator::admin::ErrorReport;
 use replicator::types::{NodeId, ReplicaId, ResourceId};
-use twinblk::config::MetaPlace;
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::host::disk_owner::replica_ids_in;
+use twinblk_host::config::MetaPlace;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_owner::replica_ids_in;
 
 use super::decide::{Content, MetaFacts};
 use crate::cli;

@@ -95,7 +95,7 @@ mod tests {
             volumes: sizes.iter().enumerate().map(volume).collect(),
             row: replicator::types::VolumeRow::only(VolumeId(0)),
             options: MetaOptions::default(),
-            meta: twinblk::config::MetaPlace::external(format!("/dev/vg0/{name}.md")),
+            meta: twinblk_host::config::MetaPlace::external(format!("/dev/vg0/{name}.md")),
         }
     }
 

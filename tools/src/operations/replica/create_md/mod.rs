@@ -21,8 +21,8 @@ use std::path::{Path, PathBuf};
 use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::ReplicaId;
 use serde_json::json;
-use twinblk::config::{Config, ResourceConfig, VolumeConfig};
-use twinblk::host::disk_owner::replica_ids_in;
+use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
+use twinblk_host::disk_owner::replica_ids_in;
 
 use crate::cli;
 use crate::cli::selector::Selector;
@@ -34,7 +34,7 @@ use replicator::admin::text::size;
 
 pub(crate) use decide::{Forget, after_begin_zeroed};
 pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
-pub(crate) use twinblk::host::disk_users::{is_device, is_same};
+pub(crate) use twinblk_host::disk_users::{is_device, is_same};
 pub(crate) use users::{check_no_user, check_no_writer};
 pub(crate) use write::write_over;
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Superblock;
-use twinblk::config::size_text;
-use twinblk::host::disk_identity;
-use twinblk::host::disk_owner::{Content, content_of, superblock_in};
+use twinblk_host::config::size_text;
+use twinblk_host::disk_identity;
+use twinblk_host::disk_owner::{Content, content_of, superblock_in};
 
 use super::decide::Wanted;
 use super::probe::{Disk, failed};

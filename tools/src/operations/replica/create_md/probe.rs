@@ -13,9 +13,9 @@ use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::{ChooseError, ReplicaState};
 use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
-use twinblk::config::MetaPlace;
-use twinblk::host::disk_identity;
-use twinblk::host::meta_area::MetaArea;
+use twinblk_host::config::MetaPlace;
+use twinblk_host::disk_identity;
+use twinblk_host::meta_area::MetaArea;
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts};
 use super::is_device;
@@ -188,7 +188,7 @@ impl Meta {
             Self::Missing => Ok(MetaFacts::Missing),
             Self::Existing(lock) => meta_facts(lock, needed).map_err(|error| {
                 let what = "the metadata area cannot be read";
-                twinblk::host::system_error::report(what, &error)
+                twinblk_host::system_error::report(what, &error)
             }),
         }
     }
@@ -335,6 +335,6 @@ pub(crate) fn failed(disk: &Path, error: &io::Error) -> ErrorReport {
             format!("you may not use {path}"),
             error.to_string(),
         ),
-        _ => twinblk::host::system_error::report(format!("{path} cannot be used"), error),
+        _ => twinblk_host::system_error::report(format!("{path} cannot be used"), error),
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk::host::disk_users::{how_to_end, reader, why_taken, writer};
+use twinblk_host::disk_users::{how_to_end, reader, why_taken, writer};
 
 /// Refuses a disk that a process has open for writing. `daemon`: the process id for which that is allowed.
 pub(crate) fn check_no_writer(disk: &Path, daemon: Option<i32>) -> Result<(), ErrorReport> {

@@ -12,7 +12,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{FormatPlan, NewReplica, PAGE_LEN, Superblock, format};
 use replicator::types::{ByteOffset, DeviceIdentity, ReplicaId};
-use twinblk::host::meta_area::MetaArea;
+use twinblk_host::meta_area::MetaArea;
 
 use super::decide::{Recipe, Wanted};
 use super::probe::{Meta, failed, lock};

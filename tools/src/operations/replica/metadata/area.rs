@@ -9,9 +9,9 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::{Inspection, Inspector};
-use twinblk::config::MetaPlace;
-pub(crate) use twinblk::host::bad_sectors::read;
-use twinblk::host::meta_area::MetaArea;
+pub(crate) use twinblk_host::bad_sectors::read;
+use twinblk_host::config::MetaPlace;
+use twinblk_host::meta_area::MetaArea;
 
 use crate::operations::replica::create_md::{failed, is_device};
 
@@ -93,7 +93,7 @@ impl Area {
                 let why = "it became shorter while it was read";
                 ErrorReport::new(ErrorId::DeviceFailed, what, why)
             }
-            _ => twinblk::host::system_error::report(what, error),
+            _ => twinblk_host::system_error::report(what, error),
         }
     }
 }

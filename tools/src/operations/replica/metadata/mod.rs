@@ -11,8 +11,8 @@ use std::io;
 
 use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
-use twinblk::config::{Config, ResourceConfig};
-use twinblk::host::disk_owner::replica_ids_in;
+use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_owner::replica_ids_in;
 
 use self::area::Area;
 use self::report::Wanted;

@@ -14,9 +14,9 @@ use replicator::meta::{
     go_on_with_older_data,
 };
 use replicator::types::DeviceIdentity;
-use twinblk::config::Config;
-use twinblk::host::disk_identity;
-use twinblk::host::meta_area::MetaArea;
+use twinblk_host::config::Config;
+use twinblk_host::disk_identity;
+use twinblk_host::meta_area::MetaArea;
 
 use super::area;
 use super::report::{self, Wanted};

@@ -10,7 +10,7 @@ use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
 use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
 use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, NodeId, ResourceId, VolumeId};
 use serde::Serialize;
-use twinblk::config::MetaPlace;
+use twinblk_host::config::MetaPlace;
 
 use crate::operations::replica::create_md::after_begin_zeroed;
 

@@ -10,7 +10,7 @@ use replicator::admin::{ErrorId, ErrorReport, text};
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, NewReplica, ReplicaState, Superblock, format};
 use replicator::types::BLOCK_LEN;
-use twinblk::host::meta_area::MetaArea;
+use twinblk_host::meta_area::MetaArea;
 
 use super::repair::count_on;
 use super::report::Wanted;

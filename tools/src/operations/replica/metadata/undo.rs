@@ -9,8 +9,8 @@ use std::io;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, ReplicaState, note_undone_resync};
-use twinblk::config::Config;
-use twinblk::host::meta_area::MetaArea;
+use twinblk_host::config::Config;
+use twinblk_host::meta_area::MetaArea;
 
 use super::area::{self, Area};
 use super::repair::{open, write};
@@ -202,7 +202,7 @@ mod tests {
                 further: false,
                 node: NodeId::B,
                 node_name: "kvm-b".to_owned(),
-                place: twinblk::config::MetaPlace::external(dir.join("meta")),
+                place: twinblk_host::config::MetaPlace::external(dir.join("meta")),
                 disks: Vec::new(),
             };
             let mut superblock = Superblock::blank(NewReplica {

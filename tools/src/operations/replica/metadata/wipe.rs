@@ -11,7 +11,7 @@ use replicator::meta::inspect::{CopyContent, is_log_or_bitmap};
 use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::SuperblockError;
 use replicator::meta::{Inspection, MetaError, PAGE_LEN};
-use twinblk::host::meta_area::MetaArea;
+use twinblk_host::meta_area::MetaArea;
 
 use super::area;
 use super::report::{self, Wanted};
@@ -254,7 +254,7 @@ pub(crate) mod tests {
             further: false,
             node: NodeId::A,
             node_name: "kvm-a".to_owned(),
-            place: twinblk::config::MetaPlace::external("/x/a.md"),
+            place: twinblk_host::config::MetaPlace::external("/x/a.md"),
             disks: Vec::new(),
         }
     }

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 
 use replicator::admin::ErrorReport;
-use twinblk::host::image::{CHUNK_LEN, chunk_len, coalesce, digest};
+use twinblk_host::image::{CHUNK_LEN, chunk_len, coalesce, digest};
 
 use super::{Pair, Replacement};
 use crate::client::nbd::Nbd;

@@ -19,9 +19,9 @@ use replicator::admin::{
     ContentOrigin, ErrorId, ErrorReport, GuestStateReport, Operation, SnapshotStep,
 };
 use replicator::types::DiskState;
-use twinblk::config::size_text;
-use twinblk::host::files;
-use twinblk::host::image::chunk_len;
+use twinblk_host::config::size_text;
+use twinblk_host::files;
+use twinblk_host::image::chunk_len;
 
 use self::copy::{BLOCK_LEN, Tally, VolumeCopy};
 use self::plan::Step;

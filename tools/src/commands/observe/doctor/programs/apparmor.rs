@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
-use twinblk::host::input_file::read_text;
+use twinblk_host::input_file::read_text;
 
 use super::Denial;
 

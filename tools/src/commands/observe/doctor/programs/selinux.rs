@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt};
 use replicator::admin::text::quoted;
-use twinblk::host::program::Program;
+use twinblk_host::program::Program;
 
 use super::Denial;
 

@@ -1,0 +1,691 @@
+//! The controller: decides which node may serve a resource, by a majority of three voters. Pure; one per node.
+//!
+//! It owns views, leases and grants of all resources of its node, as voter and as proposer; the
+//! arbitrator runs the same code without resources of its own. It knows nothing of blocks, sessions
+//! or guests: engines report facts ([`EngineReport`]) and get commands ([`EngineCommand`]).
+//!
+//! | folder | subject |
+//! |---|---|
+//! | `resource` | the state machine of one resource, made of parts: replica, peer, role, proposer, orders |
+//! | `consensus` | the register, the changes of a view, a voter's durable record |
+//! | `promotion` | the preconditions of becoming Primary, `why` and `what if` |
+//! | `placement` | failback to the preferred node, and leaving a host that lost its network |
+//! | `transport` | beacons, the liveness of the other nodes, what is sent when |
+//! | `wire` | the datagrams |
+//!
+//! A failover, with the files to read next:
+//!
+//! 1. While A serves view n with B in sync, it sends a beacon every h (`transport/heartbeat.rs`).
+//!    B's answer is a *grant*: B does not take over for G. It gives A a *lease* for L, counted from when the
+//!    beacon was sent (`lease.rs`). A Primary without a peer in sync needs neither.
+//! 2. A dies. B's grant runs out. B wants a Takeover (`resource/proposer/next_proposal.rs`) and begins a round of
+//!    the register (`consensus/register.rs`, `resource/proposer/round.rs`): a Prepare to all three voters, each of
+//!    which makes its promise durable before it answers (`resource/voter.rs`, `consensus/store.rs`).
+//! 3. A majority answers that view n is the newest. The Takeover applies to it (`consensus/view/`): B is in `in_sync`,
+//!    and no operator holds the resource. In the same step B checks the grant once more and *seals* n: from
+//!    now on, and after any restart, it refuses A's beacons of views up to n.
+//! 4. While the seal is written, B's engine drains: the writes that it acknowledged reach the disk, and nothing
+//!    of the old session can arrive there later. Then the Accept is sent. When a majority has accepted, view n+1
+//!    is committed, and that B committed it itself is its activation.
+//! 5. A returns. Its Recover reads n+1, which names B, so A stays Secondary, resyncs, and B adds it.
+//!
+//! If B dies instead, A suspects it after S, which is shorter than L, and removes it from the view in the same way
+//! before the lease ends: guests wait about S. If A is cut off, its lease ends before B's grant does, so A's gate is
+//! shut before B's opens.
+//!
+//! Invariant: at any time at most one node has an activation whose gate can be open, and that node has every
+//! acknowledged write. `crate::explorer` checks this exhaustively on the same functions.
+
+pub mod consensus;
+mod context;
+pub mod input;
+pub mod lease;
+pub mod order;
+pub mod output;
+pub mod placement;
+pub mod promotion;
+mod random;
+mod resource;
+pub mod rules;
+mod schedule;
+#[cfg(test)]
+mod tests;
+mod transport;
+pub mod wire;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use replicator::types::{
+    Failover, Instant, NodeId, OpId, ReplicationProtocol, ResourceId, VoterId, VoterSet,
+};
+
+pub use consensus::record::VoterRecord;
+pub use input::{Automation, EngineReport, Input, Order, OrderId, ReplicaFacts, ReplicaMark};
+pub use lease::{Timing, TimingError};
+pub use order::{Done, OrderRefusal};
+pub use output::{
+    Action, Blocker, ControllerEvent, EngineCommand, Evidence, Keeper, NodeSnapshot, PeerClaim,
+    ResourceSnapshot, StepDownReason, VoterSnapshot, VotersSnapshot,
+};
+pub use promotion::precondition::{Check, Precondition};
+pub use promotion::what_if::Fate;
+pub use promotion::why::{ForceLoss, GrantFacts, LeaseFacts, Why};
+pub use resource::BOOT_PATIENCE;
+pub use rules::Rules;
+pub use wire::codec::CodecError;
+pub use wire::header::{Header, Versions};
+pub use wire::health::Health;
+pub use wire::message::{DATAGRAM_LEN_MAX, Datagram};
+
+use context::{Context, Me, Outlet, seen_window};
+use random::Random;
+use resource::Resource;
+use schedule::Schedule;
+use transport::peer::{Freshness, Peer};
+use transport::replay::Repetition;
+use wire::message::Part;
+
+/// What a controller is created with. Of this only `configured` changes later ([`Input::Configured`]).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ControllerSettings {
+    /// This node.
+    pub node: NodeId,
+    /// Hash of the cluster's name: datagrams of other clusters are dropped.
+    pub cluster: u64,
+    /// Id of this node's voter store.
+    pub voter: VoterId,
+    /// Random id of the boot of this host.
+    pub boot_id: u128,
+    /// Number of this start of the process, durably one more than the last: makes ballots unique.
+    pub incarnation: u32,
+    /// Deadlines of leases and takeovers; both hosts should have the same.
+    pub timing: Timing,
+    /// The longest timing under which this node may have answered beacons before this start.
+    pub answered: Timing,
+    /// Whether the cluster has an arbitrator.
+    pub has_arbitrator: bool,
+    /// Until this time both hosts may still be booting after one power cut: see [`BOOT_PATIENCE`].
+    pub starting_until: Instant,
+    /// Randomness for back-off and for the ids of new lineages.
+    pub seed: u128,
+    /// Resources configured on this node, whether up or not; none on an arbitrator.
+    pub configured: Vec<Configured>,
+    /// All records of the voter store.
+    pub stored: Vec<(ResourceId, VoterRecord)>,
+}
+
+/// The part of a resource's configuration that the controller needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Configured {
+    /// The resource.
+    pub resource: ResourceId,
+    /// The replication protocol. Under A, guests may rely on writes that the peer never received.
+    pub protocol: ReplicationProtocol,
+    /// Whether this node takes over automatically.
+    pub failover: Failover,
+    /// The node that should serve the resource if both can.
+    pub prefer: Option<NodeId>,
+    /// A replica with fewer blocks than this lacks whole volumes, and does not count as one. 0 with a single volume.
+    pub blocks_min: u64,
+    /// Whether guests' flushes reach both disks (`flush-sync`).
+    pub flush_sync: bool,
+}
+
+impl Configured {
+    /// A resource with protocol C and automatic failover.
+    #[must_use]
+    pub fn usual(resource: ResourceId) -> Self {
+        Self::new(resource, ReplicationProtocol::C, Failover::Auto)
+    }
+
+    /// A resource of any size without a preferred node.
+    #[must_use]
+    pub fn new(resource: ResourceId, protocol: ReplicationProtocol, written: Failover) -> Self {
+        Self {
+            resource,
+            protocol,
+            failover: match (protocol, written) {
+                // The configuration refuses this pair. But when a resource changes to A, the new protocol can take
+                // effect before the new `failover`.
+                (ReplicationProtocol::A, Failover::Auto) => Failover::Manual,
+                (_, written) => written,
+            },
+            prefer: None,
+            blocks_min: 0,
+            flush_sync: true,
+        }
+    }
+}
+
+/// Time between beacons to the arbitrator, unless all is well (`transport/pacing.rs`). It grants no leases.
+pub const ARBITRATOR_BEACON: Duration = Duration::from_secs(1);
+
+/// Most resources of which a voter keeps a record: about 2 MiB of memory. It does not vote on any more.
+pub const RESOURCES_MAX: usize = 4096;
+
+/// The controller of one node. The module's documentation describes a failover.
+#[derive(Debug)]
+pub struct Controller {
+    me: Me,
+    cluster: u64,
+    boot_id: u128,
+    now: Instant,
+    peers: [Peer; 3],
+    /// Boxed: a map takes room for eleven values at once, and an arbitrator has hundreds of controllers.
+    resources: BTreeMap<ResourceId, Box<Resource>>,
+    /// The resource of each record that is being written to the voter store.
+    writing: BTreeMap<OpId, ResourceId>,
+    random: Random,
+    ops: u64,
+    seq: u64,
+    /// Versions of datagrams that this node speaks: [`Versions::OURS`], except in tests.
+    speaks: Versions,
+    /// What is being repeated to the arbitrator.
+    repetition: Repetition,
+    schedule: Schedule,
+    /// The state of this node's disks.
+    health: Health,
+}
+
+impl Controller {
+    /// Creates a controller. It is inactive everywhere (R8), and bound by a grant that the node may have given
+    /// before this start (R7).
+    ///
+    /// # Errors
+    /// [`TimingError`] if the timing could let two nodes serve.
+    pub fn new(settings: ControllerSettings, now: Instant) -> Result<Self, TimingError> {
+        Self::with_rules(settings, now, Rules::ALL)
+    }
+
+    /// Like [`Self::new`], but with some safety rules switched off, for tests.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn with_rules(
+        settings: ControllerSettings,
+        now: Instant,
+        rules: Rules,
+    ) -> Result<Self, TimingError> {
+        settings.timing.check()?;
+        let me = Me {
+            node: settings.node,
+            voter: settings.voter,
+            boot_id: settings.boot_id,
+            incarnation: settings.incarnation,
+            timing: settings.timing,
+            answered: settings.answered,
+            rules,
+            has_arbitrator: settings.has_arbitrator,
+            starting_until: settings.starting_until,
+            automation: Automation::default(),
+            asks: false,
+            is_parked: false,
+        };
+        let mut random = Random::new(settings.seed);
+        let mut records: BTreeMap<_, _> = settings.stored.into_iter().collect();
+        for configured in &settings.configured {
+            records.entry(configured.resource).or_default();
+        }
+        let resources = records
+            .into_iter()
+            .map(|(id, record)| {
+                let all = settings.configured.iter();
+                let configured = all.copied().find(|one| one.resource == id);
+                let resource = Resource::new(id, configured, record, now, &me, &mut random);
+                (id, Box::new(resource))
+            })
+            .collect();
+        let mut controller = Self {
+            me,
+            cluster: settings.cluster,
+            boot_id: settings.boot_id,
+            now,
+            peers: [Peer::new(now), Peer::new(now), Peer::new(now)],
+            resources,
+            writing: BTreeMap::new(),
+            random,
+            ops: 0,
+            seq: 0,
+            speaks: Versions::OURS,
+            repetition: Repetition::default(),
+            schedule: Schedule::default(),
+            health: Health::default(),
+        };
+        controller.concern_all();
+        controller.settle();
+        Ok(controller)
+    }
+
+    /// Consumes one input and appends every resulting action. Never blocks, never reads a clock;
+    /// `now` must not go back.
+    pub fn handle(&mut self, now: Instant, input: Input, out: &mut Vec<Action>) {
+        self.handle_all(now, [input], out);
+    }
+
+    /// Like [`Self::handle`], for inputs that wait together. Their messages share datagrams: the votes on 200
+    /// resources, which one sync has made durable, leave in a few instead of 200.
+    pub fn handle_all(
+        &mut self,
+        now: Instant,
+        inputs: impl IntoIterator<Item = Input>,
+        out: &mut Vec<Action>,
+    ) {
+        self.now = self.now.max(now);
+        self.schedule.begin();
+        let mut outlet = Outlet::default();
+        for input in inputs {
+            self.on_input(input, &mut outlet);
+        }
+        self.note_liveness(&mut outlet);
+        self.send_beacons(&mut outlet);
+        self.settle();
+        self.flush(outlet, out);
+    }
+
+    /// A parked node begins to serve nothing, and its [`Order::HandOver`] steps down after the flush without calling on
+    /// the peer: the view stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
+    pub fn set_parked(&mut self, is_parked: bool) {
+        self.me.is_parked = is_parked;
+    }
+
+    /// State of one resource as of `now`, `None` if it is neither configured nor recorded.
+    #[must_use]
+    pub fn snapshot(&self, now: Instant, resource: ResourceId) -> Option<ResourceSnapshot> {
+        self.look(now, resource, |resource, cx| resource.snapshot(cx))
+    }
+
+    /// Why this node is Primary of the resource or is not, as of `now`, found by the same checks that decide it.
+    /// `None` if the resource is neither configured nor recorded.
+    #[must_use]
+    pub fn why(&self, now: Instant, resource: ResourceId) -> Option<Why> {
+        self.look(now, resource, |resource, cx| resource.why(cx))
+    }
+
+    /// What would happen to the resource on this node if `dead`, another node, died now. `None` if it is neither
+    /// configured nor recorded.
+    #[must_use]
+    pub fn fate(&self, now: Instant, resource: ResourceId, dead: NodeId) -> Option<Fate> {
+        self.look(now, resource, |resource, cx| resource.fate(cx, dead))
+    }
+
+    fn look<T>(
+        &self,
+        now: Instant,
+        resource: ResourceId,
+        look: impl FnOnce(&Resource, &Context<'_>) -> T,
+    ) -> Option<T> {
+        let mut outlet = Outlet::default();
+        let cx = Context {
+            now,
+            resource,
+            me: &self.me,
+            peers: &self.peers,
+            random: &mut self.random.clone(),
+            ops: &mut self.ops.clone(),
+            outlet: &mut outlet,
+        };
+        Some(look(self.resources.get(&resource)?, &cx))
+    }
+
+    /// Until when guests of a resource may run on this node if nothing more is heard; `None` if it is not active.
+    /// Read it after [`Self::handle`] and before you send the actions: then it is never later than the peer may
+    /// conclude from them.
+    #[must_use]
+    pub fn serves_until(&self, resource: ResourceId) -> Option<Instant> {
+        self.resources.get(&resource)?.serves_until(&self.me)
+    }
+
+    /// Which voters are seen, as of `now`.
+    #[must_use]
+    pub fn node_snapshot(&self, now: Instant) -> NodeSnapshot {
+        let mut voters = [VoterSnapshot::default(); 3];
+        voters[self.me.node.index()] = VoterSnapshot {
+            configured: true,
+            seen: true,
+            from_copy: false,
+            last_seen: Some(Duration::ZERO),
+            rtt: None,
+            paths_up: 0,
+            paths_silent: 0,
+            other_timing: false,
+            store: None,
+        };
+        for node in self.others() {
+            let peer = &self.peers[node.index()];
+            let window = seen_window(node, &self.me);
+            let seen = self.sees(now, node);
+            voters[node.index()] = VoterSnapshot {
+                configured: true,
+                seen,
+                from_copy: !seen && peer.is_from_copy(now, window),
+                last_seen: self.last_seen(node).map(|at| now.since(at)),
+                // The arbitrator knows one only from its last challenge.
+                rtt: peer.rtt().filter(|_| self.me.node.is_data()),
+                paths_up: peer.paths_up(now, window),
+                paths_silent: peer.paths_silent(window),
+                other_timing: (peer.relied_on)
+                    .is_some_and(|it| node.is_data() && it != self.me.timing.relied_on()),
+                store: peer.health(now, window).and_then(|it| it.store),
+            };
+        }
+        let voters_seen = voters.iter().filter(|voter| voter.seen).count();
+        NodeSnapshot {
+            voters,
+            voters_seen,
+            voters_total: voters.iter().filter(|voter| voter.configured).count(),
+            quorum: voters_seen >= VoterSet::MAJORITY,
+        }
+    }
+
+    /// The state of this node as a voter, as of `now`.
+    #[must_use]
+    pub fn voters(&self, now: Instant) -> VotersSnapshot {
+        let mut ids = [None; 3];
+        ids[self.me.node.index()] = Some(self.me.voter);
+        for node in self.others() {
+            ids[node.index()] = self.peers[node.index()].voter();
+        }
+        VotersSnapshot {
+            seen: self.node_snapshot(now),
+            ids,
+            records: self
+                .resources
+                .iter()
+                .map(|(id, resource)| (*id, *resource.record()))
+                .collect(),
+        }
+    }
+
+    /// Whether `node` is seen. A data node counts answers to its beacons; the arbitrator sends none in turn, and
+    /// counts what it hears.
+    fn sees(&self, now: Instant, node: NodeId) -> bool {
+        let window = seen_window(node, &self.me);
+        self.last_seen(node).is_some_and(|at| now < at.plus(window))
+    }
+
+    fn last_seen(&self, node: NodeId) -> Option<Instant> {
+        let peer = &self.peers[node.index()];
+        if self.me.node.is_data() {
+            peer.answered()
+        } else {
+            peer.heard()
+        }
+    }
+
+    /// The resources that are `up` on this node, as recorded.
+    pub fn up(&self) -> impl Iterator<Item = ResourceId> + '_ {
+        self.resources
+            .iter()
+            .filter(|(_, resource)| resource.is_up())
+            .map(|(id, _)| *id)
+    }
+
+    fn is_for_us(&self, header: &Header) -> bool {
+        header.cluster == self.cluster
+            && header.to == self.me.node
+            && self.others().any(|node| node == header.from)
+    }
+
+    // ---- inputs ----
+
+    fn on_input(&mut self, input: Input, outlet: &mut Outlet) {
+        match input {
+            Input::Received { path, datagram } => self.on_datagram(path, datagram, outlet),
+            Input::NotUnderstood { header } => {
+                self.on_not_understood(&header, &mut outlet.actions);
+            }
+            Input::Persisted { op, ok } => self.on_persisted(op, ok, outlet),
+            Input::Engine { resource, report } => {
+                self.update(resource, outlet, |resource, cx| {
+                    resource.on_report(cx, report);
+                });
+            }
+            Input::Order {
+                order,
+                resource,
+                what,
+                deadline,
+            } => {
+                let known = self.update(resource, outlet, |resource, cx| {
+                    resource.on_order(cx, order, what, deadline);
+                });
+                if !known {
+                    let result = Err(OrderRefusal::UnknownResource);
+                    outlet.actions.push(Action::OrderDone { order, result });
+                }
+            }
+            Input::Configured(configured) => self.configure(&configured, outlet),
+            Input::Automation(automation) => {
+                self.me.automation = automation;
+                self.drive_all(outlet);
+            }
+            Input::Health(health) => self.health = health,
+            Input::PeerNeeded(resource) => {
+                self.update(resource, outlet, |it, cx| it.end_hold_off(cx));
+            }
+            Input::Asks(asks) => {
+                self.me.asks = asks;
+                self.drive_all(outlet);
+            }
+            Input::Consent { resource, reply } => {
+                self.update(resource, outlet, |it, cx| it.on_consent(cx.now, reply));
+            }
+            Input::Stopping => {
+                for resource in self.resources.values_mut() {
+                    resource.begin_stop();
+                }
+                self.drive_all(outlet);
+            }
+            Input::Tick => self.drive_all(outlet),
+        }
+    }
+
+    fn on_datagram(&mut self, path: u8, datagram: Datagram, outlet: &mut Outlet) {
+        let header = datagram.header;
+        if !self.is_for_us(&header) {
+            return;
+        }
+        let answers = datagram.parts.iter().filter_map(|part| match part {
+            Part::BeaconAck {
+                sent, incarnation, ..
+            } => (*incarnation == self.me.incarnation && *sent <= self.now).then_some(*sent),
+            _ => None,
+        });
+        let answers = answers.max();
+        if !header.from.is_data() && self.repetition.note_life(&header, self.resources.len()) {
+            self.peers[header.from.index()].beacon_at = self.now;
+        }
+        let mut arrives = !self.sees(self.now, header.from);
+        let peer = &mut self.peers[header.from.index()];
+        match peer.note_datagram(self.now, path, &header, answers) {
+            Freshness::Old => return,
+            Freshness::Retired => return self.challenge(&header, &datagram.parts, outlet),
+            Freshness::OldCopy { first } => {
+                // After a restore of its memory the arbitrator looks like the same process, and has forgotten as much.
+                let forgot = first && !header.from.is_data();
+                if forgot && self.repetition.begin_again(self.resources.len()) {
+                    self.peers[header.from.index()].beacon_at = self.now;
+                }
+                return;
+            }
+            Freshness::NewLife => {
+                arrives = true;
+                if header.from.is_data() {
+                    for resource in self.resources.values_mut() {
+                        resource.on_peer_restart();
+                    }
+                }
+                self.concern_all();
+            }
+            Freshness::New => {}
+        }
+        if arrives && self.me.node.is_data() {
+            // A node that has just come back should learn at once which node is Primary.
+            self.peers[header.from.index()].beacon_at = self.now;
+            for resource in self.resources.values_mut() {
+                resource.on_arrival(self.me.node, header.from, self.now);
+            }
+            self.concern_all();
+        }
+        for part in datagram.parts {
+            self.on_part(&header, part, outlet);
+        }
+    }
+
+    fn on_part(&mut self, header: &Header, part: Part, outlet: &mut Outlet) {
+        let from = header.from;
+        match part {
+            Part::Beacon {
+                sent,
+                relied_on_ms,
+                entries,
+            } => {
+                let relied_on = Duration::from_millis(relied_on_ms.into());
+                self.peers[from.index()].relied_on = Some(relied_on);
+                self.on_beacon(header, sent, entries, outlet);
+            }
+            Part::BeaconAck {
+                sent,
+                incarnation,
+                granted,
+                refused,
+            } => {
+                // An answer to a beacon of an earlier process is void: its send time may be from another clock.
+                if incarnation == self.me.incarnation && sent <= self.now {
+                    self.on_beacon_ack(header, sent, &granted, &refused, outlet);
+                }
+            }
+            Part::Prepare { resource, ballot } => {
+                if ballot.node == from.raw() {
+                    self.update_or_add(resource, outlet, |resource, cx| {
+                        resource.on_prepare(cx, from, ballot);
+                    });
+                }
+            }
+            Part::Accept {
+                resource,
+                ballot,
+                view,
+            } => {
+                // To the arbitrator any data node may repeat a chosen view, not only the one whose round it was.
+                if ballot.node == from.raw() || !self.me.node.is_data() {
+                    self.update_or_add(resource, outlet, |resource, cx| {
+                        resource.on_accept(cx, from, ballot, &view);
+                    });
+                }
+            }
+            Part::Promise { resource, .. }
+            | Part::Accepted { resource, .. }
+            | Part::Nack { resource, .. } => {
+                let voter = header.voter;
+                self.update(resource, outlet, |resource, cx| {
+                    resource.on_reply(cx, from, voter, &part);
+                });
+            }
+            Part::Learned { resource, view } => {
+                self.update(resource, outlet, |resource, cx| {
+                    resource.on_learned(cx, view)
+                });
+            }
+            Part::Health(health) => self.peers[from.index()].unwell = Some((self.now, health)),
+        }
+    }
+
+    fn on_persisted(&mut self, op: OpId, ok: bool, outlet: &mut Outlet) {
+        if let Some(id) = self.writing.remove(&op) {
+            self.update(id, outlet, |resource, cx| resource.on_persisted(cx, op, ok));
+        }
+    }
+
+    fn drive_all(&mut self, outlet: &mut Outlet) {
+        self.schedule.note_all_driven(self.now);
+        let ids: Vec<_> = self.resources.keys().copied().collect();
+        for id in ids {
+            self.update(id, outlet, |_, _| {});
+        }
+    }
+
+    fn note_liveness(&mut self, outlet: &mut Outlet) {
+        let others: Vec<_> = self.others().collect();
+        for node in others {
+            let seen = self.sees(self.now, node);
+            let peer = &mut self.peers[node.index()];
+            if seen == peer.was_seen {
+                continue;
+            }
+            peer.was_seen = seen;
+            outlet.actions.push(Action::Event(if seen {
+                ControllerEvent::NodeSeen { node }
+            } else {
+                ControllerEvent::NodeLost { node }
+            }));
+            if !seen {
+                self.speed_up(node);
+                self.drive_all(outlet);
+            }
+        }
+    }
+
+    // ---- plumbing ----
+
+    fn others(&self) -> impl Iterator<Item = NodeId> + use<> {
+        self.me.others()
+    }
+
+    /// Passes a fact to a resource and lets it act. Returns `false` if the resource is not known.
+    fn update(
+        &mut self,
+        id: ResourceId,
+        outlet: &mut Outlet,
+        fact: impl FnOnce(&mut Resource, &mut Context<'_>),
+    ) -> bool {
+        let Some(resource) = self.resources.get_mut(&id) else {
+            return false;
+        };
+        let mut cx = Context {
+            now: self.now,
+            resource: id,
+            me: &self.me,
+            peers: &self.peers,
+            random: &mut self.random,
+            ops: &mut self.ops,
+            outlet,
+        };
+        fact(resource, &mut cx);
+        resource.drive(&mut cx);
+        self.schedule.concern([id]);
+        true
+    }
+
+    /// Like [`Self::update`], but adds an unknown resource first: a voter keeps records of resources that are not
+    /// configured on it, too.
+    fn update_or_add(
+        &mut self,
+        id: ResourceId,
+        outlet: &mut Outlet,
+        fact: impl FnOnce(&mut Resource, &mut Context<'_>),
+    ) {
+        if !self.resources.contains_key(&id) && self.resources.len() < RESOURCES_MAX {
+            let record = VoterRecord::default();
+            let resource = Resource::new(id, None, record, self.now, &self.me, &mut self.random);
+            self.resources.insert(id, Box::new(resource));
+        }
+        self.update(id, outlet, fact);
+    }
+
+    fn configure(&mut self, configured: &[Configured], outlet: &mut Outlet) {
+        for one in configured {
+            self.update_or_add(one.resource, outlet, |resource, cx| {
+                resource.reconfigure(cx, *one);
+            });
+        }
+        let listed = |id: &ResourceId| configured.iter().any(|one| one.resource == *id);
+        for (id, resource) in &mut self.resources {
+            if !listed(id) {
+                resource.configure(self.now, None);
+            }
+        }
+        self.concern_all();
+    }
+}

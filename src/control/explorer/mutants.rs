@@ -1,0 +1,265 @@
+//! The mutants: each takes one safety rule away. `src/control/tests/explorer.rs` says which rule each one stands for.
+
+use replicator::types::ReplicationProtocol::{A, B};
+
+use super::{Rules, Scope, Start};
+
+/// A name, the rules that are left, and a scope.
+type Mutant = (&'static str, Rules, Scope);
+
+/// Each rule taken away alone, with a scope in which the search must notice that.
+#[must_use]
+pub fn mutants() -> Vec<(&'static str, Rules, Scope)> {
+    [of_the_register(), of_replicas(), of_guests()].concat()
+}
+
+fn without(name: &'static str, take_away: fn(&mut Rules), scope: Scope) -> Mutant {
+    let mut rules = Rules::ALL;
+    take_away(&mut rules);
+    (name, rules, scope)
+}
+
+fn mutant(
+    name: &'static str,
+    take_away: fn(&mut Rules),
+    start: Start,
+    bounds: [usize; 6],
+) -> Mutant {
+    without(name, take_away, Scope::of(start, bounds))
+}
+
+/// The rules of views, leases and voters.
+fn of_the_register() -> Vec<Mutant> {
+    let forced = |(name, rules, scope): (_, _, Scope)| (name, rules, scope.with_force());
+    let (both, solo) = (Start::Both, Start::Solo);
+    vec![
+        mutant(
+            "volatile seal",
+            |rules| rules.durable_seal = false,
+            both,
+            [1, 1, 1, 0, 0, 0],
+        ),
+        mutant(
+            "no seal",
+            |rules| rules.seal = false,
+            both,
+            [1, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "grant shorter than lease",
+            |rules| rules.grant_outlives_lease = false,
+            both,
+            [1, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "no boot wait",
+            |rules| rules.boot_wait = false,
+            both,
+            [1, 1, 1, 0, 0, 0],
+        ),
+        mutant(
+            "Add without strictness",
+            |rules| rules.strict_add = false,
+            solo,
+            [1, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "undecided Add taken for dead",
+            |rules| rules.end_undecided_add = false,
+            solo,
+            [3, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "serving without an own commit",
+            |rules| rules.own_commit = false,
+            both,
+            [2, 1, 1, 0, 0, 0],
+        ),
+        mutant(
+            "in_sync ignored",
+            |rules| rules.in_sync = false,
+            solo,
+            [1, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "ballots not compared",
+            |rules| rules.ballots = false,
+            both,
+            [2, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "amnesiac voters",
+            |rules| rules.durable_votes = false,
+            both,
+            [2, 1, 1, 0, 0, 0],
+        ),
+        mutant(
+            "requests survive a step-down",
+            |rules| rules.drop_inflight = false,
+            Start::TookOver,
+            [3, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "no drain",
+            |rules| rules.drain = false,
+            both,
+            [1, 1, 0, 0, 0, 0],
+        ),
+        mutant(
+            "strangers vote",
+            |rules| rules.known_voters = false,
+            both,
+            [2, 1, 0, 0, 1, 0],
+        ),
+        mutant(
+            "strangers grant leases",
+            |rules| rules.known_granters = false,
+            both,
+            [1, 1, 0, 0, 1, 0],
+        ),
+        mutant(
+            "strangers take over",
+            |rules| rules.voting_successor = false,
+            both,
+            [1, 1, 0, 0, 2, 0],
+        ),
+        mutant(
+            "a lost voter's seat is given away in one step",
+            |rules| rules.dismissed_first = false,
+            both,
+            [2, 0, 0, 0, 2, 0],
+        ),
+        forced(mutant(
+            "a force goes on with the old lineage",
+            |rules| rules.new_lineage = false,
+            solo,
+            [1, 1, 0, 0, 0, 0],
+        )),
+        forced(mutant(
+            "a force does not wait for the lease",
+            |rules| rules.force_waits = false,
+            both,
+            [1, 1, 0, 0, 0, 0],
+        )),
+    ]
+}
+
+/// The rules of protocols A and B, of a failed disk and of a handover.
+fn of_replicas() -> Vec<Mutant> {
+    let both = |bounds| Scope::of(Start::Both, bounds);
+    let answered = |bounds| Scope::of(Start::Answered, bounds);
+    vec![
+        without(
+            "a takeover under A is not lossy",
+            |rules| rules.lossy_takeover = false,
+            both([1, 1, 0, 0, 0, 0]).under(A),
+        ),
+        without(
+            "a claim under A is not lossy",
+            |rules| rules.lossy_claim = false,
+            answered([2, 1, 1, 0, 0, 1]).under(A),
+        ),
+        without(
+            "a loss in a restart is not told",
+            |rules| rules.lossy_after_loss = false,
+            both([1, 1, 1, 0, 0, 0]).under(B),
+        ),
+        without(
+            "a loss that nobody saw is forgotten",
+            |rules| rules.lossy_until_served = false,
+            answered([2, 1, 1, 0, 0, 0]).under(A),
+        ),
+        without(
+            "no wait for a peer that kept more",
+            |rules| rules.wait_for_kept = false,
+            both([1, 1, 1, 0, 0, 0]).under(B),
+        ),
+        without(
+            "answers before the Leave",
+            |rules| rules.leave_first = false,
+            both([1, 1, 0, 0, 0, 0]).with_failure(),
+        ),
+        without(
+            "a Primary without a disk removes its peer",
+            |rules| rules.keep_peer = false,
+            answered([2, 1, 1, 0, 0, 0]).with_failure(),
+        ),
+        without(
+            "a failed replica is promoted",
+            |rules| rules.own_record = false,
+            both([1, 1, 1, 0, 0, 0]).with_failure(),
+        ),
+        without(
+            "a failure is recorded only on the failed disk",
+            |rules| rules.mark_twice = false,
+            both([1, 1, 1, 0, 0, 0]).with_failure(),
+        ),
+        without(
+            "a handover leaves writes behind",
+            |rules| rules.quiesce = false,
+            both([1, 1, 0, 0, 0, 0]).under(A).with_move(),
+        ),
+        without(
+            "a handover without stepping down",
+            |rules| rules.stop_first = false,
+            both([1, 0, 0, 0, 0, 0]).with_move(),
+        ),
+        without(
+            "a handover counts for later views",
+            |rules| rules.evidence_of_view = false,
+            both([2, 0, 0, 0, 0, 0]).with_move(),
+        ),
+    ]
+}
+
+/// The rules of when a guest is answered, and of what may still reach a disk.
+fn of_guests() -> Vec<Mutant> {
+    let both = |bounds| Scope::of(Start::Both, bounds);
+    vec![
+        without(
+            "a gate that needs no lease",
+            |rules| rules.lease_gate = false,
+            both([1, 0, 0, 0, 0, 0]),
+        ),
+        without(
+            "answers without the peer",
+            |rules| rules.peer_answers = false,
+            both([1, 1, 0, 0, 0, 0]),
+        ),
+        without(
+            "a receipt counts as a write",
+            |rules| rules.peer_has_written = false,
+            both([1, 1, 1, 0, 0, 0]),
+        ),
+        without(
+            "a session beside a hung write",
+            |rules| rules.session_waits = false,
+            both([1, 2, 1, 0, 0, 0]).with_io(),
+        ),
+        without(
+            "an activation beside a hung write",
+            |rules| rules.activation_waits = false,
+            both([1, 2, 1, 0, 0, 0]).with_io(),
+        ),
+        without(
+            "a read outruns the peer",
+            |rules| rules.read_waits = false,
+            both([1, 1, 0, 0, 0, 0]).with_io(),
+        ),
+        without(
+            "a peer is added that lacks a write",
+            |rules| rules.add_when_equal = false,
+            Scope::of(Start::Solo, [2, 1, 0, 0, 0, 0]),
+        ),
+        without(
+            "a write outlives its session",
+            |rules| rules.session_ends = false,
+            both([1, 1, 0, 0, 0, 0]),
+        ),
+        without(
+            "a seal counts only on the disk",
+            |rules| rules.seal_at_once = false,
+            both([1, 0, 0, 0, 0, 0]),
+        ),
+    ]
+}

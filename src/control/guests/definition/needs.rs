@@ -1,0 +1,491 @@
+//! Finds everything of the host that a definition names: what a start needs, and where the guest stores data.
+
+use core::net::IpAddr;
+use std::collections::BTreeSet;
+
+use replicator::types::{HostRequirement, Platform};
+use roxmltree::Node;
+
+use self::rules::{Kind, rules_of};
+use super::xml::{XmlError, child, is, read, target_of};
+use super::{Inventory, Source, build_of, place_in};
+
+mod arguments;
+pub mod rules;
+#[cfg(test)]
+mod tests;
+
+/// Highest number of a processor or NUMA node that libvirt accepts.
+const ID_MAX: u32 = 16_383;
+
+/// Size of an ordinary page.
+const PAGE_LEN: u64 = 4096;
+
+/// libvirt creates the directories below these when it starts a guest.
+const LIBVIRT_DIRECTORIES: [&str; 4] = [
+    "/run/libvirt/",
+    "/var/run/libvirt/",
+    "/var/lib/libvirt/qemu/channel/",
+    "/var/lib/libvirt/qemu/domain-",
+];
+
+/// One thing without which a host does not run a guest.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// No other domain has its name or its UUID, and it does not run there.
+    Identity {
+        name: String,
+        uuid: String,
+    },
+    Machine(Platform),
+    Uefi(Platform),
+    CpuModel {
+        platform: Platform,
+        element: String,
+    },
+    Memory {
+        bytes: u64,
+    },
+    /// Without a size, pages of the host's default size.
+    HugePages {
+        page_bytes: Option<u64>,
+        bytes: u64,
+    },
+    Cpus(BTreeSet<u32>),
+    NumaNodes(BTreeSet<u32>),
+    Interface(String),
+    Address(IpAddr),
+    /// A TCP port that is free.
+    Port(u16),
+    Network(String),
+    NetworkFilter(String),
+    Pool(String),
+    PoolVolume {
+        pool: String,
+        volume: String,
+    },
+    /// A secret of libvirt, by UUID or usage.
+    Secret(String),
+    /// A file that is only read, so that a copy serves as well. A qcow2 image needs its backing file, too.
+    File {
+        path: String,
+        is_qcow2: bool,
+    },
+    /// A directory in which the guest creates a log or a socket.
+    Directory(String),
+    /// A device, a socket, a shared directory, or a file of a package.
+    Path(String),
+    Program(&'static str),
+    Usb {
+        vendor: u32,
+        product: u32,
+    },
+}
+
+impl Need {
+    /// A file that is only read, unless it belongs to the kernel.
+    pub fn input(path: &str, is_qcow2: bool) -> Self {
+        let path = path.to_owned();
+        match ["/dev/", "/sys/", "/proc/"]
+            .iter()
+            .any(|it| path.starts_with(it))
+        {
+            true => Self::Path(path),
+            false => Self::File { path, is_qcow2 },
+        }
+    }
+
+    /// The directory of a file that is created at the start, unless libvirt provides it.
+    fn output(path: &str) -> Option<Self> {
+        let (directory, _) = path.rsplit_once('/')?;
+        let is_provided = LIBVIRT_DIRECTORIES.iter().any(|it| path.starts_with(it));
+        (directory.starts_with('/') && !is_provided).then(|| Self::Directory(directory.to_owned()))
+    }
+}
+
+impl From<HostRequirement> for Need {
+    fn from(requirement: HostRequirement) -> Self {
+        match requirement {
+            HostRequirement::Identity { name, uuid } => Self::Identity { name, uuid },
+            HostRequirement::Machine(platform) => Self::Machine(platform),
+            HostRequirement::Uefi(platform) => Self::Uefi(platform),
+            HostRequirement::Cpu { platform, element } => Self::CpuModel { platform, element },
+            HostRequirement::Memory(bytes) => Self::Memory { bytes },
+            HostRequirement::Interface(name) => Self::Interface(name),
+            HostRequirement::Network(name) => Self::Network(name),
+            HostRequirement::NetworkFilter(name) => Self::NetworkFilter(name),
+            HostRequirement::Path(path) => Self::Path(path),
+            HostRequirement::PoolVolume { pool, volume } => Self::PoolVolume { pool, volume },
+            // Its package depends on that of swtpm.
+            HostRequirement::TpmEmulator => Self::Program("swtpm_setup"),
+        }
+    }
+}
+
+/// A place to which the guest writes data that outlast it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Store {
+    pub kind: StoreKind,
+    /// Its name in the guest, such as `vdb`.
+    pub target: String,
+    /// Its path, or its name on a server.
+    pub place: String,
+    /// The export behind a local socket that it is, or that lies beneath it.
+    pub export: Option<String>,
+    /// The definition says that other hosts reach the same data.
+    pub(crate) is_shared: bool,
+    /// The file, device or volume of the host that it is.
+    pub(crate) backing: Option<Need>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreKind {
+    /// A disk that `guest protect` can take in.
+    Disk,
+    /// A LUN, persistent memory, or a drive on QEMU's command line.
+    Device,
+    Directory,
+}
+
+/// What a definition names of its host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Footprint {
+    pub needs: Vec<Need>,
+    pub stores: Vec<Store>,
+    /// It is the definition of a guest that has a process.
+    pub is_active: bool,
+}
+
+impl Footprint {
+    /// Reads a definition as libvirt prints it.
+    pub fn of(domain: &str) -> Result<Self, XmlError> {
+        let mut footprint = Self::default();
+        for need in Inventory::of(domain)?
+            .requirements
+            .into_iter()
+            .map(Need::from)
+        {
+            // The rules tell the kinds of paths and volumes apart.
+            if !matches!(
+                need,
+                Need::Path(_) | Need::PoolVolume { .. } | Need::Identity { .. }
+            ) {
+                footprint.need(Some(need));
+            }
+        }
+        let memory_bytes = build_of(domain).memory_bytes.unwrap_or(0);
+        read(domain, |tree| {
+            footprint.is_active =
+                child(tree.top, "domain").is_some_and(|it| it.has_attribute("id"));
+            let mut skipped_end = 0;
+            for element in tree.all_elements() {
+                if element.range().start >= skipped_end && !footprint.visit(element, memory_bytes) {
+                    skipped_end = element.range().end;
+                }
+            }
+        })?;
+        Ok(footprint)
+    }
+
+    fn need(&mut self, need: Option<Need>) {
+        let new = need.filter(|it| !self.needs.contains(it));
+        self.needs.extend(new);
+    }
+
+    fn store(&mut self, kind: StoreKind, target: &str, place: &str) {
+        self.stores.push(Store {
+            kind,
+            target: target.to_owned(),
+            place: place.to_owned(),
+            export: None,
+            is_shared: false,
+            backing: Some(Need::Path(place.to_owned())),
+        });
+    }
+
+    /// Applies the rules of one element. Returns whether those inside it count.
+    fn visit(&mut self, element: Node<'_, '_>, memory_bytes: u64) -> bool {
+        let parent = element.parent_element().unwrap_or(element);
+        if is(element, "disk") && !self.add_disk(element) {
+            return false;
+        }
+        if value_in(element, "source", "startupPolicy") == Some("optional") {
+            return false;
+        }
+        for (attribute, kind) in rules_of(parent.tag_name().name(), element.tag_name().name()) {
+            let value = match attribute {
+                "" => Some(element.text().unwrap_or_default().trim()),
+                name => element.attribute(name),
+            };
+            match (kind, value) {
+                (Kind::HugePages, _) => self.add_huge_pages(element, memory_bytes),
+                (Kind::Arguments, _) => arguments::add(self, element),
+                (_, Some(value)) => {
+                    let need = self.apply(kind, value, parent, element);
+                    self.need(need);
+                }
+                (_, None) => {}
+            }
+        }
+        true
+    }
+
+    fn apply(
+        &mut self,
+        kind: Kind,
+        value: &str,
+        parent: Node<'_, '_>,
+        element: Node<'_, '_>,
+    ) -> Option<Need> {
+        let path = value.starts_with('/').then_some(value);
+        let existing = || Some(Need::Path(path?.to_owned()));
+        let is_server = element
+            .attribute("mode")
+            .is_some_and(|it| it == "bind" || it == "server");
+        let device_type = parent.attribute("type");
+        match kind {
+            Kind::Firmware if value.starts_with("/usr/share/") => existing(),
+            Kind::Firmware | Kind::Input => {
+                let format =
+                    value_in(parent, "driver", "type").or(value_in(parent, "format", "type"));
+                Some(Need::input(path?, format == Some("qcow2")))
+            }
+            Kind::Existing => existing(),
+            Kind::Output => Need::output(value),
+            Kind::Endpoint if is_server || device_type == Some("file") => Need::output(value),
+            // QEMU takes PATH.in and PATH.out as well.
+            Kind::Endpoint if device_type == Some("pipe") => Need::output(value),
+            Kind::Endpoint if matches!(device_type, Some("pty" | "emulator")) => None,
+            Kind::Endpoint if value_in(element, "reconnect", "enabled") == Some("yes") => None,
+            Kind::Endpoint => existing(),
+            Kind::Cpus => id_set(value).map(Need::Cpus),
+            Kind::NumaNodes => id_set(value).map(Need::NumaNodes),
+            Kind::Address | Kind::Port if is(element, "source") && !is_server => None,
+            Kind::Address => {
+                let address: IpAddr = value.parse().ok()?;
+                (!address.is_unspecified() && !address.is_loopback())
+                    .then_some(Need::Address(address))
+            }
+            Kind::Port
+                if element.attribute("autoport") == Some("yes") || device_type == Some("udp") =>
+            {
+                None
+            }
+            Kind::Port => value.parse().ok().map(Need::Port),
+            Kind::Network => Some(Need::Network(value.to_owned())),
+            Kind::Interface => Some(Need::Interface(value.to_owned())),
+            Kind::OwnTap => (element.attribute("managed") == Some("no"))
+                .then(|| Need::Interface(value.to_owned())),
+            Kind::Secret => Some(Need::Secret(value.to_owned())),
+            Kind::PoolVolume => {
+                let (pool, volume) = (value.to_owned(), element.attribute("volume")?.to_owned());
+                self.need(Some(Need::Pool(pool.clone())));
+                Some(Need::PoolVolume { pool, volume })
+            }
+            Kind::Share => {
+                if child(parent, "readonly").is_none() {
+                    let tag = value_in(parent, "target", "dir").unwrap_or_default();
+                    self.store(StoreKind::Directory, tag, value);
+                }
+                existing()
+            }
+            Kind::PersistentMemory => {
+                self.store(StoreKind::Device, "persistent memory", path?);
+                None
+            }
+            Kind::Backend => match value {
+                "kvm" => Some(Need::Path("/dev/kvm".to_owned())),
+                "sev" | "sev-snp" => Some(Need::Path("/dev/sev".to_owned())),
+                "passt" => Some(Need::Program("passt")),
+                "virtiofs"
+                    if value_in(parent, "binary", "path")
+                        .or(value_in(parent, "source", "socket"))
+                        .is_none() =>
+                {
+                    Some(Need::Program("virtiofsd"))
+                }
+                _ => None,
+            },
+            Kind::ModulePages => {
+                let kib = |text: &str| text.parse::<u64>().ok()?.checked_mul(1024);
+                let bytes = kib(child(child(parent.parent()?, "target")?, "size")?.text()?)?;
+                let page_bytes = Some(kib(value).filter(|it| *it > PAGE_LEN)?);
+                // The guest's memory includes its modules.
+                let is_counted = element
+                    .document()
+                    .descendants()
+                    .any(|it| is(it, "hugepages"));
+                self.needs
+                    .extend((!is_counted).then_some(Need::HugePages { page_bytes, bytes }));
+                None
+            }
+            Kind::Facility(path) => Some(Need::Path(path.to_owned())),
+            Kind::Hardware => hardware(element),
+            Kind::HugePages | Kind::Arguments => None,
+        }
+    }
+
+    /// Returns whether every host needs what the disk names. A copy of a writable disk is of no use.
+    fn add_disk(&mut self, disk: Node<'_, '_>) -> bool {
+        let has = |name| child(disk, name).is_some();
+        let device = disk.attribute("device").unwrap_or("disk");
+        let source = child(disk, "source");
+        let is_empty = device != "disk"
+            && source.is_none_or(|it| Source::of(it).is_none() && !it.has_children());
+        // A floppy is a medium like a CD: if the guest does write to it, the hosts' files differ, which is reported.
+        if matches!(device, "cdrom" | "floppy") || has("readonly") || has("transient") || is_empty {
+            return true;
+        }
+        let mut chain = core::iter::successors(Some(disk), |it| child(*it, "backingStore"));
+        let export = chain.find_map(|it| match Source::of(child(it, "source")?)? {
+            // A resource's socket has its name, and the first volume as its default export.
+            Source::Export { name, socket } if name.is_empty() => Some(
+                socket?
+                    .rsplit('/')
+                    .next()?
+                    .strip_suffix(".sock")?
+                    .to_owned(),
+            ),
+            Source::Export { name, socket } => socket.map(|_| name),
+            Source::Path(_) | Source::Volume { .. } => None,
+        });
+        let is_export = export.is_some();
+        let is_remote = source.is_some_and(|it| value_in(it, "host", "name").is_some());
+        self.stores.push(Store {
+            kind: if device == "disk" {
+                StoreKind::Disk
+            } else {
+                StoreKind::Device
+            },
+            target: target_of(disk).unwrap_or_default().to_owned(),
+            place: place_in(source),
+            export,
+            // That is how a LUN of a SAN is declared. A shareable file may well be local.
+            is_shared: is_remote || has("shareable") && disk.attribute("type") == Some("block"),
+            backing: match source.and_then(Source::of) {
+                Some(Source::Path(path)) => Some(Need::Path(path)),
+                Some(Source::Volume { pool, volume }) => Some(Need::PoolVolume { pool, volume }),
+                _ => None,
+            },
+        });
+        is_export && disk.attribute("type") == Some("network")
+    }
+
+    fn add_huge_pages(&mut self, element: Node<'_, '_>, memory_bytes: u64) {
+        let kib =
+            |node: Node<'_, '_>, name| node.attribute(name)?.parse::<u64>().ok()?.checked_mul(1024);
+        let pages = element.children().filter(|it| is(*it, "page"));
+        let (of_cells, of_rest): (Vec<_>, Vec<_>) =
+            pages.partition(|it| it.has_attribute("nodeset"));
+        let cells: Vec<_> = element
+            .document()
+            .descendants()
+            .filter(|it| is(*it, "cell"))
+            .collect();
+        let mut rest = memory_bytes;
+        for page in &of_cells {
+            let ids = page
+                .attribute("nodeset")
+                .and_then(id_set)
+                .unwrap_or_default();
+            let is_named = |cell: &&Node<'_, '_>| {
+                cell.attribute("id")
+                    .and_then(|it| it.parse().ok())
+                    .is_some_and(|it| ids.contains(&it))
+            };
+            let sizes = cells
+                .iter()
+                .filter(is_named)
+                .filter_map(|it| kib(*it, "memory"));
+            let bytes = sizes.reduce(u64::saturating_add).unwrap_or(rest);
+            rest = rest.saturating_sub(bytes);
+            let page_bytes = kib(*page, "size");
+            self.needs.push(Need::HugePages { page_bytes, bytes });
+        }
+        if of_cells.is_empty() || !of_rest.is_empty() {
+            let page_bytes = of_rest.first().and_then(|it| kib(*it, "size"));
+            self.needs.push(Need::HugePages {
+                page_bytes,
+                bytes: rest,
+            });
+        }
+        // libvirt lets a cell opt out by naming the size of ordinary pages.
+        self.needs.retain(|it| {
+            !matches!(
+                it,
+                Need::HugePages {
+                    page_bytes: Some(PAGE_LEN),
+                    ..
+                }
+            )
+        });
+    }
+}
+
+fn value_in<'a>(node: Node<'a, 'a>, element: &str, attribute: &str) -> Option<&'a str> {
+    child(node, element)?.attribute(attribute)
+}
+
+/// The device of the host that a `<source>` passes through.
+fn hardware(source: Node<'_, '_>) -> Option<Need> {
+    let hex = |element, name| {
+        u32::from_str_radix(
+            value_in(source, element, name)?.trim_start_matches("0x"),
+            16,
+        )
+        .ok()
+    };
+    if let Some((vendor, product)) = hex("vendor", "id").zip(hex("product", "id")) {
+        return Some(Need::Usb { vendor, product });
+    }
+    let address = |name| value_in(source, "address", name);
+    let path = if let Some(uuid) = address("uuid") {
+        format!("/sys/bus/mdev/devices/{uuid}")
+    } else if let Some(adapter) = value_in(source, "adapter", "name") {
+        format!(
+            "/sys/class/scsi_host/{}",
+            adapter.trim_start_matches("scsi_")
+        )
+    } else if let Some((bus, device)) = address("bus").zip(address("device")) {
+        format!("/dev/bus/usb/{bus:0>3}/{device:0>3}")
+    } else {
+        let [domain, bus, slot, function] =
+            ["domain", "bus", "slot", "function"].map(|it| hex("address", it));
+        format!(
+            "/sys/bus/pci/devices/{:04x}:{:02x}:{:02x}.{:x}",
+            domain?, bus?, slot?, function?
+        )
+    };
+    Some(Need::Path(path))
+}
+
+/// Parses a set such as `0-3,^2,8`, as libvirt and the kernel write it.
+pub fn id_set(text: &str) -> Option<BTreeSet<u32>> {
+    let number = |text: &str| text.trim().parse().ok().filter(|it| *it <= ID_MAX);
+    let mut ids = BTreeSet::new();
+    for part in text.split(',') {
+        if let Some(excluded) = part.trim().strip_prefix('^') {
+            ids.remove(&number(excluded)?);
+        } else {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            ids.extend(number(first)?..=number(last)?);
+        }
+    }
+    Some(ids)
+}
+
+/// The interfaces of the host on which a network of libvirt builds, by the network's definition.
+pub fn network_needs(network: &str) -> Vec<Need> {
+    let interfaces = read(network, |tree| {
+        let is_hosts = tree
+            .elements("forward")
+            .any(|it| it.attribute("mode") == Some("bridge"));
+        let bridges = tree
+            .elements("bridge")
+            .filter_map(|it| it.attribute("name").filter(|_| is_hosts));
+        let ports = tree.elements("interface").chain(tree.elements("pf"));
+        let names = bridges.chain(ports.filter_map(|it| it.attribute("dev")));
+        names.map(|it| Need::Interface(it.to_owned())).collect()
+    });
+    interfaces.unwrap_or_default()
+}

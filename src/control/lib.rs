@@ -1,0 +1,24 @@
+//! The decisions of a node: who may be Primary, when a guest starts and stops, and the other safety policies.
+//!
+//! Everything here is pure. Time, randomness, disks and the network are inputs, so the daemon, the simulator and the
+//! model checker run the same code.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`controller`] | which node may serve a resource: consensus on the view, leases, placement |
+//! | [`guests`] | when a guest or service is started, frozen, stopped and killed |
+//! | [`policy`] | fencing, exclusion of tasks, readiness, notifications and other single questions |
+//! | [`dialer`] | when to connect to the peer, and by which path |
+//! | [`bridge`] | nothing: it translates between NBD requests and the engine |
+//! | [`seam`] | nothing: it translates between the engine and the controller |
+//! | [`explorer`] | whether the controller is safe: a model checker |
+//!
+//! Outside programs use the paths that the crate `twinblk` re-exports. Only those are stable.
+
+pub mod bridge;
+pub mod controller;
+pub mod dialer;
+pub mod explorer;
+pub mod guests;
+pub mod policy;
+pub mod seam;

@@ -1,0 +1,129 @@
+//! What libvirt may do with a managed guest.
+//!
+//! Only the hook keeps saved memory from a newer disk, so a restore is refused even without the daemon. A start or a
+//! migration in the wrong place gets no disk in any case: refusing it only says why, and is left out when in doubt.
+
+use replicator::admin::LibvirtOperation;
+
+/// Where a resource is served, as this node knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Served {
+    /// This node is Primary, or is about to be again after a restart.
+    Here,
+    OnPeer,
+    /// It is up, and has no Primary.
+    Nowhere,
+    /// It is down on this node.
+    Down,
+    /// The daemon does not run, does not answer, or is of a version without the hook.
+    Unknown,
+}
+
+/// How a domain relates to one resource with a `[guest]` table.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    /// The table has its name.
+    pub is_named: bool,
+    /// A volume of the resource is among its disks.
+    pub has_volume: bool,
+    pub served: Served,
+    /// `forward`.
+    pub(crate) forwards: bool,
+    /// `move` is migrating the guest to this node.
+    pub(crate) is_awaited: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Allow,
+    /// Find its process now, and give it a guardian.
+    Guard,
+    Refuse(Refusal),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// libvirt does not tell its hook when the memory was saved.
+    SavedMemory,
+    UnawaitedMigration,
+    NotPrimary,
+}
+
+pub fn decide(operation: LibvirtOperation, facts: Facts) -> Verdict {
+    let is_guest = facts.is_named && facts.has_volume;
+    match operation {
+        // Either is enough: the guest may be renamed, or have been saved with the disks that it had before `protect`.
+        LibvirtOperation::Restore if facts.is_named || facts.has_volume => {
+            Verdict::Refuse(Refusal::SavedMemory)
+        }
+        _ if !is_guest || facts.is_awaited || facts.served == Served::Unknown => Verdict::Allow,
+        LibvirtOperation::Started => Verdict::Guard,
+        LibvirtOperation::Migrate if !facts.forwards => {
+            Verdict::Refuse(Refusal::UnawaitedMigration)
+        }
+        LibvirtOperation::Prepare => match facts.served {
+            Served::Here => Verdict::Allow,
+            Served::OnPeer if facts.forwards => Verdict::Allow,
+            _ => Verdict::Refuse(Refusal::NotPrimary),
+        },
+        _ => Verdict::Allow,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::LibvirtOperation::{Migrate, Prepare, Restore, Started};
+    use super::Served::{Down, Here, Nowhere, OnPeer, Unknown};
+    use super::*;
+
+    fn all_facts() -> impl Iterator<Item = Facts> {
+        let with = |served| {
+            (0..16).map(move |bits| Facts {
+                is_named: bits & 1 != 0,
+                has_volume: bits & 2 != 0,
+                forwards: bits & 4 != 0,
+                is_awaited: bits & 8 != 0,
+                served,
+            })
+        };
+        [Here, OnPeer, Nowhere, Down, Unknown]
+            .into_iter()
+            .flat_map(with)
+    }
+
+    fn is_refused(operation: LibvirtOperation, facts: Facts) -> bool {
+        matches!(decide(operation, facts), Verdict::Refuse(_))
+    }
+
+    #[test]
+    fn saved_memory_never_meets_a_volume_and_a_started_guest_is_never_refused() {
+        for facts in all_facts() {
+            assert!(is_refused(Restore, facts) || !facts.has_volume, "{facts:?}");
+            assert!(!is_refused(Started, facts), "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn other_guests_are_left_alone() {
+        for facts in all_facts().filter(|it| !it.is_named && !it.has_volume) {
+            for operation in [Prepare, Started, Restore, Migrate] {
+                assert_eq!(decide(operation, facts), Verdict::Allow, "{facts:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_guest_starts_and_arrives_only_where_it_can_have_its_disk() {
+        for facts in all_facts().filter(|it| it.is_named && it.has_volume) {
+            let refused = match (facts.served, facts.forwards) {
+                _ if facts.is_awaited => [false, false],
+                (Unknown, _) | (Here | OnPeer, true) => [false, false],
+                (Here, false) => [false, true],
+                (Nowhere | Down, true) => [true, false],
+                (OnPeer | Nowhere | Down, false) => [true, true],
+            };
+            let found = [Prepare, Migrate].map(|it| is_refused(it, facts));
+            assert_eq!(found, refused, "{facts:?}");
+        }
+    }
+}

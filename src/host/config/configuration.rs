@@ -1,0 +1,205 @@
+//! The open successor of [`Config`], which outside programs construct, so that it cannot grow.
+//!
+//! A new table is a field of [`Extensions`], and a line in each of its methods. It then shows in `dump` and in the drift
+//! check, `adjust` applies it at once, and `apply` keeps it from nodes that cannot read it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::backup::BackupTable;
+use super::canonical::{Table, toml_of};
+use super::diagnostic::{Diagnostic, Findings};
+use super::notify::NotifyTable;
+use super::reader::Section;
+use super::source::{SourceFile, Span};
+use super::types::Config;
+
+/// The whole configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Configuration {
+    /// What version 0.2.0 knows.
+    pub base: Config,
+    pub(crate) extensions: Extensions,
+}
+
+impl Configuration {
+    /// Like [`parse`](super::parse), without the warnings.
+    ///
+    /// # Errors
+    /// Every mistake at once.
+    pub fn parse(files: &[SourceFile]) -> Result<Self, Vec<Diagnostic>> {
+        let (checked, extensions) = super::parse_all(files)?;
+        Ok(Self {
+            base: checked.config,
+            extensions,
+        })
+    }
+
+    /// All tables in canonical order.
+    #[must_use]
+    pub fn tables(&self) -> Vec<Table> {
+        let resource_of = |table: &Table| match &table.path[..] {
+            [first, name, ..] if first == "resource" => Some(name.clone()),
+            _ => None,
+        };
+        let mut tables = self.base.tables();
+        let is_defined =
+            |it: &Table| resource_of(it).is_none_or(|name| self.base.resource(&name).is_some());
+        tables.extend(self.extensions.tables().into_iter().filter(is_defined));
+        tables.sort_by_cached_key(resource_of);
+        tables
+    }
+
+    /// What must be mounted for a backup of `resource` in `to`, if that lies in its configured directory.
+    #[must_use]
+    pub fn backup_mount_point(&self, resource: &str, to: &Path) -> Option<PathBuf> {
+        self.extensions
+            .backup_of(Some(resource))
+            .mount_point_for(to)
+    }
+
+    /// One TOML file that reads back as the same configuration.
+    #[must_use]
+    pub fn to_toml(&self, show_defaults: bool) -> String {
+        toml_of(self.tables(), show_defaults)
+    }
+}
+
+/// The tables that version 0.2.0 does not know, by resource; `None` stands for the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extensions {
+    backup: BTreeMap<Option<String>, BackupTable>,
+    pub notify: NotifyTable,
+}
+
+/// [`Extensions`] while files are read.
+#[derive(Default)]
+pub(super) struct DraftExtensions {
+    read: Extensions,
+    backup_spans: Vec<(Option<String>, Span)>,
+}
+
+impl DraftExtensions {
+    /// Reads those within the table of `resource`, or at the top of `twinblk.toml`.
+    pub(super) fn read(
+        &mut self,
+        resource: Option<&str>,
+        parent: &mut Section<'_>,
+        found: &mut Findings,
+    ) {
+        if resource.is_none()
+            && let Some(section) = parent.section("notify", "`[notify]`".to_owned(), found)
+        {
+            self.read.notify = NotifyTable::read(section, found);
+        }
+        let what = match resource {
+            Some(_) => format!("backup of {}", parent.what()),
+            None => "`[backup]`".to_owned(),
+        };
+        if let Some((section, span)) = parent
+            .section("backup", what, found)
+            .zip(parent.key_span("backup"))
+        {
+            let owner = resource.map(str::to_owned);
+            self.backup_spans.push((owner.clone(), span));
+            self.read
+                .backup
+                .insert(owner, BackupTable::read(section, found));
+        }
+    }
+
+    pub(super) fn check(self, found: &mut Findings) -> Extensions {
+        for (resource, span) in self.backup_spans {
+            self.read.backup_of(resource.as_deref()).check(span, found);
+        }
+        self.read
+    }
+}
+
+impl Extensions {
+    /// The whole configuration that consists of `base` and these tables.
+    #[must_use]
+    pub fn with_base(&self, base: Config) -> Configuration {
+        let extensions = self.clone();
+        Configuration { base, extensions }
+    }
+
+    /// The backup keys of a resource, with those that it inherits.
+    pub fn backup_of(&self, resource: Option<&str>) -> BackupTable {
+        let of = |owner: Option<&str>| {
+            self.backup
+                .get(&owner.map(str::to_owned))
+                .cloned()
+                .unwrap_or_default()
+        };
+        of(resource).over(of(None))
+    }
+
+    fn tables(&self) -> Vec<Table> {
+        let table = |(owner, backup): (&Option<String>, &BackupTable)| {
+            let parent = owner.iter().flat_map(|name| ["resource", name]);
+            Table {
+                path: parent.chain(["backup"]).map(str::to_owned).collect(),
+                repeated: false,
+                entries: backup.entries(),
+            }
+        };
+        let notify = (self.notify != NotifyTable::default()).then(|| Table {
+            path: vec!["notify".to_owned()],
+            repeated: false,
+            entries: self.notify.entries(),
+        });
+        self.backup.iter().map(table).chain(notify).collect()
+    }
+}
+
+/// Like [`load`](super::load) for an arbitrator, and keeps the file, from which its extensions are read.
+pub fn load_cluster(directory: &std::path::Path) -> Result<super::Usable, Vec<Diagnostic>> {
+    let file = super::read_source(super::FileKind::Cluster, &directory.join("twinblk.toml"));
+    let files = vec![file.map_err(|error| vec![*error])?];
+    Ok(super::Usable {
+        checked: super::parse(&files)?,
+        files,
+        refused: Vec::new(),
+        ignored: Vec::new(),
+    })
+}
+
+impl Extensions {
+    /// Those of files that are known to be valid.
+    pub fn of(files: &[SourceFile]) -> Self {
+        super::parse_all(files).map(|it| it.1).unwrap_or_default()
+    }
+
+    /// The name of such a table in the text of a file.
+    pub fn first_in(text: &str) -> Option<&'static str> {
+        let top = text.parse::<toml::Table>().ok()?;
+        let resources = top.get("resource").and_then(toml::Value::as_table);
+        let is_written = |name: &&str| {
+            top.contains_key(*name)
+                || resources.is_some_and(|all| all.values().any(|it| it.get(*name).is_some()))
+        };
+        ["backup", "notify"].into_iter().find(is_written)
+    }
+
+    /// These tables, with those of `new` for the selected owners.
+    pub fn with(&self, new: &Self, is_selected: impl Fn(Option<&str>) -> bool) -> Self {
+        let kept = self
+            .backup
+            .iter()
+            .filter(|it| !is_selected(it.0.as_deref()));
+        let taken = new.backup.iter().filter(|it| is_selected(it.0.as_deref()));
+        let backup = kept
+            .chain(taken)
+            .map(|(owner, table)| (owner.clone(), table.clone()));
+        Self {
+            backup: backup.collect(),
+            notify: if is_selected(None) { new } else { self }.notify.clone(),
+        }
+    }
+
+    pub fn differences(&self, new: &Self) -> Vec<super::Difference> {
+        super::difference::changed_keys(&self.tables(), &new.tables())
+    }
+}

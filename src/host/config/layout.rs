@@ -1,0 +1,223 @@
+//! `layout`: the table of a resource's segments, once an inner volume has grown or a volume was removed.
+//!
+//! `0@0B 1@40GiB 0@50GiB -1@60GiB` says that volume 0 goes on behind volume 1, which is then removed. Volumes that the
+//! table does not name follow it, in the order of their numbers.
+
+use replicator::admin::ErrorId;
+use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, Segment, VolumeId, VolumeRow};
+
+use super::diagnostic::Findings;
+use super::quantity::parse_size;
+use super::source::Located;
+use super::types::ResourceConfig;
+use super::types::VolumeConfig;
+use super::units::size_text;
+
+/// The value of `layout` for this row.
+#[must_use]
+pub fn layout_text(row: &VolumeRow) -> String {
+    let words = row.segments().map(|it| {
+        let sign = if it.is_tombstone { "-" } else { "" };
+        format!(
+            "{sign}{}@{}",
+            it.volume.0,
+            size_text(BlockCount(it.start.0).bytes().0)
+        )
+    });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+pub(super) fn parse_layout(text: &str) -> Result<VolumeRow, String> {
+    let segment = |word: &str| {
+        let (volume, start) = word.split_once('@')?;
+        let number = volume.strip_prefix('-');
+        let start = parse_size(start)
+            .ok()
+            .filter(|it| it.is_multiple_of(BLOCK_LEN))?;
+        Some(Segment {
+            volume: VolumeId(number.unwrap_or(volume).parse().ok()?),
+            start: BlockIndex(start / BLOCK_LEN),
+            is_tombstone: number.is_some(),
+        })
+    };
+    let segments: Option<Vec<_>> = text.split_whitespace().map(segment).collect();
+    let row = segments.and_then(VolumeRow::from_segments);
+    row.ok_or_else(|| "twinadm writes this key: restore it from the other node's file".to_owned())
+}
+
+/// Why volumes do not fit a layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Misfit {
+    /// The volume is not removed, but has no table.
+    Missing(VolumeId),
+    /// It has no size, or another one than these blocks.
+    Size(VolumeId, BlockCount),
+    /// It cannot follow those of the layout.
+    Further(VolumeId),
+}
+
+/// The row of `layout` with these volumes.
+pub(super) fn row_of(layout: &VolumeRow, volumes: &[VolumeConfig]) -> Result<VolumeRow, Misfit> {
+    let size_of = |id: VolumeId| {
+        let volume = volumes.iter().find(|it| it.id == id)?;
+        Some(
+            volume
+                .size
+                .map_or(BlockCount(0), BlockCount::whole_blocks_in),
+        )
+    };
+    let mut row = layout.clone();
+    for (place, id) in layout.ids().enumerate() {
+        let closed = layout.mapped_blocks(place, BlockCount(layout.last_start().0));
+        let grows = layout.growing() == Some(place);
+        match size_of(id) {
+            None => row = row.without_disk(place).ok_or(Misfit::Missing(id))?,
+            Some(size) if size == closed || grows && size > closed => {}
+            Some(_) => return Err(Misfit::Size(id, closed)),
+        }
+    }
+    for volume in volumes
+        .iter()
+        .map(|it| it.id)
+        .filter(|it| layout.place(*it).is_none())
+    {
+        let before = row
+            .growing()
+            .and_then(|place| size_of(row.starts()[place].0));
+        let next = Segment {
+            volume,
+            start: BlockIndex(row.end_with(before.unwrap_or(BlockCount(0))).0),
+            is_tombstone: false,
+        };
+        row = row.then(next).ok_or(Misfit::Further(volume))?;
+    }
+    Ok(row)
+}
+
+/// Reports volumes that do not fit the layout.
+pub(super) fn check(
+    resource: &str,
+    layout: &Located<VolumeRow>,
+    volumes: &[VolumeConfig],
+    found: &mut Findings,
+) {
+    let (id, fault, hint) = match row_of(&layout.value, volumes) {
+        Ok(_) => return,
+        Err(Misfit::Missing(id)) => (
+            id,
+            "is missing".to_owned(),
+            "write it back; twinadm volume del removes a volume",
+        ),
+        Err(Misfit::Size(id, blocks)) => (
+            id,
+            format!(
+                "has {} in `layout`, but not as its `size`",
+                size_text(blocks.bytes().0)
+            ),
+            "restore the size; twinadm resize --extend enlarges a volume",
+        ),
+        Err(Misfit::Further(id)) => (
+            id,
+            "cannot follow those of `layout`".to_owned(),
+            "it needs a greater number, and 16 volumes are the most, including removed ones",
+        ),
+    };
+    let message = format!("volume {} of {resource} {fault}", id.0);
+    found.at(ErrorId::BadValue, layout.span, message, hint);
+}
+
+impl ResourceConfig {
+    /// This configuration with the live values, the layout and the volumes of `new`. `None` unless one of the two has a
+    /// layout, their rows differ, and the volumes that both have differ in nothing but their sizes. Whether the new row
+    /// fits depends on the view.
+    pub fn with_layout_of(&self, new: &Self) -> Option<Self> {
+        let is_same = |old: &VolumeConfig| {
+            let known = new.volumes.iter().find(|it| it.id == old.id);
+            // Internal metadata are found by the size of volume 0.
+            let is_fixed = old.id.0 == 0 && self.has_internal_meta();
+            known.is_none_or(|known| {
+                let size = if is_fixed { old.size } else { known.size };
+                *known
+                    == VolumeConfig {
+                        size,
+                        ..old.clone()
+                    }
+            })
+        };
+        let has_layout = self.layout.is_some() || new.layout.is_some();
+        let differs = self.layout != new.layout || self.row() != new.row();
+        if !has_layout || !differs || !self.volumes.iter().all(is_same) {
+            return None;
+        }
+        let mut mixed = self.with_live_values_of(new).unwrap_or_else(|| new.clone());
+        mixed.volumes.clone_from(&new.volumes);
+        mixed.layout.clone_from(&new.layout);
+        Some(mixed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{FileKind, SourceFile, parse};
+
+    /// The row of a resource with this layout and these volumes, or the first mistake.
+    fn row(layout: &str, volumes: &[(u16, &str)]) -> Result<VolumeRow, String> {
+        let mut text = format!(
+            "[cluster]\nname = 'lab'\n[net]\ntls = 'off'\ninsecure = true\n[node.a]\naddress = ['10.0.0.1:1']\n\
+             [node.b]\naddress = ['10.0.0.2:1']\n[resource.db]\nlayout = '{layout}'\n"
+        );
+        for (id, size) in volumes {
+            let meta = if *id == 0 { "meta = '/d/md'\n" } else { "" };
+            text += &format!(
+                "[[resource.db.volume]]\nid = {id}\nsize = '{size}'\ndisk = '/d/{id}'\n{meta}"
+            );
+        }
+        let file = SourceFile {
+            kind: FileKind::Cluster,
+            path: String::new(),
+            text,
+        };
+        let mistake = |found: Vec<crate::config::Diagnostic>| {
+            let first = found.into_iter().find(|it| !it.id.is_warning());
+            first.unwrap().message
+        };
+        Ok(parse(&[file]).map_err(mistake)?.config.resources[0].row())
+    }
+
+    #[test]
+    fn further_volumes_follow_the_layout_and_a_removed_one_needs_no_table() {
+        let layout = "0@0B 1@4MiB 2@5MiB -1@6MiB 0@10MiB";
+        let row = row(layout, &[(0, "6MiB"), (2, "1MiB"), (3, "1MiB")]).unwrap();
+        assert_eq!(layout_text(&row), format!("{layout} 3@12MiB"));
+        assert!(row.disk_places().eq([0, 2, 3]));
+    }
+
+    #[test]
+    fn volumes_that_contradict_the_layout_are_refused() {
+        let layout = "0@0B 2@4MiB 0@5MiB";
+        for (layout, volumes, said) in [
+            (layout, &[(0, "6MiB")][..], "volume 2 of db is missing"),
+            (
+                layout,
+                &[(0, "6MiB"), (2, "2MiB")],
+                "volume 2 of db has 1MiB",
+            ),
+            (
+                layout,
+                &[(0, "3MiB"), (2, "1MiB")],
+                "volume 0 of db has 4MiB",
+            ),
+            (
+                layout,
+                &[(0, "6MiB"), (1, "1MiB"), (2, "1MiB")],
+                "cannot follow",
+            ),
+            ("0@0B 0@4MiB", &[(0, "6MiB")], "layout"),
+            ("0@0B 1@5000B", &[(0, "6MiB")], "layout"),
+        ] {
+            let message = row(layout, volumes).unwrap_err();
+            assert!(message.contains(said), "{message}");
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! Reads configuration files. No other module of the configuration touches a file.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use replicator::admin::ErrorId;
+
+use super::diagnostic::Diagnostic;
+use super::source::{FileKind, SourceFile};
+use super::usable::{Earlier, Usable, select};
+use super::{Checked, lexical, parse};
+use crate::input_file::{self, Cause, ReadError, Text};
+
+/// Longest file read; a cluster file has some KiB, a resource file less.
+const FILE_LEN_MAX: u64 = 4 << 20;
+
+/// Why a file of `resources.d` is ignored.
+pub const IGNORED_BECAUSE: &str = "only files named NAME.toml are read";
+
+/// Which files count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// `twinblk.toml` and `resources.d`.
+    All,
+    /// `twinblk.toml` alone: the arbitrator.
+    Cluster,
+}
+
+/// A cluster that an arbitrator serves beside its first one. Its directories are below those of the first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FurtherCluster {
+    /// Its name, as in `[cluster] name`.
+    pub name: String,
+}
+
+impl FurtherCluster {
+    const CONFIG_DIR: &str = "clusters.d";
+
+    /// Those that have a configuration below `directory`, by name. What cannot be a name is left out, such as a hidden
+    /// directory.
+    ///
+    /// # Errors
+    /// If they cannot be listed.
+    pub fn all(directory: &Path) -> io::Result<Vec<Self>> {
+        let entries = match fs::read_dir(directory.join(Self::CONFIG_DIR)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            listed => listed?,
+        };
+        let mut all = Vec::new();
+        for entry in entries {
+            let name = entry?.file_name().into_string().ok();
+            let name = name.filter(|name| super::name_fault(name).is_none());
+            all.extend(name.map(|name| Self { name }));
+        }
+        all.sort();
+        Ok(all)
+    }
+
+    /// The directory of its configuration; `first` is that of the first cluster.
+    #[must_use]
+    pub fn config_dir(&self, first: &Path) -> PathBuf {
+        first.join(Self::CONFIG_DIR).join(&self.name)
+    }
+
+    /// Its state directory or its run directory; `first` is that of the first cluster.
+    #[must_use]
+    pub fn dir(&self, first: &Path) -> PathBuf {
+        first.join("clusters").join(&self.name)
+    }
+}
+
+/// Reads and checks the configuration of a directory.
+///
+/// # Errors
+/// Every mistake of every file, warnings among them.
+pub fn load(directory: &Path, scope: Scope) -> Result<Checked, Vec<Diagnostic>> {
+    let mut paths = vec![(FileKind::Cluster, directory.join("twinblk.toml"))];
+    let mut ignored = Vec::new();
+    if scope == Scope::All {
+        let listing = Listing::of(directory)?;
+        ignored.extend(listing.ignored.iter().map(|path| ignored_warning(path)));
+        paths.extend(
+            listing
+                .files
+                .into_iter()
+                .map(|it| (FileKind::Resources, it)),
+        );
+    }
+    let is_unknown = |it: &Diagnostic| it.id == ErrorId::UnknownGuest;
+    match load_files(&paths) {
+        // All files were read, so no other one can define the guest.
+        Ok(Checked { mut warnings, .. }) if warnings.iter().any(is_unknown) => {
+            for unknown in warnings.iter_mut().filter(|it| is_unknown(it)) {
+                unknown.id = ErrorId::BadValue;
+            }
+            Err([warnings, ignored].concat())
+        }
+        Ok(mut checked) => {
+            checked.warnings.extend(ignored);
+            Ok(checked)
+        }
+        Err(found) => Err([found, ignored].concat()),
+    }
+}
+
+/// Like [`load`], but leaves out the files of `resources.d` that are wrong.
+///
+/// # Errors
+/// The mistakes of `twinblk.toml`, or that `resources.d` cannot be listed.
+pub fn load_usable(directory: &Path, earlier: Earlier<'_>) -> Result<Usable, Vec<Diagnostic>> {
+    let cluster = read_source(FileKind::Cluster, &directory.join("twinblk.toml"));
+    let cluster = cluster.map_err(|error| vec![*error])?;
+    let Listing { mut files, ignored } = Listing::of(directory)?;
+    // If nothing else decides a conflict, the file that was changed last has caused it.
+    files.sort_by_cached_key(|path| fs::metadata(path).and_then(|it| it.modified()).ok());
+    let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
+    for path in files {
+        match read_source(FileKind::Resources, &path) {
+            Ok(file) => readable.push(file),
+            Err(error) => unreadable.push((path.display().to_string(), *error)),
+        }
+    }
+    let usable = select(cluster, readable, unreadable, earlier)?;
+    Ok(Usable { ignored, ..usable })
+}
+
+/// Like [`load_usable`], with one more file of `resources.d` that does not exist yet, and must be right.
+///
+/// # Errors
+/// See [`load_usable`], and the mistakes of the new file.
+pub fn load_with(directory: &Path, new: SourceFile) -> Result<Checked, Vec<Diagnostic>> {
+    let mut files = load_usable(directory, Earlier::default())?.files;
+    files.push(new);
+    parse(&files)
+}
+
+/// Reads and checks one file with those that belong to it: a `twinblk.toml` with the `resources.d` beside it, a file
+/// of `resources.d` with the `twinblk.toml` above it, any other file alone.
+///
+/// # Errors
+/// Every mistake, warnings among them.
+pub fn load_file(file: &Path) -> Result<Checked, Vec<Diagnostic>> {
+    let directory = file.parent().unwrap_or(Path::new(""));
+    if file.file_name().is_some_and(|name| name == "twinblk.toml") {
+        return load(directory, Scope::All);
+    }
+    let above = directory.parent().map(|above| above.join("twinblk.toml"));
+    match above.filter(|above| directory.ends_with("resources.d") && above.is_file()) {
+        Some(cluster) => {
+            let files = [
+                (FileKind::Cluster, cluster),
+                (FileKind::Resources, file.to_path_buf()),
+            ];
+            let mut checked = load_files(&files)?;
+            if !is_resource_file(file) {
+                checked
+                    .warnings
+                    .push(ignored_warning(&file.display().to_string()));
+            }
+            Ok(checked)
+        }
+        None => load_files(&[(FileKind::Cluster, file.to_path_buf())]),
+    }
+}
+
+/// Reads the files of a configuration directory without checking them.
+///
+/// # Errors
+/// One for each file that cannot be read.
+pub fn read_sources(directory: &Path) -> Result<Vec<SourceFile>, Vec<Diagnostic>> {
+    let mut paths = vec![(FileKind::Cluster, directory.join("twinblk.toml"))];
+    let files = Listing::of(directory)?.files.into_iter();
+    paths.extend(files.map(|path| (FileKind::Resources, path)));
+    read_all(&paths)
+}
+
+fn load_files(paths: &[(FileKind, PathBuf)]) -> Result<Checked, Vec<Diagnostic>> {
+    parse(&read_all(paths)?)
+}
+
+fn read_all(paths: &[(FileKind, PathBuf)]) -> Result<Vec<SourceFile>, Vec<Diagnostic>> {
+    let mut files = Vec::new();
+    let mut unreadable = Vec::new();
+    for (kind, path) in paths {
+        match read_source(*kind, path) {
+            Ok(file) => files.push(file),
+            Err(diagnostic) => unreadable.push(*diagnostic),
+        }
+    }
+    match unreadable.is_empty() {
+        true => Ok(files),
+        false => Err(unreadable),
+    }
+}
+
+/// What is in `resources.d`, in the order of the names.
+#[derive(Default)]
+struct Listing {
+    files: Vec<PathBuf>,
+    /// Entries that somebody may have meant to be read.
+    ignored: Vec<String>,
+}
+
+impl Listing {
+    /// Lists `resources.d` of `config_dir`, which need not exist.
+    fn of(config_dir: &Path) -> Result<Self, Vec<Diagnostic>> {
+        let directory = config_dir.join("resources.d");
+        let listed = fs::read_dir(&directory).and_then(|entries| {
+            entries
+                .map(|it| Ok(it?.path()))
+                .collect::<io::Result<Vec<_>>>()
+        });
+        let mut paths = match listed {
+            Ok(paths) => paths,
+            // If the directory above is no directory, the error of `twinblk.toml` says so.
+            Err(error) if error.kind() == io::ErrorKind::NotFound || !config_dir.is_dir() => {
+                Vec::new()
+            }
+            Err(error) => {
+                let error = Cause::Io(error).at(&directory);
+                return Err(vec![unreadable(FileKind::Resources, &error)]);
+            }
+        };
+        paths.sort();
+        let mut listing = Self::default();
+        for path in paths {
+            if is_resource_file(&path) {
+                listing.files.push(path);
+            } else if !is_scratch(&path) {
+                listing.ignored.push(path.display().to_string());
+            }
+        }
+        Ok(listing)
+    }
+}
+
+fn is_resource_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.ends_with(".toml") && !name.starts_with('.')
+}
+
+/// Whether an editor or a tool keeps such a file for itself.
+fn is_scratch(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let is_hidden = name.starts_with(".#") || (name.starts_with('.') && !name.ends_with(".toml"));
+    is_hidden || name.ends_with(['~', '#'])
+}
+
+fn ignored_warning(path: &str) -> Diagnostic {
+    let message = format!("{path} is ignored: {IGNORED_BECAUSE}");
+    Diagnostic::nowhere(ErrorId::FileIgnored, message)
+}
+
+/// Reads one file without checking it. Its comments may be in Latin-1.
+///
+/// # Errors
+/// If it cannot be read, or is no text.
+pub fn read_source(kind: FileKind, path: &Path) -> Result<SourceFile, Box<Diagnostic>> {
+    let read = input_file::read_text(path, FILE_LEN_MAX);
+    let Text { text, latin1 } = read.map_err(|error| unreadable(kind, &error))?;
+    let path = path.display().to_string();
+    if let Some(at) = lexical::first_outside_comments(&text, &latin1) {
+        let line = text[..at].matches('\n').count() + 1;
+        let message = format!("{path}: line {line} is not UTF-8 text");
+        return Err(Box::new(Diagnostic {
+            next: Some("save the file as UTF-8".to_owned()),
+            ..Diagnostic::nowhere(ErrorId::ConfigSyntax, message)
+        }));
+    }
+    Ok(SourceFile { kind, path, text })
+}
+
+fn unreadable(kind: FileKind, error: &ReadError) -> Diagnostic {
+    let (id, next) = match &error.cause {
+        Cause::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            (ErrorId::Permission, None)
+        }
+        Cause::Io(error)
+            if error.kind() == io::ErrorKind::NotFound && kind == FileKind::Cluster =>
+        {
+            let next = "set up this host (/usr/share/doc/twinblk/installing.md), name another directory (--config \
+                        DIR), or just try twinblk: twinadm demo";
+            (ErrorId::ConfigUnreadable, Some(next))
+        }
+        _ if error.limit_remedy().is_some() => (ErrorId::ConfigUnreadable, error.limit_remedy()),
+        Cause::NotText => (
+            ErrorId::ConfigSyntax,
+            Some("restore the file, for example from the other node"),
+        ),
+        _ if kind == FileKind::Resources => (
+            ErrorId::ConfigUnreadable,
+            Some("restore it, or move it out of resources.d"),
+        ),
+        _ => (ErrorId::ConfigUnreadable, None),
+    };
+    Diagnostic {
+        next: next.map(str::to_owned),
+        ..Diagnostic::nowhere(id, error.to_string())
+    }
+}

@@ -1,0 +1,393 @@
+//! `[resource.NAME.service]`: the mounts, addresses and systemd units that follow a resource, in place of a guest.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::{Component, Path, PathBuf};
+
+use replicator::admin::ErrorId;
+use serde::{Deserialize, Serialize};
+
+use super::canonical::{Entry, Table, Value, optional, required};
+use super::diagnostic::Findings;
+use super::guest::{ON_DEMOTE, read_on_demote, read_rules};
+use super::reader::{Section, bad_value, shown};
+use super::source::Located;
+use super::types::{GuestConfig, NodeConfig, ResourceConfig};
+use super::units::demote_steps_text;
+
+/// `IFNAMSIZ` without the final NUL.
+const INTERFACE_LEN_MAX: usize = 15;
+
+/// What runs on the host that serves the resource. Each list is in the order of the start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceConfig {
+    pub mounts: Vec<Mount>,
+    pub addresses: Vec<Address>,
+    pub units: Vec<String>,
+}
+
+/// The filesystem on one volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    pub volume: u16,
+    pub path: PathBuf,
+    pub fs_type: String,
+    /// As for `mount -o`.
+    pub options: Option<String>,
+}
+
+/// A floating IP address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Address {
+    pub ip: IpAddr,
+    pub prefix_len: u8,
+    pub interface: String,
+    /// With it, the address is on a macvlan device above `interface`.
+    pub mac: Option<Mac>,
+}
+
+/// An Ethernet address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mac(pub [u8; 6]);
+
+impl fmt::Display for Mac {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&self.0.map(|byte| format!("{byte:02x}")).join(":"))
+    }
+}
+
+/// Reads the service of `resource`. It has the life cycle of a guest, whose domain is the name of the resource.
+pub(super) fn read_service(
+    resource: &str,
+    mut section: Section<'_>,
+    found: &mut Findings,
+) -> GuestConfig {
+    let mounts = section.repeated_sections("mount", found).into_iter();
+    let mounts = mounts.filter_map(|it| read_mount(it, found)).collect();
+    let addresses = section.repeated_sections("address", found).into_iter();
+    let addresses = addresses.filter_map(|it| read_address(it, found)).collect();
+    let units = section.strings("units", found).unwrap_or_default();
+    for unit in &units {
+        if let Err(hint) = check_unit(unit.value) {
+            bad_value(found, "units", unit.value, unit.span, hint);
+        }
+    }
+    if section.key_span("mount").is_none() && section.key_span("address").is_none() {
+        section.require("units", "units = [\"NAME.service\"]", found);
+    }
+    let on_demote = read_on_demote(&mut section, found);
+    let [after, apart_from] = read_rules(&mut section, found);
+    section.finish(found);
+    GuestConfig {
+        domain: resource.to_owned(),
+        target: None,
+        qemu: None,
+        service: Some(ServiceConfig {
+            mounts,
+            addresses,
+            units: units.iter().map(|it| it.value.to_owned()).collect(),
+        }),
+        start_on_failover: true,
+        on_demote,
+        migration: None,
+        replicate_state: false,
+        after,
+        apart_from,
+    }
+}
+
+fn read_mount(mut section: Section<'_>, found: &mut Findings) -> Option<Mount> {
+    let volume = section.integer("volume", 0..=u16::MAX.into(), found);
+    let path = section.parsed("path", "a directory", parse_mount_point, found);
+    let fs_type = section.parsed("type", "a type of filesystem", parse_fs_type, found);
+    let options = section.parsed("options", "options of mount", parse_options, found);
+    section.require("path", "path = \"/srv/NAME\"", found);
+    section.require("type", "type = \"ext4\"", found);
+    section.finish(found);
+    Some(Mount {
+        volume: u16::try_from(volume.map_or(0, |it| it.value)).ok()?,
+        path: path?.value,
+        fs_type: fs_type?.value,
+        options: options.map(|it| it.value),
+    })
+}
+
+fn read_address(mut section: Section<'_>, found: &mut Findings) -> Option<Address> {
+    let ip = section.parsed("ip", "an address with its prefix", parse_ip, found);
+    let interface = section.parsed("dev", "a network interface", parse_interface, found);
+    let mac = section.parsed("mac", "a MAC address", parse_mac, found);
+    section.require("ip", "ip = \"192.168.1.50/24\"", found);
+    section.require("dev", "dev = \"eth0\"", found);
+    section.finish(found);
+    let (ip, prefix_len) = ip?.value;
+    Some(Address {
+        ip,
+        prefix_len,
+        interface: interface?.value,
+        mac: mac.map(|it| it.value),
+    })
+}
+
+/// Whether `text` is letters, digits and `others`, and cannot be taken for an option.
+fn is_word(text: &str, others: &str) -> bool {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || others.contains(it);
+    text.starts_with(|it: char| it.is_ascii_alphanumeric()) && text.chars().all(is_allowed)
+}
+
+/// Refuses targets, sockets, timers and the like: stopping one leaves what it has started running.
+fn check_unit(name: &str) -> Result<(), &'static str> {
+    match name.strip_suffix(".service") {
+        Some(stem) if stem.ends_with('@') => Err("name an instance of this template"),
+        Some(stem) if is_word(stem, ":-_.\\@") => Ok(()),
+        _ => Err("write the whole name of a .service unit"),
+    }
+}
+
+fn parse_mount_point(text: &str) -> Result<PathBuf, String> {
+    let path = Path::new(text);
+    let is_plain = path.components().all(|it| it != Component::ParentDir);
+    let is_printable = !text.contains(char::is_control);
+    match path.is_absolute() && path.parent().is_some() && is_plain && is_printable {
+        true => Ok(path.components().collect()),
+        false => Err("write an absolute path below /, without `..`".to_owned()),
+    }
+}
+
+fn parse_fs_type(text: &str) -> Result<String, String> {
+    match is_word(text, "") && text != "auto" {
+        true => Ok(text.to_owned()),
+        false => Err("write the type as blkid prints it, such as \"ext4\" or \"xfs\"".to_owned()),
+    }
+}
+
+fn parse_options(text: &str) -> Result<String, String> {
+    // With these, mount(8) reports success although the volume is not what is mounted there.
+    let harmful = ["bind", "rbind", "move", "remount", "loop", "nofail"];
+    if let Some(option) = text.split(',').find(|it| harmful.contains(it)) {
+        return Err(format!("remove `{option}`: it does not mount a volume"));
+    }
+    match text.is_empty() || text.starts_with('-') || text.contains(char::is_control) {
+        true => Err("write them as in fstab, such as \"noatime,discard\"".to_owned()),
+        false => Ok(text.to_owned()),
+    }
+}
+
+fn parse_ip(text: &str) -> Result<(IpAddr, u8), String> {
+    let parts = text.split_once('/');
+    let parts = parts.and_then(|(ip, len)| Some((ip.parse().ok()?, len.parse().ok()?)));
+    let hint = "write it like \"192.168.1.50/24\" or \"2001:db8::50/64\"";
+    let (ip, prefix_len): (IpAddr, u8) = parts.ok_or(hint)?;
+    let (bits, is_broadcast) = match ip {
+        IpAddr::V4(ip) => (32, ip.is_broadcast()),
+        IpAddr::V6(_) => (128, false),
+    };
+    if !(1..=bits).contains(&prefix_len) {
+        return Err(format!("its prefix has 1 to {bits} bits"));
+    }
+    match ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || is_broadcast {
+        true => Err("clients need a unicast address".to_owned()),
+        false => Ok((ip, prefix_len)),
+    }
+}
+
+fn parse_interface(text: &str) -> Result<String, String> {
+    match is_word(text, "-_.") && text.len() <= INTERFACE_LEN_MAX {
+        true => Ok(text.to_owned()),
+        false => Err("write its name as `ip link` prints it, such as \"eth0\"".to_owned()),
+    }
+}
+
+fn parse_mac(text: &str) -> Result<Mac, String> {
+    let byte = |it: &str| {
+        let is_hex = it.len() == 2 && is_word(it, "");
+        u8::from_str_radix(it, 16).ok().filter(|_| is_hex)
+    };
+    let bytes: Option<Vec<u8>> = text.split(':').map(byte).collect();
+    match bytes.and_then(|it| <[u8; 6]>::try_from(it).ok()) {
+        Some(bytes) if bytes[0] & 1 == 0 && bytes != [0; 6] => Ok(Mac(bytes)),
+        _ => Err("write a unicast address such as \"02:00:00:00:01:50\"".to_owned()),
+    }
+}
+
+/// Refuses services that could not run together on one host, and what contradicts the rest of the configuration.
+pub(super) fn check(
+    resources: &[Located<ResourceConfig>],
+    nodes: &[NodeConfig],
+    pinged: &[Located<IpAddr>],
+    found: &mut Findings,
+) {
+    let mut owners = BTreeMap::new();
+    for node in nodes {
+        let ips = node
+            .addresses
+            .iter()
+            .map(|it| format!("address {}", it.ip()));
+        owners.extend(ips.map(|it| (it, format!("node {}", node.name))));
+    }
+    let pinged = pinged.iter().map(|it| format!("address {}", it.value));
+    owners.extend(pinged.map(|it| (it, "`ping`".to_owned())));
+    for Located { value, span } in resources {
+        let Some(service) = value.service() else {
+            continue;
+        };
+        let name = &value.name;
+        let mut refuse = |what: String, next: &str| {
+            let message = format!("the service of {name}: {what}");
+            found.at(ErrorId::BadValue, *span, message, next);
+        };
+        for claim in service.claims(name) {
+            if let Some(owner) = owners.insert(claim.clone(), format!("the service of {name}")) {
+                let what = format!("{} is already used by {owner}", shown(&claim));
+                refuse(what, "name it only once");
+            }
+        }
+        for volume in service.mounts.iter().map(|it| it.volume) {
+            if !value.volumes.iter().any(|it| it.id.0 == volume) {
+                let what = format!("there is no volume {volume} to mount");
+                refuse(what, "write the `id` of a volume");
+            }
+        }
+        if value.forward || value.shareable {
+            let what = "`forward` and `shareable` allow a second writer".to_owned();
+            refuse(what, "remove that key");
+        }
+    }
+}
+
+impl ResourceConfig {
+    /// Its service, if it has one in place of a guest.
+    pub fn service(&self) -> Option<&ServiceConfig> {
+        self.guest.as_ref()?.service.as_ref()
+    }
+}
+
+impl ServiceConfig {
+    /// What it needs for itself alone, in the words of messages.
+    fn claims(&self, resource: &str) -> Vec<String> {
+        let mut claims: Vec<_> = self.units.iter().map(|it| format!("unit {it}")).collect();
+        for mount in &self.mounts {
+            claims.push(format!("mount point {}", mount.path.display()));
+            claims.push(format!("volume {resource}/{}", mount.volume));
+        }
+        for (nr, address) in self.addresses.iter().enumerate() {
+            claims.push(format!("address {}", address.ip));
+            // Its addresses on one interface may share a device.
+            let shares = |it: &Address| it.mac == address.mac && it.interface == address.interface;
+            let mac = address
+                .mac
+                .filter(|_| !self.addresses[..nr].iter().any(shares));
+            claims.extend(mac.map(|mac| format!("MAC address {mac}")));
+        }
+        claims
+    }
+
+    /// Its tables in canonical form; `guest` has what it shares with guests.
+    pub(super) fn tables(&self, resource: &str, guest: &GuestConfig) -> Vec<Table> {
+        let table = |list: Option<&str>, entries: Vec<Entry>| {
+            let path = ["resource", resource, "service"].into_iter().chain(list);
+            Table {
+                path: path.map(str::to_owned).collect(),
+                repeated: list.is_some(),
+                entries,
+            }
+        };
+        let text = |key, text: &dyn fmt::Display| required(key, Value::Text(text.to_string()));
+        let lists = [
+            ("units", &self.units),
+            ("after", &guest.after),
+            ("apart-from", &guest.apart_from),
+        ];
+        let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
+        let lists = lists.map(|(key, names)| required(key, Value::List(names.clone())));
+        let steps = |steps| Value::Text(demote_steps_text(steps));
+        let on_demote = optional("on-demote", steps(&guest.on_demote), &steps(&ON_DEMOTE));
+        let mut tables = vec![table(None, lists.chain([on_demote]).collect())];
+        for mount in &self.mounts {
+            let mut entries = vec![
+                required("volume", Value::Number(mount.volume.into())),
+                text("path", &mount.path.display()),
+                text("type", &mount.fs_type),
+            ];
+            entries.extend(mount.options.as_ref().map(|it| text("options", it)));
+            tables.push(table(Some("mount"), entries));
+        }
+        for address in &self.addresses {
+            let ip = format!("{}/{}", address.ip, address.prefix_len);
+            let mut entries = vec![text("ip", &ip), text("dev", &address.interface)];
+            entries.extend(address.mac.as_ref().map(|it| text("mac", it)));
+            tables.push(table(Some("address"), entries));
+        }
+        tables
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{Config, Difference, FileKind, SourceFile, parse};
+
+    const FILES: &str = "[cluster]\nname = 'lab'\n[quorum]\nping = ['10.0.0.9']\n\
+        [node.a]\naddress = ['10.0.0.1:1']\n[node.b]\naddress = ['10.0.0.2:1']\n\
+        [node.c]\nrole = 'arbitrator'\naddress = ['10.0.0.3:1']\n\
+        [resource.db]\nvolume = [{ id = 0, disk = '/db', meta = '/db.md' }]\n\
+        service = { units = ['db@1.service'], address = [{ ip = '10.0.0.51/24', dev = 'eth0' }] }\n\
+        [resource.files]\nvolume = [{ id = 0, disk = '/files', meta = '/files.md' }]\n\
+        [resource.files.service]\nunits = ['smbd.service']\nafter = ['db']\n\
+        mount = [{ volume = 0, path = '/srv/my files', type = 'ext4', options = 'noatime' }]\n\
+        address = [{ ip = '10.0.0.50/24', dev = 'eth0', mac = '02:00:00:00:01:5A' },\n\
+        { ip = 'fd00::50/64', dev = 'eth0', mac = '02:00:00:00:01:5a' }]\n";
+
+    fn read(text: &str) -> Result<Config, String> {
+        let (kind, path, text) = (FileKind::Cluster, "lab.toml".to_owned(), text.to_owned());
+        let checked = parse(&[SourceFile { kind, path, text }]);
+        let said = |it: crate::config::Diagnostic| format!("{}: {}\n", it.message, it.label);
+        let checked = checked.map_err(|all| all.into_iter().map(said).collect::<String>());
+        checked.map(|it| it.config)
+    }
+
+    #[test]
+    fn a_service_reads_back_from_its_canonical_form() {
+        let config = read(FILES).unwrap();
+        assert_eq!(read(&config.to_toml(false)).unwrap(), config);
+        let changed = read(&FILES.replace("10.0.0.50", "10.0.0.60")).unwrap();
+        let [Difference::Key { key, .. }] = &config.differences(&changed)[..] else {
+            panic!("one key differs");
+        };
+        assert_eq!(key, "files.service.address[0].ip");
+    }
+
+    #[test]
+    fn each_mistake_is_named() {
+        let table = "[resource.files.service]";
+        let with_guest = format!("guest.domain = 'web'\n{table}");
+        let with_forward = format!("shareable = true\n{table}");
+        for (right, wrong, wanted) in [
+            (table, &*with_guest, "both a guest and a service"),
+            (table, &with_forward, "second writer"),
+            ("smbd.service", "smbd", "whole name"),
+            ("smbd.service", "--all.service", "whole name"),
+            ("smbd.service", "*.service", "whole name"),
+            ("smbd.service", "import.timer", "whole name"),
+            ("smbd.service", "lxc@.service", "instance"),
+            ("smbd.service", "db@1.service", "used by the service of db"),
+            ("volume = 0,", "volume = 1,", "no volume 1"),
+            ("/srv/my files", "/", "below /"),
+            ("/srv/my files", "srv", "absolute"),
+            ("ext4", "../sh", "as blkid prints it"),
+            ("noatime", "noatime,bind", "remove `bind`"),
+            ("10.0.0.50/24", "10.0.0.50", "192.168.1.50/24"),
+            ("10.0.0.50/24", "10.0.0.50/33", "1 to 32 bits"),
+            ("10.0.0.50/24", "224.0.0.1/24", "unicast"),
+            ("10.0.0.50/24", "10.0.0.2/24", "used by node b"),
+            ("10.0.0.50/24", "10.0.0.9/24", "used by `ping`"),
+            ("10.0.0.50/24", "10.0.0.51/24", "used by the service of db"),
+            ("/64', dev = 'eth0'", "/64', dev = 'eth1'", "MAC address"),
+            ("/64', dev = 'eth0'", "/64', dev = '../all'", "ip link"),
+            ("02:00:00:00:01:5A", "01:00:00:00:01:5A", "unicast"),
+            ("02:00:00:00:01:5A", "02:00:00:00:01", "unicast"),
+        ] {
+            let said = read(&FILES.replace(right, wrong)).unwrap_err();
+            assert!(said.contains(wanted), "{wrong}: {said}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Where the vhost-user sockets of a resource are.
+
+use std::path::{Path, PathBuf};
+
+use replicator::types::{VolumeId, VolumeRow};
+
+use super::ResourceConfig;
+
+impl ResourceConfig {
+    /// Path of the vhost-user socket of its first volume; `None` without `vhost-user`.
+    #[must_use]
+    pub fn vhost_socket(&self, run_dir: &Path) -> Option<PathBuf> {
+        self.vhost_user.then(|| self.vhost_path(run_dir))
+    }
+
+    /// Where that socket is, or would be with `vhost-user`.
+    pub fn vhost_path(&self, run_dir: &Path) -> PathBuf {
+        run_dir.join("vhost").join(format!("{}.sock", self.name))
+    }
+
+    /// Paths of the vhost-user sockets of all its volumes; empty without `vhost-user`.
+    #[must_use]
+    pub fn vhost_sockets(&self, run_dir: &Path) -> Vec<PathBuf> {
+        let row = self.row();
+        let all = |first: PathBuf| {
+            row.disk_ids()
+                .map(|it| vhost_socket_of(&first, &row, it))
+                .collect()
+        };
+        self.vhost_socket(run_dir).map(all).unwrap_or_default()
+    }
+}
+
+/// Path of the socket of a volume in `row`, given that of the first one.
+pub fn vhost_socket_of(first: &Path, row: &VolumeRow, volume: VolumeId) -> PathBuf {
+    match volume == row.first() {
+        true => first.to_owned(),
+        false => first.with_extension(format!("{}.sock", volume.0)),
+    }
+}
+
+/// Splits a name that ends like that of a further volume's socket. No resource with `vhost-user` has such a name.
+pub(super) fn split_number(name: &str) -> Option<(&str, &str)> {
+    let is_number = |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_digit());
+    name.rsplit_once('.').filter(|(_, end)| is_number(end))
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::types::BlockCount;
+
+    use super::*;
+    use twinblk_control::guests::definition::export_at;
+
+    #[test]
+    fn a_socket_names_its_volume() {
+        let row = VolumeRow::new(&[
+            (VolumeId(2), BlockCount(1024)),
+            (VolumeId(5), BlockCount(1024)),
+        ])
+        .unwrap();
+        let first = Path::new("/run/twinblk/vhost/vm.web.sock");
+        let export = |id| export_at(vhost_socket_of(first, &row, VolumeId(id)).to_str().unwrap());
+        assert_eq!([2, 5].map(|id| export(id).unwrap()), ["vm.web", "vm.web/5"]);
+        assert_eq!(export_at("/var/tmp/spdk/vm.web.sock"), None);
+    }
+}

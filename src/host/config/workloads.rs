@@ -1,0 +1,204 @@
+//! The graphs of `after` and `apart-from`, and the rules that they must keep. Nothing here is specific to guests.
+
+use std::collections::BTreeMap;
+
+use replicator::admin::ErrorId;
+use replicator::types::NodeId;
+
+use super::diagnostic::Findings;
+use super::reader::shown;
+use super::source::Located;
+use super::types::ResourceConfig;
+
+/// Something that runs where its resource is served.
+#[derive(Clone, Copy, Debug)]
+struct Workload<'a> {
+    after: &'a [String],
+    apart_from: &'a [String],
+    prefer: Option<NodeId>,
+    priority: u32,
+}
+
+/// A place in the start order: the highest `priority` of a workload and its predecessors, and how many those are.
+pub type Rank = (u32, usize);
+
+/// All workloads, by name.
+#[derive(Clone, Debug)]
+pub struct Workloads<'a>(BTreeMap<&'a str, Workload<'a>>);
+
+impl<'a> Workloads<'a> {
+    pub fn of(resources: impl Iterator<Item = &'a ResourceConfig>) -> Self {
+        let all = resources.filter_map(|resource| {
+            let guest = resource.guest.as_ref()?;
+            let workload = Workload {
+                after: &guest.after,
+                apart_from: &guest.apart_from,
+                prefer: resource.prefer,
+                priority: resource.priority,
+            };
+            Some((guest.domain.as_str(), workload))
+        });
+        Self(all.collect())
+    }
+
+    /// Those that `name` is to be apart from. It is enough that one of two names the other.
+    pub fn partners(&self, name: &str) -> Vec<&'a str> {
+        let own = self.0.get(name).map_or(&[][..], |it| it.apart_from);
+        let names = |list: &[String], name: &str| list.iter().any(|it| it == name);
+        let all = self.0.iter();
+        all.filter(|(other, it)| names(own, other) || names(it.apart_from, name))
+            .map(|(other, _)| *other)
+            .collect()
+    }
+
+    /// All that `apart-from` connects with `name`, and whether each belongs on the other host than it. `None` if two
+    /// hosts are not enough.
+    pub fn sides(&self, name: &'a str) -> Option<BTreeMap<&'a str, bool>> {
+        let (mut sides, mut open) = (BTreeMap::from([(name, false)]), vec![(name, false)]);
+        while let Some((one, side)) = open.pop() {
+            for other in self.partners(one) {
+                match sides.insert(other, !side) {
+                    None => open.push((other, !side)),
+                    Some(known) if known == side => return None,
+                    Some(_) => {}
+                }
+            }
+        }
+        Some(sides)
+    }
+
+    /// All that start before `name`, directly or not.
+    pub fn predecessors(&self, name: &'a str) -> Vec<&'a str> {
+        let (mut found, mut open) = (Vec::new(), vec![name]);
+        while let Some(one) = open.pop() {
+            for other in self.0.get(one).map_or(&[][..], |it| it.after) {
+                if !found.contains(&other.as_str()) {
+                    found.push(other.as_str());
+                    open.push(other);
+                }
+            }
+        }
+        found
+    }
+
+    pub fn rank(&self, name: &'a str) -> Rank {
+        let earlier = self.predecessors(name);
+        let known = earlier
+            .iter()
+            .chain([&name])
+            .filter_map(|it| self.0.get(it));
+        (known.map(|it| it.priority).fold(0, u32::max), earlier.len())
+    }
+
+    /// A workload whose `prefer` cannot hold together with that of `name`.
+    fn rival(&self, name: &str, sides: &BTreeMap<&'a str, bool>) -> Option<&'a str> {
+        let own = self.0.get(name)?.prefer?;
+        let clashes = |(other, side): &(&&str, &bool)| {
+            let prefer = self.0.get(**other).and_then(|it| it.prefer);
+            prefer.is_some_and(|it| (it != own) != **side)
+        };
+        sides.iter().find(clashes).map(|(other, _)| *other)
+    }
+}
+
+pub(super) fn check(resources: &[Located<ResourceConfig>], found: &mut Findings) {
+    let all = Workloads::of(resources.iter().map(|it| &it.value));
+    for Located { value, span } in resources {
+        let Some(guest) = &value.guest else {
+            continue;
+        };
+        let name = guest.domain.as_str();
+        for (key, others) in [("after", &guest.after), ("apart-from", &guest.apart_from)] {
+            for other in others.iter().filter(|it| !all.0.contains_key(it.as_str())) {
+                // Only `check` refuses it: a broken file must not take the resources of others with it.
+                let message = format!("`{key}` of {name}: no guest is named {}", shown(other));
+                found.at(
+                    ErrorId::UnknownGuest,
+                    *span,
+                    message,
+                    "write the `domain` of a guest, or the resource of a service",
+                );
+            }
+        }
+        if all.predecessors(name).contains(&name) {
+            let message = format!("`after` has a cycle: {name} would wait for itself");
+            found.at(
+                ErrorId::BadValue,
+                *span,
+                message,
+                "remove one name of the cycle",
+            );
+        }
+        let impossible = match all.sides(name) {
+            _ if guest.apart_from.is_empty() => continue,
+            None => "two hosts are not enough".to_owned(),
+            Some(sides) => match sides
+                .keys()
+                .find_map(|it| Some((it, all.rival(it, &sides_of(&sides, it))?)))
+            {
+                Some((one, other)) => format!("it contradicts `prefer` of {one} and {other}"),
+                None => continue,
+            },
+        };
+        let message = format!("`apart-from` of {name} cannot hold: {impossible}");
+        found.at(
+            ErrorId::BadValue,
+            *span,
+            message,
+            "remove one of these rules",
+        );
+    }
+}
+
+/// The same sides, as seen from `name`.
+fn sides_of<'a>(sides: &BTreeMap<&'a str, bool>, name: &str) -> BTreeMap<&'a str, bool> {
+    let own = sides.get(name) == Some(&true);
+    sides.iter().map(|(it, side)| (*it, *side != own)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{FileKind, SourceFile, parse};
+
+    #[test]
+    fn rules_that_cannot_hold_are_refused() {
+        let (a, b) = ("prefer = 'a'", "prefer = 'b'");
+        let (apart_y, apart_z) = ("apart-from = ['y']", "apart-from = ['z']");
+        for (prefers, rules, wanted) in [
+            ([""; 3], ["after = ['y', 'z']", "after = ['z']", ""], ""),
+            (
+                [""; 3],
+                ["after = ['y']", "after = ['z']", "after = ['x']"],
+                "cycle",
+            ),
+            ([""; 3], ["after = ['x']", "", ""], "cycle"),
+            ([""; 3], ["after = ['w']", "", ""], "no guest is named w"),
+            ([""; 3], ["apart-from = ['x']", "", ""], "not enough"),
+            (
+                [""; 3],
+                [apart_y, apart_z, "apart-from = ['x']"],
+                "not enough",
+            ),
+            ([a, b, a], [apart_y, apart_z, ""], ""),
+            ([a, a, ""], [apart_y, "", ""], "contradicts"),
+            ([a, "", b], [apart_y, apart_z, ""], "contradicts"),
+        ] {
+            let mut text = "[cluster]\nname = 'lab'\n[node.a]\naddress = ['10.0.0.1:1']\n\
+                            [node.b]\naddress = ['10.0.0.2:1']\n\
+                            [node.c]\nrole = 'arbitrator'\naddress = ['10.0.0.3:1']\n"
+                .to_owned();
+            for ((name, prefer), rule) in ["x", "y", "z"].into_iter().zip(prefers).zip(rules) {
+                text += &format!(
+                    "[resource.{name}]\n{prefer}\n[[resource.{name}.volume]]\nid = 0\ndisk = '/{name}'\n\
+                     meta = '/{name}.md'\n[resource.{name}.guest]\ndomain = '{name}'\n{rule}\n"
+                );
+            }
+            let (kind, path) = (FileKind::Cluster, "lab.toml".to_owned());
+            let found = parse(&[SourceFile { kind, path, text }]);
+            let found = found.map_or_else(|errors| errors, |it| it.warnings);
+            let said: String = found.into_iter().map(|it| it.message).collect();
+            assert!(said.contains(wanted), "{rules:?}: {said}");
+            assert_eq!(said.is_empty(), wanted.is_empty(), "{rules:?}: {said}");
+        }
+    }
+}

@@ -1,0 +1,582 @@
+//! A node's keys as files: `keys/` in its state directory, mode 0700, each file 0600.
+//!
+//! | file | what |
+//! |---|---|
+//! | `cluster` | version, cluster id, this node's name, the cluster's secret and name, a line each |
+//! | `ca-cert.der` | the authority's certificate |
+//! | `node-cert.der`, `node-key.der` | this node's |
+//! | `ca-key.der`, `tokens` | only where `init` was run |
+//! | `replaced` | fingerprints of earlier authorities, a line each; only after a replacement of all keys |
+//!
+//! While all keys of the cluster are replaced, `keys.next/` has their successors, in the same files.
+//!
+//! Invariant: a directory of keys appears whole and durable or not at all, and no file of `keys/` is written over.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{Flock, FlockArg, OFlag, openat, renameat};
+use nix::sys::stat::Mode;
+use nix::unistd::{UnlinkatFlags, unlinkat};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use thiserror::Error;
+
+use super::SECRET_LEN;
+use super::authority::{Authority, fingerprint, hex, is_key_of};
+
+/// Name of the directory of keys in a state directory.
+pub const KEYS_DIR: &str = "keys";
+
+const CLUSTER: &str = "cluster";
+const AUTHORITY: &str = "ca-cert.der";
+const AUTHORITY_KEY: &str = "ca-key.der";
+const CERTIFICATE: &str = "node-cert.der";
+const KEY: &str = "node-key.der";
+const REPLACED: &str = "replaced";
+/// Name of the directory of the keys that will replace those in use.
+const KEYS_NEXT: &str = "keys.next";
+/// Name of a directory of keys while it is being removed.
+const KEYS_LEFT: &str = "keys.left";
+/// File in the state directory that a daemon keeps locked while it runs.
+pub const DAEMONS_LOCK: &str = "lock";
+const FORMAT: &str = "twinblk keys 1";
+
+/// Longest file in the directory of keys, in bytes.
+const FILE_LEN_MAX: u64 = 64 << 10;
+
+/// All that a node needs to belong to the cluster.
+pub struct NodeKeys {
+    /// The cluster's name.
+    pub cluster: String,
+    /// Random id of the cluster's keys.
+    pub cluster_id: u128,
+    /// This node's name.
+    pub node: String,
+    /// The secret that all nodes of the cluster share.
+    pub secret: [u8; SECRET_LEN],
+    /// The authority's certificate.
+    pub authority: CertificateDer<'static>,
+    /// This node's certificate.
+    pub certificate: CertificateDer<'static>,
+    /// This node's private key, PKCS #8.
+    pub key: Vec<u8>,
+}
+
+impl core::fmt::Debug for NodeKeys {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.debug_struct("NodeKeys")
+            .field("cluster", &self.cluster)
+            .field("node", &self.node)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Why keys cannot be read or written.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum KeysError {
+    /// There are no keys.
+    #[error("there are no keys in {}", .0.display())]
+    Missing(PathBuf),
+    /// There are keys already.
+    #[error("{} already exists", .0.display())]
+    Exist(PathBuf),
+    /// A file cannot be read or written.
+    #[error("{}: {error}", path.display())]
+    System {
+        /// Path of the file.
+        path: PathBuf,
+        /// The system's error.
+        error: io::Error,
+    },
+    /// A file is not what it should be.
+    #[error("{}: {why}", path.display())]
+    Damaged {
+        /// Path of the file.
+        path: PathBuf,
+        /// What is wrong.
+        why: String,
+    },
+}
+
+fn system(path: &Path) -> impl FnOnce(io::Error) -> KeysError {
+    let path = path.to_owned();
+    move |error| KeysError::System { path, error }
+}
+
+fn damaged(path: &Path, why: impl Into<String>) -> KeysError {
+    KeysError::Damaged {
+        path: path.to_owned(),
+        why: why.into(),
+    }
+}
+
+impl NodeKeys {
+    /// Reads the keys of a state directory.
+    ///
+    /// # Errors
+    /// If there are no keys that can be used.
+    pub fn open(state_dir: &Path) -> Result<Self, KeysError> {
+        complete_replacement(state_dir)?;
+        let dir = state_dir.join(KEYS_DIR);
+        match exists(&dir)? {
+            true => Self::open_in(&dir),
+            false => Err(KeysError::Missing(dir)),
+        }
+    }
+
+    /// Reads the keys that will replace those in use. `None` if no replacement is under way.
+    ///
+    /// # Errors
+    /// If they cannot be used.
+    pub fn open_next(state_dir: &Path) -> Result<Option<Self>, KeysError> {
+        let dir = state_dir.join(KEYS_NEXT);
+        match exists(&dir)? {
+            true => Self::open_in(&dir).map(Some),
+            false => Ok(None),
+        }
+    }
+
+    /// Reads the keys that a joining node gets: the next ones, if there are any.
+    ///
+    /// # Errors
+    /// If there are no keys that can be used.
+    pub fn open_newest(state_dir: &Path) -> Result<Self, KeysError> {
+        match Self::open_next(state_dir)? {
+            Some(next) => Ok(next),
+            None => Self::open(state_dir),
+        }
+    }
+
+    fn open_in(dir: &Path) -> Result<Self, KeysError> {
+        let path = dir.join(CLUSTER);
+        let text = String::from_utf8(read(&path)?).map_err(|_| damaged(&path, "it is not text"))?;
+        let (cluster_id, secret, node, cluster) = parse_cluster(&text)
+            .ok_or_else(|| damaged(&path, "it does not hold keys of a cluster"))?;
+        Ok(Self {
+            cluster,
+            cluster_id,
+            node,
+            secret,
+            authority: CertificateDer::from(read(&dir.join(AUTHORITY))?),
+            certificate: CertificateDer::from(read(&dir.join(CERTIFICATE))?),
+            key: read(&dir.join(KEY))?,
+        })
+    }
+
+    /// Writes the keys, with the authority's if it is given, to a state directory. Creates the directories.
+    ///
+    /// # Errors
+    /// If there are keys already, or they cannot be written.
+    pub fn write(&self, state_dir: &Path, authority: Option<&Authority>) -> Result<(), KeysError> {
+        let made = DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(state_dir);
+        made.map_err(system(state_dir))?;
+        let _lock = lock(state_dir)?;
+        put_next_in_place(state_dir)?;
+        let dir = state_dir.join(KEYS_DIR);
+        match exists(&dir)? {
+            true => Err(KeysError::Exist(dir)),
+            false => self.create(state_dir, KEYS_DIR, authority),
+        }
+    }
+
+    /// Writes the successors of the keys in use, which stay in use until [`replace`]. Successors that came from another
+    /// node are replaced.
+    ///
+    /// # Errors
+    /// If there are no keys in use, if their successors were made on this node, or if they cannot be written.
+    pub fn write_next(
+        &self,
+        state_dir: &Path,
+        authority: Option<&Authority>,
+    ) -> Result<(), KeysError> {
+        let _lock = lock(state_dir)?;
+        put_next_in_place(state_dir)?;
+        let (dir, next) = (state_dir.join(KEYS_DIR), state_dir.join(KEYS_NEXT));
+        if !exists(&dir)? {
+            return Err(KeysError::Missing(dir));
+        }
+        if exists(&next.join(AUTHORITY_KEY))? {
+            return Err(KeysError::Exist(next));
+        }
+        self.create(state_dir, KEYS_NEXT, authority)
+    }
+
+    /// Writes the keys as the directory `name`. The caller has locked the state directory.
+    fn create(
+        &self,
+        state_dir: &Path,
+        name: &str,
+        authority: Option<&Authority>,
+    ) -> Result<(), KeysError> {
+        let dir = state_dir.join(name);
+        remove_left(state_dir)?;
+        // Left behind by an attempt that was killed.
+        let new = state_dir.join("keys.new");
+        if exists(&new)? {
+            fs::remove_dir_all(&new).map_err(system(&new))?;
+        }
+        let made = DirBuilder::new().mode(0o700).create(&new);
+        made.map_err(system(&new))?;
+        let made = open_dir(&new)?;
+        let owner = owner_of(state_dir)?;
+        let cluster = format!(
+            "{FORMAT}\n{:032x}\n{}\n{}\n{}\n",
+            self.cluster_id,
+            hex(&self.secret),
+            self.node,
+            self.cluster
+        );
+        let mut files: Vec<(&str, &[u8])> = vec![
+            (CLUSTER, cluster.as_bytes()),
+            (AUTHORITY, &self.authority),
+            (CERTIFICATE, &self.certificate),
+            (KEY, &self.key),
+        ];
+        if let Some(authority) = authority {
+            files.push((AUTHORITY_KEY, authority.key()));
+        }
+        let replaced = match name == KEYS_NEXT {
+            true => replaced_by_next(state_dir)?,
+            false => String::new(),
+        };
+        if !replaced.is_empty() {
+            files.push((REPLACED, replaced.as_bytes()));
+        }
+        for (name, bytes) in files {
+            write_file(&made, &new, name, bytes, owner)?;
+        }
+        give_to_owner(&made, owner).map_err(system(&new))?;
+        made.sync_all().map_err(system(&new))?;
+        if name == KEYS_NEXT && exists(&dir)? {
+            fs::rename(&dir, state_dir.join(KEYS_LEFT)).map_err(system(&dir))?;
+        }
+        // Fails if another process has made it meanwhile: a directory that is not empty is not replaced.
+        fs::rename(&new, &dir).map_err(system(&dir))?;
+        sync_dir(state_dir)?;
+        remove_left(state_dir)
+    }
+
+    /// The private key as TLS needs it.
+    #[must_use]
+    pub fn private_key(&self) -> PrivateKeyDer<'static> {
+        PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.clone()))
+    }
+
+    /// The authority of the newest keys, which these must be, if it was made on this node; `None` on others.
+    ///
+    /// # Errors
+    /// If its key cannot be read.
+    pub fn authority(&self, state_dir: &Path) -> Result<Option<Authority>, KeysError> {
+        let path = newest_dir(state_dir).join(AUTHORITY_KEY);
+        if !exists(&path)? {
+            return Ok(None);
+        }
+        let key = read(&path)?;
+        // It may be a copy that somebody has put back.
+        if !is_key_of(&key, &self.authority) {
+            return Err(damaged(&path, "it is not the key of ca-cert.der"));
+        }
+        let certificate = self.authority.clone();
+        Authority::from_parts(&self.cluster, self.cluster_id, &key, certificate)
+            .map(Some)
+            .map_err(|error| damaged(&path, error.to_string()))
+    }
+}
+
+/// Whether the key of an authority is in a state directory.
+#[must_use]
+pub fn has_authority(state_dir: &Path) -> bool {
+    let mut dirs = [KEYS_DIR, KEYS_NEXT].into_iter();
+    dirs.any(|name| state_dir.join(name).join(AUTHORITY_KEY).exists())
+}
+
+/// Whether this node has begun to replace all keys of the cluster, so that the next authority is here.
+#[must_use]
+pub fn has_next_authority(state_dir: &Path) -> bool {
+    state_dir.join(KEYS_NEXT).join(AUTHORITY_KEY).exists()
+}
+
+/// Whether the keys in use have replaced those of the authority with this fingerprint. They must never return: whoever
+/// has stolen them would be a node again.
+///
+/// # Errors
+/// If that cannot be read.
+pub fn was_replaced(state_dir: &Path, authority: &[u8; 32]) -> Result<bool, KeysError> {
+    let replaced = read_replaced(state_dir)?;
+    Ok(replaced.lines().any(|line| line == hex(authority)))
+}
+
+/// The authorities before the one in use.
+fn read_replaced(state_dir: &Path) -> Result<String, KeysError> {
+    let path = state_dir.join(KEYS_DIR).join(REPLACED);
+    match exists(&path)? {
+        true => String::from_utf8(read(&path)?).map_err(|_| damaged(&path, "it is not text")),
+        false => Ok(String::new()),
+    }
+}
+
+/// The authorities before the next one.
+fn replaced_by_next(state_dir: &Path) -> Result<String, KeysError> {
+    let present = read(&state_dir.join(KEYS_DIR).join(AUTHORITY))?;
+    let present = hex(&fingerprint(&CertificateDer::from(present)));
+    Ok(format!("{}{present}\n", read_replaced(state_dir)?))
+}
+
+/// The directory of the keys that a joining node gets, and of their tokens.
+pub(super) fn newest_dir(state_dir: &Path) -> PathBuf {
+    let next = state_dir.join(KEYS_NEXT);
+    match next.exists() {
+        true => next,
+        false => state_dir.join(KEYS_DIR),
+    }
+}
+
+/// Tells sets of keys apart: which one is in use, and which one comes next.
+///
+/// By the inodes and times of the private keys, which stay the same when a directory is renamed. Its inode alone would
+/// not do: the next directory often gets the number of one that was deleted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeysStamp {
+    /// The keys in use.
+    pub present: Option<(u64, i64, i64)>,
+    /// The keys that will replace them.
+    pub next: Option<(u64, i64, i64)>,
+}
+
+impl KeysStamp {
+    /// What is in a state directory now.
+    #[must_use]
+    pub fn of(state_dir: &Path) -> Self {
+        let stamp = |name| {
+            let key = fs::metadata(state_dir.join(name).join(KEY)).ok()?;
+            Some((key.ino(), key.mtime(), key.mtime_nsec()))
+        };
+        Self {
+            present: stamp(KEYS_DIR),
+            next: stamp(KEYS_NEXT),
+        }
+    }
+}
+
+/// Puts the next keys in place of those in use, which are deleted.
+///
+/// # Errors
+/// If there are no next keys, or the change cannot be made durable.
+pub fn replace(state_dir: &Path) -> Result<(), KeysError> {
+    let _lock = lock(state_dir)?;
+    put_next_in_place(state_dir)?;
+    let (dir, next) = (state_dir.join(KEYS_DIR), state_dir.join(KEYS_NEXT));
+    if !exists(&next)? {
+        return Err(KeysError::Missing(next));
+    }
+    remove_left(state_dir)?;
+    // From here on only the next keys count: if this is killed, whoever opens the keys does the rest.
+    fs::rename(&dir, state_dir.join(KEYS_LEFT)).map_err(system(&dir))?;
+    sync_dir(state_dir)?;
+    put_next_in_place(state_dir)?;
+    remove_left(state_dir)?;
+    sync_dir(state_dir)
+}
+
+/// Completes a replacement that was killed after it had taken the old keys away.
+///
+/// # Errors
+/// If the next keys cannot be put in place.
+pub fn complete_replacement(state_dir: &Path) -> Result<(), KeysError> {
+    let is_there = |name| exists(&state_dir.join(name));
+    let is_half_done = !is_there(KEYS_DIR)? && is_there(KEYS_NEXT)?;
+    if !is_half_done && !is_there(KEYS_LEFT)? {
+        return Ok(());
+    }
+    let _lock = lock(state_dir)?;
+    put_next_in_place(state_dir)?;
+    // No reason to refuse the keys in use: the next change of keys removes these, or says why it cannot.
+    remove_left(state_dir).ok();
+    Ok(())
+}
+
+/// Puts the next keys in place if there are no others. The caller has locked the state directory.
+fn put_next_in_place(state_dir: &Path) -> Result<(), KeysError> {
+    let (dir, next) = (state_dir.join(KEYS_DIR), state_dir.join(KEYS_NEXT));
+    if exists(&dir)? || !exists(&next)? {
+        return Ok(());
+    }
+    fs::rename(&next, &dir).map_err(system(&dir))?;
+    sync_dir(state_dir)
+}
+
+/// Removes all keys from a state directory.
+///
+/// # Errors
+/// If there are none, or they cannot be removed.
+pub fn remove(state_dir: &Path) -> Result<(), KeysError> {
+    let dir = state_dir.join(KEYS_DIR);
+    if !exists(&dir)? {
+        // A removal that was killed may have left some behind.
+        if exists(state_dir)? {
+            remove_left(state_dir)?;
+        }
+        return Err(KeysError::Missing(dir));
+    }
+    let _lock = lock(state_dir)?;
+    // The next ones first: alone they would be put in place.
+    for name in [KEYS_NEXT, KEYS_DIR] {
+        remove_left(state_dir)?;
+        let dir = state_dir.join(name);
+        if exists(&dir)? {
+            // Renamed first, so that a part of the files is never taken for all keys.
+            fs::rename(&dir, state_dir.join(KEYS_LEFT)).map_err(system(&dir))?;
+            sync_dir(state_dir)?;
+        }
+    }
+    remove_left(state_dir)?;
+    sync_dir(state_dir)
+}
+
+/// Whether a daemon runs on this state directory.
+///
+/// # Errors
+/// If that cannot be found out.
+pub fn is_in_use(state_dir: &Path) -> Result<bool, KeysError> {
+    let path = state_dir.join(DAEMONS_LOCK);
+    if !exists(&path)? {
+        return Ok(false);
+    }
+    let file = crate::input_file::open(&path).map_err(|error| system(&path)(error.into()))?;
+    match Flock::lock(file, FlockArg::LockSharedNonblock) {
+        Ok(_) => Ok(false),
+        Err((_, nix::errno::Errno::EWOULDBLOCK)) => Ok(true),
+        Err((_, errno)) => Err(system(&path)(errno.into())),
+    }
+}
+
+/// Removes what an earlier removal has left behind.
+fn remove_left(state_dir: &Path) -> Result<(), KeysError> {
+    let old = state_dir.join(KEYS_LEFT);
+    match exists(&old)? {
+        true => fs::remove_dir_all(&old).map_err(system(&old)),
+        false => Ok(()),
+    }
+}
+
+/// Locks a directory for changes, until the result is dropped.
+pub(super) fn lock(dir: &Path) -> Result<Flock<File>, KeysError> {
+    let file = File::open(dir).map_err(system(dir))?;
+    Flock::lock(file, FlockArg::LockExclusive)
+        .map_err(|(_, errno)| system(dir)(io::Error::from(errno)))
+}
+
+/// Replaces the file `name` in the directory `path`. The change is durable when this returns.
+pub(super) fn replace_file(path: &Path, name: &str, bytes: &[u8]) -> Result<(), KeysError> {
+    let dir = open_dir(path)?;
+    let new = format!("{name}.new");
+    match unlinkat(&dir, new.as_str(), UnlinkatFlags::NoRemoveDir) {
+        Ok(()) | Err(nix::errno::Errno::ENOENT) => {}
+        Err(errno) => return Err(system(&path.join(&new))(errno.into())),
+    }
+    let metadata = dir.metadata().map_err(system(path))?;
+    let owner = (metadata.uid(), metadata.gid());
+    write_file(&dir, path, &new, bytes, owner)?;
+    let renamed = renameat(&dir, new.as_str(), &dir, name);
+    renamed.map_err(|errno| system(&path.join(name))(errno.into()))?;
+    dir.sync_all().map_err(system(path))
+}
+
+/// Reads a whole file of keys. One that other users can read is refused: it is no secret any more.
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, KeysError> {
+    let mut file = crate::input_file::open(path).map_err(|error| system(path)(error.into()))?;
+    let metadata = file.metadata().map_err(system(path))?;
+    let mode = metadata.permissions().mode() & 0o777;
+    if mode & 0o077 != 0 {
+        let why = format!("other users may read it (mode {mode:o}); its mode must be 600");
+        return Err(damaged(path, why));
+    }
+    if metadata.len() > FILE_LEN_MAX {
+        return Err(damaged(path, "it is longer than any file of keys"));
+    }
+    let mut bytes = Vec::new();
+    let read = Read::take(&mut file, FILE_LEN_MAX).read_to_end(&mut bytes);
+    read.map_err(system(path))?;
+    Ok(bytes)
+}
+
+pub(super) fn exists(path: &Path) -> Result<bool, KeysError> {
+    path.try_exists().map_err(system(path))
+}
+
+/// Opens a directory, but no link to one: root may work here in a directory of a user with fewer rights, who could
+/// have put a link there.
+fn open_dir(path: &Path) -> Result<File, KeysError> {
+    let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
+    let mut options = OpenOptions::new();
+    let opened = options.read(true).custom_flags(flags.bits()).open(path);
+    opened.map_err(system(path))
+}
+
+/// Creates the file `name` in `dir`, whose path is `path`, and gives it to `owner`. That is done by its descriptor,
+/// so that nothing else is given away if the name leads elsewhere by then.
+fn write_file(
+    dir: &File,
+    path: &Path,
+    name: &str,
+    bytes: &[u8],
+    owner: (u32, u32),
+) -> Result<(), KeysError> {
+    let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
+    let made = openat(dir, name, flags, Mode::from_bits_truncate(0o600));
+    let written = made.map_err(io::Error::from).and_then(|made| {
+        let mut file = File::from(made);
+        file.write_all(bytes)?;
+        give_to_owner(&file, owner)?;
+        file.sync_all()
+    });
+    written.map_err(system(&path.join(name)))
+}
+
+/// Gives a file that root has created to the owner of the state directory, so that the daemon can read it.
+fn give_to_owner(made: &File, (user, group): (u32, u32)) -> io::Result<()> {
+    match nix::unistd::Uid::effective().is_root() {
+        true => fchown(made, Some(user), Some(group)),
+        false => Ok(()),
+    }
+}
+
+fn owner_of(state_dir: &Path) -> Result<(u32, u32), KeysError> {
+    let metadata = fs::metadata(state_dir).map_err(system(state_dir))?;
+    Ok((metadata.uid(), metadata.gid()))
+}
+
+/// Makes durable which keys a state directory has.
+///
+/// # Errors
+/// If the disk fails.
+pub fn sync_dir(dir: &Path) -> Result<(), KeysError> {
+    let synced = File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(system(dir))
+}
+
+fn parse_cluster(text: &str) -> Option<(u128, [u8; SECRET_LEN], String, String)> {
+    let lines: Vec<_> = text.lines().collect();
+    let [FORMAT, id, secret, node, cluster] = lines[..] else {
+        return None;
+    };
+    let id = u128::from_str_radix(id, 16).ok()?;
+    Some((id, unhex(secret)?, node.to_owned(), cluster.to_owned()))
+}
+
+pub(super) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    if text.len() != 2 * N || !text.is_ascii() {
+        return None;
+    }
+    for (index, byte) in bytes.iter_mut().enumerate() {
+        *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).ok()?;
+    }
+    Some(bytes)
+}

@@ -1,0 +1,33 @@
+//! What the daemon and `twinadm` both need of their host. It knows neither of them.
+//!
+//! | module | the only place that |
+//! |---|---|
+//! | `config` | parses and validates the configuration |
+//! | `identity` | makes and checks keys, certificates and tokens |
+//! | `voter_store` | stores a voter's records |
+//! | `program` | waits for a program and collects its output |
+//! | `libvirt` | runs `virsh` |
+//! | `lvm` | runs LVM, parses its reports, and reserves a thin pool's metadata snapshot |
+//! | `snapshot` | takes and removes snapshots |
+//! | `files` | replaces a file atomically, and creates a directory durably |
+//!
+//! Outside programs use the paths that the crate `twinblk` re-exports. Only those are stable.
+
+pub mod bad_sectors;
+pub mod config;
+pub mod config_editor;
+pub mod disk_identity;
+pub mod disk_owner;
+pub mod disk_users;
+pub mod files;
+pub mod identity;
+pub mod image;
+pub mod input_file;
+pub mod libvirt;
+pub mod lvm;
+pub mod meta_area;
+pub mod output_file;
+pub mod program;
+pub mod snapshot;
+pub mod system_error;
+pub mod voter_store;

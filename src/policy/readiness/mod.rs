@@ -1,4 +1,0 @@
-//! Whether a host could run a workload, now and after its next boot, with all its data.
-
-pub(crate) mod guest;
-pub(crate) mod service;
