@@ -1,2 +1,1 @@
-//! An empty library: the benchmarks have a package of their own, so that their dependencies stay out of test
-//! builds.
+//! An empty library. The benchmarks have a package of their own, so that test builds do not compile their dependencies.

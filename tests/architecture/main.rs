@@ -283,7 +283,6 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "testkit",
             "vhost-blk",
             "virtio-driver",
-            "xtask",
         ],
     ),
     (
@@ -392,10 +391,10 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         ],
         &["test-common"],
     ),
+    ("tests/architecture/Cargo.toml", &[], &["xtask"]),
     ("tools/xtask/Cargo.toml", &[], &["test-common"]),
     (
         "benches/Cargo.toml",
-        &[],
         &[
             "anyhow",
             "criterion",
@@ -409,6 +408,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "virtio-driver",
             "vm-memory",
         ],
+        &[],
     ),
     (
         "tests/sim/Cargo.toml",
@@ -631,6 +631,27 @@ fn time_comes_from_the_one_clock_that_nobody_slews() {
     assert!(now.contains("read(ClockId::CLOCK_MONOTONIC_RAW)"), "{now}");
 }
 
+/// A build inside a test selects its own features, and so compiles everything once more.
+#[test]
+fn no_test_starts_cargo() {
+    let mut found = Vec::new();
+    for source in sources() {
+        let text = read(&root().join(&source.path));
+        let is_allowed = source.is_under("tools/xtask/src/run.rs");
+        if !is_allowed
+            && ["(\"CARGO\")", "new(\"cargo\")"]
+                .iter()
+                .any(|call| text.contains(call))
+        {
+            found.push(source.path.clone());
+        }
+    }
+    assert_none(
+        &found,
+        "list the program in tools/xtask/src/testing/suite.rs, so that `cargo xtask test` builds it",
+    );
+}
+
 #[test]
 fn every_allow_says_why() {
     let mut found = Vec::new();
@@ -742,8 +763,7 @@ fn every_cited_rule_is_in_the_list() {
     assert_none(&found, "docs/rules.md says what each rule is");
 }
 
-/// `cargo xtask test` chooses the tests of engine and controller by their names, in every package, and runs them with
-/// the lowest priority. A test that measures time would fail there.
+/// `cargo xtask pure` chooses the tests of engine and controller by their names, in every package.
 #[test]
 fn no_other_test_is_named_like_those_of_engine_and_controller() {
     let mut found = Vec::new();
@@ -762,7 +782,7 @@ fn no_other_test_is_named_like_those_of_engine_and_controller() {
     }
     assert_none(
         &found,
-        "these tests would run with the lowest priority: give their module another name",
+        "`cargo xtask pure` would build and run these tests: give their module another name",
     );
 }
 
@@ -860,7 +880,8 @@ impl Source {
 }
 
 fn root() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.ancestors().nth(2).unwrap_or(package).to_owned()
 }
 
 fn read(path: &Path) -> String {

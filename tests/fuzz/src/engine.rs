@@ -448,7 +448,7 @@ impl Host {
     }
 }
 
-// `cargo xtask test` leaves out `engine::tests` in every package, so this module has another name.
+// `cargo xtask pure` selects `engine::tests` in every package, so this module has another name.
 #[cfg(test)]
 mod pair_tests {
     use replicator::protocol::{DataKind, WriteTerms};

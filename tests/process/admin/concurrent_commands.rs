@@ -5,7 +5,7 @@
 //! and the opposite orders bring the pair back.
 //!
 //! A seed repeats the orders, but not their moments. So this is a command, and no part of each test run:
-//! `[TWINBLK_TEST_SEED=N] cargo test --test process concurrent_commands -- --ignored`. What it finds gets a test of its own.
+//! `[TWINBLK_TEST_SEED=N] cargo xtask test concurrent_commands --ignored`. What it finds gets a test of its own.
 
 use std::ops::Range;
 use std::time::Duration;

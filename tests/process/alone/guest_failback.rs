@@ -243,7 +243,7 @@ fn guests_of_a_dead_host_join_those_of_the_other_and_go_home_when_it_is_back() {
 }
 
 #[test]
-#[ignore = "takes minutes: cargo test -p twinblk --test process ten_guests -- --ignored"]
+#[ignore = "takes minutes: cargo xtask test ten_guests --ignored"]
 fn ten_guests_of_a_dead_host_join_ten_others_and_go_home() {
     let Some(mut hosts) = without_libvirt(TEN_EACH) else {
         return;

@@ -4,7 +4,7 @@
 //! failovers:
 //!
 //! ```text
-//! TWINBLK_TEST_NBD_SEEDS=100 TWINBLK_TEST_NBD_REQUESTS=10000 cargo test --test process nbd::model
+//! TWINBLK_TEST_NBD_SEEDS=100 TWINBLK_TEST_NBD_REQUESTS=10000 cargo xtask test nbd::model
 //! ```
 
 use std::fs;

@@ -64,7 +64,7 @@ setup! {
     /// Number of event loops of a data node; 0: as many as the daemon chooses.
     shards: u8 = 0,
     /// `[net] tls`; with any but "off" the nodes get their keys by `init` and `join`. To run all of these tests with
-    /// TLS: `TWINBLK_TEST_TLS=required cargo test --test process`.
+    /// TLS: `TWINBLK_TEST_TLS=required cargo xtask test --slow`.
     tls: &'static str = match std::env::var("TWINBLK_TEST_TLS").as_deref() {
         Ok("required") => "required",
         Ok("control-only") => "control-only",

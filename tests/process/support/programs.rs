@@ -88,37 +88,18 @@ pub(crate) fn twinadm() -> &'static Path {
     PATH.get_or_init(|| built("twinadm"))
 }
 
-/// Path of a program of another package. Cargo does not build those for these tests, so they are built here
-/// if they are out of date. The whole workspace is built: for one package alone cargo would choose other
-/// features, and rebuild half of the dependencies. `cargo xtask test` has built them already, and says where.
+/// Path of a program of another package. Cargo does not build those for these tests; `cargo xtask test` does.
 pub(crate) fn built(program: &str) -> PathBuf {
-    if let Some(programs) = std::env::var_os("TWINBLK_TEST_PROGRAMS") {
-        return Path::new(&programs).join(program);
-    }
-    let daemon = Path::new(env!("CARGO_BIN_EXE_twinblkd"));
-    let profile_dir = daemon.parent().expect("a program lies in a directory");
-    let target_dir = profile_dir
-        .parent()
-        .expect("a profile's directory lies in the target directory");
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--workspace", "--bins"]);
-    build.arg("--target-dir").arg(target_dir);
-    // Removes variables that cargo set for this test: `ring` is rebuilt when they differ.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            build.env_remove(&name);
-        }
-    }
-    if profile_dir.ends_with("release") {
-        build.arg("--release");
-    }
+    let path = match std::env::var_os("TWINBLK_TEST_PROGRAMS") {
+        Some(programs) => Path::new(&programs).join(program),
+        None => Path::new(env!("CARGO_BIN_EXE_twinblkd")).with_file_name(program),
+    };
     assert!(
-        build.status().expect("cargo starts").success(),
-        "{program} builds"
+        path.is_file(),
+        "{} is not built; use `cargo xtask test NAME`",
+        path.display()
     );
-    profile_dir.join(program)
+    path
 }
 
 /// Binds a port of the test's own cluster. While another test starts a process, that has copies of all sockets until

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use crate::deb::{self, Profile, Programs};
-use crate::{Outcome, run, targets};
+use crate::{Outcome, run, testing};
 
 const TARGET: &str = "aarch64-unknown-linux-gnu";
 const LINKER: &str = "aarch64-linux-gnu-gcc";
@@ -48,14 +48,9 @@ pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
         twinadm: mixed.join("twinadm"),
         architecture: "arm64".to_owned(),
     };
-    let mut tests = targets::process_tests();
-    tests
-        .arg("--")
-        .args(TESTS)
-        .env("TWINBLK_TEST_PROGRAMS", &mixed);
-    Ok(deb::pack_programs(Profile::Arm64, &programs)?
-        && run::passes(&mut targets::build_for_process_tests())?
-        && run::passes(&mut tests)?)
+    let mut tests = testing::xtask("test");
+    tests.args(TESTS).env("TWINBLK_TEST_PROGRAMS", &mixed);
+    Ok(deb::pack_programs(Profile::Arm64, &programs)? && run::passes(&mut tests)?)
 }
 
 /// Fills `mixed` with scripts that run the programs of `dir` in the emulator, and the native daemon.

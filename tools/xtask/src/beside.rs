@@ -58,13 +58,11 @@ fn quietly(name: &str, words: &[String]) -> Result<(bool, String, Option<Duratio
     let log = run::target_dir().join(format!("{}.log", name.replace(' ', "-")));
     let told = |error: std::io::Error| format!("{}: {error}", log.display());
     let file = File::create(&log).map_err(told)?;
-    // Its file may be gone: a build that was told of clippy replaces it.
-    let program = format!("/proc/{}/exe", std::process::id());
     // With SCHED_IDLE, a process of a test that wakes up gets the core at once, so the tests keep their timing.
     let mut command = Command::new("chrt");
     let times = log.with_extension("times");
     command.args(["--idle", "0", "sh", "-c", TIMED]);
-    command.arg(&times).arg(program).args(words);
+    command.arg(&times).arg(run::own_program()).args(words);
     command.stdout(file.try_clone().map_err(told)?).stderr(file);
     let ok = run::passes(&mut command)?;
     let said = std::fs::read(&log).map_err(told)?;

@@ -3,8 +3,8 @@
 //! Decides the order of the checks, and installs the programs that they need; knows nothing about what they
 //! check. Uses only the standard library, so that it builds in seconds.
 //!
-//! Invariant: CI runs only `test`. So if `cargo xtask test` passes here, CI passes, too, except for tests
-//! that were skipped because a package is missing: CI counts these as failures.
+//! Invariant: CI runs only `test` and `test --slow`. So if both pass here, CI passes, too, except for tests that were
+//! skipped because a package is missing: CI counts these as failures.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -34,6 +34,8 @@ mod share;
 mod shellcheck;
 mod synopsis;
 mod targets;
+mod testing;
+mod timings;
 mod unpacked;
 mod verbs;
 mod version;
@@ -65,21 +67,21 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "test",
-        synopsis: "",
-        summary: "install what the tests drive (never beside guests), run every check and test; only reads the tree",
-        run: plan::test,
+        synopsis: "[FILTER...] [--slow] [--ignored] [--nocapture] [--show-output]",
+        summary: "the fast tier, which needs no root; --slow: the rest, and installs what it needs; FILTER: the tests of that name",
+        run: testing::test,
     },
     Verb {
         name: "ci",
         synopsis: "",
-        summary: "the same, with a test that cannot run counted as a failure (CI=true)",
-        run: plan::ci,
+        summary: "both tiers, with a test that cannot run counted as a failure (CI=true)",
+        run: testing::ci,
     },
     Verb {
         name: "tidy",
         synopsis: "",
-        summary: "the quick part: formatting and the rules of tests/architecture/",
-        run: plan::tidy,
+        summary: "formatting, the table of tiers, and the rules of tests/architecture/",
+        run: testing::tidy,
     },
     Verb {
         name: "fix",
@@ -97,9 +99,9 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "pure",
-        synopsis: "[--built]",
+        synopsis: "",
         summary: "only the tests of the state machines: the engine and the controller",
-        run: plan::pure,
+        run: testing::pure,
     },
     Verb {
         name: "clippy",
@@ -123,7 +125,7 @@ const VERBS: &[Verb] = &[
     Verb {
         name: "explore",
         synopsis: "[--small] [--report FILE] [--mutants WORD...] [--compare SCOPE] [--scope SCOPE] [--walks N] [--seed S]",
-        summary: "explore the view register exhaustively, in a few minutes; --small: only what `test` explores",
+        summary: "explore the view register exhaustively, in a few minutes; --small: only what CI explores",
         run: plan::explore,
     },
     Verb {

@@ -1,46 +1,11 @@
 //! What each verb does, as a list of steps that a newcomer can read.
 
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::PathBuf;
 
-use crate::Outcome;
-use crate::counts::Counts;
-use crate::evidence::FIRST_LOAD_SEED;
-use crate::failures::Failures;
-use crate::report::Report;
-use crate::share::Share;
-use crate::synopsis::words;
-use crate::{
-    beside, cockpit, deb, deny, kernel, next, packages as debian, run, shellcheck, targets,
-};
+use crate::{Outcome, cockpit, kernel, next, packages as debian, run, targets};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
 const SIM_PROFILE: &str = "--profile sim";
-
-/// Seeds that once found a bug.
-const CORPUS: &str = "tests/seeds.txt";
-
-/// Number of new seeds in each run. The tree decides which ones, so a given commit always passes or always fails.
-const FRESH_SEEDS: &str = "1200";
-
-/// First of the new seeds. From here on every kind of fault is drawn, and every seventh run is a series of takeovers.
-pub(crate) const FRESH_FROM: u64 = 26_000_000_000_000;
-
-/// How many of the new seeds are run again, twice each: both runs must have the same events.
-const TWICE_SEEDS: &str = "50";
-
-/// Number of runs under load, always the same ones.
-const LOAD_SEEDS: &str = "20";
-
-/// Number of seeds for each story of the numbered scenarios, always the same ones.
-const ROW_SEEDS: &str = "3";
-
-/// How many planted bugs each test run looks for: others with each commit.
-const ZOO_SAMPLE: &str = "10";
-
-/// What the names of the tests of the engine and of the controller contain. These are state machines that need no disk,
-/// process or clock.
-const PURE: [&str; 2] = ["engine::tests::", "controller::"];
 
 /// The row of the failure model in which nodes are upgraded.
 const UPGRADE_ROW: u32 = 55;
@@ -48,17 +13,12 @@ const UPGRADE_ROW: u32 = 55;
 /// The row in which 200 resources are taken over: its time depends on the speed of the programs.
 const HEAVY_ROW: u32 = 76;
 
-/// May be more than there are cores: a test with processes mostly waits for them.
-const TEST_THREADS: &str = "6";
-
 pub(crate) fn demo(arguments: &[String]) -> Outcome {
-    println!("building the programs without optimisation, then: twinadm demo");
-    if !run::passes(&mut run::cargo(
-        "build --profile demo --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon",
-    ))? {
+    println!("building the programs as the tests do, then: twinadm demo");
+    if !run::passes(&mut targets::build_product())? {
         return Ok(false);
     }
-    let program = run::target_dir().join("demo").join("twinadm");
+    let program = run::target_dir().join("debug").join("twinadm");
     let mut command = std::process::Command::new(program);
     // The demo suggests commands that begin with this.
     command.env("TWINBLK_DEMO_AS", "cargo xtask demo");
@@ -103,6 +63,11 @@ pub(crate) fn build_release() -> Outcome {
         "build --release --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon,twinblk/aws-lc",
     ))
 }
+
+/// Optimised, and with assertions: for the model test of the verbs and for emulated machines. The programs end up in
+/// `target/sim`.
+pub(crate) const BUILD_CHECKED: &str =
+    "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
 
 pub(crate) fn failover(arguments: &[String]) -> Outcome {
     // On its own, or the programs would get its features. It starts those in the directory above it.
@@ -152,124 +117,8 @@ fn checked_trials(name: &str, arguments: &[String], optimised: Option<PathBuf>) 
 }
 
 /// Writes what was just built to disk, or the syncs of the tests would wait for it.
-fn write_back() -> Outcome {
+pub(crate) fn write_back() -> Outcome {
     run::passes(&mut std::process::Command::new("sync"))
-}
-
-pub(crate) fn test(_arguments: &[String]) -> Outcome {
-    let mut report = Report::new();
-    // Begins while packages are downloaded. The step `build` waits for it, and says what is wrong.
-    let early = targets::build_for_process_tests()
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    report.check("packages", || {
-        let all = packages(&[])?;
-        // If packages are missing, tests are skipped; only CI insists on all of them.
-        Ok(all || !is_ci())
-    });
-    // Already now: the build of a large crate leaves a core idle.
-    let proofs = beside::start(proofs());
-    report.check("format", || {
-        run::passes(&mut run::cargo("fmt --all --check"))
-    });
-    report.check("deny", deny::check);
-    report.check("shellcheck", shellcheck::check);
-    report.check(if is_ci() { "build and clippy" } else { "build" }, || {
-        early.and_then(|mut build| build.wait()).ok();
-        run::passes(&mut targets::build_for_process_tests())
-    });
-    report.check("packages made", || deb::deb(&["--debug".into()]));
-    let skipped = skip_list();
-    let mut share = Share::new();
-    // First, since they leave a third of the processors' time to what runs beside them.
-    report.tests("process", |failures| {
-        run_tests(targets::process_tests(), &skipped, &share, failures)
-    });
-    report.check("browser", cockpit::browser_tests);
-    // Not earlier: it builds the page anew.
-    let console = beside::start(vec![("console", words("console --no-browser"))]);
-    report.tests("test", |failures| {
-        run_tests(targets::other_tests()?, &skipped, &share, failures)
-    });
-    for ended in proofs {
-        share.note(&ended);
-        report.beside(ended);
-    }
-    console.iter().for_each(|ended| report.beside(ended));
-    report.remark(share.line());
-    let skipped = std::fs::read_to_string(&skipped).unwrap_or_default();
-    let skipped: Vec<String> = skipped.lines().map(str::to_owned).collect();
-    Ok(report.finish(&skipped))
-}
-
-/// Runs the tests of `command`, but for those of [`PURE`]: exactly these run beside, see [`proofs`].
-fn run_tests(
-    mut command: std::process::Command,
-    skipped: &Path,
-    share: &Share,
-    failures: &mut Failures,
-) -> Result<(bool, Counts), String> {
-    write_back()?;
-    command.args(["--no-fail-fast", "--"]);
-    command.args(PURE.into_iter().flat_map(|name| ["--skip", name]));
-    command.env("RUST_TEST_THREADS", TEST_THREADS);
-    command.env("TWINBLK_TEST_SKIPS", skipped);
-    command.env("TWINBLK_TEST_PROOF_TIMES", &share.tests);
-    command.env("PROPTEST_RNG_SEED", proptest_seed());
-    command.env("TWINBLK_TEST_GUEST_KERNEL", kernel::SMALL.dir());
-    command.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
-    run::counted(&mut command, failures)
-}
-
-/// What only needs processor time: the tests of the state machines, the explorer, the simulator and the planted bugs, to
-/// the extent of every test run, and clippy. Explorer, simulator and planted bugs are built without the features for
-/// disks, networks and processes, so that the pure parts cannot use these. (In a build of the whole workspace cargo
-/// unifies features, which would hide such a use.)
-///
-/// Explorer and simulator come from the copy with the planted bugs, all of them switched off: optimising the pure parts
-/// a second time would take longer than most of these checks. `cargo xtask sim` is built from the tree itself.
-fn proofs() -> Vec<beside::Step> {
-    let base = FRESH_FROM + run::tree_number();
-    // What the tests leave out, if clippy compiled those.
-    let clippy = match is_ci() {
-        true => "clippy --rest",
-        false => "clippy",
-    };
-    vec![
-        // First: `cargo test` starts only while no other cargo builds in the same profile, and this has another one.
-        ("explore", words("zoo --healthy explore --small")),
-        // This builds all tests but the process tests, too.
-        ("pure", words("pure --built")),
-        (
-            "sim corpus",
-            words(&format!("zoo --healthy sim --corpus {CORPUS}")),
-        ),
-        (
-            "sim fresh",
-            words(&format!(
-                "zoo --healthy sim --seeds {FRESH_SEEDS} --base {base}"
-            )),
-        ),
-        (
-            "sim twice",
-            words(&format!(
-                "zoo --healthy sim --seeds {TWICE_SEEDS} --base {base} --twice"
-            )),
-        ),
-        (
-            "sim load",
-            words(&format!(
-                "zoo --healthy sim --seeds {LOAD_SEEDS} --base {FIRST_LOAD_SEED}"
-            )),
-        ),
-        (
-            "sim rows",
-            words(&format!("zoo --healthy sim --rows --seeds {ROW_SEEDS}")),
-        ),
-        ("zoo", words(&format!("zoo --sample {ZOO_SAMPLE}"))),
-        ("clippy", words(clippy)),
-    ]
 }
 
 /// Lints all targets; with `--rest` only those that no test needs, by a build.
@@ -281,37 +130,6 @@ pub(crate) fn clippy(arguments: &[String]) -> Outcome {
     run::passes(&mut run::cargo(
         "clippy --locked --workspace --all-targets -- -D warnings",
     ))
-}
-
-/// The tests of [`PURE`], built without the features for disks, processes and clocks; with `--built` as [`test()`]
-/// builds them.
-pub(crate) fn pure(arguments: &[String]) -> Outcome {
-    let mut command = match arguments.iter().any(|it| it == "--built") {
-        true => targets::other_tests()?,
-        false => run::cargo("test --locked -p replicator -p twinblk --no-default-features --lib"),
-    };
-    command.args(["--no-fail-fast", "--"]).args(PURE);
-    command.env("PROPTEST_RNG_SEED", proptest_seed());
-    run::passes(&mut command)
-}
-
-/// As with the new seeds: other cases for every commit, but the same ones whenever that is tested again.
-fn proptest_seed() -> String {
-    run::tree_number().to_string()
-}
-
-pub(crate) fn ci(arguments: &[String]) -> Outcome {
-    // A child is needed, because a process must not change its own environment.
-    let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    let mut command = std::process::Command::new(program);
-    run::passes(command.arg("test").args(arguments).env("CI", "true"))
-}
-
-pub(crate) fn tidy(_arguments: &[String]) -> Outcome {
-    Ok(run::passes(&mut run::cargo("fmt --all --check"))?
-        & run::passes(&mut run::cargo(
-            "test --quiet --locked -p twinblk --test architecture",
-        ))?)
 }
 
 pub(crate) fn fix(_arguments: &[String]) -> Outcome {
@@ -327,8 +145,9 @@ pub(crate) fn explore(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {
-    let mut command = run::cargo("run --quiet --locked -p nbd-conformance --");
-    run::passes(command.args(arguments))
+    let mut build = targets::cargo("build --quiet", &["nbd-conformance"], "--bins");
+    let mut judge = std::process::Command::new(run::target_dir().join("debug/nbd-conformance"));
+    Ok(run::passes(&mut build)? && run::passes(judge.args(arguments))?)
 }
 
 pub(crate) fn console(arguments: &[String]) -> Outcome {
@@ -339,8 +158,7 @@ pub(crate) fn console(arguments: &[String]) -> Outcome {
         true => cockpit::guest_tests,
         false => cockpit::browser_tests,
     };
-    let mut programs = run::cargo("build --locked -p twinblk -p twinblk-tools --bins");
-    Ok(cockpit::check()? && run::passes(&mut programs)? && tests()?)
+    Ok(cockpit::check()? && run::passes(&mut targets::build_product())? && tests()?)
 }
 
 pub(crate) fn packages(_arguments: &[String]) -> Outcome {
@@ -370,16 +188,4 @@ pub(crate) fn campaign() -> std::process::Command {
 
 pub(crate) fn is_ci() -> bool {
     std::env::var("CI").is_ok_and(|value| value == "true")
-}
-
-/// Makes an empty file, to which tests that skip themselves add a line each.
-fn skip_list() -> PathBuf {
-    let path = run::target_dir().join("skipped-tests.txt");
-    if let Err(error) = std::fs::write(&path, "") {
-        eprintln!(
-            "xtask: {}: {error}; skipped tests will not be listed",
-            path.display()
-        );
-    }
-    path
 }

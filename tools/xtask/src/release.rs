@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use crate::report::now;
 use crate::synopsis::words;
-use crate::{Outcome, evidence, hosts, plan, run, verbs};
+use crate::{Outcome, evidence, hosts, run, verbs};
 
 const SEEDS: u64 = 50_000;
 
@@ -23,7 +23,8 @@ struct Part {
 
 enum Program {
     Xtask(String),
-    Cargo(&'static str),
+    /// The tests with this in their name, with more kills than in CI.
+    Tests(&'static str),
 }
 
 /// The quick parts come first. `number` determines the seeds.
@@ -51,7 +52,10 @@ fn parts(number: u64) -> Vec<Part> {
     }
     add(
         "sim",
-        &format!("sim --seeds {SEEDS} --base {}", plan::FRESH_FROM + number),
+        &format!(
+            "sim --seeds {SEEDS} --base {}",
+            crate::testing::FRESH_FROM + number
+        ),
     );
     add("explore", "explore");
     add("meet", "evidence meet --parts /dev/null");
@@ -94,7 +98,7 @@ fn parts(number: u64) -> Vec<Part> {
     }
     all.push(Part {
         name: "vhost-user-kills".to_owned(),
-        program: Program::Cargo("test --locked --workspace --test process vhost_guest"),
+        program: Program::Tests("vhost_guest"),
     });
     all
 }
@@ -110,7 +114,7 @@ impl Part {
     fn shown(&self) -> String {
         match &self.program {
             Program::Xtask(line) => format!("cargo xtask {line}"),
-            Program::Cargo(line) => format!("cargo {line}"),
+            Program::Tests(filter) => format!("cargo xtask test {filter}"),
         }
     }
 
@@ -138,10 +142,10 @@ impl Part {
                 command.args(words(line));
                 command
             }
-            Program::Cargo(line) => {
-                let mut command = run::cargo(line);
+            Program::Tests(filter) => {
+                let mut command = Command::new(xtask);
+                command.args(["test", filter]);
                 command.env("CI", "true").env("TWINBLK_TEST_KILLS", "10");
-                command.env("TWINBLK_TEST_GUEST_KERNEL", crate::kernel::SMALL.dir());
                 command
             }
         };

@@ -5,6 +5,21 @@ use std::time::{Duration, Instant};
 use crate::beside::Ended;
 use crate::counts::Counts;
 use crate::failures::Failures;
+use crate::timings::Timings;
+
+/// What the summary repeats of the output of test programs.
+#[derive(Default)]
+pub(crate) struct TestOutput {
+    failures: Failures,
+    timings: Timings,
+}
+
+impl TestOutput {
+    pub(crate) fn note_line(&mut self, line: &str) {
+        self.failures.note_line(line);
+        self.timings.note_line(line);
+    }
+}
 
 /// One finished step.
 struct Line {
@@ -20,7 +35,10 @@ struct Line {
 pub(crate) struct Report {
     started: Instant,
     lines: Vec<Line>,
-    failures: Failures,
+    output: TestOutput,
+    /// Time in steps that build, and in steps that run tests.
+    build_time: Duration,
+    test_time: Duration,
     /// What the summary says below its table.
     remarks: Vec<String>,
 }
@@ -30,7 +48,9 @@ impl Report {
         Self {
             started: now(),
             lines: Vec::new(),
-            failures: Failures::default(),
+            output: TestOutput::default(),
+            build_time: Duration::ZERO,
+            test_time: Duration::ZERO,
             remarks: Vec::new(),
         }
     }
@@ -45,22 +65,41 @@ impl Report {
         name: &'static str,
         step: impl FnOnce() -> Result<bool, String>,
     ) {
-        self.tests(name, |_| {
-            let ok = step()?;
-            Ok((ok, Counts::of_check(ok)))
-        });
+        self.step(name, |_| step().map(|ok| (ok, Counts::of_check(ok))));
     }
 
-    /// Runs a step that counts its own tests, and notes why they failed.
+    /// Runs a step that builds, and returns whether it succeeded.
+    pub(crate) fn build(
+        &mut self,
+        name: &'static str,
+        step: impl FnOnce() -> Result<bool, String>,
+    ) -> bool {
+        let (ok, took) = self.step(name, |_| step().map(|ok| (ok, Counts::default())));
+        self.build_time += took;
+        ok
+    }
+
+    /// Runs a step that counts its own tests.
     pub(crate) fn tests(
         &mut self,
         name: &'static str,
-        step: impl FnOnce(&mut Failures) -> Result<(bool, Counts), String>,
+        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts), String>,
     ) {
+        let (_, took) = self.step(name, step);
+        self.test_time += took;
+    }
+
+    fn step(
+        &mut self,
+        name: &'static str,
+        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts), String>,
+    ) -> (bool, Duration) {
         println!("\n== {name}");
         let begun = now();
-        let ended = step(&mut self.failures);
-        self.add(name, begun.elapsed(), None, ended);
+        let ended = step(&mut self.output);
+        let (ok, took) = (matches!(ended, Ok((true, _))), begun.elapsed());
+        self.add(name, took, None, ended);
+        (ok, took)
     }
 
     /// Adds a check that ran beside the others, and prints its output.
@@ -69,7 +108,7 @@ impl Report {
         let mut tests = Counts::default();
         for line in ended.said.lines() {
             tests.note_line(line);
-            self.failures.note_line(line);
+            self.output.note_line(line);
         }
         let counted = ended.outcome.map(|ok| match tests == Counts::default() {
             true => (ok, Counts::of_check(ok)),
@@ -111,24 +150,29 @@ impl Report {
                 .worked
                 .map(|it| format!(", {:.1} s of a core", it.as_secs_f64()));
             println!(
-                "  {mark} {:<12} {:>7.1} s{}",
+                "  {mark} {:<13} {:>7.1} s{}",
                 line.name,
                 line.took.as_secs_f64(),
                 worked.unwrap_or_default()
             );
         }
         println!(
-            "         {:<12} {:>7.1} s",
+            "         {:<13} {:>7.1} s, of which {:.1} s to build and {:.1} s to test",
             "all",
-            self.started.elapsed().as_secs_f64()
+            self.started.elapsed().as_secs_f64(),
+            self.build_time.as_secs_f64(),
+            self.test_time.as_secs_f64()
         );
+        for (took, name) in self.output.timings.slowest() {
+            println!("  slowest: {:>5.1} s {name}", took.as_secs_f64());
+        }
         for remark in &self.remarks {
             println!("  {remark}");
         }
         for skipped in skipped_tests {
             println!("  skipped: {skipped}");
         }
-        for line in self.failures.lines() {
+        for line in self.output.failures.lines() {
             println!("  {line}");
         }
         let mut sum = self

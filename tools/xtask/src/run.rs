@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
 use crate::counts::Counts;
-use crate::failures::Failures;
+use crate::report::TestOutput;
 use crate::version;
 
 /// The top of the work tree.
@@ -41,11 +41,7 @@ pub(crate) fn number_of_tree(name: &str) -> u64 {
 pub(crate) fn cargo(line: &str) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(line.split_whitespace()).current_dir(root());
-    // Once, so that a commit during a long run does not have its programs replaced.
-    static COMMIT: LazyLock<Option<String>> = LazyLock::new(|| version::commit(&root()));
-    if let Some(commit) = &*COMMIT {
-        command.env(version::COMMIT_VARIABLE, commit);
-    }
+    name_commit(&mut command);
     // These variables are those of this program, set by cargo. If they differ, `ring` is built again.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
@@ -54,6 +50,20 @@ pub(crate) fn cargo(line: &str) -> Command {
         }
     }
     command
+}
+
+/// Tells the compiler, or a test of the programs' version, which commit is built.
+pub(crate) fn name_commit(command: &mut Command) {
+    // Once, so that a commit during a long run does not have its programs replaced.
+    static COMMIT: LazyLock<Option<String>> = LazyLock::new(|| version::commit(&root()));
+    if let Some(commit) = &*COMMIT {
+        command.env(version::COMMIT_VARIABLE, commit);
+    }
+}
+
+/// The running `xtask`, for child processes. Its file may be gone: a build by clippy replaces it.
+pub(crate) fn own_program() -> PathBuf {
+    PathBuf::from(format!("/proc/{}/exe", std::process::id()))
 }
 
 /// Runs the command with its output on our own; returns whether it exited with 0.
@@ -67,7 +77,7 @@ pub(crate) fn passes(command: &mut Command) -> Result<bool, String> {
 /// Runs the command, and prints its stdout line by line while counting tests in it and noting why they failed.
 pub(crate) fn counted(
     command: &mut Command,
-    failures: &mut Failures,
+    output: &mut TestOutput,
 ) -> Result<(bool, Counts), String> {
     let mut child = command
         .stdout(Stdio::piped())
@@ -80,7 +90,7 @@ pub(crate) fn counted(
             let line = String::from_utf8_lossy(&line);
             println!("{line}");
             counts.note_line(&line);
-            failures.note_line(&line);
+            output.note_line(&line);
         }
     }
     let status = child

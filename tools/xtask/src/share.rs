@@ -12,7 +12,7 @@ use crate::run;
 const MEANT: Duration = Duration::from_secs(8 * 60);
 
 /// The steps beside the tests that are no proofs.
-const OTHER_STEPS: [&str; 2] = ["pure", "clippy"];
+const OTHER_STEPS: [&str; 1] = ["clippy"];
 
 /// The time of the proofs so far.
 pub(crate) struct Share {
@@ -70,7 +70,7 @@ mod tests {
             tests: dir.join("times"),
         };
         std::fs::write(&share.tests, "1500\n2500\n").unwrap();
-        for name in ["pure", "explore", "sim fresh", "clippy"] {
+        for name in ["explore", "sim fresh", "clippy"] {
             share.note(&Ended {
                 name,
                 took: Duration::from_secs(100),

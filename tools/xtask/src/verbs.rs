@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::{Outcome, copy, evidence, run};
+use crate::{Outcome, copy, evidence, plan, run};
 
 /// An edit that takes a safeguard out.
 pub(crate) struct Bug {
@@ -31,9 +31,6 @@ pub(crate) const BUGS: &[Bug] = &[
     },
 ];
 
-/// Optimised, and with assertions.
-const BUILD: &str = "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
-
 impl Bug {
     fn planted(&self, root: &Path) -> Result<BTreeMap<String, String>, String> {
         let text = copy::text_of(root, self.file)?;
@@ -46,7 +43,7 @@ impl Bug {
 
 /// Returns the directory of the programs.
 fn build(bug: Option<&Bug>) -> Result<PathBuf, String> {
-    let (mut command, mut target) = (run::cargo(BUILD), run::target_dir());
+    let (mut command, mut target) = (run::cargo(plan::BUILD_CHECKED), run::target_dir());
     if let Some(bug) = bug {
         let tree = target.join("verbs/tree");
         copy::update(&run::root(), &tree, &bug.planted(&run::root())?)?;

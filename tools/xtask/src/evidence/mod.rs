@@ -163,7 +163,7 @@ impl Begun<'_> {
     fn simulate(&self, parts: &mut Log, kind: &str) -> Outcome {
         let first = match kind {
             "load" => FIRST_LOAD_SEED,
-            _ => plan::FRESH_FROM,
+            _ => crate::testing::FRESH_FROM,
         };
         let from = first + parts.seeds_used(kind);
         let mut command = plan::campaign();
@@ -187,8 +187,7 @@ impl Begun<'_> {
     fn tiers(&self, parts: &mut Log) -> Outcome {
         let end = now() + self.time()?;
         loop {
-            let mut command = crate::targets::all("test");
-            command.args(["--", "--show-output", "_survives_power_cuts"]);
+            let mut command = crate::testing::xtask("test --show-output _survives_power_cuts");
             // A test that cannot run must not count as one that passed.
             command.env("CI", "true");
             let Some(told) = run::output(&mut command) else {

@@ -68,12 +68,10 @@ pub(crate) fn play_with(machine: &Machine, extras: &Extras, arguments: &[String]
         [word] if word == "--release" => true,
         _ => return Err(format!("usage: cargo xtask {} [--release]", machine.name)),
     };
-    let profile = if is_release { "release" } else { "debug" };
+    let profile = if is_release { "release" } else { "sim" };
     let build = || match is_release {
         true => plan::build_release(),
-        false => run::passes(&mut run::cargo(
-            "build --locked -p twinblk -p twinblk-tools --bins",
-        )),
+        false => run::passes(&mut run::cargo(plan::BUILD_CHECKED)),
     };
     let programs = match std::env::var_os("TWINBLK_TEST_PROGRAMS") {
         Some(built) => PathBuf::from(built),

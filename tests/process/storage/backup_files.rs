@@ -1,0 +1,49 @@
+//! Backup and restore of a volume on plain files. Unlike `backup.rs`, this needs neither root nor QEMU.
+
+use serde_json::{Value, json};
+
+use crate::support::cluster::{A, B, Cluster, RES, Setup};
+
+const LEN: usize = 256 << 10;
+
+/// Writes through `node`, and waits until the volume is unused again: without snapshots, a backup needs that.
+fn fill(cluster: &Cluster, node: usize, offset: usize, byte: u8) {
+    let mut nbd = cluster.attach(node);
+    nbd.write(offset as u64, &vec![byte; LEN]).unwrap();
+    nbd.leave().unwrap();
+    cluster.wait_field(node, "/volumes/0/nbd_clients", 0);
+}
+
+fn json_of(cluster: &Cluster, node: usize, words: &[&str]) -> Value {
+    let words = [words, &["-o", "json"]].concat();
+    serde_json::from_str(&cluster.adm(node, &words).ok()).unwrap()
+}
+
+#[test]
+fn backups_from_before_and_after_a_failover_each_restore_both_replicas() {
+    // A stall of a busy machine must not change the roles.
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    let dir = cluster.dir.join("backups");
+    let dir = dir.to_str().unwrap();
+    fill(&cluster, A, 0, 1);
+    json_of(&cluster, A, &["backup", RES, "--to", dir]);
+
+    cluster.fail_over_to(B);
+    cluster.rejoin(A);
+    fill(&cluster, B, LEN, 2);
+    let second = json_of(&cluster, B, &["backup", RES, "--to", dir]);
+    assert_eq!(second["backup"]["volumes"][0]["incremental"], true);
+    let verified = json_of(&cluster, A, &["backup", "verify", dir]);
+    assert_eq!(verified["good"], json!([1, 2]));
+
+    for (number, second_part) in [("1", 0), ("2", 2)] {
+        fill(&cluster, B, LEN / 2, 3);
+        let restore = ["restore", dir, "--into", RES, "--yes-lose", RES];
+        cluster
+            .adm(B, &[&restore[..], &["--at", number]].concat())
+            .ok();
+        cluster.wait_both_up_to_date(B);
+        let expected = [vec![1; LEN], vec![second_part; LEN]].concat();
+        assert!(cluster.compare_disks().starts_with(&expected), "{number}");
+    }
+}

@@ -1,0 +1,3 @@
+//! Cargo requires a target in each package. `Cargo.toml` explains what this package is for.
+
+fn main() {}

@@ -1,0 +1,165 @@
+//! All tests of the workspace, and which of them a run selects.
+
+use super::programs::{self, Program};
+use super::scan::{self, Test};
+use super::tiers::{self, Tier, Tiers};
+use crate::{copy, run};
+
+/// Which tests to run.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Selection<'a> {
+    Tier(Tier),
+    /// Those of any tier whose name contains one of these words.
+    Matching(&'a [String]),
+}
+
+/// The packages whose binaries the tests in a source file start, by a prefix of that file's path.
+const STARTED_BY: [(&str, &[&str]); 4] = [
+    ("tests/process/", &["twinblk", "twinblk-tools"]),
+    ("tests/process/nbd/conformance", &["nbd-conformance"]),
+    ("tools/campaigns/", &["twinblk", "twinblk-tools", "sim"]),
+    ("tools/verb-model/", &["twinblk", "twinblk-tools"]),
+];
+
+pub(super) struct Suite {
+    tiers: Tiers,
+    programs: Vec<(Program, Vec<Test>)>,
+}
+
+impl Suite {
+    pub(super) fn read() -> Result<Self, String> {
+        let root = run::root();
+        let scanned = |program: Program| {
+            let tests = scan::tests_of(&root, &program.source);
+            (program, tests)
+        };
+        Ok(Self {
+            tiers: Tiers::parse(&copy::text_of(&root, tiers::FILE)?)?,
+            programs: programs::list()?.into_iter().map(scanned).collect(),
+        })
+    }
+
+    pub(super) fn selects(&self, selection: Selection<'_>, program: &Program, name: &str) -> bool {
+        match selection {
+            Selection::Tier(tier) => self.tiers.of(&program.source, name) == Some(tier),
+            Selection::Matching(words) => words.iter().any(|word| name.contains(word)),
+        }
+    }
+
+    fn tests(&self) -> impl Iterator<Item = (&Program, &Test)> {
+        let programs = self.programs.iter();
+        programs.flat_map(|(program, tests)| tests.iter().map(move |test| (program, test)))
+    }
+
+    fn selected(&self, selection: Selection<'_>) -> impl Iterator<Item = (&Program, &Test)> {
+        self.tests()
+            .filter(move |(program, test)| self.selects(selection, program, &test.name))
+    }
+
+    pub(super) fn count(&self, selection: Selection<'_>) -> usize {
+        self.selected(selection).count()
+    }
+
+    /// All programs, also those in which the scan has found no test.
+    pub(super) fn all_programs(&self) -> Vec<&Program> {
+        self.programs.iter().map(|(program, _)| program).collect()
+    }
+
+    /// The programs that have selected tests.
+    pub(super) fn programs(&self, selection: Selection<'_>) -> Vec<&Program> {
+        let mut programs = Vec::from_iter(self.selected(selection).map(|(program, _)| program));
+        programs.dedup();
+        programs
+    }
+
+    /// The packages whose binaries the selected tests start.
+    pub(super) fn started_packages(&self, selection: Selection<'_>) -> Vec<&'static str> {
+        let is_selected = |prefix| {
+            self.selected(selection)
+                .any(|(_, test)| test.file.starts_with(prefix))
+        };
+        let rows = STARTED_BY.iter().filter(|(prefix, _)| is_selected(prefix));
+        let mut packages = Vec::from_iter(rows.flat_map(|(_, packages)| packages.iter().copied()));
+        packages.sort_unstable();
+        packages.dedup();
+        packages
+    }
+
+    /// Whether the scan has found this test. If not, no tier and no filter is sure to run it.
+    pub(super) fn knows(&self, program: &Program, name: &str) -> bool {
+        let mut programs = self.programs.iter();
+        programs.any(|(own, tests)| own == program && tests.iter().any(|test| test.name == name))
+    }
+
+    /// What is wrong with the table of tiers.
+    pub(super) fn tier_faults(&self) -> Vec<String> {
+        let tests = self.tests();
+        let tests = tests.map(|(program, test)| (program.source.as_str(), test.name.as_str()));
+        self.tiers.faults(&Vec::from_iter(tests))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn suite() -> Suite {
+        let program = |source: &str, tests: &[(&str, &str)]| {
+            let program = Program {
+                package: String::new(),
+                dir: "".into(),
+                target: String::new(),
+                source: source.to_owned(),
+            };
+            let test = |&(file, name): &(&str, &str)| Test {
+                name: name.to_owned(),
+                file: file.to_owned(),
+            };
+            (program, tests.iter().map(test).collect())
+        };
+        let process = [
+            ("tests/process/nbd/conformance.rs", "nbd::conformance::all"),
+            ("tests/process/failover/moving.rs", "failover::moves"),
+        ];
+        Suite {
+            tiers: Tiers::parse("fast src/\nfast tests/ failover::\nslow tests/ nbd::").unwrap(),
+            programs: vec![
+                program("src/lib.rs", &[("src/gate.rs", "gate::moves_wait")]),
+                program("tests/process/main.rs", &process),
+            ],
+        }
+    }
+
+    #[test]
+    fn a_filter_needs_only_the_programs_of_its_tests() {
+        let suite = suite();
+        for (word, sources, started) in [
+            ("gate::", "src/lib.rs", ""),
+            (
+                "moves",
+                "src/lib.rs tests/process/main.rs",
+                "twinblk twinblk-tools",
+            ),
+            (
+                "::all",
+                "tests/process/main.rs",
+                "nbd-conformance twinblk twinblk-tools",
+            ),
+            ("misspelt", "", ""),
+        ] {
+            let words = [word.to_owned()];
+            let programs = suite.programs(Selection::Matching(&words));
+            let found = Vec::from_iter(programs.iter().map(|program| program.source.as_str()));
+            assert_eq!(found.join(" "), sources);
+            let packages = suite.started_packages(Selection::Matching(&words));
+            assert_eq!(packages.join(" "), started);
+        }
+    }
+
+    #[test]
+    fn the_tiers_divide_the_tests_between_them() {
+        let suite = suite();
+        let counts = [Tier::Fast, Tier::Slow].map(|tier| suite.count(Selection::Tier(tier)));
+        assert_eq!((counts, suite.tier_faults()), ([2, 1], vec![]));
+    }
+}
