@@ -203,5 +203,5 @@ pub mod policy {
 }
 
 pub mod seam {
-    pub use twinblk_control::seam::{input_of, lease_of, report_of};
+    pub use twinblk_control::engine_adapter::{input_of, lease_of, report_of};
 }

@@ -10,7 +10,7 @@
 //! | [`policy`] | fencing, exclusion of tasks, readiness, notifications and other single questions |
 //! | [`dialer`] | when to connect to the peer, and by which path |
 //! | [`bridge`] | nothing: it translates between NBD requests and the engine |
-//! | [`seam`] | nothing: it translates between the engine and the controller |
+//! | [`engine_adapter`] | nothing: it translates between the engine and the controller |
 //! | [`explorer`] | whether the controller is safe: a model checker |
 //!
 //! Outside programs use the paths that the crate `twinblk` re-exports. Only those are stable.
@@ -18,7 +18,7 @@
 pub mod bridge;
 pub mod controller;
 pub mod dialer;
+pub mod engine_adapter;
 pub mod explorer;
 pub mod guests;
 pub mod policy;
-pub mod seam;

@@ -56,7 +56,7 @@ pub enum Action {
     Event(ControllerEvent),
 }
 
-/// A command to an engine. `src/control/seam.rs` turns it into an input of the engine, which the controller does not know.
+/// A command to an engine. `src/control/engine_adapter.rs` turns it into an input of the engine, which the controller does not know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EngineCommand {
     /// Serve (R8). Always followed by a `Lease` once the peer granted one.

@@ -20,7 +20,7 @@ use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
 use crate::daemon::state::shutdown::PanicGuard;
 use crate::daemon::state::snapshots;
 use twinblk_control::controller::{EngineReport, Input};
-use twinblk_control::seam;
+use twinblk_control::engine_adapter;
 
 /// Passes what the shard and the store report to the controller and the board.
 pub(crate) struct NodeSink {
@@ -75,7 +75,7 @@ impl NodeSink {
                 known.tally.note_connected(view);
             });
         }
-        if let Some(report) = seam::report_of(event)
+        if let Some(report) = engine_adapter::report_of(event)
             && let Some(report) = defer_add(&node.settings, &node.board, resource, report)
         {
             node.quorum.tell(Input::Engine { resource, report });

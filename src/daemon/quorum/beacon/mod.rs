@@ -38,9 +38,9 @@ use twinblk_control::controller::{
     Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
     Input, NodeSnapshot,
 };
+use twinblk_control::engine_adapter;
 use twinblk_control::policy::fencing::PeerProcess;
 use twinblk_control::policy::succession::Successions;
-use twinblk_control::seam;
 use twinblk_host::identity::sealing::{Seals, named_sender};
 
 /// A turn of the thread renews all snapshots for `status` if they are older than this: what they say of waiting times
@@ -540,10 +540,10 @@ impl Beacon {
     }
 
     fn command(&mut self, resource: ResourceId, command: EngineCommand) {
-        if let Some(until) = seam::lease_of(&command) {
+        if let Some(until) = engine_adapter::lease_of(&command) {
             self.set_lease(resource, until);
         }
-        if let Some(input) = seam::input_of(command) {
+        if let Some(input) = engine_adapter::input_of(command) {
             let input = Box::new(input);
             self.handles
                 .shards

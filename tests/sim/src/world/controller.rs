@@ -8,7 +8,7 @@ use twinblk_control::controller::{
     Action, Blocker, Configured, Controller, ControllerSettings, Datagram, EngineCommand, Input,
     Order, OrderId, Timing, VoterRecord,
 };
-use twinblk_control::seam;
+use twinblk_control::engine_adapter;
 
 use crate::draws::Whose;
 use crate::net::{Path, Wire};
@@ -168,10 +168,10 @@ impl World {
         if let Some(side) = self.node(node).engine_side() {
             side.last_copy.note_command(&command);
         }
-        if let Some(until) = seam::lease_of(&command) {
+        if let Some(until) = engine_adapter::lease_of(&command) {
             self.set_lease(node, until);
         }
-        if let Some(input) = seam::input_of(command) {
+        if let Some(input) = engine_adapter::input_of(command) {
             self.tell_engine(node, input);
         }
     }

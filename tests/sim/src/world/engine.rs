@@ -9,7 +9,7 @@ use replicator::protocol::Message;
 use replicator::types::time::Duration;
 use replicator::types::{BlockCount, ByteLen, NodeId, OpId, Places, RequestId, ResyncRate};
 use twinblk_control::controller::{EngineReport, Input as ControllerInput};
-use twinblk_control::seam;
+use twinblk_control::engine_adapter;
 
 use crate::checkers::Violation;
 use crate::clock::MILLIS;
@@ -276,7 +276,7 @@ impl World {
         self.note_report(node, &event);
         self.note_event(node, &event);
         let resource = self.resource;
-        if let Some(report) = seam::report_of(&event) {
+        if let Some(report) = engine_adapter::report_of(&event) {
             self.tell_controller(node, ControllerInput::Engine { resource, report });
         }
         if let EngineEvent::ResizePrepared { .. } = event {

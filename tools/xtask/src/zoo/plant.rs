@@ -33,7 +33,7 @@ const SIMULATED: &[&str] = &[
     "nbd-frontend/src",
     "src/control/bridge.rs",
     "src/control/controller",
-    "src/control/seam.rs",
+    "src/control/engine_adapter.rs",
     "tests/sim/src",
     "Cargo.lock",
     "Cargo.toml",
