@@ -1,4 +1,13 @@
-//! What a resource may use while it handles an input, and where its effects go.
+//! The environment in which one resource's state machine handles an input.
+//!
+//! The controller does no I/O, so a resource cannot read a clock or send a packet. It gets a [`Context`] with the time,
+//! this node's settings and the liveness of the other two nodes, and appends its effects to an [`Outlet`]. For example,
+//! when 200 resources start an election at once, their messages collect there and then share a few datagrams.
+//!
+//! The *peer* is the other data node; the third voter is the arbitrator. A node is *heard* if any datagram from it
+//! arrives, and *seen* if it answers this node's heartbeats (*beacons*), which proves both directions. A *view* is the
+//! voters' numbered record of the Primary, the in-sync replicas and the ids of the voters' stores. The *engine* is the
+//! resource's data path.
 
 use core::time::Duration;
 
@@ -15,7 +24,7 @@ use super::rules::Rules;
 use super::transport::peer::Peer;
 use super::wire::message::Part;
 
-/// What all resources of a node share. Only `automation` and `asks` change.
+/// This node's identity and settings, shared by all its resources. Only `automation`, `asks` and `is_parked` change.
 #[derive(Clone, Debug)]
 pub(super) struct Me {
     pub(super) node: NodeId,
@@ -23,15 +32,17 @@ pub(super) struct Me {
     pub(super) boot_id: u128,
     pub(super) incarnation: u32,
     pub(super) timing: Timing,
+    /// The longest timing under which this node may have answered beacons before this start.
     pub(super) answered: Timing,
     pub(super) rules: Rules,
     pub(super) has_arbitrator: bool,
+    /// Until this time both hosts may still be booting after a common power cut.
     pub(super) starting_until: Instant,
-    /// What this node must not do automatically, by order of an operator.
+    /// The automatic actions that an operator has disabled on this node.
     pub(super) automation: Automation,
-    /// This node needs the consent of the site before it takes a resource.
+    /// This node needs the consent of the `pre-promote` hook before it becomes Primary.
     pub(super) asks: bool,
-    /// See `Controller::set_parked`.
+    /// The whole cluster is being stopped, so this node must not become Primary (`Controller::set_parked`).
     pub(super) is_parked: bool,
 }
 
@@ -42,7 +53,7 @@ impl Me {
         self.timing.granting_to(self.answered.relied_on())
     }
 
-    /// This process.
+    /// The identity of this process.
     pub(super) fn life(&self) -> Life {
         Life {
             boot_id: self.boot_id,
@@ -58,7 +69,7 @@ impl Me {
     }
 }
 
-/// What a step may use, and where its effects go.
+/// The inputs that one step of a resource may read, and the sink for its effects.
 pub(super) struct Context<'a> {
     pub(super) now: Instant,
     pub(super) resource: ResourceId,
@@ -93,7 +104,7 @@ impl Context<'_> {
         self.me.others()
     }
 
-    /// Whether another voter was heard recently, be it one-way.
+    /// Whether a datagram of another voter arrived recently, even if the link works in one direction only.
     pub(super) fn others_heard(&self) -> bool {
         self.others().any(|node| {
             let heard = self.peers[node.index()].heard();
@@ -101,7 +112,8 @@ impl Context<'_> {
         })
     }
 
-    /// Whether the peer was heard within S, be it one-way.
+    /// Whether a datagram of the peer arrived within the suspicion timeout, even if the link works in one direction
+    /// only.
     pub(super) fn hears_peer(&self) -> bool {
         let heard = self.peer().heard();
         heard.is_some_and(|at| self.now < at.plus(self.me.timing.suspicion))
@@ -120,8 +132,8 @@ impl Context<'_> {
         self.peers[node.index()].voter().filter(|_| self.sees(node))
     }
 
-    /// Whether the peer answers with another voter store than the view records. Then its grants are no lease (R11),
-    /// and nothing can be served together with it until it has a vote again.
+    /// Whether the peer answers with another voter store than the view records. Then its answers give this node no
+    /// lease (R11), and nothing can be served together with it until it has a vote again.
     pub(super) fn peer_forgot(&self, view: &View) -> bool {
         let peer = self.me.node.peer();
         let recorded = view.voters.0[peer.index()];
@@ -133,7 +145,8 @@ impl Context<'_> {
         self.outlet.actions.push(Action::Event(event));
     }
 
-    /// Sends a command to the engine. The arbitrator has none, and no engine hears of a resource's last view.
+    /// Sends a command to the engine. The arbitrator has none, and no engine is told of the final view of a removed
+    /// resource.
     pub(super) fn engine(&mut self, command: EngineCommand) {
         let is_end = match &command {
             EngineCommand::Committed(committed) => committed.view().is_end(),
@@ -163,14 +176,14 @@ impl Context<'_> {
         &self.peers[self.me.node.peer().index()]
     }
 
-    /// Whether the peer has answered nothing for S, so that a Primary goes on without it.
+    /// Whether the peer has answered nothing for the suspicion timeout, so that a Primary continues without it.
     pub(super) fn peer_is_suspect(&self) -> bool {
         self.peer().is_suspect(self.now, self.me.timing.suspicion)
     }
 }
 
-/// How old the newest answer of a node may be for it to count as seen. The arbitrator is sent three beacons in
-/// that time, however calm it was before (`transport/pacing.rs`).
+/// How old the newest answer of a node may be for it to count as seen. The arbitrator is sent three beacons in that
+/// time, even at the slowest beacon rate (`transport/pacing.rs`).
 pub(super) fn seen_window(node: NodeId, me: &Me) -> Duration {
     if node.is_data() && me.node.is_data() {
         me.timing.suspicion

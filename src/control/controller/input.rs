@@ -1,4 +1,12 @@
-//! Inputs of a controller.
+//! The inputs of the controller, the I/O-free state machine that decides which node serves each replicated resource. It
+//! reads no socket, disk or clock, so the daemon passes in every event as an [`Input`]. For example, when the peer's
+//! disk fails, the resource's *engine* (its data path) reports [`EngineReport::PeerDiskFailed`], and the controller
+//! asks the voters to remove the peer from the in-sync set.
+//!
+//! An [`Order`] is an operator's command. A *view* is the three voters' numbered record of the Primary (the *Primary of
+//! record*) and the in-sync replicas (`in_sync`). An Add puts a replica into `in_sync`, and a Leave takes out the
+//! Primary's own. A *hold* is a view in which no node promotes itself. A *session* is one replication connection. R19
+//! and the like cite docs/rules.md.
 
 use replicator::types::{
     AddId, Instant, NodeId, OpId, QuiesceId, ReplicaId, ResourceId, ViewNumber,
@@ -21,7 +29,7 @@ pub enum Input {
         /// The datagram; its header names the sender.
         datagram: Datagram,
     },
-    /// A datagram arrived in a version that this node does not speak, or sealed with other keys than its own.
+    /// A datagram arrived in a version that this node does not speak, or authenticated with other keys than its own.
     NotUnderstood {
         /// Its header, which every version can read. Without the right keys, anybody may have made it.
         header: Header,
@@ -58,27 +66,27 @@ pub enum Input {
     Automation(Automation),
     /// The state of this node's disks has changed. The other nodes are told.
     Health(Health),
-    /// An operator wants the peer to take over this resource, or to serve it from its disk. If the peer is only kept out
-    /// because its link came and went, it is added now.
+    /// An operator wants the peer to take over this resource, or to serve it from its disk. If only flap damping keeps
+    /// the peer out of `in_sync`, it is added now.
     PeerNeeded(ResourceId),
-    /// Whether this node needs the consent of the site before it takes a resource. At first it does not.
+    /// Whether this node needs the consent of the `pre-promote` hook before it becomes Primary. At first it does not.
     Asks(bool),
-    /// The site says something about a promotion.
+    /// The hook has answered about a promotion, or an operator has waived its consent.
     Consent {
         /// The resource.
         resource: ResourceId,
-        /// What it says.
+        /// The answer.
         reply: Reply,
     },
-    /// This process is about to stop: it begins to serve nothing any more. Its peer may be stopping, too, and hand
-    /// over: the view would then leave out the peer's replica, although both are equal.
+    /// This process is about to stop, and must not become Primary any more. Its peer may be stopping, too, and hand
+    /// over: a takeover would then mark the peer's replica as stale, although both are equal.
     Stopping,
     /// The time of [`super::Controller::next_deadline`] has come.
     Tick,
 }
 
-/// What a node must not do automatically, by order of an operator. It still serves what it serves, also after a
-/// restart. It also follows orders by hand, and takes over from a peer that hands over.
+/// The automatic actions that an operator has disabled on a node. The node keeps serving its resources, also after a
+/// restart. It also obeys commands, and takes over from a peer that hands over.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Automation {
     /// The node takes nothing over, because somebody will work on it.
@@ -121,8 +129,8 @@ pub enum Order {
     /// take over at once. If it does not, this node serves again. No hold is recorded. Done when the peer's view is
     /// known.
     Move,
-    /// An operator confirms that the peer is dead. This node then need not wait for the end of what it granted,
-    /// until the peer is heard again. Refused while the peer is heard. Done at once.
+    /// An operator confirms that the peer is dead. This node then need not wait for the peer's lease to expire, until
+    /// the peer is heard again. Refused while the peer is heard. Done at once.
     Fenced,
     /// Give a voter whose store is new its vote back; both others must agree. Ordered on the Primary of record,
     /// active or not. Done when the view records the id with which the voter answers.
@@ -203,8 +211,8 @@ pub enum EngineReport {
     PeerBehind,
     /// The peer has caught up before it was removed for its lag.
     PeerCaughtUp,
-    /// The view counts on the peer, but the peer does not know that: an Add was decided of which it has no record.
-    /// This replica is the only good one, whatever its state.
+    /// The view lists the peer as in sync, but the peer has no record of the Add that was committed. This replica is
+    /// the only good one, whatever its state.
     PeerUnprepared,
     /// The local device failed.
     DiskFailed,
@@ -222,7 +230,8 @@ pub enum EngineReport {
         /// The attempt that is answered.
         attempt: AddId,
     },
-    /// The Add is off for now: the answer to [`super::EngineCommand::BeginAdd`], or sent later, after `AddPrepared`.
+    /// The Add is aborted for now: the answer to [`super::EngineCommand::BeginAdd`], or sent later, after
+    /// `AddPrepared`.
     AddAborted {
         /// The attempt that is answered.
         attempt: AddId,

@@ -1,4 +1,12 @@
-//! Leases and grants: how long a Primary may serve because its peer has promised not to take over.
+//! Leases and grants keep two nodes from serving at once. If the link between them breaks, the Primary must stop
+//! answering guests before its peer takes over, although the two can no longer talk. With the default timing, the
+//! Primary stops 2.5 s after it sent its last acknowledged heartbeat (*beacon*), and the peer waits 3 s from receiving
+//! it.
+//!
+//! The peer's promise not to take over is the *grant*, of length G. The Primary's resulting right to serve is the
+//! *lease*, of length L. A *view* is the voters' numbered record of which node is Primary. A node that takes over
+//! *seals* the old view: it never grants a lease for that view number or a lower one again. R5 and the like cite
+//! docs/rules.md.
 //!
 //! The holder (an active Primary whose peer is in sync) serves only until *send time of an acknowledged beacon + L*,
 //! on its own clock. The granter (the peer, the only possible successor) promises no takeover until *receipt of that
@@ -22,11 +30,11 @@ pub const RATE_ERROR_PERCENT: u32 = 1;
 pub struct Timing {
     /// h: time between two beacons to the peer.
     pub beacon: Duration,
-    /// S: after this time without an answer the peer is suspected, and a Primary removes it.
+    /// S: after this time without an answer the peer is suspected, and a Primary has it removed from the in-sync set.
     pub suspicion: Duration,
     /// L: a lease lasts this long from the send time of the acknowledged beacon.
     pub lease: Duration,
-    /// σ: longest time from a check of the gate until its effect, such as an answer, has left the process.
+    /// σ: longest time from a check of the lease until its effect, such as a reply to a guest, has left the process.
     pub effect: Duration,
     /// G: a grant lasts this long from the receipt of the beacon.
     pub grant: Duration,
@@ -50,7 +58,7 @@ pub enum TimingError {
 }
 
 impl Timing {
-    /// A dedicated backplane: takeover in about 0.7 s.
+    /// For a dedicated link between the hosts: takeover in about 0.7 s.
     pub const FAST: Self = Self::millis(50, 200, 500, 100, 650);
     /// Takeover in about 3 s.
     pub const DEFAULT: Self = Self::millis(200, 1_000, 2_500, 250, 3_000);
@@ -67,7 +75,8 @@ impl Timing {
         }
     }
 
-    /// The shortest grant that is safe for this lease: (L + σ)(1 + ρ)/(1 − ρ), rounded up.
+    /// The shortest grant that is safe for this lease: (L + σ)(1 + ρ)/(1 − ρ), rounded up, where ρ is
+    /// [`RATE_ERROR_PERCENT`].
     #[must_use]
     pub fn grant_min(&self) -> Duration {
         let effect_over = self.lease.saturating_add(self.effect);
@@ -84,8 +93,8 @@ impl Timing {
     }
 
     /// This timing with a grant that is long enough for a peer that relies on an answer for `relied_on`. A peer with
-    /// the same timing gets the usual grant, since its guests are waited for separately. Of any other peer only the
-    /// sum of both is known, so the grant covers all of it.
+    /// the same timing gets the usual grant, since its guests are waited for separately. A peer with another timing
+    /// reports only the total for itself and its guests, so the grant covers that total.
     #[must_use]
     pub fn granting_to(&self, relied_on: Duration) -> Self {
         let grant = if relied_on == self.relied_on() {
@@ -133,7 +142,7 @@ impl Lease {
         Some(until)
     }
 
-    /// Drops the lease at the end of its activation.
+    /// Drops the lease when the node stops being Primary.
     pub fn clear(&mut self) {
         self.until = None;
     }
@@ -186,7 +195,7 @@ impl Grant {
         Self { until, seal }
     }
 
-    /// Answers a beacon of the peer, which is active in `view` and asks to go on (R5).
+    /// Answers a beacon of the peer, which is active in `view` and asks to renew its lease (R5).
     pub fn note_beacon(&mut self, now: Instant, view: ViewNumber, timing: &Timing) -> GrantAnswer {
         if view <= self.seal {
             replicator::rare!("a beacon comes for a sealed view (R22)");

@@ -1,8 +1,12 @@
-//! The controller: decides which node may serve a resource, by a majority of three voters. Pure; one per node.
+//! The controller decides which of two data nodes may serve a replicated disk (a *resource*) as its Primary. When the
+//! Primary falls silent, its peer cannot tell a dead host from a broken link, and must not become a second writer. So
+//! three *voters*, the two data nodes and an arbitrator, agree by majority on a *view*: a numbered record of which node
+//! is Primary and which replicas are in sync (`in_sync`).
 //!
-//! It owns views, leases and grants of all resources of its node, as voter and as proposer; the
-//! arbitrator runs the same code without resources of its own. It knows nothing of blocks, sessions
-//! or guests: engines report facts ([`EngineReport`]) and get commands ([`EngineCommand`]).
+//! Each node has one controller, a pure state machine without I/O. It owns the views and leases of all resources of its
+//! node, as voter and as proposer; the arbitrator runs the same code without resources of its own. It knows nothing of
+//! blocks, sessions or guests: each resource's replication *engine* reports facts ([`EngineReport`]) and gets commands
+//! ([`EngineCommand`]). An operator's command is an [`Order`]. R7, R8 and the like cite docs/rules.md.
 //!
 //! | folder | subject |
 //! |---|---|
@@ -15,23 +19,26 @@
 //!
 //! A failover, with the files to read next:
 //!
-//! 1. While A serves view n with B in sync, it sends a beacon every h (`transport/heartbeat.rs`).
-//!    B's answer is a *grant*: B does not take over for G. It gives A a *lease* for L, counted from when the
-//!    beacon was sent (`lease.rs`). A Primary without a peer in sync needs neither.
-//! 2. A dies. B's grant runs out. B wants a Takeover (`resource/proposer/next_proposal.rs`) and begins a round of
-//!    the register (`consensus/register.rs`, `resource/proposer/round.rs`): a Prepare to all three voters, each of
-//!    which makes its promise durable before it answers (`resource/voter.rs`, `consensus/store.rs`).
+//! 1. While A serves view n with B in sync, it sends a heartbeat, the *beacon*, at a fixed interval
+//!    (`transport/heartbeat.rs`). B's answer is a *grant*: B does not take over for the grant time. That gives A a
+//!    shorter *lease*, counted from when the beacon was sent (`lease.rs`). A Primary without a peer in sync needs
+//!    neither.
+//! 2. A dies, and B's grant expires. B wants a Takeover (`resource/proposer/next_proposal.rs`) and begins a Paxos round
+//!    on the *register* that holds the view (`consensus/register.rs`, `resource/proposer/round.rs`): a Prepare to all
+//!    three voters, each of which makes its promise durable before it answers (`resource/voter.rs`,
+//!    `consensus/store.rs`).
 //! 3. A majority answers that view n is the newest. The Takeover applies to it (`consensus/view/`): B is in `in_sync`,
-//!    and no operator holds the resource. In the same step B checks the grant once more and *seals* n: from
-//!    now on, and after any restart, it refuses A's beacons of views up to n.
-//! 4. While the seal is written, B's engine drains: the writes that it acknowledged reach the disk, and nothing
-//!    of the old session can arrive there later. Then the Accept is sent. When a majority has accepted, view n+1
-//!    is committed, and that B committed it itself is its activation.
-//! 5. A returns. Its Recover reads n+1, which names B, so A stays Secondary, resyncs, and B adds it.
+//!    and no operator has stopped the resource. In the same step B checks the grant once more and *seals* n: from now
+//!    on, and after any restart, it refuses A's beacons of views up to n.
+//! 4. While the seal is written, B's engine *drains*: the writes that it acknowledged reach the disk, and nothing of
+//!    the old session can arrive there later. Then the Accept is sent. When a majority has accepted, view n+1 is
+//!    committed. Since B committed it itself, B has an *activation*: the right to serve.
+//! 5. A returns and proposes to resume (a Recover). Its round reads n+1, which names B, so A stays Secondary and
+//!    resyncs, and B adds it to `in_sync`.
 //!
-//! If B dies instead, A suspects it after S, which is shorter than L, and removes it from the view in the same way
-//! before the lease ends: guests wait about S. If A is cut off, its lease ends before B's grant does, so A's gate is
-//! shut before B's opens.
+//! If B dies instead, A suspects it after the suspicion timeout, which is shorter than the lease, and removes it from
+//! the view in the same way before the lease expires: guests wait for about that timeout. If A is cut off, its lease
+//! expires before B's grant does. So A's *gate*, the check before each request and each reply, closes before B's opens.
 //!
 //! Invariant: at any time at most one node has an activation whose gate can be open, and that node has every
 //! acknowledged write. `crate::explorer` checks this exhaustively on the same functions.
@@ -86,7 +93,7 @@ use transport::peer::{Freshness, Peer};
 use transport::replay::Repetition;
 use wire::message::Part;
 
-/// What a controller is created with. Of this only `configured` changes later ([`Input::Configured`]).
+/// The settings with which a controller is created. Only `configured` changes later ([`Input::Configured`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerSettings {
     /// This node.
@@ -107,7 +114,7 @@ pub struct ControllerSettings {
     pub has_arbitrator: bool,
     /// Until this time both hosts may still be booting after one power cut: see [`BOOT_PATIENCE`].
     pub starting_until: Instant,
-    /// Randomness for back-off and for the ids of new lineages.
+    /// Randomness for back-off and for the ids of new data generations.
     pub seed: u128,
     /// Resources configured on this node, whether up or not; none on an arbitrator.
     pub configured: Vec<Configured>,
@@ -158,10 +165,12 @@ impl Configured {
     }
 }
 
-/// Time between beacons to the arbitrator, unless all is well (`transport/pacing.rs`). It grants no leases.
+/// Time between beacons to the arbitrator, except in the steady state (`transport/pacing.rs`). The arbitrator grants no
+/// leases.
 pub const ARBITRATOR_BEACON: Duration = Duration::from_secs(1);
 
-/// Most resources of which a voter keeps a record: about 2 MiB of memory. It does not vote on any more.
+/// Maximum number of resources of which a voter keeps a record: about 2 MiB of memory. It does not vote on further
+/// ones.
 pub const RESOURCES_MAX: usize = 4096;
 
 /// The controller of one node. The module's documentation describes a failover.
@@ -177,11 +186,13 @@ pub struct Controller {
     /// The resource of each record that is being written to the voter store.
     writing: BTreeMap<OpId, ResourceId>,
     random: Random,
+    /// The last [`OpId`] that was assigned.
     ops: u64,
+    /// Sequence number of the last datagram sent.
     seq: u64,
     /// Versions of datagrams that this node speaks: [`Versions::OURS`], except in tests.
     speaks: Versions,
-    /// What is being repeated to the arbitrator.
+    /// Progress of the replay of committed views to the arbitrator.
     repetition: Repetition,
     schedule: Schedule,
     /// The state of this node's disks.
@@ -283,8 +294,9 @@ impl Controller {
         self.flush(outlet, out);
     }
 
-    /// A parked node begins to serve nothing, and its [`Order::HandOver`] steps down after the flush without calling on
-    /// the peer: the view stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
+    /// Parks or unparks this node, for a stop of the whole cluster. A parked node does not become Primary of any
+    /// resource, and its [`Order::HandOver`] steps down after the flush without asking the peer to take over: the view
+    /// stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
     pub fn set_parked(&mut self, is_parked: bool) {
         self.me.is_parked = is_parked;
     }
@@ -309,6 +321,7 @@ impl Controller {
         self.look(now, resource, |resource, cx| resource.fate(cx, dead))
     }
 
+    /// Runs a read-only query on a resource, with a context whose effects are discarded.
     fn look<T>(
         &self,
         now: Instant,
@@ -397,8 +410,8 @@ impl Controller {
         }
     }
 
-    /// Whether `node` is seen. A data node counts answers to its beacons; the arbitrator sends none in turn, and
-    /// counts what it hears.
+    /// Whether `node` is seen. A data node counts only answers to its beacons. The arbitrator sends no periodic
+    /// beacons, so it counts any datagram that it receives.
     fn sees(&self, now: Instant, node: NodeId) -> bool {
         let window = seen_window(node, &self.me);
         self.last_seen(node).is_some_and(|at| now < at.plus(window))
@@ -502,7 +515,8 @@ impl Controller {
             Freshness::Old => return,
             Freshness::Retired => return self.challenge(&header, &datagram.parts, outlet),
             Freshness::OldCopy { first } => {
-                // After a restore of its memory the arbitrator looks like the same process, and has forgotten as much.
+                // An arbitrator restored from a memory snapshot looks like the same process, but has lost every view
+                // since the snapshot.
                 let forgot = first && !header.from.is_data();
                 if forgot && self.repetition.begin_again(self.resources.len()) {
                     self.peers[header.from.index()].beacon_at = self.now;
@@ -551,7 +565,7 @@ impl Controller {
                 granted,
                 refused,
             } => {
-                // An answer to a beacon of an earlier process is void: its send time may be from another clock.
+                // Ignore an answer to a beacon of an earlier process: its send time may be from another clock.
                 if incarnation == self.me.incarnation && sent <= self.now {
                     self.on_beacon_ack(header, sent, &granted, &refused, outlet);
                 }
@@ -606,6 +620,7 @@ impl Controller {
         }
     }
 
+    /// Emits an event for each voter that has become reachable or unreachable.
     fn note_liveness(&mut self, outlet: &mut Outlet) {
         let others: Vec<_> = self.others().collect();
         for node in others {
@@ -633,7 +648,7 @@ impl Controller {
         self.me.others()
     }
 
-    /// Passes a fact to a resource and lets it act. Returns `false` if the resource is not known.
+    /// Applies `fact` to a resource, then lets the resource act on it. Returns `false` if the resource is not known.
     fn update(
         &mut self,
         id: ResourceId,

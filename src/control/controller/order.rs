@@ -1,4 +1,9 @@
-//! How orders of operators end.
+//! The result of an operator's command (an `Order`, such as `primary`, `move` or `down`) to the controller, which
+//! decides which node serves a replicated resource.
+//!
+//! A command may have to wait, so it ends later with [`Done`] or an [`OrderRefusal`]. For example, `primary` on a node
+//! that reaches no other voter waits for a quorum until its deadline, and then ends as `Blocked`, with the reason. A
+//! *view* is the voters' numbered record of which node is Primary and which replicas are in sync.
 
 use core::time::Duration;
 
@@ -6,30 +11,30 @@ use replicator::types::ViewNumber;
 
 use super::output::Blocker;
 
-/// An order was carried out.
+/// A command was carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done {
     /// Nothing had to be done.
     pub already: bool,
-    /// The newest committed view known at that time; 0 if the resource was never founded.
+    /// The newest committed view known at that time; 0 if the resource never had a Primary.
     pub view: ViewNumber,
 }
 
-/// Why an order was not carried out. Nothing stays half done: what it had begun was undone.
+/// Why a command was not carried out. Any steps that it had begun were undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OrderRefusal {
     /// The resource is not configured on this node.
     UnknownResource,
-    /// Another order for the resource is being carried out.
+    /// Another command for the resource is being carried out.
     Busy,
-    /// A later order for the resource replaced it.
+    /// A later command for the resource replaced it.
     Superseded,
-    /// The order cannot be carried out now: either waiting does not help, or it did not within the time given.
+    /// The command cannot be carried out now: either waiting does not help, or it timed out.
     Blocked {
-        /// What stands in the way; never empty.
+        /// The reasons; never empty.
         blockers: Vec<Blocker>,
-        /// How long the order waited; zero if it was refused at once.
+        /// How long the command waited; zero if it was refused at once.
         waited: Duration,
     },
 }

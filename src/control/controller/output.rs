@@ -1,4 +1,13 @@
-//! What a controller returns: actions to carry out, and the state that `status` shows.
+//! The outputs of the controller, the I/O-free state machine that decides which node serves each replicated resource:
+//! the [`Action`]s that the daemon must carry out, and the snapshots that `twinadm status` shows. For example, a
+//! takeover yields `Send` and `Persist` actions for the votes, a `Drain` and then an `Activate` command for the
+//! *engine* (the resource's data path), and events for the log.
+//!
+//! A *view* is the three voters' numbered record of the Primary and the in-sync replicas. An Add puts a replica into
+//! the in-sync set, a Remove takes the peer out, and a Leave takes out the Primary's own. A *lease* is the Primary's
+//! right to serve while its peer has promised not to take over. A node that takes over *seals* the old view, and
+//! refuses it for good. A *beacon* is a heartbeat, and an *order* is an operator's command. R8, F18 and the like cite
+//! docs/rules.md.
 
 use core::time::Duration;
 
@@ -90,11 +99,11 @@ pub enum EngineCommand {
     ProposalAborted,
     /// Make everything durable and hold new requests, report `Quiesced`.
     Quiesce(QuiesceId),
-    /// Let the held requests go on: this `Quiesce` is off. Its answer may be on its way.
+    /// Cancel this `Quiesce`, and resume the held requests. Its answer may already be in flight.
     Unquiesce(QuiesceId),
     /// The resource is configured with another protocol. The controller already decides by the new one.
     Protocol(ReplicationProtocol),
-    /// The mark is durable in the voter store, or could not be written.
+    /// The fact that the engine reported with `Mark` is durable in the voter store, or could not be written.
     MarkDone {
         /// Id from the engine's report.
         op: OpId,
@@ -103,7 +112,7 @@ pub enum EngineCommand {
     },
 }
 
-/// What shows that a Primary serves no more.
+/// The evidence that a Primary has stopped serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
     /// The Primary said so itself.
@@ -119,7 +128,7 @@ pub enum Evidence {
 pub enum StepDownReason {
     /// A newer view names another Primary, or is held.
     Superseded,
-    /// The peer sealed this view (F18); a Recover follows at once.
+    /// The peer sealed this view (F18). This node at once proposes to resume in a new one.
     Refused,
     /// An operator's order.
     Ordered,
@@ -129,7 +138,7 @@ pub enum StepDownReason {
     WritesLost,
 }
 
-/// An event that people should know of. One without a resource concerns the node.
+/// An event for the operator. One without a resource concerns the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ControllerEvent {
@@ -154,12 +163,12 @@ pub enum ControllerEvent {
         /// The view.
         view: View,
     },
-    /// The active Primary's lease ended: guests are held until it returns or a Remove commits.
+    /// The active Primary's lease has expired: guest I/O is suspended until it is renewed or a Remove commits.
     LeaseLapsed {
         /// The resource.
         resource: ResourceId,
     },
-    /// A lapsed lease returned.
+    /// An expired lease was renewed.
     LeaseReturned {
         /// The resource.
         resource: ResourceId,
@@ -170,7 +179,7 @@ pub enum ControllerEvent {
         resource: ResourceId,
         /// The highest refused view.
         seal: ViewNumber,
-        /// What shows that its Primary serves no more.
+        /// The evidence that its Primary has stopped serving.
         evidence: Evidence,
     },
     /// The replica itself forbade its promotion (R10, R13).
@@ -242,13 +251,13 @@ pub struct ResourceSnapshot {
     pub removed: bool,
     /// Time left of the lease; `None` when not activated or when none is needed (solo).
     pub lease_remaining: Option<Duration>,
-    /// The lease is needed and over: guests are held (`suspended:quorum`).
+    /// The lease is needed and has expired: guest I/O is suspended (`suspended:quorum`).
     pub lease_lapsed: bool,
     /// Whether the order `primary` would succeed here now. `false` on an active node.
     pub may_promote: bool,
     /// What would prevent that order; empty on an active node.
     pub blockers: Vec<Blocker>,
-    /// The question to the site that waits for [`super::Input::Consent`].
+    /// The question to the `pre-promote` hook that waits for [`super::Input::Consent`].
     pub question: Option<Question>,
     /// The proposal being decided.
     pub proposal: Option<ProposalKind>,
@@ -261,7 +270,7 @@ pub struct ResourceSnapshot {
     pub peer: Option<PeerClaim>,
     /// What the peer says is wrong with the disk of its replica.
     pub peer_disk: Option<Ailment>,
-    /// How much longer the connection must last before a peer that was lost again and again is added.
+    /// Flap damping: how much longer the connection must stay up before a peer that was lost repeatedly is added.
     pub hold_off: Option<Duration>,
     /// Since when the peer could have taken over from this active node at any moment: in sync, connected, and ready
     /// according to its beacons. `None` if it could not do so now.
@@ -347,7 +356,7 @@ pub enum Blocker {
     NotUp,
     /// No backing device is attached.
     NoReplica,
-    /// The replica's own record says that it is not whole (R10).
+    /// The replica's own metadata say that it is incomplete, outdated or failed (R10).
     Ineligible,
     /// The replica's disk is not the one that its metadata know, or was restored from an old copy.
     OtherDevice,
@@ -364,12 +373,12 @@ pub enum Blocker {
         /// Whether it is this node's replica, not the peer's.
         here: bool,
     },
-    /// The view leaves this replica out.
+    /// The view does not list this replica as in sync.
     NotInSync {
         /// The newest view.
         view: ViewNumber,
-        /// Whether both nodes connected or compared their replicas a moment ago: if this one lacks nothing, the view
-        /// will soon count on it again.
+        /// Whether both nodes connected or compared their replicas a moment ago: if this one lacks nothing, it will
+        /// soon be in sync again.
         returns: bool,
     },
     /// The peer serves.
@@ -421,7 +430,7 @@ pub enum Blocker {
     },
     /// The order needs a Primary, and this node is none.
     NobodyServes,
-    /// The view leaves the peer's replica out, so the peer cannot take over.
+    /// The peer's replica is not in sync, so the peer cannot take over.
     PeerNotInSync {
         /// The newest view.
         view: ViewNumber,
@@ -465,7 +474,7 @@ pub enum Blocker {
     HookAsked,
     /// The hook `pre-promote` refuses.
     HookRefused,
-    /// An operator called the peer dead, but it was heard.
+    /// An operator declared the peer dead (`confirm-fenced`), but it was heard.
     PeerHeard {
         /// Time since then.
         last_seen: Duration,
@@ -491,27 +500,27 @@ pub enum Blocker {
 /// What is known about a replica that may have kept acknowledged writes which another one lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keeper {
-    /// It is not there but may return, or it lost writes, too, and its node goes first as the Primary of record. It is
-    /// waited for as long as a node may need to start.
+    /// Its node is unreachable but may return; or it lost writes, too, and its node goes first as the Primary that the
+    /// view names. The wait lasts as long as a node may need to start.
     Awaited,
     /// Its node was last heard without the disk, which may return later or never.
     Diskless,
-    /// It is there and whole: waiting changes nothing.
+    /// It is attached and has those writes: waiting changes nothing.
     There,
-    /// It may be newer by any amount: it is there and whole, or its node may still be starting; and nothing shows how
-    /// old the other replica is.
+    /// It may be newer by any amount, since the other replica may have been restored from a backup. It is attached and
+    /// complete, or its node may still be starting.
     Newer,
 }
 
 impl Blocker {
-    /// The most important of several reasons: one that waiting does not remove before one that it may.
+    /// The most important of several reasons: the first that waiting cannot remove, or else the first of all.
     #[must_use]
     pub fn first_of(blockers: impl Iterator<Item = Self> + Clone) -> Option<Self> {
         let lasting = blockers.clone().find(|blocker| !blocker.may_pass());
         lasting.or_else(|| blockers.clone().next())
     }
 
-    /// Whether waiting may be in vain, so that only a forced promotion helps. That gives up acknowledged writes.
+    /// Whether waiting may never succeed, so that only a forced promotion helps, which discards acknowledged writes.
     #[must_use]
     pub fn awaits_force(&self) -> bool {
         match self {

@@ -1,10 +1,14 @@
-//! Reproducible randomness: back-off and the ids of new lineages. Seeded by the daemon.
+//! A seeded random number generator for the controller, which must be deterministic so that a test can replay a run.
+//! The daemon supplies the seed.
+//!
+//! It is used for back-off, so that two nodes whose elections collide do not retry in step, and for the ids of new data
+//! generations, which tell independently written replicas apart.
 
 use core::time::Duration;
 
 use replicator::types::SplitMix64;
 
-/// Two runs with one seed draw the same.
+/// The same seed yields the same sequence.
 #[derive(Clone, Debug)]
 pub(super) struct Random {
     stream: SplitMix64,

@@ -1,4 +1,13 @@
-//! The safety rules as switches: the explorer takes one away and must then find a violation.
+//! The failover protocol's safety rules as switches, for mutation testing. The model checker (`crate::explorer`) turns
+//! one rule off and must then find a violation, which shows that the rule is needed and that the checker can see its
+//! absence. Without `boot_wait`, for example, a restarted node takes over while the Primary still holds a lease from
+//! it. The numbers cite docs/rules.md.
+//!
+//! A *view* is the voters' numbered record of the Primary and of the replicas that are in sync; it is *lossy* if
+//! acknowledged writes may be missing. An Add puts a replica back into `in_sync`. A *seal* is a node's permanent
+//! refusal to grant leases for an old view. A node is *activated* when it gains the right to serve. To *drain* is to
+//! write to disk everything acknowledged to the old Primary. Under protocol A, writes are acknowledged before the peer
+//! has them.
 
 /// Which safety rules are in force. Production uses [`Rules::ALL`], a constant; nothing reads it from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -11,7 +20,7 @@ pub struct Rules {
     pub grant_outlives_lease: bool,
     /// R7: a restarted node assumes that it granted a lease just before.
     pub boot_wait: bool,
-    /// R4: the stricter view counts while an Add is undecided.
+    /// R4: while an Add is undecided, the peer is treated as in sync.
     pub strict_add: bool,
     /// R4: if the outcome of an Add is unknown, a committed view ends the Add before the peer stops counting.
     pub end_undecided_add: bool,
@@ -29,21 +38,22 @@ pub struct Rules {
     pub drain: bool,
     /// R11: only voters that the view records have a vote.
     pub known_voters: bool,
-    /// R11: only a peer with a vote can grant a lease: one that forgot what it sealed must not keep an old Primary
-    /// alive.
+    /// R11: only a peer with a vote can grant a lease: a peer that lost its voter store, and with it its seal, must not
+    /// keep an old Primary alive.
     pub known_granters: bool,
     /// R11: a node without a vote takes nothing over. Its seal would be only in the new voter store, and forgotten
     /// if the old store, which the peer knows, came back.
     pub voting_successor: bool,
     /// R11: both other voters must dismiss a lost voter before a new one gets its vote.
     pub dismissed_first: bool,
-    /// A forced view begins a new lineage.
+    /// A forced view begins a new data generation.
     pub new_lineage: bool,
     /// R5: even a forced promotion waits until the peer's lease is certainly over.
     pub force_waits: bool,
     /// R17: a takeover under protocol A is lossy, unless the Primary handed over.
     pub lossy_takeover: bool,
-    /// R17: under protocol A, a claim is lossy if the Primary was held without an orderly end.
+    /// R17: under protocol A, the promotion of the peer after an operator stopped the resource is lossy, unless the old
+    /// Primary stopped cleanly.
     pub lossy_claim: bool,
     /// R17: a replica that lost acknowledged writes in a restart serves only in a lossy view.
     pub lossy_after_loss: bool,
@@ -63,7 +73,7 @@ pub struct Rules {
     pub quiesce: bool,
     /// R12: a Primary says that it has left a view only after it has stepped down.
     pub stop_first: bool,
-    /// R12: that a Primary has left one view says nothing about a later one.
+    /// R12: a Primary's report that it has left a view counts only for that view, not for a later one.
     pub evidence_of_view: bool,
     /// R2: a Primary whose peer may be in sync serves only while its lease runs.
     pub lease_gate: bool,

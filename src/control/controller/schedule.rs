@@ -1,9 +1,14 @@
-//! When the resources must be driven next, and which of them the newest input concerned. Both are known without a
-//! look at all of them: a node may have hundreds.
+//! The controller's timer queue: when the next tick is due, and which resources the last input may have changed. A node
+//! may have hundreds of resources and gets several heartbeats (*beacons*) a second, so neither answer may need a scan
+//! of all resources.
 //!
-//! A resource says what it waits for ([`Waits`]) when an input has concerned it. A deadline that passes stays due until
-//! then: otherwise an input about another resource, just before the tick, would delay what a busy node has to do. What
-//! only depends on when other nodes were heard is computed once for all resources.
+//! To *drive* a resource is to let its failover state machine act. After an input has concerned a resource, the
+//! resource says what it waits for ([`Waits`]). An expired deadline stays due until then: otherwise, on a busy node, an
+//! input about another resource just before the tick would postpone it.
+//!
+//! Two timeouts move with every datagram from another node, so they are computed once for all resources. One is the
+//! *suspicion* of a peer that has stopped answering. The other is *quiet*: all other voters have been silent for the
+//! takeover delay (`timing.grant`).
 
 use core::ops::Bound::{Excluded, Unbounded};
 use core::time::Duration;
@@ -15,7 +20,7 @@ use super::Controller;
 use super::context::seen_window;
 use super::resource::Waits;
 
-/// What all resources wait for.
+/// The deadlines of all resources.
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// Resources that the newest input may have changed.
@@ -27,7 +32,8 @@ pub(super) struct Schedule {
     suspicions: usize,
     /// [`Waits::quiet_since`] of each resource that has one.
     quiet_since: BTreeSet<(Instant, ResourceId)>,
-    /// When all resources were last driven. What became due since then by the silence of other nodes still is.
+    /// When all resources were last driven. A timeout on another node's silence that has expired since then is still
+    /// due.
     all_driven: Instant,
     /// How often a resource was asked what it waits for.
     #[cfg(test)]
@@ -73,12 +79,12 @@ impl Schedule {
         self.suspicions -= usize::from(old.suspicion);
     }
 
-    /// When no other voter will have been heard for `grant`, as far as a resource waits for that. `heard`: when one
-    /// was last heard.
+    /// The next time at which a waiting resource sees all other voters silent for `grant`. `heard`: when one was last
+    /// heard.
     fn quiet_at(&self, heard: Instant, grant: Duration) -> Option<Instant> {
         let (first, _) = self.quiet_since.first()?;
         let of_all = (*first <= heard).then_some(heard);
-        // Resources that are here only since then count from their own beginning.
+        // Resources that were added after `heard` count from their own start.
         let newer = (Excluded((heard, ResourceId(u64::MAX))), Unbounded);
         let newer = self.quiet_since.range(newer).map(|(since, _)| *since);
         let mut all = of_all.into_iter().chain(newer);

@@ -1,5 +1,15 @@
-//! The proposer's decisions as pure functions: what follows from a read of the register, a commit, news of a view or
-//! a beacon, given what the node knows. `resource/` acts on the results; the explorer checks the same functions.
+//! How a node reacts to the results of consensus, as pure functions: to a read of the register, to a commit, to another
+//! node's report of a view, and to a heartbeat (*beacon*). `resource/` acts on the results, and the model checker
+//! (`explorer`) checks the same functions.
+//!
+//! Results can arrive late or be incomplete. For example, a node's takeover is committed, but the last vote reaches it
+//! only after a newer view has replaced it as Primary. [`Outcome::of`] must not let it serve then.
+//!
+//! A *view* is the numbered record of the Primary and the in-sync replicas. Three voters keep it in a Paxos-style
+//! *register*, and a *round* reads it and then writes its successor. A view is *chosen*, or committed, once a majority
+//! has accepted it. It is *held* if an operator has stopped the resource, and *lossy* if acknowledged writes may be
+//! missing. An *activation* is the right to serve, which a node gains only by committing a view itself. R8 and the like
+//! cite docs/rules.md.
 
 use replicator::types::{Activation, CommittedView, Instant, NodeId, View, ViewNumber};
 
@@ -31,7 +41,7 @@ pub enum Step {
     /// A majority does not know a view that was committed before it was asked: voters were
     /// restored from old copies (R11).
     Contradiction,
-    /// While the promises came in, this node heard that a newer view is committed: the round is too late.
+    /// While the promises came in, this node learned that a newer view is committed: the read is stale.
     Overtaken,
     /// This node's undecided view is committed.
     Resolved(CommittedView),
@@ -75,8 +85,8 @@ impl Step {
             .is_some_and(|active| number(current) > active.number);
         match read {
             Read::Chosen(committed) if own => Self::Resolved(committed),
-            // Not for a view that is known to be committed: these promises alone do not prove it, but that was
-            // proven before.
+            // A view that is known to be committed need not be finished, even if these promises alone do not prove that
+            // it is chosen.
             Read::Unfinished(view) if own || known.committed != Some(view) => Self::Finish {
                 view,
                 own,
@@ -172,7 +182,7 @@ impl News {
 }
 
 /// Answers a beacon of `from`, which is active in `view` (R5, R6). A newer committed view that names another Primary,
-/// or is held, refuses it like a seal does.
+/// or is held, makes this node refuse the lease, just as if it had sealed `view` for a takeover.
 pub fn answer_beacon(
     grant: &mut Grant,
     committed: Option<View>,
@@ -199,7 +209,7 @@ pub struct Candidate {
     pub facts: ReplicaFacts,
     /// The Primary may have acknowledged writes that only its own disk has (protocol A).
     pub answers_ahead: bool,
-    /// An operator's order ends a hold.
+    /// An operator's command asks for this promotion, so it may end a hold.
     pub ends_hold: bool,
     /// The newest view of which the peer said that it will never serve in it again.
     pub peer_left: Option<ViewNumber>,
@@ -213,8 +223,9 @@ impl Candidate {
         let replica = facts.replica;
         let lossy = facts.lost_volatile && rules.lossy_after_loss;
         if view.primary == self.node {
-            // A lossy takeover or a force may have activated nobody: the other node has finished it, or this one died.
-            // Then the replica is as it was before, and no guest has been told yet (R17).
+            // A lossy takeover or a forced promotion may have been committed without activating this node: the other
+            // node finished the round, or this one died. Then the replica is unchanged and no guest knows of the loss
+            // yet, so the next view must be lossy, too (R17).
             let is_of_before = facts
                 .data_generation
                 .is_some_and(|it| it != view.data_generation);
@@ -243,7 +254,8 @@ impl Candidate {
     }
 }
 
-/// Whether a peer that said it has left the view `said` has left `view` (R12). It may serve again in a later one.
+/// Whether the peer has left `view`, given the view that it `reported` to have left (R12). It may serve again in a
+/// later one.
 #[must_use]
 pub fn has_left(said: Option<ViewNumber>, view: ViewNumber, rules: &Rules) -> bool {
     said.is_some_and(|said| said == view || !rules.evidence_of_view)
@@ -263,10 +275,11 @@ impl Change {
         )
     }
 
-    /// What an active Primary proposes next if this change was sent out and its outcome is unknown. Usually the same
-    /// change again. After an Add it is a Remove: only a committed successor makes sure that the Add never happens.
-    /// A round that does not see the Add is no proof, since the third voter may have accepted it (R4, never two Adds
-    /// in a row). `None`: the change is taken for dead, which only a mutant of the explorer does.
+    /// The change that an active Primary proposes next if this one was sent and its outcome is unknown. Usually it is
+    /// the same change. After an Add of the peer to `in_sync` it is a Remove: only a committed successor makes sure
+    /// that the Add never happens. A round that does not see the Add is no proof, since the third voter may have
+    /// accepted it (R4, never two Adds in a row). `None`: the change is assumed to have failed, which happens only when
+    /// the model checker turns the rule off.
     #[must_use]
     pub fn retry(self, rules: &Rules) -> Option<Self> {
         match self {

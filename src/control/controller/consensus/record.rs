@@ -1,4 +1,10 @@
-//! The record that a voter keeps of each resource, and its encoding.
+//! The durable record that a voter keeps of each resource, and its encoding.
+//!
+//! Three voters agree by Paxos on a resource's *view*, the numbered record of the Primary and the in-sync replicas. A
+//! voter that forgot a vote in a restart could help to elect two Primaries. The same holds for its *seal*, the highest
+//! view for which it refuses to grant leases. The record is on the root disk, so it also keeps facts that the replica's
+//! own disk cannot be trusted with: for example, that this disk failed, or was in use when the host lost power and so
+//! may have lost its write cache. R1 and the like cite docs/rules.md.
 //!
 //! One record holds everything that must survive a restart, so that one atomic write makes a promise, an acceptance
 //! or a seal durable. The file around it, with checksums and copies, is that of `src/host/voter_store/`.
@@ -8,7 +14,7 @@ use replicator::types::{ReplicaId, ReplicaMark, View, ViewNumber};
 use super::register::Acceptor;
 use crate::controller::wire::codec::{BALLOT_LEN, CodecError, Put, Reader, VIEW_LEN, unknown};
 
-/// One process of a node: it ends with the process, or with the boot.
+/// Identifies one run of a node's daemon, which ends when the process exits or the host reboots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Life {
     /// Random id of the boot of its host.
@@ -18,7 +24,8 @@ pub struct Life {
 }
 
 impl Life {
-    /// Instead of a boot: the replica's disk failed since, and may have lost its cache while its host went on.
+    /// A sentinel for `boot_id`: the replica's disk has failed since, and may have lost its write cache although the
+    /// host kept running.
     const CACHE_LOST: u128 = 0;
 }
 
@@ -29,7 +36,7 @@ pub struct VoterRecord {
     pub acceptor: Acceptor,
     /// Views up to this one are refused for ever (R6). 0: none.
     pub seal: ViewNumber,
-    /// The newest view known to be committed. Only a hint after a restart: it never activates.
+    /// The newest view known to be committed. Only a hint after a restart: it gives no right to serve.
     pub committed: Option<View>,
     /// The resource was `up` on this node: it comes up again when the daemon starts.
     pub up: bool,
@@ -37,11 +44,11 @@ pub struct VoterRecord {
     pub replica_failed: bool,
     /// The replica attached last. Any other one is refused (R10).
     pub replica: Option<ReplicaId>,
-    /// How often that replica's superblock was written, at least. If the superblock itself has a lower count, it was
-    /// restored from an old copy. 0: unknown.
+    /// A lower bound on how often that replica's superblock was written. If the superblock itself has a lower count, it
+    /// was restored from an old copy. 0: unknown.
     pub written: u64,
-    /// The process that attached the replica and has not begun to close it. If the host then lost power, it is the last
-    /// process instead, although the disk may not have been there since.
+    /// The process that attached the replica and has not begun to close it. After a power loss each following process
+    /// records itself here instead, even while the disk is missing.
     pub opened_in: Option<Life>,
 }
 
@@ -163,10 +170,10 @@ impl VoterRecord {
                 }
                 self.replica = Some(replica);
             }
-            // Keep the highest count: noticing that an old backup was restored must not make a somewhat newer one
-            // credible.
+            // Keep the highest count: otherwise, after an old backup was detected, a slightly newer backup would pass
+            // as current.
             ReplicaMark::Written(written) => self.written = self.written.max(written),
-            // In which process is known to the caller. During an orderly stop it need not be recorded.
+            // The caller knows the process, and sets `opened_in`. During an orderly stop it need not be recorded.
             ReplicaMark::Opened(written) => {
                 self.written = self.written.max(written);
                 self.opened_in = None;
@@ -189,8 +196,8 @@ impl VoterRecord {
             .is_some_and(|last| last.boot_id == Life::CACHE_LOST)
     }
 
-    /// Notes that the process of `life` begins, with a disk that lost its cache before. If the power fails again before
-    /// the disk is back, nothing else was written to it.
+    /// Records that the process `life` starts with a disk that has already lost its write cache. If the power fails
+    /// again before the disk is attached, nothing else has been written to it.
     pub(crate) fn begin_without_cache(&mut self, life: Life) {
         let boot_id = match self.cache_lost() {
             true => Life::CACHE_LOST,
@@ -199,9 +206,9 @@ impl VoterRecord {
         self.opened_in = Some(Life { boot_id, ..life });
     }
 
-    /// Whether the replica was attached when the process before `life` ended, and the host has booted since or the
-    /// disk had failed. If it is attached now, it counts as one that lost what it had not flushed; a node whose disk is
-    /// away says so instead.
+    /// Whether the replica was attached when the process before `life` ended, and the host has booted since or the disk
+    /// had failed. If it is attached now, it counts as one that lost what it had not flushed; while the disk is
+    /// missing, its node reports that in its place.
     ///
     /// Only the process before counts. A later one may have attached the replica, and the record of that may be lost.
     #[must_use]
@@ -313,8 +320,8 @@ mod tests {
         assert_eq!(VoterRecord::decode(&longer), Err(CodecError::Trailing(1)));
     }
 
-    /// Story: a record with a number near its maximum is loaded, the next view is counted from it,
-    /// and the daemon dies of the overflow at this and every later start.
+    /// Scenario: a record with a number near its maximum is loaded, the next view is counted from it, and the daemon
+    /// dies of the overflow at this and every later start.
     #[test]
     fn a_number_whose_successor_could_overflow_is_refused() {
         let mut last = full();
@@ -351,7 +358,7 @@ mod tests {
         }
     }
 
-    /// A wrong yes could cost acknowledged writes, a wrong no only time.
+    /// A false positive could lose acknowledged writes; a false negative only costs time.
     #[test]
     fn a_disk_lost_its_cache_only_between_a_process_and_the_next_one_of_another_boot() {
         let life = |boot_id, incarnation| Life {

@@ -1,4 +1,11 @@
-//! The register that holds a resource's view: a compare-and-set cell on three voters, without log.
+//! The register that holds a resource's *view*, the numbered record of which node is Primary and which replicas are in
+//! sync. It is a compare-and-set cell on three voters: Paxos without a log. If the link between the data nodes breaks
+//! and each proposes to continue without the other, at most one of the two views is committed.
+//!
+//! A *ballot* is the unique, ordered number of one attempt (a *round*). A view is *chosen* once a majority has accepted
+//! it under one ballot. Each view lists the ids of the voters' stores, and a voter with another id has lost its state
+//! and does not count. The *era* is the high part of a view number. It grows when an operator forces a promotion
+//! without a quorum, and a later era outranks every ballot. R1 and R11 cite docs/rules.md.
 //!
 //! Every voter runs an [`Acceptor`]; a node that wants to change the view runs a [`Round`]:
 //!
@@ -75,9 +82,9 @@ impl Acceptor {
         VoteResult::Agreed
     }
 
-    /// Accepts `chosen`, which is known to be chosen by the round `ballot`, if the view accepted before is older.
-    /// This is allowed below the promise. A promise prevents that an acceptance helps to choose a view that the
-    /// promised round did not see, and this view was chosen without it.
+    /// Accepts `chosen`, which is known to be chosen by the round `ballot`, if the view accepted before is older. This
+    /// is allowed even below the promised ballot. A promise only keeps this voter from helping to choose a view that
+    /// the promised round did not see, and this view is chosen already.
     pub fn catch_up(&mut self, ballot: Ballot, chosen: &View) {
         let rank = |ballot: Ballot, view: &View| (era(view.number), ballot);
         let is_news =
@@ -160,7 +167,7 @@ impl Round {
             .filter_map(|promise| promise.accepted)
             .max_by_key(|(ballot, view)| (era(view.number), *ballot));
         let Some((ballot, view)) = highest else {
-            // Only here, while the resource was never founded, every voter counts.
+            // Every voter counts only here, where no view exists yet that could list the voters.
             return (promises().count() >= VoterSet::MAJORITY).then_some(Read::Empty);
         };
         let counts = |node: &NodeId| {

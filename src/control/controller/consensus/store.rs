@@ -1,4 +1,6 @@
-//! A voter record on its way to the disk: what waits for which write.
+//! Delays a voter's replies until its record is on disk. A voter that sent a Paxos promise, crashed and forgot it could
+//! help to elect two Primaries (R1 in docs/rules.md). This module does no I/O: it tells its caller which record to
+//! write, and is told when the write has completed.
 //!
 //! At most one write per resource is outstanding. Everything that changes meanwhile goes into the next one, so a
 //! slow disk gets fewer writes. What must wait for a write, such as a voter's answer, is held back as a *dependent*
@@ -11,11 +13,11 @@ use replicator::types::{Instant, NodeId, OpId};
 use super::record::VoterRecord;
 use crate::controller::wire::message::Part;
 
-/// Most dependents held back per resource. Three nodes with a round each need fewer, even if they repeat themselves.
-/// A reply that does not fit is dropped, and the proposer asks again.
+/// Maximum number of dependents per resource. Three nodes with a round each need fewer, even with retransmissions. When
+/// the queue is full the oldest reply is dropped, and its proposer asks again.
 const DEPENDENTS_MAX: usize = 24;
 
-/// Pause before a failed write is tried again: a full disk is not emptied any faster.
+/// Delay before a failed write is retried: faster retries would not help a full disk.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Something that may happen once the record is durable.
@@ -27,18 +29,20 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) enum Dependent {
     /// A voter's answer may be sent.
     Reply { to: NodeId, part: Part },
-    /// A mark of the engine is recorded: confirm it.
+    /// A fact that the replication engine reported about its disk, such as a failure, is recorded: confirm that to the
+    /// engine.
     Mark { op: OpId },
-    /// A change of `up` is recorded: the order for it is done.
+    /// The operator's command `up` or `down` is recorded, and so complete.
     UpRecorded,
 }
 
-/// A record, its version in memory and on disk.
+/// One resource's voter record, with its version in memory and the version that is on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     record: VoterRecord,
     version: u64,
     durable: u64,
+    /// The outstanding write, and the version that it carries.
     writing: Option<(OpId, u64)>,
     retry_at: Option<Instant>,
     /// Whether the last write that ended has failed.
@@ -125,8 +129,8 @@ impl Store {
         Some(self.record)
     }
 
-    /// Notes the end of a write; ignored if `op` is not the outstanding one. Returns whether writes begin to fail
-    /// with this one, or succeed again.
+    /// Notes the end of a write; ignored if `op` is not the outstanding one. Returns whether the store changed from
+    /// working to failing, or back.
     pub(crate) fn note_written(&mut self, now: Instant, op: OpId, ok: bool) -> bool {
         let Some((_, version)) = self.writing.take_if(|(writing, _)| *writing == op) else {
             return false;

@@ -1,8 +1,11 @@
-//! When a resource goes back to its preferred node. Pure: from facts and two clocks it finds the one that is next.
+//! Failback: decides when a resource moves back to its preferred node. For example, host A dies and its guests fail
+//! over to B. Once A has returned and has been in sync for the `hold-down` time, B moves them back, one at a time. The
+//! module is pure: from facts and two clocks it finds the resource that is next.
 //!
-//! This decides only *when* to order the same `move` that an operator could order, and never which node may serve:
-//! at a wrong moment the checks of the move refuse it. The node that serves decides. It asks the preferred one first
-//! ([`Placement::note_peer`]), since only that node knows what operators ordered there.
+//! It decides only *when* to issue the same `move` command (an *order*) that an operator could, and never which node
+//! may serve: at a wrong moment the checks of the move refuse it. The node that serves decides. It asks the preferred
+//! node first ([`Placement::note_peer`]), since only that node knows whether an operator has put it in standby, for
+//! example. The same limits apply when a resource leaves a host that has lost its network ([`Placement::may_leave`]).
 //!
 //! Invariant: one failback at a time, with a pause after each; and at most [`FAILBACKS_MAX`] of a resource in
 //! [`FLAP_WINDOW`], failed ones included. Otherwise a host that fails whenever it becomes Primary would get the
@@ -33,8 +36,9 @@ pub const PAUSE: Duration = Duration::from_secs(2);
 pub const BACK_OFF_MIN: Duration = Duration::from_secs(60);
 /// Longest pause after failed failbacks.
 pub const BACK_OFF_MAX: Duration = Duration::from_secs(6 * 60 * 60);
-/// Longest pause before a guest that nobody reaches here is asked to leave again. A bad cable may lose and find the
-/// network all day, and shut the guest down each time; but if it is lost for good, the guest waits that long.
+/// Longest back-off before a guest on a host without network is asked again to shut down for a move. It is a
+/// compromise: a flapping cable may shut the guest down at each loss, but after a permanent loss the guest is
+/// unreachable for this long.
 pub const UNREACHED_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// A guest that shuts down later than this after a request did not do so because of it.
@@ -46,7 +50,7 @@ pub const ASK_AGAIN_MIN: Duration = Duration::from_secs(3);
 /// Longest time between two questions to a preferred node that refuses.
 pub const ASK_AGAIN_MAX: Duration = Duration::from_secs(60);
 
-/// Where a resource should be, according to the configuration.
+/// A resource's configured placement policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
     /// The preferred node, if there is one.
@@ -57,7 +61,7 @@ pub struct Wish {
     pub hold_down: Duration,
     /// The resource with the lowest number goes first.
     pub priority: u32,
-    /// `failover = "manual"`: people decide where the resource is.
+    /// `failover = "manual"`: only an operator moves the resource.
     pub manual: bool,
 }
 
@@ -66,7 +70,7 @@ pub struct Wish {
 pub struct Facts {
     /// This node serves it.
     pub serves: bool,
-    /// An operator chose this node against the preference, and that order still counts.
+    /// An operator chose this node against the preference, and that command still counts.
     pub by_hand: bool,
     /// Maintenance is on here, or automation frozen.
     pub maintenance: bool,
@@ -85,14 +89,15 @@ pub struct Facts {
 /// Why a failback waits although the preferred node is ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Busy {
-    /// An order is being carried out.
+    /// A command is being carried out.
     Order,
     /// Writes are suspended, or held for another reason.
     Held,
     /// An operator declared the peer's copy equal, and it was not compared yet. If this host fails, guests go there
     /// all the same, but a failback waits for the comparison.
     Uncompared,
-    /// The copies differ, and nobody has decided which one is good: guests keep the one that they know.
+    /// The copies differ, and no operator has decided which one is good: guests stay on the copy that they have been
+    /// using.
     Differs,
     /// A client uses the volume, and nothing would start that client on the other node.
     Clients,
@@ -103,7 +108,7 @@ pub enum Busy {
 }
 
 impl Busy {
-    /// Whether this does not keep a resource on a host that nobody reaches, since it can be repeated.
+    /// Whether this work may be interrupted to leave a host that has lost its network, since it can be repeated.
     #[must_use]
     pub fn may_be_interrupted(self) -> bool {
         matches!(self, Self::Resync | Self::Verify)
@@ -117,7 +122,7 @@ pub enum Away {
     Standby,
     /// Maintenance is on there.
     Maintenance,
-    /// An operator moved the resource away from there, and that order still counts.
+    /// An operator moved the resource away from there, and that command still counts.
     ByHand,
     /// Its own configuration has another `prefer` or `failback`.
     OtherWish,
@@ -125,7 +130,7 @@ pub enum Away {
     Guest,
     /// It reaches less of the guests' network, or has reached it for less than the hold-down.
     Network,
-    /// The resource has left it so often that it could not leave again today.
+    /// The resource has reached the daily limit of moves away from that node, so it could not leave it again today.
     LeftOften,
     /// It did not answer, or its answer was not understood.
     Unknown,
@@ -159,7 +164,7 @@ pub enum PlacementState {
     NotHere,
     /// This node serves the resource and the peer is preferred, but the resource stays for now.
     Stays(Stay),
-    /// Nothing speaks against going back.
+    /// The failback may begin.
     Due,
 }
 
@@ -170,7 +175,7 @@ pub enum Stay {
     Never,
     /// `failover = "manual"`, or protocol A.
     Manual,
-    /// An order by hand holds here.
+    /// An operator placed the resource here, and that choice still counts.
     ByHand,
     /// Maintenance is on here.
     Maintenance,
@@ -260,7 +265,7 @@ impl Stay {
     }
 }
 
-/// What this node remembers about the failbacks of one resource.
+/// The failback history of one resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Memory {
     /// When failbacks began, in seconds since 1970, oldest first; at most [`FAILBACKS_MAX`].
@@ -299,7 +304,7 @@ impl Refusal {
     }
 }
 
-/// What a node remembers of its failbacks.
+/// A node's failback scheduler, with the history of each resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     memories: BTreeMap<ResourceId, Memory>,
@@ -370,8 +375,8 @@ impl Placement {
         self.memories.get(&id).is_some_and(|memory| memory.late)
     }
 
-    /// Whether the resource may leave this host now because the host has lost its network. Neither a preference nor
-    /// an order by hand keeps the resource here, since nobody can reach its guest. Leaving counts like a failback,
+    /// Whether the resource may leave this host now because the host has lost its network. Neither a preference nor an
+    /// operator's placement keeps the resource here, since nobody can reach its guest. Leaving counts like a failback,
     /// so that two bad hosts do not pass a resource to and fro for ever. But there is no pause between two resources:
     /// after the death of a host there is none either.
     #[must_use]
@@ -381,8 +386,8 @@ impl Placement {
         limit.is_none() && self.may_go(id, wish, facts, clocks.now)
     }
 
-    /// Like [`Self::may_leave`], but with the usual pause and without the daily limit: a guest that does not run here
-    /// loses nothing by another move.
+    /// Whether a resource whose guest does not run here may move to the peer now. Like [`Self::may_leave`], but with
+    /// the usual pause and without the daily limit: a guest that does not run here loses nothing by another move.
     #[must_use]
     pub fn may_return(&self, id: ResourceId, wish: &Wish, facts: &Facts, now: Instant) -> bool {
         let is_pause = self.pause_until.is_some_and(|until| now < until);
@@ -393,9 +398,8 @@ impl Placement {
         let memory = self.memories.get(&id);
         let failed = memory.and_then(Memory::retry_at);
         let is_well = |since: Instant| now.since(since) >= DOUBT;
-        // People decide what happens to missing writes and differing copies. What can be repeated may be interrupted: a
-        // verify, and the copying from the peer to a new disk here. As long as the peer lacks something, there is a
-        // `blocker`.
+        // Missing writes and differing copies are left to an operator. Repeatable work may be interrupted: a verify,
+        // and a resync from the peer to a new disk here. While the peer is stale, there is a `blocker`.
         facts.serves
             && !(wish.manual || facts.lossy || facts.maintenance || facts.guest_idle)
             && facts.peer_well_since.is_some_and(is_well)
@@ -456,7 +460,7 @@ impl Placement {
             _ => None,
         };
         if ended == (Ended::Asked { counts: true }) {
-            // A guest that does not follow is left alone after a few requests.
+            // A guest that ignores shutdown requests is not asked again after a few.
             memory.note_went(clocks.unix_seconds);
         }
         match ended {
@@ -545,8 +549,8 @@ pub fn flap_limit(went: &[u64], unix_seconds: u64) -> Option<Duration> {
     Some(left).filter(|left| !left.is_zero())
 }
 
-/// Why the resource stays; `None` if nothing speaks against going back. Reasons that only people can change come
-/// first, then those that last longest.
+/// Why the resource stays; `None` if it may fail back. Reasons that only an operator can change come first, then those
+/// that last longest.
 fn stay(memory: Option<&Memory>, wish: &Wish, facts: &Facts, clocks: Clocks) -> Option<Stay> {
     let Clocks { now, unix_seconds } = clocks;
     if wish.failback == Failback::Never {

@@ -1,8 +1,9 @@
-//! Which addresses of `[quorum] ping` this host reaches, and when that is a reason to move its guests to the other
-//! host.
+//! Decides when guests should leave a host that has lost its connection to their network. For example, the uplink cable
+//! of host A is pulled while replication still works: no failover happens, yet no client reaches A's guests. So both
+//! hosts ping the addresses of `[quorum] ping`, such as the gateway, and compare their results.
 //!
-//! Pure. A host is never judged alone, but compared with the other one: an address that neither reaches says nothing
-//! about either. The only consequence is a planned `move` to a peer that is in sync, never a takeover.
+//! The module is pure, and sends no pings itself. A host is never judged alone: an address that neither host reaches
+//! says nothing about either. The only consequence is a planned `move` to a peer that is in sync, never a takeover.
 
 use core::net::IpAddr;
 use core::time::Duration;
@@ -18,7 +19,7 @@ pub const LOST_AFTER: u32 = 5;
 /// An unreachable address counts as reachable again after this many answers in a row.
 pub const FOUND_AFTER: u32 = 3;
 
-/// What a host reports counts only after it has been so for this long. When a gateway fails or returns, one host
+/// An address's state counts only after it has been stable for this long. When a gateway fails or returns, one host
 /// notices it some rounds before the other, and until then would look like the better or the worse one.
 pub const DOUBT: Duration = Duration::from_secs(10);
 
@@ -96,7 +97,7 @@ impl Target {
     }
 }
 
-/// Whether this host lost the address, longer ago than a passing difference lasts.
+/// Whether the address once answered this host, and has now been unreachable for at least [`DOUBT`].
 #[must_use]
 pub fn lost(it: &Seen) -> bool {
     !it.reached && it.answered && it.steady >= DOUBT
@@ -115,8 +116,9 @@ pub fn is_reason_to_leave(here: &[Seen], peer: &[Seen]) -> bool {
     theirs > mine
 }
 
-/// Whether the peer reaches no less than this host, and has done so for `hold_down`: otherwise a resource that goes
-/// back there would soon return. An address that the peer does not report counts as unreached by it.
+/// Whether a failback to the peer is allowed. The peer must reach no fewer addresses than this host, and have done so
+/// for `hold_down`: otherwise a resource that goes back there would soon return. An address that the peer does not
+/// report counts as unreached by it.
 #[must_use]
 pub fn may_go_back(here: &[Seen], peer: &[Seen], hold_down: Duration) -> bool {
     let steady = |it: &Seen| it.reached && it.steady >= hold_down;

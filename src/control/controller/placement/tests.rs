@@ -1,3 +1,7 @@
+//! Unit tests of failback: when a resource moves back to its preferred node, and why it stays. Each test gives a
+//! `Placement` a configured policy (`Wish`), the resource's state (`Facts`) and made-up clock values, and checks the
+//! decision.
+
 use proptest::prelude::*;
 use replicator::types::Window;
 
@@ -510,7 +514,7 @@ fn a_resource_leaves_a_host_without_its_network_unless_people_or_the_data_say_ot
         ..ready()
     };
     assert!(leaves(&placement, &wish(), &chosen), "nobody reaches it");
-    // Story: everything was being copied to a new disk of this host, for hours. Its guests already used the peer's.
+    // Scenario: everything was being copied to a new disk of this host, for hours. Its guests already used the peer's.
     let copies = Facts {
         busy: Some(Busy::Resync),
         ..ready()
@@ -553,7 +557,7 @@ fn a_resource_leaves_a_host_without_its_network_unless_people_or_the_data_say_ot
     assert!(!placement.may_leave(RES, &wish(), &ready(), at(100)));
 }
 
-/// Story: a host with a hundred guests lost its LAN, and the last of them was reached again after more than an hour.
+/// Scenario: a host with a hundred guests lost its LAN, and the last of them was reached again after more than an hour.
 #[test]
 fn resources_leave_a_host_without_its_network_without_a_pause() {
     let mut placement = Placement::default();
@@ -564,7 +568,7 @@ fn resources_leave_a_host_without_its_network_without_a_pause() {
     assert!(placement.may_return(RES, &wish(), &ready(), at(22).now));
 }
 
-/// Story: a failback asks a guest to shut down and waits a minute, but the guest takes two. The failback goes on
+/// Scenario: a failback asks a guest to shut down and waits a minute, but the guest takes two. The failback goes on
 /// once the guest is off, and counts once.
 #[test]
 fn a_move_goes_on_when_its_guest_went_late_and_counts_once() {
@@ -593,7 +597,7 @@ fn a_move_goes_on_when_its_guest_went_late_and_counts_once() {
     assert_eq!(state(&placement, 40_000), waits);
 }
 
-/// Story: two guests take longer to shut down than is waited for. The first one was off while the second one was
+/// Scenario: two guests take longer to shut down than is waited for. The first one was off while the second one was
 /// asked, and was started again before its resource could move.
 #[test]
 fn whose_guest_went_late_is_moved_before_another_one_is_asked() {
@@ -611,8 +615,8 @@ fn whose_guest_went_late_is_moved_before_another_one_is_asked() {
     assert_eq!(next(&placement), Some(ResourceId(8)));
 }
 
-/// Story: a bad cable lost and found the network all day, and in the evening it was lost for good. Nobody reached the
-/// guest for six hours.
+/// Scenario: a bad cable lost and found the network all day, and in the evening it was lost for good. Nobody reached
+/// the guest for six hours.
 #[test]
 fn a_guest_that_nobody_reaches_is_soon_asked_again_however_often_it_was() {
     let mut placement = Placement::default();

@@ -1,16 +1,19 @@
-//! The consent of the site to a promotion: what is asked of the hook `pre-promote`, and what comes back
-//! (docs/design.md#administration).
+//! The types through which the administrator's `pre-promote` hook can veto a promotion to Primary
+//! (docs/design.md#administration). For example, a guest may need a licence that the hook must first obtain for this
+//! host.
 //!
-//! The controller knows no programs. It shows a [`Question`] in its snapshot, and gets a [`Reply`] as an input.
+//! The controller does no I/O and runs no programs. It publishes a [`Question`] in its status snapshot; the daemon runs
+//! the hook, and passes the result back as a [`Reply`].
 //!
-//! Invariant: consent is one more precondition. It can keep a node from proposing, and it replaces no other check.
+//! Invariant: consent is one more precondition. It can keep a node from proposing itself as Primary, and it replaces no
+//! other check.
 
 /// Why a node is about to become Primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
     /// The Primary is silent, or does not serve.
     Takeover,
-    /// An operator ordered `primary`.
+    /// An operator issued `primary`.
     Order,
     /// The Primary has stepped down for this node without asking first, as it does when its daemon stops.
     HandOver,
@@ -40,7 +43,7 @@ pub struct Question {
     pub occasion: Occasion,
 }
 
-/// What the site, or an operator in its place, says about a promotion.
+/// The hook's answer about a promotion, or an operator's waiver of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The answer to a [`Question`]. It is ignored if the question is no longer open.
@@ -55,21 +58,21 @@ pub enum Reply {
         /// Whether the resource may come here.
         agrees: bool,
     },
-    /// The order that is given next needs no consent.
+    /// The operator's next command needs no consent.
     Waived,
 }
 
 /// Whether a node has the consent that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consent {
-    /// There is nobody to ask, or this promotion is not asked about.
+    /// There is no hook, or this promotion needs no consent.
     NotNeeded,
-    /// It will be asked for when nothing else is in the way.
+    /// The hook has not been asked yet. It will be once all other preconditions hold.
     Open,
-    /// It was asked for.
+    /// The hook was asked, and has not answered.
     Awaited,
-    /// It was given a moment ago.
+    /// The hook agreed recently.
     Given,
-    /// It was refused last time.
+    /// The hook's last answer was a veto.
     Refused,
 }

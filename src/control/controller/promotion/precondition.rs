@@ -1,9 +1,15 @@
-//! What must hold before a node begins to serve a resource. Each precondition is a named value with one check.
-//! Proposals (`resource/proposer/next_proposal.rs`), refusals of orders and `twinadm why` all use these checks; there
-//! is no second copy of the rules.
+//! The conditions that must hold before a node becomes Primary of a resource. For example, after a power cut a node
+//! whose disk lost its write cache must wait for a peer that may still have those writes. Each precondition is a named
+//! value with one check. Proposals (`resource/proposer/next_proposal.rs`), refusals of commands and `twinadm why` all
+//! use these checks; there is no second copy of the rules.
 //!
-//! Invariant: a node proposes to serve only if all preconditions hold. Only the majority and the replica's identity
-//! may be missing: the round of the register finds them out, and decides anyway.
+//! A *view* is the three voters' numbered record of the Primary (the *Primary of record*, even while it is down) and of
+//! the in-sync replicas. A resource is *founded* by its first view, and *held* while an operator has stopped it. A
+//! *grant* is this node's promise to the Primary not to take over for a while. A *claim* is the peer's report on its
+//! own state in its last heartbeat (*beacon*). R10 and the like cite docs/rules.md.
+//!
+//! Invariant: a node proposes to serve only if all preconditions hold. The exceptions are the majority and the
+//! replica's identity, which the consensus round checks itself.
 
 use core::time::Duration;
 
@@ -16,7 +22,7 @@ use crate::controller::input::{Automation, ReplicaFacts};
 use crate::controller::output::{Blocker, Keeper};
 use crate::controller::wire::message::BeaconEntry;
 
-/// What the checks look at: facts about one resource on one node, at one moment.
+/// The input of the checks: facts about one resource on one node, at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Situation<'a> {
     pub(crate) now: Instant,
@@ -24,35 +30,37 @@ pub(crate) struct Situation<'a> {
     pub(crate) voter: VoterId,
     /// The resource is `up` here.
     pub(crate) up: bool,
-    /// An order to stop serving is being carried out, or the process is about to end.
+    /// A command to stop serving is being carried out, or the process is about to end.
     pub(crate) leaving: bool,
-    /// An operator orders `primary`, or it is asked what would happen then.
+    /// An operator issues `primary`, or it is asked what would happen then.
     pub(crate) ordered: bool,
-    /// An operator ordered `up` on this node, the Primary of record.
+    /// An operator issued `up` on this node, the Primary of record.
     pub(crate) ends_hold: bool,
     /// The newest view that this node's voter has heard of.
     pub(crate) view: Option<&'a View>,
     /// `view` is `None` because a resource of that name was removed.
     pub(crate) ended: bool,
     pub(crate) replica: Option<&'a ReplicaFacts>,
-    /// The view leaves this replica out, but may soon count on it again.
+    /// This replica is not in sync, but may rejoin soon.
     pub(crate) returns: bool,
     /// The replica's disk failed since it was attached.
     pub(crate) disk_failed: bool,
-    /// The replica could not drain (R13): it may lack acknowledged writes.
+    /// The replica failed to write to disk what it had acknowledged to the old Primary (R13), so it may lack those
+    /// writes.
     pub(crate) vetoed: bool,
     /// The promotion is forced: the operator gives up what this replica lacks. Then only those checks count that
     /// prevent two Primaries, or a Primary with nothing to serve.
     pub(crate) forced: bool,
     /// The peer's last beacon entry, and when it came; `None` if the peer is silent.
     pub(crate) claim: Option<(Instant, BeaconEntry)>,
-    /// That entry is no recording from before the start of this process.
+    /// That entry was certainly sent after this process started, so it is not a replayed one.
     pub(crate) claim_is_recent: bool,
     /// When this node stops waiting for a peer that may have kept more writes (R16).
     pub(crate) kept_wait_end: Instant,
     /// The peer was last heard without its disk, which may have kept more writes. If it is silent now, somebody may be
     /// repairing that.
     pub(crate) peer_may_have_kept: bool,
+    /// The peer last reported a replica that holds data.
     pub(crate) peer_holds_data: bool,
     /// The peer may soon report which replica it has.
     pub(crate) awaits_peer: bool,
@@ -62,7 +70,7 @@ pub(crate) struct Situation<'a> {
     pub(crate) fenced: Option<ViewNumber>,
     /// When the grant given to the peer ends.
     pub(crate) grant_until: Instant,
-    /// Whether the grant is waited for; `false` only in mutants of the explorer.
+    /// Whether a takeover waits for the grant to expire; `false` only when the model checker turns that rule off.
     pub(crate) grant_counts: bool,
     pub(crate) has_arbitrator: bool,
     pub(crate) failover: Failover,
@@ -71,11 +79,11 @@ pub(crate) struct Situation<'a> {
     pub(crate) head_start_until: Instant,
     /// How many voters are seen whose vote the view counts.
     pub(crate) votes_seen: usize,
-    /// Another voter is heard, be it one-way.
+    /// Datagrams of another voter arrive, even if the link works in one direction only.
     pub(crate) others_heard: bool,
-    /// When no other voter will have been heard for as long as an unplanned takeover waits.
+    /// When all other voters will have been silent for the takeover delay.
     pub(crate) quiet_at: Instant,
-    /// What the site says about this promotion.
+    /// The `pre-promote` hook's answer about this promotion.
     pub(crate) consent: Consent,
 }
 
@@ -84,7 +92,7 @@ pub(crate) struct Situation<'a> {
 pub enum Precondition {
     /// The resource is `up` on this node.
     Up,
-    /// No order to stop serving is being carried out here.
+    /// No command to stop serving is being carried out here.
     NotLeaving,
     /// A backing device is attached.
     Attached,
@@ -96,21 +104,21 @@ pub enum Precondition {
     PeerBlank,
     /// Before the first view: it is known whether the peer is there, and how large its disk is.
     PeerMet,
-    /// The view counts on this replica.
+    /// The view lists this replica as in sync.
     InSync,
     /// The attached replica is the one that the view names.
     SameReplica,
-    /// The replica's own record does not forbid it (R10).
+    /// The replica's own metadata do not forbid its promotion: it is complete, and neither outdated nor failed (R10).
     Whole,
     /// The replica lost no acknowledged writes that the peer may have kept (R16).
     KeptEverything,
-    /// If this node's vote alone decided the view: no other node can have gone on without it.
+    /// If this node was forced without a quorum: the other voters cannot have continued without it.
     NotOverruled,
     /// The voter store of this node is the one that the view knows (R11).
     HasVote,
-    /// No operator's order holds the resource.
+    /// No operator's command holds the resource.
     NotHeld,
-    /// The node may take over automatically, or an operator orders it.
+    /// The node may take over automatically, or an operator commands it.
     Allowed,
     /// The peer certainly does not serve any more.
     PeerGone,
@@ -218,8 +226,8 @@ impl Precondition {
             }
             Self::Blank => Check::met(replica.is_new(), Blocker::NotBlank),
             Self::PeerBlank => {
-                // What the peer has reported still counts when it is silent. Not after a removal: then only a peer that
-                // is heard, and still has the old data, prevents a new resource of the same name.
+                // The peer's last report still counts while the peer is silent, except after the resource was removed.
+                // Then only a reachable peer that still has the old data prevents a new resource of the same name.
                 let remembered = s.peer_holds_data && !s.ended;
                 let used = remembered || claim.is_some_and(|it| it.attached && !it.blank);
                 let otherwise = match s.ended {
@@ -326,7 +334,7 @@ impl Precondition {
     }
 }
 
-/// The newest view in which the Primary of record may have served: nobody serves in one that a demotion made.
+/// The newest view in which the Primary of record may have served. No node serves in the view that records a hold.
 fn served_last(view: &View) -> ViewNumber {
     match view.cause {
         ViewCause::Held => ViewNumber(view.number.0.saturating_sub(1)),
@@ -342,8 +350,8 @@ impl Situation<'_> {
             .all(|it| !it.decides() || it.check(self).blocker().is_none())
     }
 
-    /// Whether the promotion needs consent, and nothing else. A node that is cut off does not ask on its own: the hook
-    /// may take something, such as a licence, from a Primary that is well.
+    /// Whether only the hook's consent is missing. Without an operator's command, a node that has no quorum does not
+    /// run the hook: it may take something, such as a licence, from a healthy Primary.
     pub(crate) fn is_time_to_ask(&self) -> bool {
         let counts =
             |it: &Precondition| *it != Precondition::Consented && (it.decides() || !self.ordered);
@@ -362,7 +370,7 @@ impl Situation<'_> {
                     | Precondition::Whole
                     | Precondition::KeptEverything
             );
-            // Nothing is known against a promotion that was not asked about yet.
+            // A hook that has not been asked yet is not reported as a blocker.
             let is_open = it == Precondition::Consented && self.consent == Consent::Open;
             if is_open || (of_replica && replica_blocked) {
                 return (it, Check::NotAsked);
@@ -374,13 +382,14 @@ impl Situation<'_> {
         checks.collect()
     }
 
-    /// What speaks against serving.
+    /// The reasons why the node may not serve.
     pub(crate) fn blockers(&self) -> Vec<Blocker> {
         let checks = self.checks().into_iter();
         checks.filter_map(|(_, check)| check.blocker()).collect()
     }
 
-    /// Only asked if one vote is enough for this view: that vote proves only that this node was once the last one left.
+    /// Applies only to a view that was forced without a quorum, so that one vote decides. That vote proves only that
+    /// this node was once the last one left, not that the others have committed nothing since.
     fn check_not_overruled(&self, view: &View) -> Check {
         if view.voters.needed() > 1 {
             return Check::NotAsked;
@@ -397,7 +406,7 @@ impl Situation<'_> {
         if view.primary == self.node || view.held {
             return Check::NotAsked;
         }
-        // A peer that said itself that it left is there to vote, so no arbitrator is needed either.
+        // A peer that has handed over is alive and can vote, so no arbitrator is needed either.
         if self.ordered || self.peer_left == Some(view.number) {
             return Check::Met;
         }
@@ -468,18 +477,19 @@ impl Situation<'_> {
         view.voters.recognises(self.node, self.voter)
     }
 
+    /// Time until the grant expires; zero if it has.
     pub(crate) fn grant_remaining(&self) -> Duration {
         self.grant_until.since(self.now)
     }
 
-    /// What is waited for if this replica lacks acknowledged writes that the peer's in-sync replica may have kept: it
-    /// lost them (R16), or its disk may have been restored from a backup.
+    /// Why this node must wait for the peer's in-sync replica, if that may have acknowledged writes which this one
+    /// lacks: this replica lost them (R16), or its disk may have been restored from a backup.
     fn waits_for_kept(&self, view: &View, replica: &ReplicaFacts) -> Option<Keeper> {
         if !view.in_sync.contains(self.node.peer()) {
             return None;
         }
-        // The Primary of record may serve without a vote of its own. It would then be the source of the comparison, and
-        // its old data would be copied over the newer data of the peer.
+        // The Primary of record may serve without a vote of its own. It would then be the resync source, and its old
+        // data would be copied over the newer data of the peer.
         let may_be_old = replica
             .unvouched
             .is_some_and(|last| last < served_last(view));
@@ -503,20 +513,20 @@ impl Situation<'_> {
         }
     }
 
-    /// The peer's entry, unless it says that the peer lacks something and may be a recording: the peer may have caught
-    /// up since.
+    /// The peer's last report, unless it says that the peer lacks writes and may be a replayed one: the peer may have
+    /// caught up since.
     fn claim_to_rely_on(&self) -> Option<(Instant, BeaconEntry)> {
         self.claim
             .filter(|(_, claim)| self.claim_is_recent || (claim.eligible && claim.kept))
     }
 
-    /// Whether the peer has a whole replica that certainly lacks less than this one, which may be old, or may soon
-    /// report one. If both lost their caches, the peer's still has all that was flushed.
+    /// Whether the peer has, or may soon report, a complete replica that is at least as new as this one, which may be
+    /// an old backup. If both disks lost their caches, the peer's still has everything that was flushed.
     fn peer_may_be_newer(&self, replica: &ReplicaFacts) -> bool {
         let is_newer = |it: &BeaconEntry| it.eligible && (it.kept || replica.lost_volatile);
         match self.claim.filter(|(_, claim)| claim.attached) {
             Some((_, claim)) if is_newer(&claim) => true,
-            // Only an entry that is no recording ends the wait.
+            // Only a report that cannot be a replay ends the wait.
             Some(_) if self.claim_is_recent => false,
             Some(_) | None => self.now < self.kept_wait_end,
         }

@@ -1,5 +1,10 @@
-//! What would happen to a resource if another node died now: a dry run of the same checks that would decide it, on
-//! the live state.
+//! The result of a failover dry run: what would happen to a resource on this node if another node died now. It lets an
+//! operator learn beforehand that, for example, with the arbitrator down the death of the Primary would stop the
+//! guests.
+//!
+//! `Resource::fate` computes it from the live state, with the same checks that would decide the real failover. The
+//! *view* is the voters' record of the Primary and the in-sync replicas; a Primary needs a majority to remove a dead
+//! peer from it.
 
 use core::time::Duration;
 
@@ -20,7 +25,8 @@ pub enum Fate {
         /// Why not.
         blocker: Blocker,
     },
-    /// This node is Primary, but its disk failed or is in doubt: nothing is left without the peer's.
+    /// This node is Primary, but its own disk has failed, hangs or is not in sync: without the peer no usable copy is
+    /// left.
     NoData,
     /// This node would serve the resource.
     ServesHere {

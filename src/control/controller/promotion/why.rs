@@ -1,4 +1,9 @@
-//! Why a node is or is not Primary of a resource: the facts that `twinadm why` prints.
+//! The facts that `twinadm why` prints: why a node is or is not Primary of a resource. For example, the Primary has
+//! died and its peer does not take over; [`Why`] shows which precondition fails, and what `primary --force` would lose.
+//!
+//! A *view* is the three voters' numbered record of the Primary and the in-sync replicas. A *grant* is a node's promise
+//! not to take over for a while, and a *lease* is the Primary's resulting right to serve. An *order* is an operator's
+//! command, and a [`Blocker`] is one reason why a promotion or a command cannot proceed.
 
 use core::time::Duration;
 
@@ -16,9 +21,9 @@ pub struct Why {
     pub active: Option<View>,
     /// All preconditions for beginning to serve, and whether they hold now.
     pub checks: Vec<(Precondition, Check)>,
-    /// Why the order `primary` would be refused now; empty if it would not.
+    /// Why the command `primary` would be refused now; empty if it would not.
     pub order_blockers: Vec<Blocker>,
-    /// Why the order `move` on this node would be refused now; empty if it would not.
+    /// Why the command `move` on this node would be refused now; empty if it would not.
     pub move_blockers: Vec<Blocker>,
     /// The newest view heard of, committed or only accepted by this node's voter.
     pub view: Option<View>,
@@ -32,7 +37,7 @@ pub struct Why {
     pub votes_lost: bool,
     /// Whether the node takes over automatically.
     pub failover: Failover,
-    /// The order being carried out here.
+    /// The command being carried out here.
     pub order: Option<Order>,
     /// The proposal being decided.
     pub proposal: Option<ProposalKind>,
@@ -43,11 +48,11 @@ pub struct Why {
 /// The holder's side of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseFacts {
-    /// The view counts on the peer, so the node needs its promise to serve.
+    /// The peer is or may be in sync and could take over, so the node needs a lease to serve.
     pub needed: bool,
-    /// The lease is needed and over: guests are held.
+    /// The lease is needed and has expired: guest I/O is suspended.
     pub lapsed: bool,
-    /// Time left of the lease; `None` if there was none in this activation.
+    /// Time left of the lease; `None` if there was none since the node became Primary.
     pub remaining: Option<Duration>,
 }
 
@@ -62,12 +67,12 @@ pub struct GrantFacts {
     pub seal: ViewNumber,
 }
 
-/// What a forced promotion of the node would give up.
+/// The acknowledged writes that a forced promotion of the node would lose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForceLoss {
     /// Nothing: the resource was never served.
     NeverServed,
-    /// Unknown: the view leaves the node out.
+    /// Unknown: the node's replica is not in sync.
     LeftOut,
     /// Unknown: the replica here may lack what the view promises, for this reason.
     Replica(Blocker),
@@ -117,7 +122,7 @@ impl Why {
         Blocker::first_of(self.checks.iter().filter_map(|(_, check)| check.blocker()))
     }
 
-    /// Whether only an operator's order `primary` is missing.
+    /// Whether only an operator's command `primary` is missing.
     #[must_use]
     pub fn awaits_order(&self) -> bool {
         self.active.is_none() && self.first_blocker().is_some() && self.order_blockers.is_empty()

@@ -1,6 +1,13 @@
-//! Asks for the site's consent before this node takes a resource (`promotion/consent.rs`).
+//! Asks the administrator's `pre-promote` hook for consent before this node becomes Primary of a resource, and caches
+//! the answer (the types are in `promotion/consent.rs`). For example, the Primary has died and all other preconditions
+//! for a takeover hold: this node publishes a question, and the daemon runs the hook. After a veto the question is
+//! repeated every few seconds.
 //!
-//! Invariant: the question comes before the round. So a refusal seals nothing, and the old Primary may still return.
+//! A *view* is the voters' numbered record of the Primary and the in-sync replicas; it is *held* while an operator has
+//! stopped the resource. A takeover *seals* the old view, which ends the old Primary's right to serve in it for good.
+//!
+//! Invariant: the hook is asked before the consensus round begins. So a veto seals nothing, and the old Primary may
+//! still return.
 
 use core::time::Duration;
 
@@ -13,13 +20,14 @@ use crate::controller::input::Order;
 use crate::controller::output::ControllerEvent;
 use crate::controller::promotion::consent::{Consent, Occasion, Question, Reply};
 
-/// How long a yes counts: several times what a round with slow voter stores takes.
+/// How long a consent stays valid: several times the length of a consensus round with slow voter stores.
 const YES_LASTS: Duration = Duration::from_secs(10);
 
-/// Pause after a refusal until the question is repeated.
+/// Delay after a veto until the hook is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How long a yes before a move counts for its handover. A guest may have to shut down or to be migrated in between.
+/// How long a consent given before a planned move stays valid for its handover. A guest may have to shut down or to be
+/// migrated in between.
 const MOVE_LASTS: Duration = Duration::from_secs(3600);
 
 /// What was asked and answered about one resource.
@@ -33,9 +41,9 @@ pub(super) struct ConsentState {
     answer: Option<Answer>,
     /// Until when a handover has its consent already.
     move_until: Option<Instant>,
-    /// [`Reply::Waived`] came, and its order has not yet.
+    /// [`Reply::Waived`] has arrived, and the command that it applies to has not yet.
     waives_next: bool,
-    /// The newest order needs no consent.
+    /// The newest command needs no consent.
     is_waived: bool,
 }
 
@@ -57,12 +65,12 @@ impl ConsentState {
         self.answer.map(|it| it.until)
     }
 
-    /// Whether the order `what`, which has just arrived, needs no consent.
+    /// Whether the command `what`, which has just arrived, needs no consent.
     pub(super) fn take_waiver(&mut self, what: Order) -> bool {
         core::mem::take(&mut self.waives_next) || what == Order::Force
     }
 
-    /// Notes that an order begins. It gets an answer of its own: the operator may just have fixed something.
+    /// Notes that a command begins. It gets an answer of its own: the operator may just have fixed something.
     pub(super) fn begin_order(&mut self, is_waived: bool) {
         self.is_waived = is_waived;
         self.turn_to(None);
@@ -72,7 +80,7 @@ impl ConsentState {
         (self.occasion, self.question, self.answer) = (occasion, None, None);
     }
 
-    /// Handles what the site says.
+    /// Handles the hook's answer, or an operator's waiver.
     pub(super) fn on_reply(&mut self, now: Instant, reply: Reply) {
         match reply {
             Reply::Answer { question, agrees } => {
@@ -99,7 +107,7 @@ impl ConsentState {
 }
 
 impl Resource {
-    /// Whether this inactive node has the consent to serve. With `ordered` as if an operator ordered `primary`.
+    /// Whether this inactive node has the consent to serve. With `ordered`, as if an operator had issued `primary`.
     pub(super) fn consent(&self, cx: &Context<'_>, ordered: bool) -> Consent {
         let state = &self.consent;
         if !cx.me.asks || (state.is_waived && self.orders.wants_primary()) {
@@ -153,8 +161,8 @@ impl Resource {
         self.occasion(cx, ordered).filter(|_| is_due)
     }
 
-    /// Why this node would become Primary. `None` if it only goes on with what it served: no other node would serve
-    /// in its place, and its guest may still run here.
+    /// Why this node would become Primary. `None` if it only resumes as the Primary that the view already names: no
+    /// other node would serve in its place, and its guest may still run here.
     fn occasion(&self, cx: &Context<'_>, ordered: bool) -> Option<Occasion> {
         match self.record().standing() {
             Some(view) if view.primary == cx.me.node => {

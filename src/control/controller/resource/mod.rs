@@ -1,4 +1,10 @@
-//! One resource on one node: what is known, what is wanted, and what is being decided.
+//! The failover state machine of one resource (a replicated disk) on one node. For example, when the Primary's
+//! heartbeats stop, it waits until the Primary's lease has expired, has the three voters commit a new view, and tells
+//! the local engine to serve.
+//!
+//! A *view* is the voters' numbered record of the Primary and the in-sync replicas, kept in a Paxos-style *register*.
+//! The *engine* is the resource's data path. The *grant* is this node's promise to the Primary not to take over for a
+//! while, and the *seal* is the highest view for which it refuses to promise that. R16 and the like cite docs/rules.md.
 //!
 //! Facts come in ([`Resource::on_report`], [`Resource::on_beacon`], [`Resource::on_order`], votes in `voter.rs`),
 //! then [`Resource::drive`] compares the present state with what is wanted (`proposer/next_proposal.rs`) and runs at
@@ -48,7 +54,8 @@ pub use peer::claims::BOOT_PATIENCE;
 pub(super) struct Resource {
     id: ResourceId,
     configured: Option<Configured>,
-    /// Since when this node takes part. From then on it waits for what others may still report.
+    /// When this process started, or the resource was added to its configuration. Timeouts for reports of other nodes
+    /// count from then.
     takes_part_since: Instant,
     store: Store,
     grant: Grant,
@@ -64,7 +71,7 @@ pub(super) struct Resource {
 
 /// What a resource waits for. It changes only if an input concerns the resource, or if `deadline` passes.
 ///
-/// Deadlines that every datagram of another node would put off are not times here but conditions: see
+/// Timeouts that every datagram of another node would postpone are flags here, not times: see
 /// [`crate::controller::schedule`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Waits {
@@ -72,7 +79,7 @@ pub(super) struct Waits {
     pub(super) deadline: Option<Instant>,
     /// The resource acts when the other data node becomes suspect.
     pub(super) suspicion: bool,
-    /// It acts when no other voter was heard for as long as a grant lasts, which counts from this time at the
+    /// The resource acts when all other voters have been silent for the grant time, counted from this instant at the
     /// earliest.
     pub(super) quiet_since: Option<Instant>,
 }
@@ -132,7 +139,7 @@ impl Resource {
             .map_or(ViewNumber::NONE, |view| view.number)
     }
 
-    /// Whether the newest view known here ended the resource.
+    /// Whether the newest view known here is the final one of a removed resource.
     pub(super) fn has_ended(&self) -> bool {
         self.record().newest().is_some_and(|view| view.is_end())
     }
@@ -141,8 +148,8 @@ impl Resource {
         self.configured.is_some()
     }
 
-    /// Whether this node proposes anything for the resource. One that no configuration contains any more can still
-    /// be ended.
+    /// Whether this node proposes anything for the resource. A resource that is no longer configured can still be
+    /// removed.
     fn takes_part(&self) -> bool {
         self.configured.is_some() || self.orders.is_ending()
     }
@@ -172,7 +179,8 @@ impl Resource {
         }
     }
 
-    /// Handles a report of the engine: each part notes its share, then follows what concerns several.
+    /// Handles a report of the engine: first each part updates its own state, then come the reactions that involve
+    /// several parts.
     pub(super) fn on_report(&mut self, cx: &mut Context<'_>, report: EngineReport) {
         self.replica.on_report(&report);
         self.session.on_report(cx.now, &self.role, &report);
@@ -181,7 +189,8 @@ impl Resource {
             EngineReport::Replica(_) => self.on_replica(cx),
             // The session goes on: guests of this Primary may be served from the peer's disk.
             EngineReport::Detached => self.leave_without_replica(cx),
-            // It may have been on its way while another view followed.
+            // The report may have been in flight while another view was committed, so compare with the first view of
+            // this activation.
             EngineReport::NotActivated { view } if self.role.began_with(view) => {
                 replicator::rare!("a Primary steps down, since its engine has no fit replica");
                 self.step_down(cx, StepDownReason::NoReplica);
@@ -216,7 +225,7 @@ impl Resource {
         }
     }
 
-    /// Tells the engine of an attached replica what it may have missed.
+    /// Sends the engine of a newly attached replica the view and the seal that it may have missed.
     fn on_replica(&mut self, cx: &mut Context<'_>) {
         // The engine may have been made after the view was learned.
         if let Some(view) = self.committed().filter(|_| !self.role.is_active()) {
@@ -238,7 +247,7 @@ impl Resource {
         self.store.when_durable(version, Dependent::Mark { op });
     }
 
-    /// The peer's process has begun again. What the last one said, and what was wrong with it, says nothing of this one.
+    /// Handles a restart of the peer's process: its last report and its count of link losses are stale.
     pub(super) fn on_peer_restart(&mut self) {
         self.peer.forget();
         self.session.forget_losses();
@@ -271,7 +280,7 @@ impl Resource {
         }
     }
 
-    /// A write of the record ended.
+    /// Handles the completion of a write of the voter record.
     pub(super) fn on_persisted(&mut self, cx: &mut Context<'_>, op: OpId, ok: bool) {
         if !self.store.note_written(cx.now, op, ok) {
             return;
@@ -283,7 +292,7 @@ impl Resource {
         });
     }
 
-    /// Carries out what waited for a write of the record.
+    /// Sends the replies and confirmations that waited for the voter record to be durable.
     fn release(&mut self, cx: &mut Context<'_>) {
         for dependent in self.store.take_ready() {
             match dependent {

@@ -1,10 +1,17 @@
-//! Changes of the view that the engines prepare before the voters decide: an Add (R19), a Leave and a Resize.
+//! Tracks the view changes that the replication *engines* (the data paths of both nodes) must prepare before the voters
+//! decide. A *view* is the voters' numbered record of the Primary and the in-sync replicas. An *Add* puts a resynced
+//! replica back into `in_sync` (R19), a *Leave* takes the Primary's own failed replica out, and a *Resize* enlarges the
+//! volume. The rule numbers cite docs/rules.md.
 //!
-//! Invariant: engines that have prepared an Add hear what became of it. Until then guests need the peer (R4), and wait
-//! if it dies.
+//! For example, once an Add is committed the peer may take over, so it must already have every acknowledged write. The
+//! engines therefore first make every write wait for the peer, and only then is the Add proposed. From then on the
+//! Primary also needs a *lease*, the peer's promise not to take over.
 //!
-//! Commands and reports cross between two threads. An engine may report an Add as prepared while the command that gives
-//! it up is on its way, and then answer guests without the peer. So only answers to the newest attempt count.
+//! Invariant: engines that have prepared an Add are told its outcome. Until then guests need the peer (R4), and wait if
+//! it dies.
+//!
+//! Commands and reports cross between two threads. An engine may report an Add as prepared while the command that
+//! aborts it is in flight, and then answer guests without the peer. So only answers to the newest attempt count.
 
 use replicator::types::{AddId, InSync, ReplicaId, View, ViewNumber};
 
@@ -14,7 +21,7 @@ use crate::controller::context::Context;
 use crate::controller::input::EngineReport;
 use crate::controller::output::EngineCommand;
 
-/// How far the return of a replica into `in_sync` is (R19).
+/// The progress of a replica's return into `in_sync` (R19).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum AddStage {
     /// A resync is needed or running.
@@ -38,14 +45,15 @@ impl AddStage {
     }
 }
 
-/// What the engines have prepared in this activation.
+/// The changes that the engines have prepared since this node became Primary.
 #[derive(Debug, Default)]
 pub(super) struct PreparedChanges {
     add: AddStage,
     /// The newest attempt at an Add.
     attempt: AddId,
-    /// View of an Add whose Accept was sent: the peer may count until a round of this node commits this view or a newer
-    /// one (R4). That another node reports it is not enough: the engine does not go by that.
+    /// The view number of an Add that was sent to the voters. The peer is treated as in sync until a round of this node
+    /// commits this view or a newer one (R4). Another node's report of the commit is not enough, since the engine does
+    /// not act on it.
     undecided_add: Option<ViewNumber>,
     leave: Option<ViewNumber>,
     /// A larger volume, in blocks, that both replicas are prepared for as this view.
@@ -61,7 +69,7 @@ impl PreparedChanges {
                 replica,
                 attempt,
             } => {
-                // If that attempt was given up, the engines are about to hear so, or of a view.
+                // If that attempt was aborted, the engines are about to be told so, or to get a new view.
                 replicator::rare!("an add is prepared that nobody waits for", if attempt != self.attempt);
                 if attempt == self.attempt && self.add == AddStage::Preparing(number) {
                     self.add = AddStage::Prepared { number, replica };
@@ -75,7 +83,7 @@ impl PreparedChanges {
         }
     }
 
-    /// Forgets what was under way in the last activation: it means nothing to the next one, or to an inactive node.
+    /// Drops all prepared changes when this node starts or stops serving.
     pub(super) fn clear(&mut self) {
         *self = Self {
             attempt: self.attempt,
@@ -100,7 +108,8 @@ impl PreparedChanges {
         self.undecided_add.take_if(|add| number >= *add);
     }
 
-    /// That view continues the activation, by `change` if it was this node's own.
+    /// This node stays Primary in a newly committed view. `change` is the change that made it, if this node proposed
+    /// it.
     pub(super) fn note_own_commit(&mut self, change: Option<Change>) {
         match change {
             Some(Change::Remove { .. } | Change::Add { .. }) => self.add = AddStage::Idle,
@@ -127,12 +136,12 @@ impl PreparedChanges {
         }
     }
 
-    /// Whether the replica that the view leaves out lacks nothing.
+    /// Whether the replica outside `in_sync` has finished its resync.
     pub(super) fn has_caught_up(&self) -> bool {
         self.add != AddStage::Idle
     }
 
-    /// Whether it lacks nothing, and its Add has not begun.
+    /// Whether that replica has finished its resync, and its Add has not begun.
     pub(super) fn is_resynced(&self) -> bool {
         self.add == AddStage::Resynced
     }
@@ -171,7 +180,7 @@ impl PreparedChanges {
 }
 
 impl Resource {
-    /// Begins an Add when nothing speaks against it.
+    /// Begins an Add if the resync is complete, the peer is reachable and no other change is pending.
     pub(super) fn begin_add(&mut self, cx: &mut Context<'_>) {
         let Some(view) = self.role.view() else { return };
         let free = self.proposer.is_idle(cx.now) && self.next_proposal(cx).is_none();
@@ -188,8 +197,8 @@ impl Resource {
         }
     }
 
-    /// The engines have given an Add up. The replicas are equal all the same: a marked block or a flush was in the way.
-    /// If the session ended, its end is reported next.
+    /// Handles an Add that the engines have aborted because of a dirty block or a pending flush. No new resync is
+    /// needed. If the session has ended, that is reported next.
     pub(super) fn on_add_aborted(&mut self, cx: &mut Context<'_>, attempt: AddId) {
         if attempt == self.prepared.attempt && self.prepared.add.is_begun() {
             replicator::rare!("an add is tried again (R19)");
@@ -208,8 +217,8 @@ impl Resource {
         self.forget_add(cx, AddStage::Resynced);
     }
 
-    /// Whether the engines have prepared to add the peer, and this node's disk, the only one that counts, has failed
-    /// since. The peer has everything, and guests wait until a view counts on it. So this Add is not given up.
+    /// Whether the engines have prepared to add the peer, and this node's disk, the only one in sync, has failed since.
+    /// The peer has every write, and guests wait until a view lists it as in sync. So this Add must not be aborted.
     fn depends_on_add(&self, cx: &Context<'_>) -> bool {
         let AddStage::Prepared { number, .. } = self.prepared.add else {
             return false;
@@ -221,9 +230,9 @@ impl Resource {
         has_all && self.replica.has_failed() && self.role.view().is_some_and(is_next)
     }
 
-    /// Ends an Add that came to nothing at the engines. One that they have prepared, even if that was not reported
-    /// yet, binds them until they hear that it will never be a view. If its Accept was sent, that is not certain,
-    /// and a Remove must end it (R4).
+    /// Aborts an Add. Engines that have prepared it, even if they have not reported that yet, keep waiting for the peer
+    /// until they are told that it will never be committed. If it was already sent to the voters, that is not certain,
+    /// and a committed Remove of the peer must end it (R4).
     fn forget_add(&mut self, cx: &mut Context<'_>, next: AddStage) {
         if self.depends_on_add(cx) {
             replicator::rare!("an add goes on after the only disk has failed (R4)");
@@ -236,8 +245,8 @@ impl Resource {
         self.prepared.add = next;
     }
 
-    /// Cancels an Add without a lease. During an Add guests need a lease, which a Primary without a peer does not:
-    /// if the peer falls silent, they are released before they notice much.
+    /// Cancels an Add when the lease has expired. Guests need a lease during an Add, but not on a Primary that serves
+    /// alone. So if the peer falls silent, their I/O resumes after a short stall.
     pub(super) fn cancel_add_without_lease(&mut self, cx: &mut Context<'_>) {
         if self.prepared.add.is_begun()
             && !self.prepared.has_undecided_add()

@@ -1,4 +1,9 @@
-//! This node's replica, as its engine reports it.
+//! The controller's knowledge of this node's replica, built from the reports of the replication engine (the data path).
+//!
+//! An election takes time, and the disk can change meanwhile. For example, the voters commit a *view*, their numbered
+//! record of the Primary and the in-sync replicas, that makes this node Primary; but its disk has failed or been
+//! swapped since it asked. [`LocalReplica::can_serve`] then keeps it from serving. Under protocol A, writes are
+//! acknowledged before the peer has them. R13 and R18 cite docs/rules.md.
 
 use replicator::types::{ReplicaFacts, View, ViewCause};
 
@@ -11,14 +16,15 @@ use crate::controller::input::EngineReport;
 pub(super) struct LocalReplica {
     /// `None` while no disk is attached.
     facts: Option<ReplicaFacts>,
-    /// Only this node's last replica may have some of the acknowledged writes (protocol A). `true` until a replica
-    /// reports otherwise. It stays so after a detach: without an orderly end those writes are lost.
+    /// Some acknowledged writes may exist only on this node's last replica (protocol A). `true` until a replica reports
+    /// otherwise. A detach does not clear it: without a clean stop those writes are lost.
     ahead: bool,
     /// The disk lost its cache with the last boot, and was not attached since.
     cache_lost: bool,
-    /// A drain failed: this replica may lack acknowledged writes (R13).
+    /// Writing out the acknowledged writes before a takeover (the drain) failed, so this replica may lack some (R13).
     vetoed: bool,
-    /// The local device failed since it was attached, or was taken from this Primary: no Remove, no Recover (R18).
+    /// The local device has failed since it was attached, or was taken from this Primary. This node must then neither
+    /// remove its peer from the in-sync set nor resume as Primary (R18).
     failed: bool,
 }
 
@@ -41,7 +47,7 @@ impl LocalReplica {
                     self.failed = false;
                 }
                 if self.reports(|old| !old.eligible) && facts.eligible {
-                    // What it lacked was copied to it.
+                    // A resync has copied the missing writes to it.
                     self.vetoed = false;
                 }
                 self.facts = Some(facts);
@@ -86,7 +92,7 @@ impl LocalReplica {
     /// Whether this replica still can serve, now that the voters agreed to `view`. They may have taken hours.
     pub(super) fn can_serve(&self, me: &Me, view: &View) -> bool {
         let is_meant = |it: &ReplicaFacts| view.replicas[me.node.index()] == Some(it.replica);
-        // The same replica may have been attached again, and lack by now what the view says that it has.
+        // The same replica may have been attached again, and have lost writes that the view assumes it has.
         let is_whole = |it: &ReplicaFacts| {
             let kept = it.eligible && (view.lossy || !it.lost_volatile);
             kept || it.is_new() || view.cause == ViewCause::Forced
@@ -99,8 +105,8 @@ impl LocalReplica {
         is_fit && !self.failed
     }
 
-    /// Whether this node's replica is away, and lost its cache before this process began. Only the replica that the view
-    /// names: another one may have been in use since, and that one still has everything.
+    /// Whether this node's replica is detached, and lost its write cache before this process began. This holds only if
+    /// the replica attached last is the one that the view names; otherwise the named one may still have every write.
     pub(super) fn is_away_without_cache(&self, record: &VoterRecord, me: &Me) -> bool {
         let named = (record.newest()).and_then(|view| *view.replicas.get(me.node.index())?);
         self.cache_lost && self.facts.is_none() && named.is_some() && named == record.replica

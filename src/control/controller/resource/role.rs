@@ -1,4 +1,11 @@
-//! Whether this node serves: its activation and lease, and how it follows the views that are committed.
+//! Tracks whether this node is serving a resource as Primary, and makes it step down when it has been replaced. For
+//! example, a Primary that was cut off reconnects and learns that its peer has taken over: it must stop at once.
+//!
+//! A *view* is the three voters' numbered record of the Primary and the in-sync replicas. An *activation* is one period
+//! of serving: it begins when this node commits a view that makes it Primary, and can span later views. While the peer
+//! is in sync, or an Add of it to the in-sync set may have been committed, the peer could take over. The Primary then
+//! needs a *lease*, which the peer renews by *granting* its heartbeats (*beacons*). A peer that begins a takeover
+//! *seals* the view, and refuses them. The *engine* is the data path. R11, F18 and the like cite docs/rules.md.
 
 use replicator::types::{Activation, InSync, Instant, View, ViewCause, ViewNumber, VoterId};
 
@@ -8,7 +15,7 @@ use crate::controller::context::{Context, Me};
 use crate::controller::lease::Lease;
 use crate::controller::output::{ControllerEvent, EngineCommand, StepDownReason};
 
-/// What this node is for the resource.
+/// This node's role for the resource.
 #[derive(Debug, Default)]
 pub(super) struct Role {
     active: Option<Active>,
@@ -50,7 +57,7 @@ impl Role {
         self.active.is_some_and(|active| active.began == view)
     }
 
-    /// Whether this active node's view counts on the peer: then guests need a lease, and the peer can take over.
+    /// Whether this active node's view lists the peer as in sync: then guests need a lease, and the peer can take over.
     pub(super) fn peer_is_in_sync(&self, me: &Me) -> bool {
         self.view()
             .is_some_and(|view| view.in_sync.contains(me.node.peer()))
@@ -94,6 +101,7 @@ impl Role {
         self.stopping |= stops;
     }
 
+    /// Emits an event when a needed lease expires or is renewed.
     pub(super) fn note_lease(&mut self, cx: &mut Context<'_>, serves_alone: bool) {
         let is_over = self.lease_deadline(cx.me).is_some_and(|at| cx.now >= at);
         let Some(active) = &mut self.active else {
@@ -156,7 +164,7 @@ impl Resource {
         cx.outlet.urgent.push(self.id);
     }
 
-    /// Steps down after the replica was detached if the view counts on no other one: nothing is left to serve.
+    /// Steps down after the replica was detached if it was the only one in sync: nothing is left to serve.
     pub(super) fn leave_without_replica(&mut self, cx: &mut Context<'_>) {
         let only_here = InSync::only(cx.me.node);
         if self.role.view().map(|view| view.in_sync) == Some(only_here) {
@@ -164,7 +172,8 @@ impl Resource {
         }
     }
 
-    /// The process is about to stop. What is served here is served until it is handed over or closed.
+    /// The process is about to stop. This node is not promoted any more, but keeps serving until it hands over or
+    /// closes the resource.
     pub(crate) fn begin_stop(&mut self) {
         self.role.stopping = true;
     }
@@ -233,8 +242,8 @@ impl Resource {
         cx.event(ControllerEvent::ViewChanged { resource, view });
     }
 
-    /// Whether `view`, which the voters hold, is not known here. It may also replace another view of its number, which
-    /// this node takes for committed, if an arbitrator has forgotten that one and no node could repeat it.
+    /// Whether `view`, which the voters hold, is not known here. It may also replace a view with the same number that
+    /// this node believes committed: that happens if the arbitrator has lost that view, and no node could replay it.
     pub(super) fn is_news(&self, view: &View) -> bool {
         let (number, committed) = (self.committed_number(), self.committed());
         let differs = committed.is_some_and(|it| it.primary != view.primary);
@@ -246,7 +255,7 @@ impl Resource {
         cx.event(ControllerEvent::Contradiction { resource, view });
     }
 
-    /// Whether this active node has no replica of its own that counts: its disk failed, or is still being copied to.
+    /// Whether this active node has no in-sync replica of its own: its disk has failed, or is still a resync target.
     pub(super) fn depends_on_peer(&self, cx: &Context<'_>) -> bool {
         let view = self.role.view();
         view.is_some_and(|view| self.replica.has_failed() || !view.in_sync.contains(cx.me.node))

@@ -1,4 +1,12 @@
-//! The situation of a resource on this node: the facts that the preconditions check, and answers that rest on them.
+//! Collects the facts that decide whether this node may become Primary of a resource into a [`Situation`], which
+//! `promotion/precondition.rs` checks, and answers the questions that depend on them. For example, after a power cut
+//! this replica has lost its write cache and the peer is back without its disk: this node must wait, since that disk
+//! may still have the lost writes, and `status` must name the disk.
+//!
+//! A *view* is the three voters' numbered record of the Primary and the in-sync replicas; the *register* is their
+//! agreed copy of it. A *claim* is the peer's report on its own state in its last heartbeat. The *grant* is this node's
+//! promise not to take over, and its length is the takeover delay. Under protocol A, writes are acknowledged before the
+//! peer has them. R16 cites docs/rules.md.
 
 use replicator::types::{Failover, Instant, NodeId, View};
 
@@ -12,8 +20,8 @@ use crate::controller::promotion::precondition::{Precondition, Situation};
 use crate::controller::transport::peer::Peer;
 
 impl Resource {
-    /// The facts that decide whether this node, not active, may begin to serve. With `ordered` as if an operator
-    /// ordered `primary`.
+    /// The facts that decide whether this node, not active, may begin to serve. With `ordered`, as if an operator had
+    /// issued `primary`.
     pub(super) fn situation(&self, cx: &Context<'_>, ordered: bool) -> Situation<'_> {
         Situation {
             now: cx.now,
@@ -56,24 +64,24 @@ impl Resource {
         }
     }
 
-    /// Whether this replica has lost its cache while guests' flushes did not reach it. Then nothing bounds what it lacks,
-    /// and what it has may be no prefix of their writes.
+    /// Whether this replica has lost its write cache while guests' flushes were not replicated to it. Then its loss is
+    /// unbounded, and its content may not be a prefix of the guests' writes.
     fn may_lack_anything(&self) -> bool {
         let is_flushed = self.configured.is_none_or(|it| it.flush_sync);
         !is_flushed && self.replica.reports(|it| it.lost_volatile)
     }
 
-    /// Whether `change` would make this node serve although the peer may have kept acknowledged writes that are
-    /// missing here (R16). What a node wants follows from the newest view that its own voter has heard of. That one
-    /// may leave the peer out without ever having been decided, while `current`, which the register holds, counts on
-    /// the peer.
+    /// Whether `change` would make this node serve although the peer may have kept acknowledged writes that are missing
+    /// here (R16). A node chooses its proposal from the newest view that its own voter has heard of. That view may list
+    /// the peer as stale without ever having been committed, while `current`, which the register holds, lists it as in
+    /// sync.
     pub(super) fn overlooks_peer(
         &self,
         cx: &Context<'_>,
         change: &Change,
         current: Option<&View>,
     ) -> bool {
-        // Only force gives up what is missing.
+        // Only a forced promotion may discard the missing writes.
         let needs_all = matches!(
             change,
             Change::Recover { .. } | Change::Takeover { .. } | Change::Claim { .. }
@@ -94,7 +102,7 @@ impl Resource {
         self.situation(cx, true).blockers()
     }
 
-    /// When no other voter will have been heard for as long as an unplanned takeover waits.
+    /// When all other voters will have been silent for the takeover delay.
     pub(crate) fn quiet_at(&self, me: &Me, peers: &[Peer; 3]) -> Instant {
         let heard = me.others().filter_map(|node| peers[node.index()].heard());
         let since = heard
@@ -137,8 +145,8 @@ impl Resource {
         match self.peer.disk_away() {
             None => false,
             Some(DiskAway::MayHaveKept) => true,
-            // That disk has at least what was flushed. So does this one, unless it was restored from a backup: nothing
-            // shows its age if its node's voter store was lost.
+            // The peer's disk has at least the flushed writes. So does this one, unless it was restored from a backup,
+            // which cannot be detected if this node's voter store was lost.
             Some(DiskAway::LostItsCache) if self.replica.reports(|it| it.unvouched.is_some()) => {
                 true
             }

@@ -1,5 +1,11 @@
-//! What others see of a resource on this node: its beacons, `status`, `why`, the dry run behind [`Fate`], and news for
-//! nodes that know only an older view.
+//! Read-only reports of one resource's failover state on this node: its entry in the heartbeat (*beacon*) to the other
+//! nodes, the data for `twinadm status` and `twinadm why`, and the dry run behind [`Fate`]. For example,
+//! [`Resource::fate`] tells an operator whether this node would take over if its peer died now, and after how long. The
+//! reports use the same checks as the real decisions, so the two cannot disagree.
+//!
+//! A *view* is the three voters' numbered record of the Primary and the in-sync replicas. A *grant* is a node's promise
+//! not to take over for a while, and a *lease* is the Primary's resulting right to serve. An Add puts a replica into
+//! the in-sync set, and a Remove takes the peer out. R4 and R18 cite docs/rules.md.
 
 use core::time::Duration;
 
@@ -15,9 +21,9 @@ use crate::controller::wire::message::BeaconEntry;
 impl Resource {
     /// This node's beacon about the resource.
     ///
-    /// `deaf`: nothing has come from the peer for longer than any lease. A node that needs a lease does not serve
-    /// then, though its beacons may still arrive. They must not say that it serves, or the peer would wait for ever.
-    /// An undecided Add requires a lease like a view with both (R4).
+    /// `deaf`: nothing has come from the peer for longer than any lease. A node that needs a lease does not serve then,
+    /// though its beacons may still arrive. They must not say that it serves, or the peer would wait for ever. An
+    /// undecided Add requires a lease, just as an in-sync peer does (R4).
     pub(crate) fn beacon_entry(&self, me: &Me, deaf: bool) -> BeaconEntry {
         let serves = self.role.is_active() && (!deaf || self.serves_alone(me));
         let known = self.committed_for_others(me).map(|view| view.number);
@@ -28,7 +34,8 @@ impl Resource {
             view: served.or(known).unwrap_or(self.grant.seal()),
             up: self.is_up(),
             active: serves,
-            // An exchanged disk counts as none for a peer that may lack what only the old disk has.
+            // A swapped disk is reported as not attached, so that the peer keeps waiting for writes that only the old
+            // disk may have.
             attached: replica.is_some_and(|facts| !facts.other_device || known.is_none()),
             eligible: replica.is_some_and(|facts| facts.eligible)
                 && !self.replica.is_vetoed()
@@ -91,7 +98,7 @@ impl Resource {
         }
     }
 
-    /// What the peer says is wrong with the disk of its replica. The arbitrator has no peer.
+    /// The fault that the peer reports for the disk of its replica. The arbitrator has no peer.
     fn peer_disk(&self, cx: &Context<'_>) -> Option<Ailment> {
         let peer = cx.me.node.is_data().then(|| cx.peer())?;
         let health = peer.health(cx.now, cx.me.timing.suspicion)?;

@@ -1,4 +1,12 @@
-//! This node as a voter: answers to other nodes' rounds, and to its own, and which voters count.
+//! This node as a Paxos acceptor for one resource, and the count of the voters that can form a quorum.
+//!
+//! Two data nodes and an arbitrator vote on the *view*, the numbered record of the Primary and the in-sync replicas. A
+//! proposer, which may be this node, sends a Prepare and then an Accept under one *ballot*, the unique number of its
+//! round. A positive answer leaves only once it is durable: a voter that forgot a promise in a crash could help to
+//! elect two Primaries. For the same reason the view records the id of each voter's store, and a reinstalled node,
+//! which answers with a new id, has no vote.
+//!
+//! A voter that was forced to decide alone, and does not serve, does not answer other nodes (`proposer/force.rs`).
 
 use replicator::types::{Ballot, NodeId, View, VoterId, VoterSet};
 
@@ -73,7 +81,8 @@ impl Resource {
             }
             VoteResult::Refused { promised } => {
                 if !cx.me.node.is_data() && self.committed() == Some(*view) {
-                    // The arbitrator forgot this view, and promised more before it was repeated to it.
+                    // The arbitrator had lost this committed view, and promised a higher ballot before a data node
+                    // replayed the view to it.
                     (self.store).change(|record| record.acceptor.catch_up(ballot, view));
                 }
                 self.refuse(cx, from, ballot, promised);
@@ -81,9 +90,9 @@ impl Resource {
         }
     }
 
-    /// The newest committed view and its Accept, to be repeated to the arbitrator with the id `arbitrator`. `None`
-    /// if the view does not record that id, or if one voter decided it alone: then the arbitrator hears only of that
-    /// voter's next view.
+    /// The newest committed view and its Accept, to be replayed to the arbitrator with the store id `arbitrator`, in
+    /// case it was restored from a backup. `None` if the view does not record that id, or if one voter decided it
+    /// alone: then the arbitrator hears only of that voter's next view.
     pub(crate) fn settled(&self, me: &Me, arbitrator: VoterId) -> Option<[Part; 2]> {
         let (ballot, view) = self.record().acceptor.accepted?;
         let settled = self.committed_for_others(me) == Some(view)
@@ -100,8 +109,8 @@ impl Resource {
         ])
     }
 
-    /// Gives the peer time to begin to serve in `view`, if it is its Primary. Not if the peer is silent: then the
-    /// view is old news, and the peer may be dead.
+    /// Postpones any takeover, so that the peer has time to begin serving in `view` if that names it Primary. Not if
+    /// the peer is silent: then the view is old, and the peer may be dead.
     pub(super) fn expect_primary(&mut self, cx: &Context<'_>, view: &View) {
         let is_theirs = cx.me.node.is_data() && view.primary == cx.me.node.peer() && !view.held;
         if is_theirs && cx.hears_peer() {

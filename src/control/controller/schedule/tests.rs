@@ -1,4 +1,6 @@
-//! What is kept between inputs equals what a look at all resources finds, and costs no such look.
+//! Tests of the controller's timer queue. It is updated incrementally, and must give the same next deadline as a scan
+//! of all resources, without the cost of that scan. [`check_schedule`] is the scanning oracle. The tests run three
+//! controllers (two data nodes and the arbitrator) in memory, and deliver their datagrams by hand.
 
 use std::collections::VecDeque;
 
@@ -215,7 +217,7 @@ proptest! {
     }
 }
 
-/// Story: the node is busy, and an input about one resource comes just before the tick for the other one.
+/// Scenario: the node is busy, and an input about one resource comes just before the tick for the other one.
 #[test]
 fn a_deadline_that_passes_during_another_input_is_not_missed() {
     let mut cluster = Cluster::new(2);
@@ -231,7 +233,7 @@ fn a_deadline_that_passes_during_another_input_is_not_missed() {
     assert!(!is_due(&cluster));
 }
 
-/// Story: the other nodes have been silent for as long as a grant lasts. At this moment one resource gets an order.
+/// Scenario: the other nodes have been silent for as long as a grant lasts. At this moment one resource gets an order.
 #[test]
 fn a_silence_that_is_long_enough_during_another_input_is_not_missed() {
     let mut cluster = Cluster::new(2);
@@ -253,7 +255,7 @@ fn a_silence_that_is_long_enough_during_another_input_is_not_missed() {
     assert!(!is_due(&cluster));
 }
 
-/// Story: all of a host's guests get their resources one after the other.
+/// Scenario: all of a host's guests get their resources one after the other.
 #[test]
 fn an_input_about_one_of_many_resources_costs_no_look_at_the_others() {
     let mut cluster = Cluster::new(200);

@@ -1,4 +1,6 @@
-//! Values the unit tests share.
+//! Values that the controller's unit tests share: a node's settings, a *ballot* (the number of one Paxos round) and a
+//! first *view* (the voters' record of a resource's Primary and in-sync replicas). Tests override the fields that
+//! matter to them.
 
 use replicator::types::{
     Ballot, DataGeneration, InSync, Instant, NodeId, ReplicaId, View, ViewCause, ViewNumber,

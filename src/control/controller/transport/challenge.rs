@@ -1,11 +1,15 @@
-//! Lets a voter store prove that it is the present one of its node.
+//! Lets a node prove its current identity after a replayed datagram has displaced it.
 //!
-//! Ids of voter stores are random, so of two stores the one that is heard later counts as the newer one, and the other
-//! is retired (`peer.rs`). A late or replayed datagram of a former store thus retires the present one. That one
-//! comes back by what no recording can do: it answers a new beacon. But the arbitrator sends no beacons in turn, and
-//! two nodes that have retired each other answer none. So a datagram of a retired store gets what is missing.
+//! A node is identified by the random id of its *voter store*, its durable record of votes, which is new after a
+//! reinstall. Random ids have no order, so the id that is heard later counts as the newer one, and the other is
+//! *retired* and ignored (`peer.rs`). A delayed or replayed datagram (a *recording*) from before a reinstall therefore
+//! retires the real id. The real node recovers by answering a new heartbeat (*beacon*), which no recording can do.
 //!
-//! Invariant: nothing here changes what this node knows, and its answer grants nothing.
+//! But the arbitrator sends no periodic beacons, and two nodes that have retired each other answer none. So a beacon
+//! from a retired id gets a *challenge*: an empty answer and, from the arbitrator, also a beacon that the sender can
+//! answer.
+//!
+//! Invariant: nothing here changes what this node knows, and the answer gives the sender no lease.
 
 use core::time::Duration;
 
@@ -16,8 +20,8 @@ use crate::controller::wire::header::Header;
 use crate::controller::wire::message::Part;
 
 /// Least time between two challenges to one node: a recording may be replayed at any rate. Less than the time between
-/// beacons to the arbitrator, so that one that comes a little early is answered, too. A fast replay can take
-/// every turn; that delays only two hosts that have retired each other.
+/// beacons to the arbitrator, so that one that comes a little early is answered, too. A fast replay can use up every
+/// challenge; that delays only two hosts that have retired each other.
 const CHALLENGE_PAUSE: Duration = Duration::from_millis(500);
 
 impl Controller {

@@ -1,4 +1,11 @@
-//! Sends beacons and answers them. What a grant means for a resource is in `lease.rs`.
+//! Sends and answers the heartbeats (*beacons*) of the data nodes. They detect failures, and renew the Primary's lease
+//! (`lease.rs`).
+//!
+//! For example, Primary A's beacon says that it serves a resource in view 7, a *view* being the voters' numbered record
+//! of the Primary and the in-sync replicas. Its peer B answers with a *grant*, a promise not to take over for a while,
+//! and A extends its lease from the beacon's send time. If B has begun a takeover, it answers with its *seal*, the
+//! highest view that it refuses, and A steps down. A node that knows a newer committed view sends that, too. The
+//! arbitrator answers beacons but grants nothing, since it cannot take over.
 
 use replicator::types::{Instant, ResourceId, ViewNumber};
 
@@ -86,7 +93,7 @@ impl Controller {
         });
     }
 
-    /// Takes the answer to the beacon that was `sent` then.
+    /// Handles the answer to this node's beacon with the send time `sent`.
     pub(crate) fn on_beacon_ack(
         &mut self,
         header: &Header,

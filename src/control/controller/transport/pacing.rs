@@ -1,10 +1,11 @@
-//! How often a host sends the arbitrator a beacon. One arbitrator serves hundreds of pairs, so an idle pair sends it
-//! one datagram a second: each host one in two seconds.
+//! The rate of a host's heartbeats (*beacons*) to the arbitrator, the third voter. One arbitrator serves hundreds of
+//! pairs of hosts, so an idle pair sends it only one datagram a second: each host one in two seconds.
 //!
-//! No decision waits for these beacons: a round of the register has its own messages. They show whether the arbitrator
-//! is there, and repeat views to one that forgot them (`replay.rs`). That matters when a host may lack a view, so
-//! the pace is only slow while both hosts hear each other, and a host without its peer soon repeats a beacon that was
-//! not answered: the arbitrator may just have been restored, and the peer may be about to ask it.
+//! No decision waits for these beacons, since votes have their own messages. They show whether the arbitrator is alive,
+//! and carry committed *views* (the records of which node is Primary and which replicas are in sync) to an arbitrator
+//! that has lost them (`replay.rs`). That is urgent when the other host may be stale: the arbitrator may just have been
+//! restored from a backup, and the stale host may be about to ask it for its vote. So the rate is low only while this
+//! host sees both other nodes, and a host without its peer quickly retries an unanswered beacon.
 //!
 //! Invariant: at any pace the arbitrator is sent three beacons before it counts as lost, the last of them three seconds
 //! after the newest one that it answered.
@@ -15,10 +16,10 @@ use replicator::types::{Instant, NodeId};
 
 use crate::controller::{ARBITRATOR_BEACON, Controller};
 
-/// Time from a beacon that was answered to the next one, while all is well.
+/// Time from an answered beacon to the next one, in the steady state.
 const CALM: Duration = Duration::from_secs(2);
 
-/// Time from a beacon that was not answered to the next one, while all seems well.
+/// Time from an unanswered beacon to the next one, in the steady state.
 const UNANSWERED: Duration = Duration::from_millis(500);
 
 /// Time from a beacon that was not answered to the next one, while the peer is not seen.
@@ -38,8 +39,8 @@ impl Controller {
         }
     }
 
-    /// Puts the next beacon off if the arbitrator has answered the last one in time. `from` has answered the one that
-    /// was `sent` then.
+    /// Postpones the next beacon if the arbitrator has answered the last one in time. `from` has answered the beacon
+    /// with the send time `sent`.
     pub(crate) fn slow_down(&mut self, from: NodeId, sent: Instant) {
         let next = self.peers[from.index()].beacon_at;
         if from.is_data() || self.now >= next {
@@ -59,7 +60,7 @@ impl Controller {
         }
     }
 
-    /// Whether this host sees both other nodes, and has nothing to repeat quickly.
+    /// Whether this host is in the steady state: it sees both other nodes, and no burst of replayed views is running.
     fn is_calm(&self) -> bool {
         let repeats = self.repetition.is_hurried() && !self.resources.is_empty();
         !repeats && self.others().all(|node| self.sees(self.now, node))
@@ -162,7 +163,7 @@ mod tests {
         assert_eq!(pauses[1..5], [1000; 4]);
     }
 
-    /// Story: the arbitrator was restored from a backup, and two beacons that would have told it what it forgot were
+    /// Scenario: the arbitrator was restored from a backup, and two beacons that would have told it what it forgot were
     /// lost. Then the host that was behind came back, and the two took over.
     #[test]
     fn a_host_without_its_peer_soon_repeats_a_beacon_that_was_not_answered() {

@@ -1,7 +1,14 @@
-//! What this node knows about another one from its datagrams: its identity, and which paths to it work.
+//! The failure detector and replay filter for one other node: whether it is alive, which network paths to it work, and
+//! whether a datagram from it is new.
 //!
-//! Only round trips count: an answer carries the send time of the beacon that it answers, and a node is suspected
-//! once its newest answer is to a beacon older than S. So a link that works in one direction only never looks alive.
+//! Only round trips count. An answer carries the send time of the heartbeat (*beacon*) that it answers, and a node is
+//! *suspect* once its newest answered beacon is older than a timeout. So a link that works in one direction only never
+//! looks alive.
+//!
+//! A datagram names the id of its sender's *voter store* (its durable record of votes, new after a reinstall), the
+//! *incarnation* (the count of its process starts) and a sequence number. One run of the process is a *life*. A
+//! *recording* is an old datagram that is replayed: if it counted, a dead node would look alive, or its stale state
+//! would replace the current one.
 
 use core::iter::Rev;
 use core::ops::RangeInclusive;
@@ -20,14 +27,16 @@ pub(crate) const PATHS_MAX: usize = 8;
 /// while the present process runs.
 const RETIRED_MAX: usize = 4;
 
-/// What this node knows about one other node.
+/// The liveness and identity of one other node.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     started: Instant,
     identity: Option<Identity>,
     /// Former ids of its voter store, newest first.
     retired: [Option<VoterId>; RETIRED_MAX],
+    /// When each path last delivered a datagram of the node's present life.
     heard_on: [Option<Instant>; PATHS_MAX],
+    /// Send time of the newest beacon that the node answered.
     answered: Option<Instant>,
     /// When the node last answered a new beacon with a datagram that looks old: see [`Freshness::OldCopy`]. `None`
     /// since its next datagram that counted.
@@ -36,7 +45,7 @@ pub(crate) struct Peer {
     /// How long after its last answered beacon that node, or a guest on it, may still act, as its newest beacon
     /// says. `None` before its first beacon.
     pub(crate) relied_on: Option<Duration>,
-    /// When the next beacon to the node is due. The arbitrator has no beacons that are due: there, the earliest
+    /// When the next beacon to the node is due. The arbitrator sends no periodic beacons, and uses this as the earliest
     /// time of the next answer to a datagram in an unknown version.
     pub(crate) beacon_at: Instant,
     /// The earliest time of the next answer to a datagram that is [`Freshness::Retired`].
@@ -45,7 +54,7 @@ pub(crate) struct Peer {
     pub(crate) was_seen: bool,
     /// Versions of datagrams that the node speaks; `None` while that is uncertain.
     speaks: Option<Versions>,
-    /// When the node last said that something is wrong with its disks, and what.
+    /// The node's last report of disk faults, and when it arrived.
     pub(crate) unwell: Option<(Instant, Health)>,
 }
 
@@ -60,12 +69,12 @@ struct Identity {
     answers_from: Option<u64>,
 }
 
-/// Whether a datagram is news, judged by its header.
+/// Whether a datagram is new, judged by its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     /// The first copy of this datagram.
     New,
-    /// The first datagram since the node restarted, or since it got a new voter store: what it said before is void.
+    /// The first datagram since the node restarted, or since it got a new voter store: its earlier reports are stale.
     NewLife,
     /// A duplicate, for example by another path; or a datagram from an earlier life of the node; or one that is far
     /// too late.
@@ -245,7 +254,7 @@ impl Peer {
         self.from_copy.is_some_and(|at| now < at.plus(window))
     }
 
-    /// What the node has said of its disks within `window`. It says nothing while they are well.
+    /// The disk faults that the node has reported within `window`. It sends no report while there are none.
     pub(crate) fn health(&self, now: Instant, window: Duration) -> Option<&Health> {
         let (at, health) = self.unwell.as_ref()?;
         (now < at.plus(window)).then_some(health)
@@ -277,7 +286,7 @@ impl Peer {
         now >= self.heard().unwrap_or(self.started).plus(patience)
     }
 
-    /// When a datagram of the node's present life last arrived, be it one-way.
+    /// When a datagram of the node's present life last arrived, even if the link works in one direction only.
     pub(crate) fn heard(&self) -> Option<Instant> {
         self.heard_on.iter().flatten().copied().max()
     }
@@ -374,7 +383,7 @@ mod tests {
         assert_eq!(peer.paths_up(at(110), Duration::from_millis(100)), 0b10);
     }
 
-    /// Story: an attacker recorded the node when it had a newer program, and replays that all the time.
+    /// Scenario: an attacker recorded the node when it had a newer program, and replays that all the time.
     #[test]
     fn only_an_answer_to_a_new_beacon_tells_what_it_speaks() {
         let mut peer = Peer::new(at(0));
@@ -405,7 +414,7 @@ mod tests {
         assert_eq!(versions(&peer, 230), [4, 3], "it is silent");
     }
 
-    /// Story: the host has restarted, and gets datagrams that its peer sent long before.
+    /// Scenario: the host has restarted, and gets datagrams that its peer sent long before.
     #[test]
     fn only_what_follows_an_answer_is_known_to_be_recent() {
         let mut peer = Peer::new(at(0));
@@ -475,7 +484,7 @@ mod tests {
         assert_eq!(peer.voter(), Some(VoterId(0x99)));
     }
 
-    /// Story: a node was reinstalled several times and is now off. Replaying datagrams of its earlier voter stores
+    /// Scenario: a node was reinstalled several times and is now off. Replaying datagrams of its earlier voter stores
     /// must not make a replay of its last datagrams count as new.
     #[test]
     fn a_recording_of_a_replaced_store_makes_nothing_new() {
@@ -500,7 +509,7 @@ mod tests {
         assert_eq!(peer.voter(), Some(VoterId(4)));
     }
 
-    /// Story: a receiver that was just restarted takes a replayed recording for a new voter store of the node. This
+    /// Scenario: a receiver that was just restarted takes a replayed recording for a new voter store of the node. This
     /// does not lock out the real one, and from its next answer on the recording counts as old.
     #[test]
     fn a_living_voter_that_a_recording_retired_comes_back_by_its_answer() {
@@ -526,8 +535,8 @@ mod tests {
         );
     }
 
-    /// Story: the arbitrator's machine was put back to a snapshot with its memory. Its process goes on as it was, and
-    /// counts its datagrams from a number that it had passed.
+    /// Scenario: the arbitrator's machine was put back to a snapshot with its memory. Its process goes on as it was,
+    /// and counts its datagrams from a number that it had passed.
     #[test]
     fn an_answer_from_an_older_copy_is_neither_news_nor_a_recording() {
         let mut peer = Peer::new(at(0));

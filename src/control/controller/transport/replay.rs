@@ -1,9 +1,12 @@
-//! Repeats decided views to the arbitrator, which does not ask for them.
+//! Resends committed views to the arbitrator, in case it has lost them. A *view* is the numbered record of a resource's
+//! Primary and in-sync replicas, on which two hosts and the arbitrator agree by Paxos.
 //!
-//! An arbitrator whose state directory was restored from an old copy votes with what it knew then. Together with a
-//! host that was off since, it is a majority that knows nothing of the views in between. It cannot know that it
-//! forgot something. Nor need the hosts listen to it: to a node that heard its later starts, its datagrams look like
-//! replayed old ones. So both hosts repeat to it what they accepted last, a few resources with each beacon, in turn.
+//! An arbitrator whose state directory was restored from a backup votes with its old state. Together with a host that
+//! has been off since then, it forms a majority that knows nothing of the views in between, and could promote a stale
+//! replica. The arbitrator cannot detect its loss. The hosts may even ignore it, because to a node that has heard its
+//! later starts, its datagrams look like replays. So both hosts keep resending their last accepted views unasked,
+//! round-robin, a few resources with each heartbeat (*beacon*). When the arbitrator seems to have restarted, they
+//! resend all of them in a *burst*.
 //!
 //! This cannot decide anything new: a voter that has promised a higher ballot since refuses the Accept, unless it
 //! knows that the view is chosen ([`Acceptor::catch_up`](crate::controller::consensus::register::Acceptor::catch_up)).
@@ -16,33 +19,33 @@ use crate::controller::wire::header::Header;
 use crate::controller::wire::message::Part;
 use crate::controller::{ARBITRATOR_BEACON, Controller};
 
-/// Existing resources repeated with each beacon: 520 bytes, which fit into the datagram of the beacon if that has up
-/// to 20 resources. This only covers what was lost of the faster repetition at first.
+/// Number of existing resources replayed with each beacon: 520 bytes, which fit into the beacon's datagram if that
+/// lists up to 20 resources. This only makes up for datagrams of the burst that were lost.
 const EACH_BEACON: usize = 2;
 
-/// Resources repeated with each beacon after the arbitrator has restarted, until every resource there ever was has
-/// been sent twice: 23 datagrams a second.
+/// Number of resources replayed with each beacon during a burst, which lasts until every resource, even a removed one,
+/// has been sent twice: 23 datagrams a second.
 const AT_FIRST: usize = 100;
 
-/// How far the repetition to the arbitrator is.
+/// The progress of the replay to the arbitrator.
 #[derive(Debug, Default)]
 pub(crate) struct Repetition {
     /// Voter id, boot id and incarnation in the newest datagram of the arbitrator, even if it looked like an old
     /// one. After a restore from a copy made before the last start the incarnation is the same again; only the boot
     /// id differs.
     life: Option<(VoterId, u128, u32)>,
-    /// The resource repeated last.
+    /// The resource that was replayed last.
     last: ResourceId,
-    /// How many resources must still be repeated quickly.
+    /// How many resources the burst still has to send.
     hurried: usize,
-    /// When the newest parts were first sent, and `last` and `hurried` before that.
+    /// When the newest parts were first sent, and the values of `last` and `hurried` before that, for a retransmission.
     newest: Option<(Instant, ResourceId, usize)>,
 }
 
 impl Repetition {
     /// Notes a datagram of the arbitrator. If it has restarted since its last one, it may have forgotten any of the
-    /// `resources`. Returns whether to send it a beacon at once: not while the quick repetition runs, or each
-    /// replayed datagram of an earlier life would cause a beacon.
+    /// `resources`. Returns whether to send it a beacon at once: not during a burst, or each replayed datagram of an
+    /// earlier life would cause a beacon.
     pub(crate) fn note_life(&mut self, header: &Header, resources: usize) -> bool {
         let life = Some((header.voter, header.boot_id, header.incarnation));
         if self.life == life {
@@ -52,13 +55,12 @@ impl Repetition {
         self.begin_again(resources)
     }
 
-    /// Whether the quick repetition runs.
+    /// Whether a burst is running.
     pub(crate) fn is_hurried(&self) -> bool {
         self.hurried > 0
     }
 
-    /// Begins the quick repetition of all `resources`. Returns whether to send a beacon at once, as
-    /// [`Self::note_life`] does.
+    /// Begins a burst over all `resources`. Returns whether to send a beacon at once, as [`Self::note_life`] does.
     pub(crate) fn begin_again(&mut self, resources: usize) -> bool {
         self.newest = None;
         core::mem::replace(&mut self.hurried, 2 * resources.max(1)) == 0
@@ -66,8 +68,8 @@ impl Repetition {
 }
 
 impl Controller {
-    /// The parts to send with a beacon to the arbitrator. One that is sent early because another was not answered has
-    /// the same ones, but not for longer than the usual pause: the arbitrator may hear without being heard.
+    /// The parts to send with a beacon to the arbitrator. A beacon that retries an unanswered one carries the same
+    /// parts, but only within the usual beacon interval: the arbitrator may be receiving although its answers are lost.
     pub(crate) fn repeated_now(&mut self) -> Vec<Part> {
         let answered = self.peers[NodeId::ARBITRATOR.index()].answered();
         let is_lost =
@@ -80,7 +82,7 @@ impl Controller {
         self.next_repeated()
     }
 
-    /// The parts that are next in turn.
+    /// The parts for the next resources in round-robin order.
     fn next_repeated(&mut self) -> Vec<Part> {
         let Some((arbitrator, ..)) = self.repetition.life else {
             return Vec::new();
@@ -243,8 +245,8 @@ mod tests {
         );
     }
 
-    /// Story: the arbitrator's machine is put back to a snapshot with its memory. Its process is the one from before,
-    /// by all that its datagrams say.
+    /// Scenario: the arbitrator's machine is put back to a snapshot with its memory. Its process is the one from
+    /// before, by all that its datagrams say.
     #[test]
     fn an_arbitrator_whose_memory_was_restored_gets_everything_again() {
         let stored = (1..=300).map(|id| (ResourceId(id), record(founded())));
@@ -272,7 +274,7 @@ mod tests {
         assert_eq!(left, [500, 400, 300]);
     }
 
-    /// Story: an upgraded arbitrator is restored from a snapshot of its machine, with the older program. This node
+    /// Scenario: an upgraded arbitrator is restored from a snapshot of its machine, with the older program. This node
     /// spoke to it in the newer version, and takes its datagrams for replayed old ones.
     #[test]
     fn all_is_repeated_in_a_version_that_a_restored_arbitrator_speaks() {

@@ -1,4 +1,9 @@
-//! How a node sends: which parts share a datagram, and in which versions it is written (docs/design.md#mixed-versions).
+//! Turns the messages (*parts*) that the controller has produced for an input into datagrams, in a protocol version
+//! that each receiver speaks (docs/design.md#mixed-versions).
+//!
+//! During an upgrade the two data nodes and the arbitrator may run different programs. For example, a silent peer may
+//! have been restarted with an older one. While its versions are uncertain, each datagram is sent once in every version
+//! that this node speaks. A *beacon* is a heartbeat; a report of this node's disk faults travels with it.
 
 use replicator::types::NodeId;
 
@@ -8,7 +13,7 @@ use crate::controller::wire::message::{self, Datagram, Part};
 use crate::controller::{ARBITRATOR_BEACON, Action, Controller};
 
 impl Controller {
-    /// This new controller as that of a program with other versions of datagrams, for the simulator.
+    /// Makes a new controller behave like a program that speaks other versions of datagrams, for the simulator.
     #[cfg(feature = "other-versions")]
     #[must_use]
     pub fn speaking(mut self, versions: crate::controller::Versions) -> Self {
@@ -16,7 +21,7 @@ impl Controller {
         self
     }
 
-    /// Hands over the actions of an input, with all messages packed into datagrams.
+    /// Appends the actions of an input to `out`, with all messages packed into datagrams.
     pub(crate) fn flush(&mut self, outlet: Outlet, out: &mut Vec<Action>) {
         for action in &outlet.actions {
             if let Action::Persist { op, resource, .. } = action {
@@ -35,8 +40,8 @@ impl Controller {
         }
     }
 
-    /// Sends `parts` to `node` in each version that it may need. All copies have the same sequence number, so that
-    /// only one of them is heard.
+    /// Sends `parts` to `node` in each version that it may need. All copies have the same sequence number, so that the
+    /// receiver handles only one of them.
     fn say(&mut self, node: NodeId, parts: &[Part], out: &mut Vec<Action>) {
         self.seq += 1;
         let patience = seen_window(node, &self.me);
@@ -59,8 +64,8 @@ impl Controller {
     }
 
     /// Handles a datagram in a version that this node does not know, or from a node with other keys. The arbitrator
-    /// answers now and then with its header alone, which names its versions: it sends no beacons in turn, and would be
-    /// taken for dead. Data nodes do not answer.
+    /// answers, at a limited rate, with a bare header that names its versions: it sends no periodic beacons, so it
+    /// would otherwise seem dead. Data nodes do not answer.
     pub(crate) fn on_not_understood(&mut self, header: &Header, out: &mut Vec<Action>) {
         if self.me.node.is_data() || !self.is_for_us(header) {
             return;

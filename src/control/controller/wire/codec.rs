@@ -1,4 +1,7 @@
-//! Little-endian fields, one after the other: datagrams and voter records are made of them.
+//! Encodes and decodes the little-endian fields of which the controller's datagrams and on-disk voter records are made.
+//! Besides integers these are a [`View`], the voters' numbered record of a resource's Primary and in-sync replicas, and
+//! a [`Ballot`], the number of one Paxos round. The bytes come from the network or a disk, and may be truncated or
+//! damaged: a view number near `u64::MAX`, for example, is refused here, before its successor can overflow.
 //!
 //! Reading never panics: a [`Reader`] that runs out of bytes returns an error, and unknown values of enums are
 //! refused.

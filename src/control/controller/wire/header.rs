@@ -1,7 +1,9 @@
-//! The first bytes of every datagram: sender, receiver, and the versions that the sender speaks.
+//! The header of the UDP datagrams that carry heartbeats and failover votes between nodes: sender, receiver, and the
+//! protocol versions that the sender speaks. The *voter id* identifies the sender's durable store of votes, and the
+//! *incarnation* counts the starts of its process, so that a receiver can detect restarts and replays.
 //!
-//! Invariant: the header never changes, whatever follows it. So a node can tell a datagram that it does not
-//! understand from garbage, and knows who sent it. All fields are little-endian, without padding:
+//! Invariant: the header never changes, whatever follows it. So during an upgrade an old node can tell a newer node's
+//! datagram from garbage, and knows who sent it. All fields are little-endian, without padding:
 //!
 //! ```text
 //! 0   magic "TBKC"                      4   17  boot id                16

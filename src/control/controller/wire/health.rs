@@ -1,13 +1,15 @@
-//! What a node says of its disks along with its beacons and their answers, while something is wrong with them.
+//! The report of disk faults that a node attaches to its heartbeats (*beacons*) and their answers, and its encoding. It
+//! covers the disks of the node's replicas, and that of its *voter store*, where it records its failover votes.
 //!
-//! A node whose disk hangs answers beacons like a healthy one. So without this, the others would learn that a voter
-//! cannot vote only when they need its vote. It is for people: no decision depends on it.
+//! A node whose disk hangs answers beacons like a healthy one. Without this report, the others would learn that the
+//! arbitrator cannot record a vote only when a failover needs it. The report is only shown to operators: no decision
+//! depends on it.
 
 use replicator::types::{Ailment, ResourceId};
 
 use super::codec::{CodecError, Put, Reader};
 
-/// Most replicas that a node names. If more are unwell, their common cause is found with these.
+/// Maximum number of replicas in a report. If more have faults, these are enough to find the common cause.
 pub const AILING_REPLICAS_MAX: usize = 32;
 
 /// The state of a node's disks. The default is that all is well.
@@ -15,12 +17,12 @@ pub const AILING_REPLICAS_MAX: usize = 32;
 pub struct Health {
     /// What is wrong with the disk of its voter store.
     pub store: Option<Ailment>,
-    /// The replicas with whose disks something is wrong. Only the first [`AILING_REPLICAS_MAX`] are sent.
+    /// The replicas whose disks have a fault. Only the first [`AILING_REPLICAS_MAX`] are sent.
     pub replicas: Vec<(ResourceId, Ailment)>,
 }
 
 impl Health {
-    /// Whether there is nothing to say.
+    /// Whether there is no fault to report.
     #[must_use]
     pub fn is_well(&self) -> bool {
         *self == Self::default()
@@ -49,8 +51,8 @@ impl Health {
         }
     }
 
-    /// Reads all that is left. What a later version adds counts as [`Ailment::Fails`], since a hint must not cost the
-    /// beacon that it comes with.
+    /// Decodes the rest of `reader`. A fault code of a later version counts as [`Ailment::Fails`], since a mere hint
+    /// must not invalidate the beacon that it comes with.
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let store = Some(reader.u8()?).filter(|code| *code != 0).map(ailment);
         let mut replicas = Vec::new();

@@ -1,4 +1,13 @@
-//! The view of a forced promotion: it begins another lineage, decided by a majority or by one voter alone.
+//! Computes the view for a forced promotion (`primary --force`). A *view* is the voters' numbered record of the Primary
+//! and the in-sync replicas.
+//!
+//! Suppose that one host and the arbitrator are destroyed, and the operator forces the survivor. No majority exists, so
+//! its own voter decides *alone*. The others may have committed views that it never heard of, and its view must outrank
+//! them. So view numbers and Paxos round numbers are divided into large ranges, the *eras*, and a node that decides
+//! alone jumps to the start of a new one. If a majority is reachable, the forced view simply gets the next number.
+//!
+//! Either way the view begins a new *lineage* (data generation), so that a returning replica with other data is
+//! detected as a split brain and not overwritten.
 
 use replicator::types::{
     DataGeneration, InSync, NodeId, ReplicaId, View, ViewCause, ViewNumber, VoterId, VoterSet,
@@ -215,7 +224,7 @@ mod tests {
         assert_eq!(alone_round(A, ViewNumber(1), u32::MAX), None);
     }
 
-    /// Story: before the order takes effect, the old Primary returns and serves again. More would be given up now
+    /// Scenario: before the command takes effect, the old Primary returns and serves again. More would be given up now
     /// than the operator was shown.
     #[test]
     fn only_the_view_that_was_told_of_is_given_up() {

@@ -1,4 +1,12 @@
-//! Proposals: pure functions from the view a majority holds to its successor, or a reason why not.
+//! The allowed changes of a *view*, the numbered record of which node is a resource's Primary and which replicas are in
+//! sync (`in_sync`). Each proposal is a pure function from the view that a majority of the three voters holds to its
+//! successor, or to the reason why it does not apply. For example, a node that was removed from `in_sync` while it was
+//! cut off proposes a Takeover, and gets [`Abort::NotInSync`] instead of serving stale data.
+//!
+//! The *Primary of record* is the node that the view names; it is *active* while it really serves. A view is *held*
+//! when an operator has stopped the resource, and *lossy* when acknowledged writes may be missing. A *lineage*, or data
+//! generation, is a random id that tells independently written replicas apart. The *engines* are the data paths of the
+//! two nodes. R17, F24 and the like cite docs/rules.md.
 //!
 //! A proposal contains what the proposer knows about itself. It is applied to the view that the register really
 //! holds, read by the same round that will write the successor, so nothing can change unnoticed in between. The
@@ -49,23 +57,23 @@ pub enum Change {
         replica: ReplicaId,
         /// Acknowledged writes may be missing (R17).
         lossy: bool,
-        /// An operator ordered it, so that it ends a hold.
+        /// An operator asked for it, so that it ends a hold.
         ends_hold: bool,
     },
-    /// The peer's grant is over: this node serves instead.
+    /// Failover: the Primary's lease has certainly expired, and this node serves instead.
     Takeover {
         /// The proposer's replica.
         replica: ReplicaId,
         /// Acknowledged writes may be missing (R17).
         lossy: bool,
     },
-    /// The active Primary goes on without its peer.
+    /// The active Primary removes its peer from `in_sync`, and continues alone.
     Remove {
-        /// An Add of this activation is undecided: the view that ends it may look like no change
+        /// The outcome of an earlier Add is unknown, so this Remove is allowed even if the peer is not in `in_sync`
         /// (R4: only a committed successor makes sure that the Add never happens).
         ends_add: bool,
     },
-    /// The active Primary counts on a replica that caught up.
+    /// The active Primary adds a resynced replica to `in_sync`.
     Add {
         /// That replica.
         replica: ReplicaId,
@@ -77,7 +85,7 @@ pub enum Change {
         /// The view number for which the engines prepared it.
         number: ViewNumber,
     },
-    /// The Primary of record, not active, records an operator's order that no node promotes itself.
+    /// The Primary of record, not active, records that an operator has stopped the resource: no node promotes itself.
     Hold {
         /// Only this replica may have some of the acknowledged writes: under protocol A this node stopped serving
         /// without an orderly end, or does not know.
@@ -95,7 +103,7 @@ pub enum Change {
     /// An operator makes this node Primary over the data of its replica, whatever the view says. This begins a new
     /// lineage, so that a replica with other data is refused when it returns, and not overwritten.
     Force {
-        /// The newest view that the operator was shown: no other one may be given up.
+        /// The newest view that the operator was shown. The proposal applies to no other view.
         about: ViewNumber,
         /// The proposer's replica.
         replica: ReplicaId,
@@ -202,7 +210,7 @@ pub enum Abort {
         /// Number of the view that the register holds.
         view: ViewNumber,
     },
-    /// The peer is not in sync in that view: nothing to remove, nobody to leave to.
+    /// The peer is not in sync in that view: it can neither be removed nor become the only replica.
     #[error("view {view} does not have the peer in sync")]
     PeerNotInSync {
         /// Number of the view that the register holds.
@@ -220,7 +228,7 @@ pub enum Abort {
         /// Number of the view that the register holds.
         view: ViewNumber,
     },
-    /// An operator's order holds the view.
+    /// An operator's command holds the view.
     #[error("an operator demoted the resource in view {view}")]
     Held {
         /// Number of the view that the register holds.
@@ -232,7 +240,7 @@ pub enum Abort {
         /// Number of the view that the register holds.
         view: ViewNumber,
     },
-    /// The proposal was prepared, or ordered, for another view.
+    /// The proposal was prepared, or requested, for another view.
     #[error("the view has changed to {view}")]
     WrongNumber {
         /// The view the register holds.
@@ -663,7 +671,7 @@ fn require_other_primary(view: &View, node: NodeId) -> Result<(), Abort> {
     }
 }
 
-/// Promise 3: a replica outside `in_sync`, or another replica than the one named, never serves.
+/// Promise 3 of docs/rules.md: only a replica that is in `in_sync`, and has the id that the view records, may serve.
 fn require_whole(
     view: &View,
     node: NodeId,

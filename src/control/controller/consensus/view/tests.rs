@@ -1,3 +1,7 @@
+//! Unit tests of the changes of a *view*, the voters' numbered record of a resource's Primary and in-sync replicas.
+//! Each test applies a proposal of node A or B to a hand-made view, and checks the successor or the reason for the
+//! refusal. No network or voting is involved.
+
 use super::*;
 use crate::controller::tests::fixtures::founded;
 

@@ -1,10 +1,12 @@
-//! Handing over to the peer: before a stop (`HandOver`), and as the planned change of the Primary (`Move`). The peer
-//! need not wait for the end of a lease: once everything is durable on both replicas, this node says that it will
-//! never serve in the view again (R20).
+//! Planned changes of the Primary: before the daemon stops (`HandOver`), and on an operator's command (`Move`). After a
+//! crash the peer must wait until the Primary's lease has expired; here it can take over at once. This node *quiesces*:
+//! it suspends guest I/O until every write is durable on both replicas. It then steps down, and reports in its
+//! heartbeat (*beacon*) that it will never serve in the current view again (R20 in docs/rules.md). A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas.
 //!
-//! Invariant: a move never leaves a resource without a Primary. If the peer falls silent or does not take over
-//! within G, this node proposes to serve again, in a newer view. If the peer then takes over after all, the register
-//! decides for one of the two.
+//! Invariant: a move never leaves a resource without a Primary. If the peer falls silent or does not take over within
+//! the takeover delay (`timing.grant`), this node proposes to serve again, in a newer view. If the peer then takes over
+//! after all, the voters decide for one of the two.
 
 use core::time::Duration;
 
@@ -17,16 +19,16 @@ use crate::controller::input::Order;
 use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 use crate::controller::resource::Resource;
 
-/// How long a move may hold guests until everything is durable on both replicas: longer than a healthy disk needs,
-/// and shorter than guests wait before they give up.
+/// How long a move may suspend guest I/O until everything is durable on both replicas: longer than a healthy disk
+/// needs, and shorter than guests wait before they give up.
 const QUIET_MAX: Duration = Duration::from_secs(5);
 
-/// How long this node may try to serve again after a failed move, as a multiple of G: enough for a Recover over a
-/// bad network, and for a lease or a Remove.
+/// How long this node may try to serve again after a failed move, as a multiple of the takeover delay: enough to commit
+/// a view over a bad network, and then to get a lease or remove the peer.
 const RETURN_GRANTS: u32 = 2;
 
 impl Pending {
-    /// How long the present stage may last; zero if only the order's own deadline limits it.
+    /// How long the present stage may last; zero if only the command's own deadline limits it.
     pub(super) fn timeout(&self, me: &Me) -> Duration {
         match self.stage {
             Stage::Quiescing => QUIET_MAX,
@@ -43,15 +45,16 @@ impl Pending {
         }
     }
 
-    /// Whether the order goes on after its deadline: a move must not be given up while no node serves.
+    /// Whether the command goes on after its deadline: a move must not be given up while no node serves.
     pub(super) fn is_past_its_deadline(&self) -> bool {
         self.is(Order::Move) && matches!(self.stage, Stage::Leaving | Stage::Returning)
     }
 }
 
 impl Resource {
-    /// Whether the next view must be known before this node hands over. It may leave the peer out. Or it may have been
-    /// chosen already: then what this node says about the present view means nothing to the peer.
+    /// Whether the next view must be known before this node hands over. That view may remove the peer from the in-sync
+    /// set. Or it may have been committed already: then what this node says about the present view means nothing to the
+    /// peer.
     pub(super) fn awaits_view(&self, cx: &Context<'_>) -> bool {
         self.proposer.is_undecided()
             || matches!(self.next_proposal(cx), Some(Change::Remove { .. }))
@@ -117,13 +120,13 @@ impl Resource {
         if quiescing && blockers.is_empty() && self.orders.stage_is_over(cx) {
             blockers.push(Blocker::NotQuiet);
         }
-        // A beacon from before the order may be outdated, so guests are not held before the next one.
+        // A beacon from before the command may be outdated, so guests are not held before the next one.
         let since = self.orders.since().unwrap_or(cx.now);
         let heard = self.peer.is_heard_since(since);
         let hopeless = blockers
             .iter()
             .any(|blocker| !blocker.may_pass() && (heard || *blocker != Blocker::PeerNotUp));
-        // The peer fell silent just before the order: no beacon will come.
+        // The peer fell silent just before the command: no beacon will come.
         let silent = !heard && cx.now >= since.plus(cx.me.timing.suspicion) && !blockers.is_empty();
         if quiescing && !blockers.is_empty() {
             self.unquiesce(cx);

@@ -1,5 +1,14 @@
-//! Orders by hand: each is done, refused with its reasons, or given up at its deadline; nothing
-//! stays half done.
+//! Executes an operator's commands ([`Order`]) on one resource, one at a time, as a state machine of [`Stage`]s. Each
+//! command succeeds, is refused with its reasons, or is abandoned at its deadline; none stays half done.
+//!
+//! For example, `secondary` on the Primary first waits for a quorum. It then has the *engine* (the data path)
+//! *quiesce*: suspend new requests and make all writes durable. The node steps down, and has the voters commit a
+//! *hold*, which keeps both nodes from promoting themselves. If the quiesce times out, guest I/O resumes and the
+//! command is refused.
+//!
+//! A *view* is the three voters' numbered record of the Primary and the in-sync replicas. The *Primary of record* is
+//! the node that the view names; it is *active* while it really serves. A *beacon* is a heartbeat. A node is *parked*
+//! while the whole cluster is being stopped. R20 cites docs/rules.md.
 
 mod handover;
 mod removal;
@@ -17,20 +26,20 @@ use crate::controller::input::{Order, OrderId};
 use crate::controller::order::{Done, OrderRefusal};
 use crate::controller::output::{Blocker, EngineCommand, StepDownReason};
 
-/// How long founding waits for a peer that is up but has not attached its replica yet.
+/// How long the first promotion of a resource waits for a peer that is up but has not attached its replica yet.
 pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What operators want.
+/// The running command, and the lasting effects of earlier ones.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     running: Option<Pending>,
-    /// The version of the voter record that holds the newest order `up` or `down`. It may not be durable yet.
+    /// The version of the voter record that holds the newest command `up` or `down`. It may not be durable yet.
     up_version: u64,
-    /// An operator ordered `up` on the Primary of record: the hold ends.
+    /// An operator issued `up` on the Primary of record: the hold ends.
     ends_hold: bool,
 }
 
-/// An order being carried out.
+/// A command being carried out.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     id: OrderId,
@@ -40,11 +49,11 @@ struct Pending {
     stage: Stage,
     /// When that stage began.
     stage_since: Instant,
-    /// The newest view known when the order was given.
+    /// The newest view known when the command was given.
     about: ViewNumber,
-    /// The store whose vote the order should end, as that view records it.
+    /// The store whose vote the command should end, as that view records it.
     vote: Option<VoterId>,
-    /// The engine's newest order to quiesce.
+    /// Id of the newest quiesce request sent to the engine.
     quiesce: QuiesceId,
     /// Every acknowledged write is durable on all replicas in `in_sync`.
     quiesced: bool,
@@ -52,7 +61,7 @@ struct Pending {
     parks: bool,
 }
 
-/// How far an order is.
+/// The stage that a command has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// `primary`: this node keeps proposing to serve.
@@ -77,7 +86,7 @@ pub(super) enum Stage {
 }
 
 impl Pending {
-    /// Until when the order waits for a returning replica before it goes on without it.
+    /// Until when the command waits for a returning replica before it goes on without it.
     fn awaits_return_until(&self) -> Instant {
         let given = self.deadline.since(self.since);
         self.since.plus(RETURN_TIME.min(given / 2))
@@ -97,7 +106,7 @@ impl Orders {
         self.running.map(|order| order.what)
     }
 
-    /// The newest view known when the order was given.
+    /// The newest view known when the command was given.
     pub(super) fn about(&self) -> Option<ViewNumber> {
         self.running.map(|order| order.about)
     }
@@ -134,7 +143,7 @@ impl Orders {
         }
     }
 
-    /// Whether an order to end the resource or its last volume is being carried out.
+    /// Whether a command to end the resource or its last volume is being carried out.
     pub(super) fn is_ending(&self) -> bool {
         self.stage() == Some(Stage::Ending)
     }
@@ -165,7 +174,7 @@ impl Orders {
         ])
     }
 
-    /// Whether the running order's stage has lasted as long as it may.
+    /// Whether the running command's stage has lasted as long as it may.
     fn stage_is_over(&self, cx: &Context<'_>) -> bool {
         self.running
             .is_some_and(|order| cx.now >= order.stage_since.plus(order.timeout(cx.me)))
@@ -178,7 +187,7 @@ impl Orders {
         }
     }
 
-    /// Ends the order as superseded by another order or another view.
+    /// Ends the command as superseded by another command or another view.
     fn supersede(&mut self, cx: &mut Context<'_>) {
         if let Some(order) = self.running.take() {
             cx.order_done(order.id, Err(OrderRefusal::Superseded));
@@ -215,7 +224,7 @@ impl Orders {
 }
 
 impl Resource {
-    /// Begins an order, or refuses it.
+    /// Begins a command, or refuses it.
     pub(crate) fn on_order(
         &mut self,
         cx: &mut Context<'_>,
@@ -228,7 +237,8 @@ impl Resource {
             return cx.order_done(id, Err(OrderRefusal::UnknownResource));
         }
         if what == Order::Fenced {
-            // This order only records a fact. Another one that waits for that fact need not be given again.
+            // `confirm-fenced` only records a fact, so it leaves a running command alone, which may be waiting for that
+            // fact.
             let result = self.note_fenced(cx);
             return cx.order_done(id, result);
         }
@@ -244,7 +254,7 @@ impl Resource {
         if let Err(refusal) = self.check_end(cx, what) {
             return cx.order_done(id, Err(refusal));
         }
-        // An earlier `up` counts until a majority can record it, unless this order says the contrary.
+        // An earlier `up` counts until a majority can record it, unless this command says the contrary.
         self.orders.ends_hold &= !matches!(what, Order::Secondary | Order::Down);
         match self.first_stage(cx, what) {
             None => cx.order_done(id, Ok(self.done(true))),
@@ -264,7 +274,7 @@ impl Resource {
                     parks: what == Order::HandOver && cx.me.is_parked,
                 });
                 if what == Order::Force || self.has_ended() {
-                    // The lineage at hand may be that of the view which this order gives up.
+                    // The data generation drawn earlier may already be that of the view which this command replaces.
                     self.proposer.renew_generation(cx);
                 }
                 if stage == Stage::Recording {
@@ -274,11 +284,11 @@ impl Resource {
         }
     }
 
-    /// Where an order begins; `None` if there is nothing to do.
+    /// The first stage of a command; `None` if there is nothing to do.
     fn first_stage(&self, cx: &Context<'_>, what: Order) -> Option<Stage> {
         let active = self.role.is_active();
         let up = self.is_up();
-        // An earlier order may have been given up before its record was durable.
+        // An earlier command may have been given up before its record was durable.
         let recorded = self.store.is_durable(self.orders.up_version);
         match what {
             Order::Primary => (!active).then_some(Stage::Promoting),
@@ -344,7 +354,7 @@ impl Resource {
             .when_durable(self.orders.up_version, Dependent::UpRecorded);
     }
 
-    /// Advances the running order.
+    /// Advances the running command.
     pub(super) fn progress_order(&mut self, cx: &mut Context<'_>) {
         let Some(order) = self.orders.running else {
             return;
@@ -388,7 +398,7 @@ impl Resource {
     fn progress_awaiting_quorum(&mut self, cx: &mut Context<'_>, order: &Pending) {
         let handover = order.what == Order::HandOver;
         if self.awaits_return(cx) {
-            // Wait: the next view counts on both replicas.
+            // Wait: the next view will list both replicas as in sync.
         } else if handover && !self.role.peer_is_in_sync(cx.me) {
             // The peer was removed meanwhile, or this node serves no more.
             self.end_order(cx, true);
@@ -424,8 +434,8 @@ impl Resource {
         }
         let blockers = self.order_blockers(cx);
         // The peer's last beacon may say that it serves although it has died since: its next beacon decides, or its
-        // silence. Not if the view leaves this replica out: then the peer may go on serving unheard. Other reasons,
-        // such as data on the peer, do not go away with its silence either.
+        // silence. That does not apply if this replica is not in sync: then the peer may go on serving unheard. Other
+        // reasons, such as data on the peer, do not go away with its silence either.
         let heard = self
             .peer
             .is_heard_since(self.orders.since().unwrap_or(cx.now));
@@ -457,8 +467,8 @@ impl Resource {
         }
     }
 
-    /// Goes on with the order: the engine holds new requests, and everything is durable. A late answer to an order
-    /// that was given up says nothing about what guests have written since.
+    /// Continues the command once the engine has quiesced. A late answer to an abandoned command is ignored, since
+    /// guests may have written since.
     pub(super) fn on_quiesced(&mut self, cx: &mut Context<'_>, answered: QuiesceId) {
         let awaits = |it: &Pending| it.stage == Stage::Quiescing && it.quiesce <= answered;
         let Some(order) = self.orders.running.filter(awaits) else {
@@ -491,6 +501,7 @@ impl Resource {
         }
     }
 
+    /// Refuses the running command with the reasons why it is stuck, and undoes its current stage.
     fn give_order_up(&mut self, cx: &mut Context<'_>) {
         let mut blockers = match self.orders.stage() {
             Some(Stage::Promoting) if self.proposer.is_force_undecided() => Vec::new(),
@@ -501,13 +512,13 @@ impl Resource {
             }
             Some(Stage::Recording) => {
                 replicator::rare!("an up or down is given up before it is recorded");
-                // The record may still be written, and would then end whichever order runs by that time.
+                // The record may still be written, and would then end whichever command runs by that time.
                 self.store.forget(&Dependent::UpRecorded);
                 vec![Blocker::StoreSlow]
             }
             Some(Stage::ChangingVoter) => self.voter_change_blockers(cx),
             Some(Stage::Holding) => {
-                // A voter may have accepted the hold. A refused order must not leave one behind.
+                // A voter may have accepted the hold. A refused command must not leave one behind.
                 self.orders.ends_hold = true;
                 Vec::new()
             }
@@ -535,8 +546,8 @@ impl Resource {
         }
     }
 
-    /// Whether an order that makes this node step down should wait for a returning replica. The view that this node
-    /// leaves behind decides which node may serve next, so it should count on both replicas.
+    /// Whether a command that makes this node step down should wait for a returning replica. The view that this node
+    /// leaves behind decides which node may serve next, so it should list both replicas as in sync.
     fn awaits_return(&self, cx: &Context<'_>) -> bool {
         let in_time = |order: Pending| cx.now < order.awaits_return_until();
         self.role.is_active()

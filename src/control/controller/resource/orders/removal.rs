@@ -1,12 +1,16 @@
-//! Removing a resource, by order (docs/design.md#removing-a-resource): a last view is committed, which only the first
-//! view of another resource with the same name can follow. Its last volume is removed in the same way
-//! (docs/design.md#growing-adding-and-removing): the next view ends where that volume begins.
+//! The operator's commands that remove a resource, or its last volume. A node that is offline at that time must not
+//! bring the resource back later, so the removal is itself a *view*: a numbered record, committed by a majority of the
+//! three voters, that normally names the Primary and the in-sync replicas.
 //!
-//! At that time no node serves: the Primary of record proposes the last view itself while it is not active, or the
-//! view is held. A node that was away reads the last view before it may serve anything, or hears of a newer one. Its
-//! replica then belongs to no resource.
+//! `Order::End` commits a final view, which only the first view of another resource with the same name can follow
+//! (docs/design.md#removing-a-resource). `Order::Shorten` commits a view whose size ends where the last volume begins
+//! (docs/design.md#growing-adding-and-removing).
 //!
-//! Invariant: no engine ever gets the last view, since the attached replica may be a new one already.
+//! No node may serve at that time: either the Primary that the view names proposes the change itself while it is not
+//! serving, or the view is *held*, that is, stopped by an operator. A node that was offline reads the final view, or
+//! hears of a newer one, before it may serve anything. Its replica then belongs to no resource.
+//!
+//! Invariant: no replication engine ever gets the final view, since the attached replica may be a new one already.
 
 use core::time::Duration;
 
@@ -35,7 +39,7 @@ impl Resource {
         (serves || standing.is_some_and(theirs)).then_some(Blocker::MayServe { here: false })
     }
 
-    /// Ends the order once the last view, or the one without the last volume, is committed, or if it cannot be.
+    /// Ends the command once the last view, or the one without the last volume, is committed, or if it cannot be.
     pub(super) fn progress_ending(&mut self, cx: &mut Context<'_>) {
         let is_wanted = |view: View| match self.orders.what() {
             Some(Order::Shorten { blocks, .. }) => view.size_blocks <= blocks,
@@ -54,12 +58,12 @@ impl Resource {
         }
     }
 
-    /// Begins the order to end the resource or its last volume, or says why it is refused.
+    /// Checks that a command to remove the resource or its last volume may begin. Any other command passes.
     pub(super) fn check_end(&mut self, cx: &Context<'_>, what: Order) -> Result<(), OrderRefusal> {
         if !matches!(what, Order::End | Order::Shorten { .. }) {
             return Ok(());
         }
-        // The result of an earlier order does not concern this one.
+        // The result of an earlier command does not concern this one.
         self.proposer.forget_abort();
         match self.end_blocker(cx) {
             None => Ok(()),

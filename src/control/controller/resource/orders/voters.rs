@@ -1,10 +1,13 @@
-//! Which voters have a vote: new ones get it here, and those whose store was lost lose it (R11).
+//! Changes the set of voters: gives a new voter its vote, and revokes that of a voter whose store was lost (R11 in
+//! docs/rules.md). The three voters, two data nodes and an arbitrator, agree by majority on each *view*, the numbered
+//! record of the Primary, the in-sync replicas and the ids of the voters' stores.
 //!
-//! A voter whose store is new has forgotten its promises. It has another id, and no vote. An order gives it the vote
-//! of the lost id, in two views. The first one ends the vote of the lost id. Both other voters must accept it, so
-//! from then on every majority has one that knows everything decided with the lost one. The second view records the
-//! voter that is there. If the lost store ever comes back it is a new voter like any other: what it remembers is
-//! older than what both others agreed on.
+//! Suppose that the arbitrator is reinstalled. It has forgotten its promises, and together with a stale data node it
+//! could elect a second Primary. So its new store has another id, and no vote. An operator's command (`voter readmit`
+//! or `voter replace`) transfers the vote in two views. The first revokes the vote of the lost id. Both other voters
+//! must accept it, so from then on every majority has a member that knows everything decided with the lost store. The
+//! second view records the new id. If the lost store ever comes back it is a new voter like any other: its state is
+//! older than the view on which both others agreed.
 //!
 //! Only an active Primary changes the votes. Its view was committed since it started, so none of the votes behind it
 //! came from a store that has been lost since.
@@ -37,8 +40,8 @@ impl Resource {
         unrecorded_voter(cx, voters)
     }
 
-    /// The voter whose vote is changed by order, and whether it is replaced: then its vote ends even if no other voter
-    /// is there yet.
+    /// The voter whose vote is changed by a command, and whether it is replaced: then its vote ends even if no other
+    /// voter is there yet.
     fn ordered_voter_change(&self) -> Option<(NodeId, bool)> {
         if self.orders.stage() != Some(Stage::ChangingVoter) {
             return None;
@@ -50,7 +53,7 @@ impl Resource {
         }
     }
 
-    /// Whether the vote of `voter` is as the order wants it.
+    /// Whether the vote of `voter` is as the command wants it.
     fn is_voter_changed(&self, cx: &Context<'_>, voter: NodeId, replaced: bool) -> bool {
         let recorded = self
             .committed()
@@ -61,11 +64,11 @@ impl Resource {
         }
     }
 
-    /// Whether there is nothing to do for an order that changes a voter.
+    /// Whether there is nothing to do for a command that changes a voter.
     pub(super) fn has_changed_voter(&self, cx: &Context<'_>, what: Order) -> bool {
         match what {
             Order::ReadmitVoter(voter) => self.is_voter_changed(cx, voter, false),
-            // A voter that is there and votes does not fulfil the order: it should end that vote.
+            // A voter that is there and votes does not fulfil the command: it should end that vote.
             Order::ReplaceVoter(voter) => {
                 cx.voter_there(voter).is_none() && self.is_voter_changed(cx, voter, true)
             }
@@ -73,7 +76,7 @@ impl Resource {
         }
     }
 
-    /// Ends the order when its views are committed, or refuses it if it cannot succeed.
+    /// Ends the command when its views are committed, or refuses it if it cannot succeed.
     pub(super) fn progress_voter_change(&mut self, cx: &mut Context<'_>) {
         let Some((voter, replaced)) = self.ordered_voter_change() else {
             return;
@@ -90,7 +93,7 @@ impl Resource {
         }
     }
 
-    /// The store whose vote the order `what` should end, as the newest view records it.
+    /// The store whose vote the command `what` should end, as the newest view records it.
     pub(super) fn vote_to_end(&self, what: Order) -> Option<VoterId> {
         let Order::ReplaceVoter(voter) = what else {
             return None;
@@ -98,13 +101,14 @@ impl Resource {
         self.record().newest()?.voters.0[voter.index()]
     }
 
-    /// Whether the voter whose vote the order should end is there. It was not dead, whatever else was decided since.
+    /// Whether the voter whose vote the command should revoke still answers with the same store. Then it was not dead,
+    /// whatever else was decided since.
     fn keeps_its_vote(&self, cx: &Context<'_>, voter: NodeId) -> bool {
         let there = cx.voter_there(voter);
         there.is_some() && there == self.orders.running.and_then(|order| order.vote)
     }
 
-    /// Why the order that changes a voter cannot succeed now.
+    /// Why the command that changes a voter cannot succeed now.
     pub(super) fn voter_change_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
         let Some((voter, replaced)) = self.ordered_voter_change() else {
             return Vec::new();
@@ -146,7 +150,7 @@ impl Resource {
     }
 }
 
-/// Proposes a vote for a voter that the view does not record. Only if that voter is there: one that has gone could
+/// Proposes a vote for a voter that the view does not record. Only if that voter is reachable: one that has gone could
 /// not accept, and a node that decides alone would be left without a majority.
 fn unrecorded_voter(cx: &Context<'_>, voters: &VoterSet) -> Option<Change> {
     let all = cx.others().chain([cx.me.node]);

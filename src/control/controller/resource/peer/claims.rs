@@ -1,4 +1,12 @@
-//! What the peer's beacons say about a resource, and how long this node waits for the peer because of it.
+//! Remembers the peer's *claims*: what the other data node reports about a resource in its heartbeats (*beacons*). From
+//! them follows how long this node waits for the peer before it becomes Primary.
+//!
+//! For example, after a power cut this replica has lost acknowledged writes from its disk's cache. If the peer reports
+//! that it *kept* them, or that its disk is missing, serving now would discard them, so this node waits. An old beacon
+//! can be delayed or replayed, so one that is not proven recent may begin such a wait but not end it.
+//!
+//! A *view* is the voters' numbered record of the Primary (the *Primary of record*) and the in-sync replicas. The *boot
+//! wait* is the takeover delay (`timing.grant`) that a node observes after its start. R16 and R17 cite docs/rules.md.
 
 use core::time::Duration;
 
@@ -18,19 +26,21 @@ const HEAD_START: Duration = Duration::from_secs(5);
 /// How long after its boot a host waits for a preferred Primary of record. After a power cut, random delays of the
 /// firmware alone can make two hosts boot two minutes apart. All guests would then start on the wrong host, and be
 /// restarted by the failback. This cannot delay any other takeover: a Primary that had outlived this host would have
-/// left it out of the view.
+/// removed it from the in-sync set.
 pub const BOOT_PATIENCE: Duration = Duration::from_secs(180);
 
 /// What the peer has reported.
 #[derive(Debug, Default)]
 pub(crate) struct PeerClaims {
+    /// The peer's last beacon entry for this resource, and when it arrived.
     last: Option<(Instant, BeaconEntry)>,
     /// That entry is certainly not from before the start of this process.
     is_recent: bool,
+    /// When the first entry arrived.
     first_at: Option<Instant>,
-    /// When the peer last said that it has a whole replica that kept everything.
+    /// When the peer last reported a promotable replica that has lost no acknowledged writes.
     kept_at: Option<Instant>,
-    /// The peer was last heard without its disk, however long ago.
+    /// Set if the peer's last report, however old, had no disk attached.
     disk_away: Option<DiskAway>,
     /// The peer was last heard with a replica that holds data, however long ago; `down` on either node resets this.
     holds_data: bool,
@@ -41,11 +51,11 @@ pub(crate) struct PeerClaims {
     fenced: Option<ViewNumber>,
 }
 
-/// The disk that the peer was last heard without (docs/design.md#a-disk-missing-after-a-power-cut).
+/// What is known about the peer's disk while it is not attached (docs/design.md#a-disk-missing-after-a-power-cut).
 ///
-/// The disk alone can say with certainty what it has, once it is attached. Until then its node answers from its voter
-/// store, and says that it lost its cache only if the replica, attached now, would say the same of itself. Then the
-/// other node waits for it no longer than for a silent host.
+/// Only the disk's own metadata are certain, once it is attached. Until then its node answers from its voter store, and
+/// reports a lost cache only if the replica would report the same when attached. In that case the other node waits for
+/// the disk no longer than for a silent host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DiskAway {
     /// It may have kept acknowledged writes that are missing here. Nodes of an older version never say more.
@@ -68,7 +78,7 @@ impl DiskAway {
 impl PeerClaims {
     /// Notes what the peer's beacon says. `is_recent`: it was certainly sent after this process began.
     pub(super) fn note(&mut self, now: Instant, entry: BeaconEntry, is_recent: bool) {
-        // What may be a recording does not replace what this life of the peer has certainly said.
+        // A possibly replayed entry does not replace one that the peer's running process has certainly sent recently.
         if !is_recent && self.is_recent && self.last.is_some() {
             return;
         }
@@ -79,7 +89,7 @@ impl PeerClaims {
         if entry.attached && entry.eligible && entry.kept {
             self.kept_at = Some(now);
         }
-        // What may be a recording can give a reason to wait for the peer's disk, but takes none away.
+        // A possibly replayed entry can give a reason to wait for the peer's disk, but never removes one.
         let away = DiskAway::of(&entry);
         if is_recent || self.disk_away.is_none() || away == Some(DiskAway::MayHaveKept) {
             self.disk_away = away;
@@ -103,6 +113,7 @@ impl PeerClaims {
         self.holds_data = false;
     }
 
+    /// Records an operator's confirmation that the peer is dead, given while `newest` was the newest view.
     pub(crate) fn fence(&mut self, newest: ViewNumber) {
         self.fenced = Some(newest);
     }
@@ -112,7 +123,7 @@ impl PeerClaims {
         self.last
     }
 
-    /// The same, if it is less than S old.
+    /// Like [`Self::last`], but only if the entry is younger than the suspicion timeout.
     pub(crate) fn fresh_with_time(&self, cx: &Context<'_>) -> Option<(Instant, BeaconEntry)> {
         self.last
             .filter(|(at, _)| cx.now < at.plus(cx.me.timing.suspicion))
@@ -162,9 +173,9 @@ impl PeerClaims {
         since.plus(me.timing.grant).plus(KEPT_GRACE)
     }
 
-    /// Until when a preferred peer has its head start. Once it is heard it gets only a moment more to open its disk,
-    /// which it may have lost. If it falls silent again it is not starting but has failed, and guests do not wait for a
-    /// preference.
+    /// Until when this node lets a preferred peer become Primary first. Once the peer is heard it gets only a short
+    /// time more to open its disk, which it may have lost. If it falls silent again it has failed, and guests must not
+    /// wait for it.
     pub(crate) fn head_start_until(&self, started: Instant, me: &Me) -> Instant {
         let silent = self.last.map(|(at, _)| at.plus(me.timing.suspicion));
         let from = |since: Instant| since.plus(me.timing.grant + HEAD_START);

@@ -1,7 +1,10 @@
-//! A peer whose link comes and goes is not added again at once (docs/design.md#views-and-voting).
+//! Flap damping: a peer whose link keeps failing is not marked as in sync again at once
+//! (docs/design.md#views-and-voting).
 //!
-//! Each time that a peer in sync falls silent, guests wait until it is removed. A peer that the view leaves out gets
-//! every write all the same, but nobody waits for it. So after a few losses its connection has to last for a while first.
+//! Each time that an in-sync peer falls silent, guest I/O stalls until the Primary has had it removed from the in-sync
+//! set. A cable that fails every few seconds would stall guests again and again. A connected peer outside that set
+//! still gets every write, but no guest waits for it. So after a few losses its connection must stay up for a while
+//! before it is added again.
 
 use core::time::Duration;
 
@@ -10,15 +13,15 @@ use replicator::types::Instant;
 /// Losses count together if each comes within this time of the one before.
 const LOSSES_WINDOW: Duration = Duration::from_secs(10 * 60);
 
-/// After this many, the peer has to wait.
+/// From this many losses on, the peer has to wait.
 const LOSSES_MIN: u32 = 3;
 
-/// The first wait, as a multiple of G. Each further loss doubles it, [`DOUBLINGS_MAX`] times at most: meanwhile the peer
-/// cannot take over.
+/// The first wait, as a multiple of the takeover delay (`grant`). Each further loss doubles it, [`DOUBLINGS_MAX`] times
+/// at most: meanwhile the peer cannot take over.
 const FIRST_WAIT_GRANTS: u32 = 2;
 const DOUBLINGS_MAX: u32 = 3;
 
-/// How often this node has gone on without a peer that it no longer reached, since that peer's process began.
+/// How often this node has removed the peer because it was unreachable, since the peer's process began.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Losses {
     count: u32,
@@ -32,7 +35,7 @@ impl Losses {
         self.last = now;
     }
 
-    /// How long a session that began at `since` must last; `None`: the peer is added at once.
+    /// How long a replication connection that began at `since` must stay up; `None`: the peer is added at once.
     pub(super) fn wait(self, since: Instant, grant: Duration) -> Option<Duration> {
         let doublings = self.count.checked_sub(LOSSES_MIN)?.min(DOUBLINGS_MAX);
         let wait = grant * (FIRST_WAIT_GRANTS << doublings);

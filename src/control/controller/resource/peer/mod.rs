@@ -1,9 +1,13 @@
-//! The other data node: what it says, the state of the replication session, and when its replica returns to the view.
+//! One resource's dealings with the other data node, the peer: answering its heartbeats (*beacons*), and judging when a
+//! replica can rejoin the in-sync set of the *view*, the voters' numbered record of the Primary and the in-sync
+//! replicas. The answer to a serving peer's beacon is a *grant*, a promise not to take over for a while, or a refusal.
 //!
-//! After each change of the Primary the view leaves the old one out although it may lack nothing. It is connected,
-//! compared and added again, automatically and within moments. Orders that need such a replica wait for it, within
-//! their own deadline. If it does lack something, its resync may take hours, so an order waits only as long as an
-//! equal replica would take.
+//! After each change of the Primary, the view lists only the new one as in sync, although the old one may lack nothing.
+//! The old one is connected, compared and added again automatically, within moments. An operator's command that needs
+//! it, such as a `move` straight back, waits for that within its own deadline. A real resync may take hours, so the
+//! command waits only as long as an equal replica would need.
+//!
+//! A peer whose link flaps is kept out for a *hold-off* time (`flap_damping.rs`).
 
 pub(super) mod claims;
 mod flap_damping;
@@ -53,8 +57,8 @@ impl Resource {
         self.session.note_well(cx.now, could_follow);
     }
 
-    /// Whether one of the two replicas, if the view leaves it out, may soon be added again: both nodes are there,
-    /// one of them serves, and the replicas were connected a moment ago.
+    /// Whether a replica that is not in sync may soon be added again: both nodes are reachable, one of them serves, and
+    /// the replicas were connected a moment ago.
     pub(super) fn may_return(&self, cx: &Context<'_>) -> bool {
         if !cx.me.node.is_data() {
             return false;
@@ -62,14 +66,15 @@ impl Resource {
         let peer = self.peer.fresh(cx).filter(|claim| claim.up);
         let silent = cx.peer_is_suspect();
         let served = self.role.is_active() || peer.is_some_and(|claim| claim.active);
-        // The peer lacks nothing, but is or was kept out of the view in this session. An order ends that.
+        // The peer has caught up, but flap damping delays or has delayed its return in this session. A command ends
+        // that delay.
         let is_held_off =
             self.prepared.has_caught_up() && self.session.hold_off_end(cx.me).is_some();
         let soon = cx.now < self.session.returns_until(self.role.since()) || is_held_off;
         peer.is_some() && !silent && served && soon
     }
 
-    /// An order is about to need the peer, and waits for its return first.
+    /// Ends the hold-off, because an operator's command is about to need the peer and will wait for it to rejoin.
     pub(crate) fn end_hold_off(&mut self, cx: &Context<'_>) {
         if self.held_off_until(cx.me).is_some() {
             self.session.note_comparison(cx.now);
@@ -78,8 +83,8 @@ impl Resource {
         self.session.forget_losses();
     }
 
-    /// Until when a peer that lacks nothing is kept out of the view; the time may be over. `None` if there is no such
-    /// peer, or if an order needs it now.
+    /// Until when a resynced peer is kept out of the in-sync set; the time may have passed. `None` if there is no such
+    /// peer, or if a command needs it now.
     pub(super) fn held_off_until(&self, me: &Me) -> Option<Instant> {
         let is_alone = self.role.view()?.in_sync.contains(me.node) && self.serves_alone(me);
         let waits = self.prepared.is_resynced() && is_alone && self.orders.what().is_none();

@@ -1,4 +1,10 @@
-//! The replication session with the peer as the engine reports it, and why a Primary must go on without the peer.
+//! Tracks the replication connection (*session*) to the peer from the reports of the *engine*, the data path, and tells
+//! a Primary when it must continue without the peer.
+//!
+//! Heartbeats (*beacons*) alone are not enough for that. For example, the peer still answers them, but its disk has
+//! failed or the TCP connection stays down. Guests' writes then wait until the voters commit a Remove: a new *view*,
+//! their record of the Primary and the in-sync replicas, without the peer. An Add puts the peer back, and a Leave takes
+//! out the Primary's own failed replica. An *activation* is one period of serving as Primary.
 
 use core::time::Duration;
 
@@ -24,7 +30,7 @@ pub(crate) const RETURN_TIME: Duration = Duration::from_secs(5);
 enum PeerFault {
     /// It is too far behind (protocol A), and may catch up.
     Lag,
-    /// Its disk failed, or its data are given up.
+    /// Its disk has failed, or an operator has disconnected it or discarded its data.
     Lasting,
 }
 
@@ -36,10 +42,11 @@ pub(crate) struct PeerSession {
     since: Instant,
     /// When the replicas were last connected, disconnected or made equal.
     compared_at: Instant,
+    /// Since when the engine has been waiting for a peer that does not answer or is not connected.
     lost_at: Option<Instant>,
     fault: Option<PeerFault>,
     losses: Losses,
-    /// The view counts on the peer by an Add of which the peer has no record.
+    /// The view lists the peer as in sync through an Add of which the peer has no record.
     unprepared: bool,
     /// This activation began with blocks that may differ from the peer's: serve alone first, resync it later.
     unclean: bool,
@@ -54,7 +61,7 @@ impl PeerSession {
                 self.is_up = true;
                 (self.since, self.compared_at) = (now, now);
                 self.lost_at = None;
-                // A peer without a disk answers but acknowledges nothing: as good as failed.
+                // A peer without a disk answers but acknowledges nothing: treat it as failed.
                 self.fault = peer_replica.is_none().then_some(PeerFault::Lasting);
             }
             // Only the end of a session counts, not a refused connection.
@@ -110,7 +117,7 @@ impl PeerSession {
         self.unprepared &= view.in_sync == InSync::BOTH;
         match change {
             Some(Change::Remove { .. }) => {
-                // It counts as a loss if the link is to blame, and not a disk or an operator.
+                // For flap damping, count only removals caused by the link, not by a disk or an operator.
                 let unreached = cx.peer_is_suspect() || (self.lost_at.is_some() && !self.is_up);
                 let takes_part = claims.last().is_some_and(|(_, claim)| claim.up);
                 if unreached && takes_part && self.fault.is_none() {
@@ -118,7 +125,7 @@ impl PeerSession {
                 }
                 self.reset_faults(false);
             }
-            // It was about the replica that has left. The next one here gets everything from the peer.
+            // The flag concerned the local replica that has left. Its successor gets a full copy from the peer.
             Some(Change::Leave { .. }) => self.unclean = false,
             _ => {}
         }
@@ -158,7 +165,7 @@ impl PeerSession {
         self.unprepared
     }
 
-    /// When a peer that the engine has lost is given up.
+    /// When the Primary stops waiting for a peer that the engine has reported as lost.
     pub(crate) fn deadline(&self, me: &Me) -> Option<Instant> {
         Some(self.lost_at?.plus(SESSION_GRACE.max(me.timing.suspicion)))
     }
@@ -174,7 +181,7 @@ impl PeerSession {
         Some(self.since.plus(wait))
     }
 
-    /// When a replica that is still left out by then is taken to lack something.
+    /// The time after which a replica that is still not in sync is assumed to need a real resync.
     pub(crate) fn returns_until(&self, active_since: Instant) -> Instant {
         self.compared_at.max(active_since).plus(RETURN_TIME)
     }

@@ -1,12 +1,14 @@
-//! Promotion by force: an operator gives up what this replica lacks, or the voters that are lost.
+//! Forced promotion (`primary --force`): an operator accepts the loss of the writes that this replica lacks, or of the
+//! other voters. For example, one host and the arbitrator are destroyed, and the survivor must serve without a quorum.
 //!
-//! The peer's lease still counts: nothing is forced while the peer is heard as Primary, or before its lease is
-//! certainly over. As for any other change, a majority of the voters is asked. Only if none of the other voters that
-//! the view counts is seen for as long as an unplanned takeover would wait, this voter decides alone. From then on
-//! it alone counts, until it meets another voter.
+//! The peer's lease still counts: nothing is forced while the peer reports that it is Primary, or before its lease has
+//! certainly expired. As for any other change of the *view*, the numbered record of the Primary and the in-sync
+//! replicas, a majority of the three voters is asked in a Paxos round. Only if all other voters that the view records
+//! stay unreachable for the takeover delay (`timing.grant`) does this voter decide *alone*. It then jumps to a new
+//! *era*, a higher range of view and round numbers, and is the only voter until it meets another one.
 //!
-//! Invariant: a forced view begins a lineage of its own. So if both nodes served apart, neither replica is
-//! overwritten when they meet.
+//! Invariant: a forced view begins a new *lineage* (data generation). So if both nodes have served separately, the
+//! split brain is detected when they meet, and neither replica is overwritten.
 
 use replicator::types::{Ballot, Instant, NodeId, View, ViewNumber};
 
@@ -34,8 +36,8 @@ impl Resource {
         self.committed().filter(|_| !self.is_idle_alone(me))
     }
 
-    /// Follows `view` of other nodes if they went on from the view that this node left when it decided alone, and
-    /// this node does not serve. Its replica keeps its data, which belong to a lineage of their own.
+    /// Drops this node's forced view in favour of `view`, if the other nodes have continued from the view before it and
+    /// this node does not serve. Its replica keeps its data, which belong to a separate lineage.
     pub(crate) fn yield_to_others(&mut self, cx: &mut Context<'_>, view: &View) {
         let went_on =
             view.number > self.grant.seal() && era(view.number) < era(self.newest_number());
@@ -50,8 +52,8 @@ impl Resource {
         });
     }
 
-    /// Up to which view the peer must be refused before this node serves. If this node decided a view alone, no
-    /// other node serves in that one, and those that went on without it must not be refused.
+    /// The highest view to seal, that is, to refuse leases for, before this node serves. If this node decided its
+    /// newest view alone, no other node serves in that view, and nodes that continued without it must not be refused.
     pub(super) fn seal_before(&self, me: &Me) -> ViewNumber {
         if self.is_idle_alone(me) {
             self.grant.seal()
@@ -60,7 +62,7 @@ impl Resource {
         }
     }
 
-    /// Why the order to become Primary cannot succeed now.
+    /// Why the command to become Primary cannot succeed now.
     pub(crate) fn order_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
         if self.orders.what() != Some(Order::Force) || self.role.is_active() {
             return self.blockers(cx);
@@ -73,8 +75,8 @@ impl Resource {
         blockers
     }
 
-    /// Whether the newest view is another one than when the order was given. A successor that this node proposed
-    /// itself and whose fate is open does not count.
+    /// Whether the newest view is another one than when the command was given. A successor that this node proposed
+    /// itself and whose outcome is unknown does not count.
     fn view_moved(&self) -> bool {
         let newest = self.newest_number();
         let own = self
@@ -93,7 +95,8 @@ impl Resource {
         }
     }
 
-    /// The forced change to propose: only if it was ordered and is allowed, and an order without force would not do.
+    /// The forced change to propose: only if an operator has asked for it, it is allowed, and a plain `primary` would
+    /// not succeed.
     pub(super) fn forced_proposal(&self, cx: &Context<'_>) -> Option<Change> {
         self.force_ordered_since()?;
         let about = self.orders.about()?;
@@ -116,15 +119,15 @@ impl Resource {
             .filter(|_| self.orders.what() == Some(Order::Force))
     }
 
-    /// Whether an order without force would be refused, or would wait for voters in vain.
+    /// Whether a plain `primary` would be refused, or would wait for voters that are gone.
     fn force_is_needed(&self, cx: &Context<'_>) -> bool {
         let mut unmet = self.situation(cx, true).blockers().into_iter();
         unmet.any(|blocker| !blocker.may_pass() || blocker.awaits_force()) || self.is_left_alone(cx)
     }
 
-    /// Whether none of the other voters that the newest view counts was seen for as long as an unplanned takeover
-    /// would wait. One that is seen with another store was replaced, and does not count. If this node's own store
-    /// was replaced, it has no majority with the arbitrator alone either.
+    /// Whether the forced promotion has waited for the takeover delay, and none of the other voters that the newest
+    /// view records is reachable. A voter that answers with another store id was replaced, and does not count. If this
+    /// node's own store was replaced, the arbitrator does not count either, since the two have no majority.
     pub(super) fn is_left_alone(&self, cx: &Context<'_>) -> bool {
         let (Some(since), Some(view)) = (self.force_ordered_since(), self.record().newest()) else {
             return false;
@@ -144,9 +147,8 @@ impl Resource {
         self.role.lease_lapsed() || self.votes_are_lost(cx)
     }
 
-    /// Whether this active node has nothing to serve and nothing that it could make durable: its disk failed, or is
-    /// still being copied to, and the view counts on no other one, or on that of a peer whose disk has failed, too, or
-    /// that has been silent for as long as an unplanned takeover waits.
+    /// Whether this active node has no usable replica. Its own disk has failed or is still a resync target; and the
+    /// peer is not in sync, has a failed disk, too, or has been silent for the takeover delay.
     pub(crate) fn has_no_copy(&self, cx: &Context<'_>) -> bool {
         let silent = cx.peer().is_suspect(cx.now, cx.me.timing.grant);
         let claim = self.peer.fresh(cx);
@@ -154,9 +156,9 @@ impl Resource {
         self.depends_on_peer(cx) && (silent || has_failed || !self.role.peer_is_in_sync(cx.me))
     }
 
-    /// Handles a forced promotion of an active node that is stuck. If no voter is left to release it, or if it has no
-    /// copy to go on with, it steps down. It then begins again with another lineage, since its peer may have taken
-    /// over. Returns whether there is such an order.
+    /// Handles a forced promotion of an active node that is stuck. If no other voter is left that could unblock it, or
+    /// if it has no usable replica, it steps down. It then begins again with another lineage, since its peer may have
+    /// taken over. Returns whether there is such a command.
     pub(crate) fn progress_forced_primary(&mut self, cx: &mut Context<'_>) -> bool {
         if self.force_ordered_since().is_none() || !self.is_stuck(cx) {
             return false;
@@ -181,7 +183,7 @@ impl Resource {
         }
     }
 
-    /// While no majority has promised: decides alone, in two steps, if a forced promotion was ordered and no other
+    /// While no majority has promised: decides alone, in two steps, if a forced promotion was requested and no other
     /// voter is left.
     pub(super) fn progress_alone(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
         let wished = matches!(self.next_proposal(cx), Some(Change::Force { .. }));
@@ -202,7 +204,7 @@ impl Resource {
         }
         let promised = attempt.newest_promised();
         if promised > newest.number && promised > self.proposer.refused_for {
-            // The operator did not know of that view. If the order is given again he does.
+            // The operator has not been shown that view, so refuse once. A repeated command goes ahead.
             self.proposer.refused_for = promised;
             self.proposer.attempt = None;
             return self
@@ -210,8 +212,8 @@ impl Resource {
                 .refuse(cx, vec![Blocker::ViewMoved { view: promised }]);
         }
         if newest.data_generation == self.proposer.generation {
-            // That lineage was used for a forced view which a majority should have decided, and whose voters are
-            // gone since.
+            // That lineage was already used for a forced view that was proposed to a majority, whose voters have gone
+            // since.
             self.proposer.renew_generation(cx);
         }
         let change = Change::Force {

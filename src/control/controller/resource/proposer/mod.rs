@@ -1,4 +1,13 @@
-//! This node as a proposer: one round of the register at a time, from the wanted change to the commit.
+//! The state of this node as a Paxos proposer for one resource: the running round, retransmissions and back-off.
+//!
+//! A *round* tries to change the *view*, the three voters' numbered record of the Primary and the in-sync replicas; its
+//! *ballot* is its unique number. Messages get lost and rounds collide. For example, after the link between the hosts
+//! breaks, both begin a round at once: the one with the lower ballot gives up and waits for a random time. If an Accept
+//! was sent and no majority has answered, the view is *undecided*, and is remembered until its outcome is known.
+//!
+//! Before a takeover, a round *seals* the old view, so that this node grants no more leases for it, and *drains* the
+//! acknowledged writes to disk. `next_proposal.rs` chooses the change, `round.rs` has the steps of a round, and
+//! `force.rs` handles `primary --force`. F18 and R22 cite docs/rules.md.
 
 mod force;
 mod next_proposal;
@@ -18,24 +27,25 @@ use crate::controller::random::Random;
 use crate::controller::rules::Rules;
 use crate::controller::wire::message::Part;
 
-/// How often a voter is asked again before its silence counts.
+/// Number of retransmissions before a silent voter may be dismissed.
 const ASKED_AGAIN: u32 = 2;
 
-/// Number of repetitions at the interval of beacons. Later ones come once a second, so that a long partition causes
-/// little traffic.
+/// Number of retransmissions at the beacon (heartbeat) interval. Later ones come once a second, so that a long
+/// partition causes little traffic.
 const EAGER_REPEATS: u32 = 10;
 const LAZY_REPEAT: Duration = Duration::from_secs(1);
 
 /// Back-off windows double up to this power of two: 16 quarter beacons.
 const BACK_OFF_DOUBLINGS_MAX: u32 = 4;
 
-/// The round under way, and what earlier ones left behind.
+/// The running round, and the state that outlasts a round.
 #[derive(Debug)]
 pub(super) struct Proposer {
     attempt: Option<Attempt>,
     undecided: Option<Undecided>,
     /// No new round begins before this time: back-off.
     pause_until: Instant,
+    /// Rounds given up since the last commit; sets the back-off window.
     nacks: u32,
     highest_round: u32,
     /// It was reported that no round above `highest_round` is left.
@@ -47,7 +57,7 @@ pub(super) struct Proposer {
     may_be_behind: bool,
     /// When another node last ran a round here.
     others_round_at: Instant,
-    /// Lineage for the next view that begins one.
+    /// The data generation (lineage) for the next view that begins a new one.
     generation: DataGeneration,
 }
 
@@ -63,7 +73,8 @@ struct Attempt {
     committed_at_begin: ViewNumber,
     /// Voters that refused this round, as bits.
     refused_by: u8,
-    /// This voter may decide alone: the ballot is higher than any round that this node may not have heard of.
+    /// This is a forced promotion without a quorum: the ballot is higher than any round that this node may not have
+    /// heard of.
     alone: bool,
 }
 
@@ -99,7 +110,7 @@ struct Undecided {
     change: Change,
 }
 
-/// Whether a voter that should be dismissed is there, as far as a round shows.
+/// Whether a voter whose vote is to be revoked is alive, as far as a round shows.
 enum Presence {
     /// Both other voters have promised. This one is silent, or answered with another store.
     Gone,
@@ -267,8 +278,8 @@ impl Proposer {
         }
     }
 
-    /// Gives way to a higher round of another node if this node has sent no Accept yet: its own round would only be
-    /// an obstacle. So a node that has sealed a view does not block the Primary's Recover (F18).
+    /// Gives way to a higher round of another node if this node has sent no Accept yet: its own round would only be an
+    /// obstacle. So a node that has sealed a view does not block the Primary's attempt to resume in a new view (F18).
     pub(super) fn yield_to(&mut self, cx: &mut Context<'_>, ballot: Ballot) {
         self.highest_round = self.highest_round.max(ballot.round);
         let gives_way = self.attempt.is_some_and(|attempt| {

@@ -1,5 +1,13 @@
-//! What this node wants to propose, given what it knows. The functions only answer questions. They are asked before
-//! a round begins, and again with what the round read.
+//! Chooses the change of the view that this node should propose next, if any. A *view* is the three voters' numbered
+//! record of the Primary and the in-sync replicas, kept in a Paxos-style *register*.
+//!
+//! For example, a Primary whose peer has timed out proposes a Remove, which takes the peer out of `in_sync` so that
+//! writes can continue. An Add puts a resynced replica back, and a Leave takes out the Primary's own failed one. A node
+//! that does not serve proposes its own promotion, or carries out an operator's command, such as a Hold, which stops
+//! the resource. R18 cites docs/rules.md.
+//!
+//! The functions change nothing. They are called before a consensus round begins, and again once it has read the
+//! register.
 
 use core::time::Duration;
 
@@ -12,8 +20,8 @@ use crate::controller::input::Order;
 use crate::controller::resource::Resource;
 use crate::controller::resource::orders::Stage;
 
-/// A node that only wants to know what was decided first waits until no other node has run a round for this time:
-/// several times what a round with slow voter stores takes.
+/// A round that only reads the register waits until no other node has run a round for this time: several times the
+/// length of a round with slow voter stores.
 const ASK_AFTER_QUIET: Duration = Duration::from_secs(2);
 
 impl Resource {
@@ -46,7 +54,7 @@ impl Resource {
             && self.replica.is_attached()
             && (self.orders.what().is_none() || returning);
 
-        // A question must not get in the way of another node's decision.
+        // A mere read must not preempt another node's round.
         let others_decide =
             cx.now < self.proposer.others_round_at.plus(ASK_AFTER_QUIET) && !returning;
         self.proposer.may_be_behind
@@ -61,9 +69,9 @@ impl Resource {
         // A proposal that was sent but not decided comes first.
         if let Some(undecided) = &self.proposer.undecided {
             return match undecided.change {
-                // This node's own replica returns. Unlike a peer it cannot fall behind meanwhile, because its guests
-                // wait for the outcome. So the same view is proposed until it is decided. They also wait if this
-                // node's disk has failed since, and then a view without the peer would leave them nothing.
+                // The Add is for this node's own replica. Unlike a peer, that cannot fall behind meanwhile, because
+                // guests wait for the outcome. So the same view is proposed until it is decided. Guests also wait if
+                // this node's disk has failed since, and then a Remove of the peer would leave them without a replica.
                 change @ Change::Add { .. } if is_left_out || self.replica.has_failed() => {
                     Some(change)
                 }
@@ -76,8 +84,8 @@ impl Resource {
         if let Some(leave) = self.prepared.leave() {
             return Some(leave);
         }
-        // No acknowledged write depends on the peer's being in sync, so this harms nobody. If the local disk failed
-        // in between it is the only way on.
+        // The peer has no record of its Add. No acknowledged write depends on its being in sync, so removing it is
+        // safe. If the local disk has failed in between, it is the only way to make progress.
         if view.in_sync == InSync::BOTH && self.session.is_peer_unprepared() {
             return Some(Change::Remove { ends_add: false });
         }
@@ -104,7 +112,7 @@ impl Resource {
 
     /// Whether the Primary must go on without its in-sync peer.
     fn peer_is_lost(&self, cx: &Context<'_>, view: &View) -> bool {
-        // A peer that came up a moment ago may not have reported that yet. That it is connected is newer.
+        // A beacon that says `down` is stale if this node became Primary, or the session began, after it arrived.
         let current = self.role.since().max(self.session.since());
         let last = self.peer.last();
         let left = last.is_some_and(|(at, claim)| at >= current && !claim.up);
@@ -149,9 +157,9 @@ impl Resource {
         Some(candidate.promotion(view, &cx.me.rules))
     }
 
-    /// The first view, with a size that both disks have. With several volumes, the peer's size is not used to cut
-    /// the last one: the peer may have another configuration, and only the engines find out whether both mean the
-    /// same volumes. They then use the smaller size. If this disk holds data, no peer's size cuts them off.
+    /// The first view, with a size that both disks have. With several volumes, the peer's size is not used to cut the
+    /// last one: the peer may have another configuration, and only the engines find out whether both mean the same
+    /// volumes. They then use the smaller size. If this disk holds data, it is never truncated to the peer's size.
     fn found(&self, cx: &Context<'_>, replica: &ReplicaFacts) -> Change {
         let several = self.configured.is_some_and(|it| it.blocks_min > 0);
         let keeps_size = several || replica.protected;

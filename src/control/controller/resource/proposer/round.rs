@@ -1,4 +1,17 @@
-//! The steps of a round: read the register, decide, seal and drain for a takeover, accept, commit.
+//! Runs one Paxos round that changes a resource's *view*, the three voters' numbered record of the Primary and the
+//! in-sync replicas. The voters' copies together form the *register*. For example, when the Primary has died, its peer
+//! does this:
+//!
+//! 1. It sends a Prepare with a new *ballot*, the unique number of the round, and reads the current view from a
+//!    majority of promises. A view that only a minority may have accepted is proposed again first.
+//! 2. It applies the change that it wants, here a Takeover, to that view.
+//! 3. It *seals* the old view, so that it never again grants the old Primary a lease for it, and has its *engine* (the
+//!    data path) *drain*: write to disk everything that it acknowledged. Only a change that replaces the Primary has
+//!    this step.
+//! 4. It sends an Accept. Once a majority has accepted, the view is committed and the node is *activated*: it may
+//!    serve.
+//!
+//! R13 and the like cite docs/rules.md.
 
 use replicator::types::{Ballot, CommittedView, Instant, NodeId, View, ViewNumber, VoterId};
 
@@ -73,8 +86,9 @@ impl Resource {
         }
     }
 
-    /// What the promises say. If one vote decided the view, the promise of that voter alone proves it, even after
-    /// others have overruled it. So such a view counts only if this node has promised, too, and knows no newer one.
+    /// The register's content according to the promises. If a view was forced without a quorum, the promise of its only
+    /// voter proves it, even after the others have overruled it. So such a view counts only if this node has promised,
+    /// too, and knows no newer one.
     fn read_round(&self, cx: &Context<'_>, attempt: &Attempt) -> Option<Read> {
         let read = attempt.round.read(&cx.me.rules)?;
         let view = match &read {
@@ -87,6 +101,8 @@ impl Resource {
         (!alone || (known && attempt.has_promise_of(cx.me.node))).then_some(read)
     }
 
+    /// Whether the round for a resource's first view should wait for another promise, so that the view records that
+    /// voter.
     fn awaits_third_voter(&self, cx: &Context<'_>, attempt: &Attempt) -> bool {
         if attempt.round.promises[cx.me.node.index()].is_none() {
             // This node's own store may be the slowest. If the first view did not record this node it would have no
@@ -187,7 +203,8 @@ impl Resource {
                 Presence::Alive => return self.proposer.give_up_round(cx),
             }
         }
-        // Allowed: this round has proposed nothing yet, and another node's round could end it here, too.
+        // Fault injection for the simulator. It is legal: this round has proposed nothing yet, and another node's round
+        // could end it here, too.
         if !attempt.alone && replicator::buggify!("a round is given up and begun again") {
             return self.proposer.give_up_round(cx);
         }
@@ -260,7 +277,7 @@ impl Resource {
         cx.engine(EngineCommand::Drain { seal });
     }
 
-    /// What shows that the Primary of view `seal` serves no more, when `change` replaces it.
+    /// The evidence that the Primary of view `seal` has stopped serving, when `change` replaces it.
     fn evidence(&self, seal: ViewNumber, change: &Change, rules: &Rules) -> Evidence {
         let newest = self.record().newest().map(|view| view.number);
         // A view is held only once its Primary serves no more.
@@ -273,7 +290,7 @@ impl Resource {
         }
     }
 
-    /// The engine answers a drain.
+    /// Handles the engine's report that a drain has completed, or failed.
     pub(crate) fn on_drained(&mut self, cx: &mut Context<'_>, seal: ViewNumber, ok: bool) {
         let Some(attempt) = &mut self.proposer.attempt else {
             return;
@@ -296,8 +313,8 @@ impl Resource {
 
     fn progress_draining(&mut self, cx: &mut Context<'_>, drain: &Drain) {
         let change = drain.change;
-        // Meanwhile the replica may have been detached, or the order given up. Or the engine has reported late that the
-        // replica may lack acknowledged writes: then the view must say so (R17).
+        // Meanwhile the replica may have been detached, or the command given up. Or the engine has reported late that
+        // the replica may lack acknowledged writes: then the view must say so (R17).
         let is_lossy = |change| matches!(change, Change::Takeover { lossy: true, .. });
         let is_other =
             |wish: Change| wish.kind() != change.kind() || is_lossy(wish) && !is_lossy(change);
@@ -311,6 +328,7 @@ impl Resource {
         }
     }
 
+    /// Begins the second phase. `change` is this node's own change, `None` if it only repeats a view that it read.
     fn accept(&mut self, cx: &mut Context<'_>, view: View, change: Option<Change>) {
         let Some(attempt) = &mut self.proposer.attempt else {
             return;
@@ -337,6 +355,7 @@ impl Resource {
         self.on_accept(cx, cx.me.node, ballot, &view);
     }
 
+    /// Ends the round because `change` does not apply to the view that the register holds.
     pub(super) fn abort(&mut self, cx: &mut Context<'_>, change: Change, reason: Abort) {
         let kind = change.kind();
         self.proposer.attempt = None;
@@ -366,8 +385,9 @@ impl Resource {
         }
     }
 
-    /// `node` has come back. The Primary of record repeats its question at once, to learn whether it may go on.
-    /// Other nodes do not: one that wants to take over may not have heard yet that the Primary is alive.
+    /// Handles the return of `node`. If the newest view names this node Primary, it retransmits at once, to learn
+    /// whether it may continue. Other nodes do not: one that wants to take over may not have heard yet that the Primary
+    /// is alive.
     pub(crate) fn on_arrival(&mut self, me: NodeId, node: NodeId, now: Instant) {
         if node.is_data() {
             self.session.note_comparison(now);
@@ -452,7 +472,7 @@ impl Resource {
                 self.prepared.note_own_commit(change);
                 cx.engine(EngineCommand::Committed(committed));
                 if !self.replica.is_attached() {
-                    // It was detached while the view still counted on the peer's, too.
+                    // The local replica was detached while the peer's was still in sync.
                     self.leave_without_replica(cx);
                 }
             }

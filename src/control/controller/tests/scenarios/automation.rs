@@ -1,5 +1,9 @@
-//! Scenarios of what a node does not do automatically: in standby, in maintenance, and after an operator called its
-//! peer dead.
+//! Tests the limits that an operator can put on automatic failover, such as standby and maintenance, and the takeover
+//! after an operator has confirmed that the peer is dead (`Fenced`).
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -91,7 +95,7 @@ fn in_maintenance_and_frozen_a_stop_hands_nothing_over() {
     }
 }
 
-/// Story: nothing from B reaches A, so A gets no answers; but B hears A.
+/// Scenario: nothing from B reaches A, so A gets no answers; but B hears A.
 #[test]
 fn a_peer_that_is_heard_one_way_is_not_dead() {
     let mut world = World::pair(135);

@@ -1,4 +1,9 @@
-//! Scenarios of a node that has a hook `pre-promote`.
+//! Tests the `pre-promote` hook, whose consent a node needs before it becomes Primary. The test plays the hook, and
+//! answers the controller's questions.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -56,7 +61,7 @@ fn a_takeover_waits_for_the_hook_which_is_asked_again_after_a_refusal() {
     assert_eq!(questions(&world), 2);
 }
 
-/// Story: the hook of B refuses, and A was only cut off. It goes on where it was, without a question of its own.
+/// Scenario: the hook of B refuses, and A was only cut off. It goes on where it was, without a question of its own.
 #[test]
 fn a_refusal_seals_nothing_and_a_late_yes_counts_for_nothing() {
     let mut world = asking(901);
@@ -156,7 +161,7 @@ fn a_yes_to_a_move_is_none_to_a_takeover_and_a_hook_that_is_removed_refuses_noth
     world.run_until(ms(200), |world| world.serves(B));
 }
 
-/// Story: the voter store takes longer for the seal than a yes lasts.
+/// Scenario: the voter store takes longer for the seal than a yes lasts.
 #[test]
 fn nothing_is_asked_once_the_old_view_is_sealed() {
     let mut world = asking(907);

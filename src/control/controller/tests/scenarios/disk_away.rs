@@ -1,5 +1,10 @@
-//! Scenarios of a disk that does not come back after a power cut, beside a replica that lost acknowledged writes
+//! Tests a power cut after which one node's disk is missing, while the other replica has lost acknowledged writes from
+//! its cache: when that replica must wait for the missing disk, and when it may serve
 //! (docs/design.md#a-disk-missing-after-a-power-cut).
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{InSync, ReplicaId, ViewNumber};
 
@@ -114,8 +119,8 @@ fn lacks_writes(world: &World, attached: bool) -> wire::message::BeaconEntry {
     }
 }
 
-/// Story: A has lost its power. B has kept every write, and stands still for a moment, in which somebody replays what
-/// it once said. Past bug: A served at once, without those writes.
+/// Scenario: A has lost its power. B has kept every write, and stands still for a moment, in which somebody replays
+/// what it once said. Past bug: A served at once, without those writes.
 #[test]
 fn a_recording_does_not_end_the_wait_for_a_silent_peer() {
     let mut world = World::pair(314);
@@ -133,9 +138,9 @@ fn a_recording_does_not_end_the_wait_for_a_silent_peer() {
     assert!(!world.view(B).lossy);
 }
 
-/// Story: A's host was restored from a backup, and B stands still. Somebody replays a beacon in which B's replica had
-/// lost its cache, like A's. That is a reason to wait, even if it may be a recording.
-/// Past bug: after five seconds only the want of a quorum kept A from serving its old data.
+/// Scenario: A's host was restored from a backup, and B stands still. Somebody replays a beacon in which B's replica
+/// had lost its cache, like A's. That is a reason to wait, even if it may be a recording. Past bug: after five seconds
+/// only the want of a quorum kept A from serving its old data.
 #[test]
 fn data_from_a_backup_wait_for_a_newer_disk_that_may_be_a_recording() {
     let mut world = World::pair(316);
@@ -163,7 +168,7 @@ fn data_from_a_backup_wait_for_a_newer_disk_that_may_be_a_recording() {
     assert_eq!(world.why(A).first_blocker(), Some(waits));
 }
 
-/// Story: B's disk is away and may have kept more. Then B is switched off, and somebody replays what it once said.
+/// Scenario: B's disk is away and may have kept more. Then B is switched off, and somebody replays what it once said.
 #[test]
 fn a_recording_does_not_end_the_wait_for_a_missing_disk() {
     for attached in [true, false] {

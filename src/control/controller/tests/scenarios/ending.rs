@@ -1,4 +1,9 @@
-//! Scenarios of resources that are removed, and of new ones that get their names (docs/design.md#removing-a-resource).
+//! Tests the removal of a resource, which commits a final view, and new resources that reuse its name
+//! (docs/design.md#removing-a-resource).
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{InSync, View};
 
@@ -67,7 +72,7 @@ fn an_old_replica_founds_nothing() {
     assert!(world.blockers(AGAIN + 1).contains(&left_over));
 }
 
-/// Story: a host dies, its resource is removed meanwhile, and a new guest gets the name. The host comes back with
+/// Scenario: a host dies, its resource is removed meanwhile, and a new guest gets the name. The host comes back with
 /// the old data and the old view, in which it was Primary. At that moment the other host dies.
 #[test]
 fn a_host_that_was_away_takes_nothing_over_with_old_data() {

@@ -1,4 +1,9 @@
-//! Scenarios of something that is used up, such as a voter's disk or the numbers of rounds: this is reported once.
+//! Tests that running out of something, such as space on a voter's disk or Paxos round numbers, is reported exactly
+//! once.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use crate::controller::tests::world::{A, B, T, World, ms};
 use crate::controller::*;

@@ -1,4 +1,9 @@
-//! Scenarios of failures, and what must be true after each.
+//! Tests the basic cases of failover: the first promotion (*founding*), dead nodes, network partitions, restarts,
+//! failed disks and operators' commands, and which node serves after each.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{InSync, NodeId, ReplicaFacts, ViewCause, ViewNumber};
 
@@ -91,7 +96,7 @@ fn a_used_replica_without_a_register_is_not_founded_anew() {
     assert_eq!(world.blockers(1), [Blocker::NotBlank]);
 }
 
-/// Story: B's disk fails before the first `primary`, and works again. Nothing of the resource can be on it.
+/// Scenario: B's disk fails before the first `primary`, and works again. Nothing of the resource can be on it.
 #[test]
 fn a_resource_can_begin_although_a_new_replica_has_failed() {
     for founder in [A, B] {

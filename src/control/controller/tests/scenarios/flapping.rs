@@ -1,4 +1,9 @@
-//! Scenarios of a link between the hosts that comes and goes.
+//! Tests flap damping: when the link between the hosts fails repeatedly, the peer must stay connected for a growing
+//! *hold-off* time before it counts as in sync again.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -39,7 +44,7 @@ fn from_the_third_loss_on_the_peer_waits_twice_as_long_each_time_up_to_a_limit()
     assert_eq!(waits, [0, 0, 1, 2, 4, 8, 8, 8]);
 }
 
-/// Story: a bad cable carries for a second at a time. Each Add would cost the guests another stall.
+/// Scenario: a bad cable carries for a second at a time. Each Add would cost the guests another stall.
 #[test]
 fn a_link_that_never_lasts_causes_no_more_views() {
     let mut world = held_off(2);
@@ -55,7 +60,7 @@ fn a_link_that_never_lasts_causes_no_more_views() {
     world.run_until(ms(2_000), both);
 }
 
-/// Story: the operator drains the host with the bad interface, or a UPS shuts it down.
+/// Scenario: the operator drains the host with the bad interface, or a UPS shuts it down.
 #[test]
 fn an_order_that_needs_the_peer_ends_its_wait() {
     for order in [Order::Move, Order::HandOver] {
@@ -72,7 +77,7 @@ fn an_order_that_needs_the_peer_ends_its_wait() {
     }
 }
 
-/// Story: the resource has a guest, so the daemon waits for the peer before it stops that guest and gives the order.
+/// Scenario: the resource has a guest, so the daemon waits for the peer before it stops that guest and gives the order.
 #[test]
 fn so_does_the_word_that_such_an_order_is_coming() {
     let mut world = held_off(5);

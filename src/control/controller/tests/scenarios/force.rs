@@ -1,4 +1,9 @@
-//! Scenarios of promotions by force: what they override, what they never do, and how both sides meet again.
+//! Tests forced promotion (`primary --force`): which checks it overrides, which it never does, and what happens when
+//! the two sides meet again.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{DataGeneration, InSync, OpId, ViewCause, ViewNumber, VoterSet};
 
@@ -92,7 +97,7 @@ fn what_was_decided_unheard_of_is_not_given_up_by_an_order_that_knew_less() {
     world.run_until(ms(1_000), |world| world.serves(B));
 }
 
-/// Story: the daemon dies between the decision and the activation. Its guest may have been there all the time.
+/// Scenario: the daemon dies between the decision and the activation. Its guest may have been there all the time.
 #[test]
 fn a_force_that_activated_nobody_is_followed_by_a_lossy_view() {
     let mut world = left_behind(120);
@@ -198,7 +203,7 @@ fn a_node_without_any_voter_decides_alone_and_meets_the_others_as_newer() {
     world.run_until(ms(2_000), |world| world.serves(A));
 }
 
-/// Story: B was forced alone and died. A and T never heard of that, and have gone on for a long time.
+/// Scenario: B was forced alone and died. A and T never heard of that, and have gone on for a long time.
 #[test]
 fn a_node_once_forced_alone_does_not_come_back_over_those_who_went_on() {
     let mut world = World::pair(129);
@@ -237,7 +242,7 @@ fn a_node_once_forced_alone_does_not_come_back_over_those_who_went_on() {
     world.run_until(ms(3_000), |world| world.serves(B));
 }
 
-/// Story: B was forced alone. When it boots again the arbitrator is there, which knows of no newer view.
+/// Scenario: B was forced alone. When it boots again the arbitrator is there, which knows of no newer view.
 #[test]
 fn a_node_once_forced_alone_asks_again_where_another_voter_is_heard() {
     let mut world = World::pair(131);
@@ -266,7 +271,7 @@ fn a_node_once_forced_alone_asks_again_where_another_voter_is_heard() {
     });
 }
 
-/// Story: the link between the nodes is cut and the arbitrator is down, and both nodes are forced. Whichever meets
+/// Scenario: the link between the nodes is cut and the arbitrator is down, and both nodes are forced. Whichever meets
 /// the arbitrator first: each number names one view, one of the nodes steps down, and the other goes on.
 #[test]
 fn of_two_nodes_forced_apart_one_goes_on_and_the_other_is_refused() {
@@ -324,7 +329,7 @@ fn of_two_nodes_forced_apart_one_goes_on_and_the_other_is_refused() {
     }
 }
 
-/// Story: there was a majority, but it is gone before it has accepted. The order goes on without it, or reports that
+/// Scenario: there was a majority, but it is gone before it has accepted. The order goes on without it, or reports that
 /// it may still be carried out.
 #[test]
 fn a_majority_that_is_gone_half_way_is_not_waited_for() {
@@ -351,7 +356,7 @@ fn a_majority_that_is_gone_half_way_is_not_waited_for() {
     }
 }
 
-/// Story: B meets an arbitrator that answers, but whose store cannot write.
+/// Scenario: B meets an arbitrator that answers, but whose store cannot write.
 #[test]
 fn a_node_that_decides_alone_gives_its_vote_to_nobody_who_cannot_vote() {
     let mut world = World::pair(137);
@@ -368,7 +373,7 @@ fn a_node_that_decides_alone_gives_its_vote_to_nobody_who_cannot_vote() {
     world.run_until(ms(5_000), |world| world.view(B).voters.needed() == 2);
 }
 
-/// Story: B sealed the old view for a forced one and died before anything was decided. A and T return and know
+/// Scenario: B sealed the old view for a forced one and died before anything was decided. A and T return and know
 /// nothing of it.
 #[test]
 fn a_force_alone_that_was_left_half_done_refuses_only_what_it_left() {
@@ -395,7 +400,8 @@ fn a_force_alone_that_was_left_half_done_refuses_only_what_it_left() {
     assert!(steps.count() <= 1 && world.serves(A), "{}", world.story());
 }
 
-/// Story: A's disk failed for a moment, so that its guests were served from B's. Then B burns. The arbitrator is there.
+/// Scenario: A's disk failed for a moment, so that its guests were served from B's. Then B burns. The arbitrator is
+/// there.
 #[test]
 fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
     for left in [true, false] {
@@ -443,7 +449,7 @@ fn a_primary_without_a_disk_gets_away_from_a_peer_that_is_gone() {
     }
 }
 
-/// Story: A's disk failed, so that its guests were served from B's. Then that one failed, too. Only force can serve
+/// Scenario: A's disk failed, so that its guests were served from B's. Then that one failed, too. Only force can serve
 /// what it still has, and A must make way first, though nothing can be made durable.
 #[test]
 fn a_primary_without_a_disk_makes_way_for_a_last_copy_that_has_failed() {
@@ -471,7 +477,7 @@ fn a_primary_without_a_disk_makes_way_for_a_last_copy_that_has_failed() {
     assert!(world.view(B).forced);
 }
 
-/// Story: B's replica could not drain, so it may lack what A acknowledged, whatever the view says.
+/// Scenario: B's replica could not drain, so it may lack what A acknowledged, whatever the view says.
 #[test]
 fn what_a_failed_replica_lacks_is_told_as_unknown() {
     let mut world = World::pair(133);
@@ -487,7 +493,7 @@ fn what_a_failed_replica_lacks_is_told_as_unknown() {
     assert_eq!(world.why(B).force_loss(NodeId::B), loss);
 }
 
-/// Story: a disk had failed and was forced all the same. The failure belongs to the old lineage.
+/// Scenario: a disk had failed and was forced all the same. The failure belongs to the old lineage.
 #[test]
 fn what_was_forced_is_served_again_after_a_restart_although_its_disk_had_failed() {
     let mut world = left_behind(134);
@@ -540,8 +546,8 @@ fn a_held_primary_whom_nobody_is_left_to_free_goes_on_by_force() {
     assert!(world.serves(A) && world.view(A).in_sync == InSync::only(NodeId::A));
 }
 
-/// Story: without the arbitrator, the peer died as it was added. It may have agreed to that and may return, so guests
-/// wait. Nobody could free them, as by its view this node was alone.
+/// Scenario: without the arbitrator, the peer died as it was added. It may have agreed to that and may return, so
+/// guests wait. Nobody could free them, as by its view this node was alone.
 #[test]
 fn a_primary_that_waits_for_the_end_of_an_add_goes_on_by_force() {
     let mut held = 0;

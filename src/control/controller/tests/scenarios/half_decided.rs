@@ -1,4 +1,9 @@
-//! Views that only one voter had accepted when their proposer died: whoever asks the voters next completes them.
+//! Tests views that only one voter had accepted when their proposer died: the next node that asks the voters completes
+//! them.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{InSync, NodeId, View, ViewCause};
 

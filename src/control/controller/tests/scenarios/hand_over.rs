@@ -1,4 +1,9 @@
-//! Scenarios of a Primary that stops in an orderly way, so that its peer takes over.
+//! Tests the clean shutdown of a Primary, which hands over so that its peer takes over without waiting for the lease to
+//! expire.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -68,8 +73,8 @@ fn nothing_is_handed_over_before_everything_is_durable() {
     world.run_until(ms(500), |world| world.serves(B));
 }
 
-/// Story: the engine is quiet in the moment in which the order is given up, and guests go on. The next order must not
-/// take that late answer for its own: guests have written since.
+/// Scenario: the engine is quiet in the moment in which the order is given up, and guests go on. The next order must
+/// not take that late answer for its own: guests have written since.
 #[test]
 fn the_late_answer_to_an_order_given_up_ends_no_later_one() {
     let mut world = World::pair(72);
@@ -85,7 +90,7 @@ fn the_late_answer_to_an_order_given_up_ends_no_later_one() {
     assert!(world.orders[&9].is_ok() && !world.active(A));
 }
 
-/// Story: the controller's thread is late, so the answers to two orders that were given up arrive during the third.
+/// Scenario: the controller's thread is late, so the answers to two orders that were given up arrive during the third.
 #[test]
 fn two_late_answers_end_no_later_order() {
     for what in [Order::Secondary, Order::HandOver] {
@@ -129,8 +134,8 @@ fn nothing_is_handed_over_to_a_peer_that_is_being_left_out() {
     assert!(!world.active(B), "{}", world.story());
 }
 
-/// Story: the volume is being made larger when the daemon is stopped. The voters have accepted that, but their answers
-/// are late. A person decides about takeovers here, but a hand-over needs none.
+/// Scenario: the volume is being made larger when the daemon is stopped. The voters have accepted that, but their
+/// answers are late. A person decides about takeovers here, but a hand-over needs none.
 #[test]
 fn nothing_is_handed_over_before_the_next_view_is_known() {
     let mut world = World::pair(88);
@@ -158,8 +163,8 @@ fn nothing_is_handed_over_before_the_next_view_is_known() {
     assert_eq!(world.view(B).size_blocks, now.size_blocks + 1);
 }
 
-/// Story: the UPS shut both hosts down at once, and they exchanged their resources. The host that was back first could
-/// not serve what it had served before.
+/// Scenario: the UPS shut both hosts down at once, and they exchanged their resources. The host that was back first
+/// could not serve what it had served before.
 #[test]
 fn after_a_stop_of_both_hosts_together_either_can_serve_alone() {
     for first in [A, B] {

@@ -1,11 +1,16 @@
-//! Scenarios of nodes that are heard while their disks are unwell.
+//! Tests that a node's report of a hanging or failed disk reaches the other nodes with its heartbeats, and is cleared
+//! afterwards.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::Ailment;
 
 use crate::controller::tests::world::{A, B, RESOURCE, T, World, ms};
 use crate::controller::*;
 
-/// Story: the card of the arbitrator hangs, and nothing has to be decided for weeks.
+/// Scenario: the card of the arbitrator hangs, and nothing has to be decided for weeks.
 #[test]
 fn both_hosts_hear_of_a_voter_store_that_hangs_and_of_its_recovery() {
     let mut world = World::pair(1);

@@ -1,5 +1,9 @@
-//! Scenarios of things left half done: a node died before it could report a decision, or an engine gave something
-//! up. Each must end by itself.
+//! Tests recovery from interrupted steps: a node dies before it can report a decision, or a replication engine aborts a
+//! change that it was preparing. Each case must resolve without an operator.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{Failover, InSync, NodeId, View, ViewCause, ViewNumber};
 
@@ -48,7 +52,7 @@ fn a_view_that_only_the_arbitrator_can_prove_is_found_after_a_restart() {
     world.run_until(ms(4_000), |world| world.serves(B));
 }
 
-/// Story: after a demotion by hand both hosts were off. The first one is up alone and gets the order `up`. Before
+/// Scenario: after a demotion by hand both hosts were off. The first one is up alone and gets the order `up`. Before
 /// any other voter is there to record that, another order is given and refused.
 #[test]
 fn an_up_that_no_majority_heard_yet_is_ended_only_by_its_contrary() {
@@ -74,8 +78,8 @@ fn an_up_that_no_majority_heard_yet_is_ended_only_by_its_contrary() {
     }
 }
 
-/// Story: the root disk has no room for the record of a new resource, so `up` is given up. The next order is under way
-/// when there is room again.
+/// Scenario: the root disk has no room for the record of a new resource, so `up` is given up. The next order is under
+/// way when there is room again.
 #[test]
 fn a_record_written_after_its_order_was_given_up_ends_no_other_order() {
     let mut world = World::new(88, Timing::FAST, true);
@@ -93,8 +97,8 @@ fn a_record_written_after_its_order_was_given_up_ends_no_other_order() {
     assert!(world.orders[&2].is_ok() && world.active(A), "{story}");
 }
 
-/// Story: the root disk has no room for the record, so the order is given up, and given again. It must not pass for done
-/// already: after a restart this node would not know of it.
+/// Scenario: the root disk has no room for the record, so the order is given up, and given again. It must not pass for
+/// done already: after a restart this node would not know of it.
 #[test]
 fn an_up_or_down_that_is_not_recorded_yet_is_not_done_already() {
     let mut world = World::new(91, Timing::FAST, true);
@@ -113,9 +117,9 @@ fn an_up_or_down_that_is_not_recorded_yet_is_not_done_already() {
     }
 }
 
-/// Story: B's host failed, and A died when only its own voter had accepted that A takes over. B came back without its
-/// last view on its disk, and finished that view once more with the arbitrator. Then B is lost, and A returns. What A
-/// wanted followed from its own takeover, which the voters refuse for ever.
+/// Scenario: B's host failed, and A died when only its own voter had accepted that A takes over. B came back without
+/// its last view on its disk, and finished that view once more with the arbitrator. Then B is lost, and A returns. What
+/// A wanted followed from its own takeover, which the voters refuse for ever.
 #[test]
 fn a_takeover_that_was_never_decided_does_not_keep_its_node_from_the_next() {
     let mut world = World::new(89, Timing::FAST, true);
@@ -137,8 +141,8 @@ fn a_takeover_that_was_never_decided_does_not_keep_its_node_from_the_next() {
     world.run_until(ms(5_000), |world| world.serves(A));
 }
 
-/// Story: after a power cut A asks whether it may serve again, and the answers do not arrive. Meanwhile it gets a new
-/// disk. When the answers come, they are about the old one.
+/// Scenario: after a power cut A asks whether it may serve again, and the answers do not arrive. Meanwhile it gets a
+/// new disk. When the answers come, they are about the old one.
 #[test]
 fn a_node_does_not_serve_from_another_disk_than_the_voters_agreed_to() {
     let mut world = World::pair(90);
@@ -175,8 +179,8 @@ fn an_add_that_the_engines_gave_up_is_tried_again() {
     world.run_until(ms(2_000), |world| world.view(A).in_sync == InSync::BOTH);
 }
 
-/// Story: the end of an earlier session is reported late, when the engines are preparing an Add in the next one. They
-/// would go on with it, although nobody waits for it any more. Then the peer dies.
+/// Scenario: the end of an earlier session is reported late, when the engines are preparing an Add in the next one.
+/// They would go on with it, although nobody waits for it any more. Then the peer dies.
 #[test]
 fn an_add_that_is_prepared_after_it_seemed_to_have_ended_does_not_bind_the_primary() {
     let mut world = being_added(76);
@@ -188,7 +192,7 @@ fn an_add_that_is_prepared_after_it_seemed_to_have_ended_does_not_bind_the_prima
     assert!(world.serves(A), "guests need nobody else");
 }
 
-/// Story: the engines report an Add as prepared just before they hear that it is off, and the report is slow. By the
+/// Scenario: the engines report an Add as prepared just before they hear that it is off, and the report is slow. By the
 /// time it arrives another Add of the same view has begun. If the voters decided that, guests could be answered without
 /// a peer that counts (seed 8000000004516).
 #[test]
@@ -216,7 +220,7 @@ fn a_prepared_add_whose_session_ends_before_its_accept_does_not_bind_the_primary
     assert!(world.serves(A), "guests need nobody else");
 }
 
-/// Story: A's disk, the only one that counts, fails when B has everything, and no voter has been asked yet.
+/// Scenario: A's disk, the only one that counts, fails when B has everything, and no voter has been asked yet.
 #[test]
 fn a_prepared_add_is_proposed_although_the_disk_has_failed() {
     let mut world = being_added(92);
@@ -226,8 +230,8 @@ fn a_prepared_add_is_proposed_although_the_disk_has_failed() {
     world.run_until(ms(1_000), |world| world.view(A).in_sync == InSync::BOTH);
 }
 
-/// Story: the same, but no voter can be asked, and B loses its power and the writes in its cache. A's disk has them, and
-/// was only full.
+/// Scenario: the same, but no voter can be asked, and B loses its power and the writes in its cache. A's disk has them,
+/// and was only full.
 #[test]
 fn a_peer_that_lost_writes_is_not_added_because_the_disk_has_failed() {
     let mut world = being_added(94);
@@ -247,8 +251,8 @@ fn a_peer_that_lost_writes_is_not_added_because_the_disk_has_failed() {
     world.run_until(ms(2_000), |world| world.serves(A));
 }
 
-/// Story: A asks the voters to count B, too. Nobody hears that, and A's disk fails. The arbitrator has promised a later
-/// round since, so A must ask again. A view without B would leave guests nothing.
+/// Scenario: A asks the voters to count B, too. Nobody hears that, and A's disk fails. The arbitrator has promised a
+/// later round since, so A must ask again. A view without B would leave guests nothing.
 #[test]
 fn an_add_with_unknown_outcome_is_proposed_again_if_the_disk_has_failed() {
     let mut world = being_added(93);
@@ -276,8 +280,8 @@ fn an_add_with_unknown_outcome_is_proposed_again_if_the_disk_has_failed() {
     world.run_until_only(ms(3_000), NodeId::B);
 }
 
-/// Story: A's host pauses right after it proposed to add B, and B's answer is lost. B finishes that view, reports it and
-/// takes over. Of all that A hears only the report, after its lease has ended. If it took the Add for dead it would
+/// Scenario: A's host pauses right after it proposed to add B, and B's answer is lost. B finishes that view, reports it
+/// and takes over. Of all that A hears only the report, after its lease has ended. If it took the Add for dead it would
 /// serve beside B.
 #[test]
 fn a_primary_that_hears_from_others_that_its_add_was_decided_needs_its_lease() {
@@ -393,8 +397,8 @@ fn a_primary_whose_only_replica_is_let_go_steps_down_and_serves_again_with_it() 
     world.run_until(ms(2_000), |world| world.serves(A));
 }
 
-/// Story: A's failed disk is let go in the moment in which B is added, which could serve for it. But B turns out not to
-/// be whole. A disk can be attached again only once A has stepped down.
+/// Scenario: A's failed disk is let go in the moment in which B is added, which could serve for it. But B turns out not
+/// to be whole. A disk can be attached again only once A has stepped down.
 #[test]
 fn a_primary_without_a_disk_steps_down_when_its_peer_leaves_the_view() {
     let mut world = World::pair(94);
@@ -410,8 +414,8 @@ fn a_primary_without_a_disk_steps_down_when_its_peer_leaves_the_view() {
     world.run_until(ms(2_000), |world| world.serves(A));
 }
 
-/// Story: the disk failed before the engine was told to serve. Its report came when the next view had already followed,
-/// and named the one before: the node seemed to serve, and nobody took over.
+/// Scenario: the disk failed before the engine was told to serve. Its report came when the next view had already
+/// followed, and named the one before: the node seemed to serve, and nobody took over.
 #[test]
 fn an_engine_that_could_not_be_activated_leaves_no_phantom_primary() {
     let mut world = World::pair(79);
@@ -478,7 +482,8 @@ fn a_host_that_lost_its_cache_does_not_overlook_a_peer_whose_removal_was_not_dec
     assert!(!world.view(B).lossy, "B kept what A lost");
 }
 
-/// Story: B could not take over, because one of its disks had been exchanged. Since then everything was copied to it.
+/// Scenario: B could not take over, because one of its disks had been exchanged. Since then everything was copied to
+/// it.
 #[test]
 fn a_veto_ends_when_the_replica_is_whole_again() {
     let mut world = World::pair(91);
@@ -538,8 +543,8 @@ fn a_primary_whose_disk_failed_is_rid_of_a_peer_that_never_joined() {
     world.run_until_only(ms(1_000), NodeId::A);
 }
 
-/// Story: nobody vouches for the marks of B's whole replica, so it is to leave the view. Before the arbitrator is back to
-/// decide that, A's disk fails: now B's replica is the one that is needed.
+/// Scenario: nobody vouches for the marks of B's whole replica, so it is to leave the view. Before the arbitrator is
+/// back to decide that, A's disk fails: now B's replica is the one that is needed.
 #[test]
 fn a_primary_whose_disk_failed_keeps_a_peer_that_should_have_left() {
     let mut world = World::pair(83);
@@ -741,7 +746,7 @@ fn nobody_founds_beside_data_whose_node_has_just_died() {
     assert!(world.active(B));
 }
 
-/// Story: the disk of A is the smaller one, and does not answer when the disks are compared.
+/// Scenario: the disk of A is the smaller one, and does not answer when the disks are compared.
 #[test]
 fn the_data_of_the_first_primary_are_not_cut_to_a_smaller_disk_of_its_peer() {
     for protected in [false, true] {

@@ -1,4 +1,6 @@
-//! What the controllers of a cluster do when something fails or is ordered, by subject. Begin with `failures`.
+//! Scenario tests of failover, by subject: what the controllers of a cluster do after a failure or an operator's
+//! command. Each test runs two data nodes and an arbitrator in the deterministic simulation of `tests/world/`. Begin
+//! with `failures`.
 
 mod automation;
 mod consent;

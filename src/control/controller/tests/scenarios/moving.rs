@@ -1,5 +1,9 @@
-//! Scenarios of a Primary that is moved by hand: at most one node serves, and the order never leaves the resource
-//! without a Primary.
+//! Tests the `move` command, a planned change of the Primary: at most one node serves, and the command never leaves the
+//! resource without a Primary.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -58,7 +62,7 @@ fn a_move_needs_no_arbitrator() {
     both_in_sync(&mut world, B);
 }
 
-/// Story: the arbitrator was restarted, and its first answer arrives while guests are held for the move.
+/// Scenario: the arbitrator was restarted, and its first answer arrives while guests are held for the move.
 #[test]
 fn a_restart_of_the_arbitrator_does_not_end_a_move() {
     let mut world = World::pair(89);
@@ -141,7 +145,7 @@ fn guests_are_not_held_for_long_by_a_peer_that_cannot_make_things_durable() {
     assert!(world.serves(A));
 }
 
-/// Story: the Primary's own disk failed, and its guests are served from the peer's disk. A move takes them there.
+/// Scenario: the Primary's own disk failed, and its guests are served from the peer's disk. A move takes them there.
 #[test]
 fn a_primary_without_a_disk_moves_to_the_only_replica() {
     let mut world = World::pair(88);
@@ -156,7 +160,7 @@ fn a_primary_without_a_disk_moves_to_the_only_replica() {
     assert!(world.orders[&8].is_ok(), "{}", world.story());
 }
 
-/// Story: the peer dies while guests are held for the move. The move does not wait for it.
+/// Scenario: the peer dies while guests are held for the move. The move does not wait for it.
 #[test]
 fn a_successor_that_dies_before_the_primary_left_ends_the_move() {
     let mut world = World::pair(86);
@@ -169,9 +173,9 @@ fn a_successor_that_dies_before_the_primary_left_ends_the_move() {
     world.run_until(ms(1_000), |world| world.serves(A));
 }
 
-/// Story: the peer dies, hangs or is cut off at any moment of the move. Unless it was already decided that the peer
-/// serves, the old Primary serves again, no later than after an unplanned failover. In any case nothing stays held,
-/// and one node serves once the peer is back.
+/// Scenario: the peer dies, hangs or is cut off at any moment of the move. Unless it was already decided that the peer
+/// serves, the old Primary serves again, no later than after an unplanned failover. In any case nothing stays held, and
+/// one node serves once the peer is back.
 #[test]
 fn a_successor_that_fails_in_the_middle_leaves_nobody_without_a_primary() {
     let (mut returned, mut followed) = (0, 0);
@@ -216,7 +220,7 @@ fn a_successor_that_fails_in_the_middle_leaves_nobody_without_a_primary() {
     assert!(returned > 10 && followed > 10, "{returned} {followed}");
 }
 
-/// Story: the stores of the arbitrator and of the peer are slow, so the old Primary tries to serve again while the
+/// Scenario: the stores of the arbitrator and of the peer are slow, so the old Primary tries to serve again while the
 /// peer takes over. Only one of them does.
 #[test]
 fn a_late_successor_and_a_returning_primary_do_not_both_serve() {

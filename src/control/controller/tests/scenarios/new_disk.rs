@@ -1,4 +1,8 @@
-//! Scenarios of a Primary whose disk failed and that gets a new one while it serves from its peer's.
+//! Tests a Primary whose disk has failed, and that gets a new one while it serves from its peer's disk.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{InSync, NodeId, ReplicaFacts, ReplicaId};
 
@@ -33,7 +37,7 @@ fn copied(seed: u64) -> World {
     world
 }
 
-/// Story: B burns before everything is copied. What A has then is served only if an operator insists.
+/// Scenario: B burns before everything is copied. What A has then is served only if an operator insists.
 #[test]
 fn a_primary_with_half_a_copy_gets_away_from_a_peer_that_is_gone() {
     for order in [Order::Force, Order::Secondary, Order::Down] {

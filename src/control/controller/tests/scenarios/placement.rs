@@ -1,4 +1,8 @@
-//! Scenarios of preferred nodes: when a peer counts as ready, and which node comes first if both could serve.
+//! Tests preferred nodes: when a peer counts as ready for a failback, and which node becomes Primary if both could.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -52,8 +56,8 @@ fn a_peer_is_well_from_the_add_on_and_anew_after_each_interruption() {
     assert!(world.snapshot(A).peer_well_since > Some(second));
 }
 
-/// Story: the disk of a Primary was detached, and its guests used the peer's. The peer did not count as ready any more:
-/// there was no failback, and a host that lost its network kept its guests.
+/// Scenario: the disk of a Primary was detached, and its guests used the peer's. The peer did not count as ready any
+/// more: there was no failback, and a host that lost its network kept its guests.
 #[test]
 fn a_peer_that_serves_for_a_detached_disk_is_well() {
     let mut world = World::pair(206);
@@ -68,7 +72,7 @@ fn a_peer_that_serves_for_a_detached_disk_is_well() {
     assert_eq!(world.snapshot(A).move_blocker, None);
 }
 
-/// Story: both hosts lose power, and the preferred one, which served, boots more slowly. A host that has just booted
+/// Scenario: both hosts lose power, and the preferred one, which served, boots more slowly. A host that has just booted
 /// waits longer than one on which only the daemon was restarted.
 #[test]
 fn a_preferred_primary_that_boots_later_is_waited_for() {
@@ -101,7 +105,7 @@ fn a_preferred_primary_that_boots_later_is_waited_for() {
     }
 }
 
-/// Story: after a power cut the preferred host returned without its disk and said so at once. The other one still
+/// Scenario: after a power cut the preferred host returned without its disk and said so at once. The other one still
 /// waited for it, for two more minutes.
 #[test]
 fn a_preferred_primary_that_returns_without_its_disk_is_not_waited_for() {

@@ -1,4 +1,10 @@
-//! Protocols A and B: which node may take over, and what the view says about lost writes.
+//! Tests failover under the asynchronous protocols A (a write is acknowledged before the peer has it) and B (once it is
+//! in the peer's memory): which node may take over, and whether the view is marked *lossy*, that is, as possibly
+//! missing acknowledged writes.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{Failover, InSync, NodeId, ReplicationProtocol, ViewCause};
 
@@ -36,7 +42,7 @@ fn under_manual_failover_the_survivor_waits_for_an_order() {
     }
 }
 
-/// Story: A died under protocol B. B had acknowledged writes that its disk then could not take. A is back, and an
+/// Scenario: A died under protocol B. B had acknowledged writes that its disk then could not take. A is back, and an
 /// operator stops it so that B can serve. But only A has those writes.
 #[test]
 fn a_held_resource_is_not_claimed_by_a_replica_that_lacks_what_it_acknowledged() {
@@ -51,7 +57,7 @@ fn a_held_resource_is_not_claimed_by_a_replica_that_lacks_what_it_acknowledged()
     world.run_until(ms(3_000), |world| world.serves(A));
 }
 
-/// Story: B is far behind, but cannot be removed at once, because A's own disk is in doubt.
+/// Scenario: B is far behind, but cannot be removed at once, because A's own disk is in doubt.
 #[test]
 fn a_peer_that_caught_up_meanwhile_is_not_removed() {
     let mut world = configured(ReplicationProtocol::A, Failover::Manual);
@@ -90,8 +96,8 @@ fn under_bounded_failover_the_survivor_takes_over_and_says_what_it_is() {
     }
 }
 
-/// Story: B was just changed from protocol A to C, and A answered ahead of it once more before it died. B's engine says
-/// so only while it drains.
+/// Scenario: B was just changed from protocol A to C, and A answered ahead of it once more before it died. B's engine
+/// says so only while it drains.
 #[test]
 fn a_takeover_is_lossy_if_the_engine_reports_late_that_it_may_be_behind() {
     let mut world = configured(ReplicationProtocol::C, Failover::Bounded);
@@ -107,8 +113,8 @@ fn a_takeover_is_lossy_if_the_engine_reports_late_that_it_may_be_behind() {
     assert!(world.view(B).lossy);
 }
 
-/// Story: B's lossy takeover is decided, but B does not hear of it from its own round. So it needs another view, before
-/// any guest has been told.
+/// Scenario: B's lossy takeover is decided, but B does not hear of it from its own round. So it needs another view,
+/// before any guest has been told.
 #[test]
 fn a_lossy_takeover_that_activated_nobody_is_followed_by_a_lossy_view() {
     let mut world = configured(ReplicationProtocol::A, Failover::Bounded);
@@ -197,7 +203,7 @@ fn a_primary_of_record_without_its_cache_leaves_the_choice_to_a_person() {
     assert!(!world.view(B).lossy);
 }
 
-/// Story: the same under protocol A. Each disk may have writes that the other one lacks, so a person must decide
+/// Scenario: the same under protocol A. Each disk may have writes that the other one lacks, so a person must decide
 /// which ones are given up.
 #[test]
 fn where_both_replicas_lost_something_a_person_chooses() {
@@ -259,7 +265,7 @@ fn a_peer_that_took_writes_under_a_waits_for_a_person_whatever_is_configured_now
     assert!(world.view(B).lossy);
 }
 
-/// Story: the Primary's host dies, and comes back without its disk. Writes that only that disk had are lost,
+/// Scenario: the Primary's host dies, and comes back without its disk. Writes that only that disk had are lost,
 /// whatever is configured by now. What the peer recorded shows whether there were any.
 #[test]
 fn a_hold_of_a_primary_that_did_not_end_in_order_is_claimed_as_a_loss() {
@@ -288,8 +294,8 @@ fn a_hold_of_a_primary_that_did_not_end_in_order_is_claimed_as_a_loss() {
     }
 }
 
-/// Story: A's disk, the only one that counts, fails when B has caught up and is about to be added. Then the link breaks.
-/// Under protocol A some acknowledged writes may have been on their way, and only A's disk has them.
+/// Scenario: A's disk, the only one that counts, fails when B has caught up and is about to be added. Then the link
+/// breaks. Under protocol A some acknowledged writes may have been on their way, and only A's disk has them.
 #[test]
 fn a_peer_that_may_lack_writes_is_not_added_because_the_disk_has_failed() {
     for (protocol, is_added) in [

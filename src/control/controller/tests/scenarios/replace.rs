@@ -1,4 +1,9 @@
-//! Scenarios of voters that lost their stores, and of how they get their votes back (R11).
+//! Tests voters that have lost their durable store of votes, as after a reinstall: they have no vote until an operator
+//! readmits or replaces them (R11 in docs/rules.md).
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{Failover, InSync, ViewNumber, VoterSet};
 
@@ -125,7 +130,7 @@ fn whoever_comes_in_place_of_a_voter_that_was_replaced_gets_its_vote() {
     });
 }
 
-/// Story: the Primary's daemon starts again, which takes another view, while an arbitrator that is alive is named by
+/// Scenario: the Primary's daemon starts again, which takes another view, while an arbitrator that is alive is named by
 /// mistake. If that passed for replaced, a new machine would be put in its place, and have no vote.
 #[test]
 fn a_living_voter_is_not_replaced_by_any_other_decision() {
@@ -142,7 +147,7 @@ fn a_living_voter_is_not_replaced_by_any_other_decision() {
     assert_eq!(votes(&world, A).0[T], Some(VoterId(102)));
 }
 
-/// Story: the arbitrator still boots, with the store that it always had, when an operator readmits it.
+/// Scenario: the arbitrator still boots, with the store that it always had, when an operator readmits it.
 #[test]
 fn a_voter_that_was_only_silent_is_readmitted_when_it_is_heard() {
     let mut world = World::pair(328);
@@ -195,7 +200,7 @@ fn a_node_that_forgot_beside_a_dead_peer_is_promoted_by_force_alone() {
     world.run_until(ms(3_000), |world| votes(world, B).needed() == 2);
 }
 
-/// Story: the Primary's host lost power, and the writes in the cache of its disk. The peer has them, but lost its
+/// Scenario: the Primary's host lost power, and the writes in the cache of its disk. The peer has them, but lost its
 /// root disk. Each waits for the other one, until an operator forces the peer.
 #[test]
 fn a_peer_that_kept_more_but_has_no_vote_serves_by_force_and_votes_again() {
@@ -218,8 +223,8 @@ fn a_peer_that_kept_more_but_has_no_vote_serves_by_force_and_votes_again() {
     });
 }
 
-/// Story: the disk of the last Primary was exchanged while it was down, and its peer lost its root disk. The two orders
-/// that `status` names are enough.
+/// Scenario: the disk of the last Primary was exchanged while it was down, and its peer lost its root disk. The two
+/// orders that `status` names are enough.
 #[test]
 fn a_peer_without_a_vote_serves_once_the_primary_with_another_disk_is_demoted() {
     let mut world = World::pair(326);
@@ -283,7 +288,7 @@ fn voters_are_replaced_in_rough_weather() {
     }
 }
 
-/// Story: the arbitrator comes back while it is being replaced. Its promise shows that it is alive, even if that
+/// Scenario: the arbitrator comes back while it is being replaced. Its promise shows that it is alive, even if that
 /// arrives before its first beacon.
 #[test]
 fn a_voter_that_returns_meanwhile_is_not_dismissed() {
@@ -357,7 +362,7 @@ fn without_an_arbitrator_a_lost_voter_is_overruled_by_force() {
     });
 }
 
-/// Story: A serves alone. B's host is replaced, and so is the arbitrator's disk. A can serve without them, but no
+/// Scenario: A serves alone. B's host is replaced, and so is the arbitrator's disk. A can serve without them, but no
 /// majority is left that could ever add a second copy.
 #[test]
 fn a_primary_alone_among_new_voters_begins_again_by_force() {
@@ -385,7 +390,7 @@ fn a_primary_alone_among_new_voters_begins_again_by_force() {
     });
 }
 
-/// Story: the arbitrator's store was lost and nobody readmitted it; then the Primary dies. Two voters answer, but
+/// Scenario: the arbitrator's store was lost and nobody readmitted it; then the Primary dies. Two voters answer, but
 /// one of them has no vote. This is reported as it is, and a forced promotion is enough.
 #[test]
 fn who_is_left_with_a_stranger_is_no_majority_and_may_be_forced() {

@@ -1,5 +1,9 @@
-//! Scenarios of an arbitrator whose state directory was restored from an older copy. It votes with what it knew
-//! then, and cannot know that it forgot something: the nodes that are alive must repeat it.
+//! Tests an arbitrator whose state directory was restored from a backup. It votes with its old state and cannot detect
+//! that, so the running data nodes must resend it the views that it has lost.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::{InSync, View};
 
@@ -28,7 +32,7 @@ fn restored(seed: u64, starts: usize) -> World {
     world
 }
 
-/// Story: then A dies and B is switched on. B must not get the guests, since its data are from before its removal.
+/// Scenario: then A dies and B is switched on. B must not get the guests, since its data are from before its removal.
 #[test]
 fn a_restored_arbitrator_gives_nothing_to_a_host_that_is_behind() {
     for (seed, starts) in [(1, 0), (2, 1), (3, 3)] {
@@ -44,7 +48,7 @@ fn a_restored_arbitrator_gives_nothing_to_a_host_that_is_behind() {
     }
 }
 
-/// Story: A is alive and serves alone, and only its links to B are cut when B is switched on.
+/// Scenario: A is alive and serves alone, and only its links to B are cut when B is switched on.
 #[test]
 fn a_restored_arbitrator_lets_nobody_serve_beside_the_primary() {
     for (seed, starts) in [(1, 0), (2, 1), (3, 3)] {
@@ -57,7 +61,7 @@ fn a_restored_arbitrator_lets_nobody_serve_beside_the_primary() {
     }
 }
 
-/// Story: after a demotion by hand there is no Primary, and A, which knows that, only waits.
+/// Scenario: after a demotion by hand there is no Primary, and A, which knows that, only waits.
 #[test]
 fn a_restored_arbitrator_hears_of_a_hold_from_a_secondary() {
     let mut world = World::pair(94);
@@ -78,7 +82,7 @@ fn a_restored_arbitrator_hears_of_a_hold_from_a_secondary() {
     assert!(world.view(B).held);
 }
 
-/// Story: the hosts were off, too. A holds the newest view and does not serve. It asks the arbitrator what it knows
+/// Scenario: the hosts were off, too. A holds the newest view and does not serve. It asks the arbitrator what it knows
 /// before it repeats anything to it: the arbitrator's promise must not shut out what A knows.
 #[test]
 fn a_restored_arbitrator_that_promised_first_is_told_all_the_same() {
@@ -103,7 +107,7 @@ fn a_restored_arbitrator_that_promised_first_is_told_all_the_same() {
     }
 }
 
-/// Story: then A, which heard its later starts, ignores it. Its machine runs and can be reached, so it must not be
+/// Scenario: then A, which heard its later starts, ignores it. Its machine runs and can be reached, so it must not be
 /// called silent. After as many starts as it has forgotten it is heard again.
 #[test]
 fn a_restored_arbitrator_that_is_ignored_is_not_called_silent() {
@@ -124,8 +128,9 @@ fn a_restored_arbitrator_that_is_ignored_is_not_called_silent() {
     assert!(!arbitrator.seen && !arbitrator.from_copy, "{arbitrator:?}");
 }
 
-/// Story: nobody who knew the newest view was alive, so B has taken over by another view of the same number. A returns.
-/// It has to believe what the voters hold, or it would for ever take its own copy for the only one that counts.
+/// Scenario: nobody who knew the newest view was alive, so B has taken over by another view of the same number. A
+/// returns. It has to believe what the voters hold, or it would for ever take its own copy for the only one that
+/// counts.
 #[test]
 fn a_view_that_the_voters_have_replaced_is_forgotten() {
     let own = founded();
@@ -202,7 +207,7 @@ fn a_view_that_the_voters_have_replaced_is_forgotten() {
     )));
 }
 
-/// Story: the same among many other faults, whatever was decided since the copy was made. Once all nodes could talk
+/// Scenario: the same among many other faults, whatever was decided since the copy was made. Once all nodes could talk
 /// for a few seconds, the arbitrator is as good as any: the world checks which node serves, and with which data.
 #[test]
 fn whatever_it_forgot_a_restored_arbitrator_is_told_in_time() {

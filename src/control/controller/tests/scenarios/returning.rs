@@ -1,5 +1,9 @@
-//! Scenarios of orders that follow each other without a pause. After each change of the Primary the old one is left
-//! out for moments, and an order given then must not leave it out permanently.
+//! Tests operators' commands that follow each other without a pause. After each change of the Primary the old one is
+//! briefly not in sync, and a command given then must not leave it stale for good.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -26,7 +30,7 @@ fn a_primary_is_moved_there_and_back_without_a_pause() {
     }
 }
 
-/// Story: `secondary` here, `primary` there, and at once `secondary` there. Two Secondaries are never made equal, so
+/// Scenario: `secondary` here, `primary` there, and at once `secondary` there. Two Secondaries are never made equal, so
 /// the hold must count on both: either node may die then.
 #[test]
 fn a_hold_right_after_a_change_of_the_primary_counts_on_both() {
@@ -59,7 +63,7 @@ fn a_primary_that_stops_right_after_a_change_is_followed_all_the_same() {
     world.run_until(ms(500), |world| world.serves(A));
 }
 
-/// Story: it is not known whether a peer without a data connection lacks something. An order waits for it as long as
+/// Scenario: it is not known whether a peer without a data connection lacks something. An order waits for it as long as
 /// an equal one would take. A later order is told at once that the peer is left out.
 #[test]
 fn a_peer_that_does_not_become_equal_is_not_waited_for_long() {
@@ -108,7 +112,7 @@ fn a_returning_arbitrator_is_no_reason_to_wait_for_the_peer() {
     );
 }
 
-/// Story: only the Primary's own voter has accepted the Add when the Primary's disk loses its cache. By that view it
+/// Scenario: only the Primary's own voter has accepted the Add when the Primary's disk loses its cache. By that view it
 /// has to wait for the peer, which knows that it is still left out. A read of the register ends that.
 #[test]
 fn a_primary_that_steps_down_finds_out_what_became_of_its_add() {

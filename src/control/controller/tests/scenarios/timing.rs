@@ -1,11 +1,16 @@
-//! Scenarios of nodes with different timings, as they are while `[quorum] timing` is changed.
+//! Tests nodes with different lease timings, as while `[quorum] timing` is being changed: a takeover must wait for as
+//! long as the old Primary relies on its lease.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
 use crate::controller::tests::world::{A, B, T, World, ms};
 use crate::controller::*;
 
-/// Story: the timing was made shorter in the configuration, and B's daemon was restarted first. A still relies on an
+/// Scenario: the timing was made shorter in the configuration, and B's daemon was restarted first. A still relies on an
 /// answer for its old lease of 8 s when it is cut off.
 #[test]
 fn a_node_with_a_shorter_timing_waits_for_as_long_as_the_other_relies_on_it() {
@@ -26,7 +31,7 @@ fn a_node_with_a_shorter_timing_waits_for_as_long_as_the_other_relies_on_it() {
     assert!((8_000..15_000).contains(&took), "{took} ms");
 }
 
-/// Story: the same, but B was down when A was cut off. So A can never tell it how long it relies on what B answered
+/// Scenario: the same, but B was down when A was cut off. So A can never tell it how long it relies on what B answered
 /// before.
 #[test]
 fn what_was_answered_before_a_start_is_waited_for_as_it_was_meant() {

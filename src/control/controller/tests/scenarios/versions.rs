@@ -1,4 +1,8 @@
-//! Scenarios of nodes with different programs, as they are while a cluster is upgraded.
+//! Tests nodes that speak different versions of the datagram protocol, as while a cluster is upgraded.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 
@@ -51,7 +55,7 @@ fn upgraded_pair(seed: u64) -> World {
     world
 }
 
-/// Story: a cluster is upgraded twice, one node after the other, and after each step a host dies.
+/// Scenario: a cluster is upgraded twice, one node after the other, and after each step a host dies.
 #[test]
 fn whatever_is_upgraded_first_the_other_host_takes_over() {
     for (seed, order) in [[A, B, T], [B, A, T], [T, B, A], [A, T, B]]
@@ -69,7 +73,7 @@ fn whatever_is_upgraded_first_the_other_host_takes_over() {
     }
 }
 
-/// Story: the arbitrator's upgrade is undone. It only answers, and the hosts last spoke to it in a version that it
+/// Scenario: the arbitrator's upgrade is undone. It only answers, and the hosts last spoke to it in a version that it
 /// no longer knows.
 #[test]
 fn an_arbitrator_with_an_older_program_than_before_is_spoken_to_in_its_own_version() {
@@ -82,7 +86,7 @@ fn an_arbitrator_with_an_older_program_than_before_is_spoken_to_in_its_own_versi
     fail_over(&mut world);
 }
 
-/// Story: the same by restoring a snapshot of its machine, so that the arbitrator also forgot that B was removed. To
+/// Scenario: the same by restoring a snapshot of its machine, so that the arbitrator also forgot that B was removed. To
 /// A its datagrams look like replayed old ones. A must repeat the newest view to it all the same, before A dies.
 #[test]
 fn an_arbitrator_put_back_with_its_program_gives_nothing_to_a_host_that_is_behind() {
@@ -108,7 +112,7 @@ fn an_arbitrator_put_back_with_its_program_gives_nothing_to_a_host_that_is_behin
     }
 }
 
-/// Story: many faults during an upgrade. A node that starts may have either program.
+/// Scenario: many faults during an upgrade. A node that starts may have either program.
 #[test]
 fn on_a_bad_day_with_two_versions_nobody_serves_old_data() {
     for seed in 0..10 {

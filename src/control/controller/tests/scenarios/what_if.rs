@@ -1,4 +1,9 @@
-//! Checks predictions of the dry run: the scenario first asks, then lets it happen.
+//! Tests the failover dry run (`Fate`): each test asks what would happen if a node died, then lets it happen and
+//! compares.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 

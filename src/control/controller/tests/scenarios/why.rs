@@ -1,4 +1,8 @@
-//! Scenarios for `twinadm why`: exactly what it reports prevents a node from serving.
+//! Tests `twinadm why`: the reasons that it reports must be exactly those that keep a node from becoming Primary.
+//!
+//! A `World` simulates the controllers of the data nodes `A` and `B` and of the arbitrator `T` in virtual time, and
+//! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
+//! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
 use replicator::types::InSync;
 

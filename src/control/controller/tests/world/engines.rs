@@ -1,5 +1,7 @@
-//! The engines and the session between them, reduced to what the controller can notice: which acknowledged writes
-//! each has, and whether the other one is there.
+//! The simulated replication engines (data paths) of the two data nodes, and the connection (*session*) between them,
+//! for the controller's scenario tests. They obey the controller's commands and send it reports, but are reduced to
+//! what it can notice: which acknowledged writes each replica has, and whether the peer is connected. A *view* is the
+//! voters' record of the Primary and the in-sync replicas, and a node's *gate* is open while it may answer guests.
 
 use replicator::types::{InSync, Instant, NodeId, View, ViewCause, ViewNumber};
 

@@ -1,4 +1,6 @@
-//! Faults that a scenario causes, besides starting and killing nodes.
+//! Fault injection for the simulated cluster (`World`) in which the controller's scenario tests run: the faults that a
+//! test can cause besides starting and killing nodes, such as a cut link. Nodes are given by index: the data nodes `A`
+//! and `B`, and the arbitrator `T`.
 
 use std::collections::BTreeMap;
 

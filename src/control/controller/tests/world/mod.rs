@@ -1,9 +1,11 @@
-//! A world for scenarios: three controllers, clocks that run at different rates, a network that loses, duplicates
-//! and delays datagrams, slow voter stores, and engines reduced to "which acknowledged writes does this replica
-//! have". Time is virtual, and a seed replays everything.
+//! A deterministic simulation of a cluster, in which the failover scenarios run. It has three real controllers: those
+//! of the data nodes `A` and `B` and of the arbitrator `T`. Around them are clocks that run at different rates, a
+//! network that loses, duplicates and delays datagrams, slow voter stores, and replication engines reduced to a count
+//! of the acknowledged writes that each replica has. Time is virtual, and a seed replays everything.
 //!
-//! After every event these are checked: at most one gate is open, the node behind it has every acknowledged write,
-//! and a view number names one view.
+//! After every event it checks that at most one node can answer guests (its *gate* is open), that this node has every
+//! acknowledged write, and that no two different *views*, the voters' records of the Primary and the in-sync replicas,
+//! have the same number. An *order* is an operator's command.
 
 mod engines;
 mod faults;

@@ -1,4 +1,5 @@
-//! Questions to the controllers, besides what the world observes itself.
+//! Helpers with which a scenario test queries a controller of the simulated cluster (`World`), for example for the
+//! reasons why its node is not Primary, and plays the part of the `pre-promote` hook.
 
 use replicator::types::NodeId;
 

@@ -1,5 +1,5 @@
-//! Nodes whose programs speak other versions of datagrams. Versions that do not exist yet are encoded like the
-//! present one, under their own number.
+//! Lets nodes of the simulated test cluster (`World`) speak other versions of the datagram protocol, as during an
+//! upgrade. Versions that do not exist yet are encoded like the present one, under their own number.
 
 use super::World;
 use crate::controller::Input;

@@ -1,4 +1,10 @@
-//! The datagrams that controllers send to each other, each of at most [`DATAGRAM_LEN_MAX`] bytes.
+//! The messages that the two data nodes and the arbitrator exchange to decide which node is Primary, and their encoding
+//! in UDP datagrams of at most [`DATAGRAM_LEN_MAX`] bytes.
+//!
+//! A *beacon* is a heartbeat. Its answer can carry a *grant*, the peer's promise not to take over for a while, which
+//! gives the Primary a lease. The other messages are those of Paxos, by which the three voters agree on a *view*: the
+//! numbered record of a resource's Primary and in-sync replicas. A *ballot* is the unique number of one round. R5 and
+//! the like cite docs/rules.md.
 //!
 //! A datagram is a header and a few parts, so that many resources share one packet (a host failure
 //! with 200 volumes is a handful of packets). Everything is idempotent: any datagram may be lost,
@@ -57,7 +63,7 @@ pub struct Datagram {
 /// One message within a datagram.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Says that the sender is alive and what it does, and asks for leases of its active resources.
+    /// A heartbeat: reports the sender's state for each resource, and asks for leases for those that it serves.
     Beacon {
         /// When it was sent, on the sender's clock; comes back in the ack.
         sent: Instant,
@@ -73,7 +79,8 @@ pub enum Part {
         sent: Instant,
         /// Incarnation of the beacon's sender: an answer never counts for another process of that node.
         incarnation: u32,
-        /// Active resources that this node does not take over for G (R5), with the view that the beacon named.
+        /// Active resources that this node does not take over for the grant time (R5), with the view that the beacon
+        /// named.
         granted: Vec<(ResourceId, ViewNumber)>,
         /// Active resources whose view is refused (R6), with the highest refused view.
         refused: Vec<(ResourceId, ViewNumber)>,
@@ -150,7 +157,7 @@ pub struct BeaconEntry {
     pub kept: bool,
     /// The sender's replica is not attached, and lost its cache when the host last went down or when the disk failed.
     pub cache_lost: bool,
-    /// That replica was never part of a view.
+    /// The sender's attached replica was never part of a view.
     pub blank: bool,
     /// The sender was Primary in this very view and will never serve in it again.
     pub handed_over: bool,

@@ -1,3 +1,7 @@
+//! Unit tests of the encoding of the datagrams that carry heartbeats (*beacons*) and votes between nodes: round trips,
+//! the frozen byte layout, unknown parts and versions, damaged bytes, and the packing of many messages (*parts*) into
+//! few datagrams.
+
 use proptest::prelude::*;
 use replicator::types::{NodeId, VoterId};
 
