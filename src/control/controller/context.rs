@@ -1,7 +1,7 @@
 //! The environment in which one resource's state machine handles an input.
 //!
 //! The controller does no I/O, so a resource cannot read a clock or send a packet. It gets a [`Context`] with the time,
-//! this node's settings and the liveness of the other two nodes, and appends its effects to an [`Outlet`]. For example,
+//! this node's settings and the liveness of the other two nodes, and appends its effects to an [`Outbox`]. For example,
 //! when 200 resources start an election at once, their messages collect there and then share a few datagrams.
 //!
 //! The *peer* is the other data node; the third voter is the arbitrator. A node is *heard* if any datagram from it
@@ -41,7 +41,7 @@ pub(super) struct Me {
     /// The automatic actions that an operator has disabled on this node.
     pub(super) automation: Automation,
     /// This node needs the consent of the `pre-promote` hook before it becomes Primary.
-    pub(super) asks: bool,
+    pub(super) needs_consent: bool,
     /// The whole cluster is being stopped, so this node must not become Primary (`Controller::set_parked`).
     pub(super) is_parked: bool,
 }
@@ -77,12 +77,12 @@ pub(super) struct Context<'a> {
     pub(super) peers: &'a [Peer; 3],
     pub(super) random: &'a mut Random,
     pub(super) ops: &'a mut u64,
-    pub(super) outlet: &'a mut Outlet,
+    pub(super) outbox: &'a mut Outbox,
 }
 
 /// Effects of one `handle`. Its parts are packed into datagrams at the end.
 #[derive(Debug, Default)]
-pub(crate) struct Outlet {
+pub(crate) struct Outbox {
     pub(super) actions: Vec<Action>,
     pub(super) parts: [Vec<Part>; 3],
     /// Resources to report to the peer at once, not with the next beacon.
@@ -91,7 +91,7 @@ pub(crate) struct Outlet {
 
 impl Context<'_> {
     pub(super) fn send(&mut self, to: NodeId, part: Part) {
-        self.outlet.parts[to.index()].push(part);
+        self.outbox.parts[to.index()].push(part);
     }
 
     pub(super) fn send_others(&mut self, part: &Part) {
@@ -134,7 +134,7 @@ impl Context<'_> {
 
     /// Whether the peer answers with another voter store than the view records. Then its answers give this node no
     /// lease (R11), and nothing can be served together with it until it has a vote again.
-    pub(super) fn peer_forgot(&self, view: &View) -> bool {
+    pub(super) fn peer_store_was_replaced(&self, view: &View) -> bool {
         let peer = self.me.node.peer();
         let recorded = view.voters.0[peer.index()];
         let there = self.peer().voter();
@@ -142,7 +142,7 @@ impl Context<'_> {
     }
 
     pub(super) fn event(&mut self, event: ControllerEvent) {
-        self.outlet.actions.push(Action::Event(event));
+        self.outbox.actions.push(Action::Event(event));
     }
 
     /// Sends a command to the engine. The arbitrator has none, and no engine is told of the final view of a removed
@@ -155,14 +155,14 @@ impl Context<'_> {
         };
         if self.me.node.is_data() && !is_end {
             let resource = self.resource;
-            self.outlet
+            self.outbox
                 .actions
                 .push(Action::Engine { resource, command });
         }
     }
 
-    pub(super) fn order_done(&mut self, order: OrderId, result: Result<Done, OrderRefusal>) {
-        self.outlet
+    pub(super) fn command_done(&mut self, order: OrderId, result: Result<Done, OrderRefusal>) {
+        self.outbox
             .actions
             .push(Action::OrderDone { order, result });
     }

@@ -315,7 +315,7 @@ mod tests {
         let all = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
         for (own, peer) in all
             .iter()
-            .flat_map(|own| all.iter().map(move |it| (own, it)))
+            .flat_map(|own| all.iter().map(move |peer| (own, peer)))
         {
             let towards = own.granting_to(peer.relied_on());
             assert!(towards.grant >= peer.grant.max(own.grant));

@@ -85,12 +85,12 @@ pub use wire::header::{Header, Versions};
 pub use wire::health::Health;
 pub use wire::message::{DATAGRAM_LEN_MAX, Datagram};
 
-use context::{Context, Me, Outlet, seen_window};
+use context::{Context, Me, Outbox, seen_window};
 use random::Random;
 use resource::Resource;
 use schedule::Schedule;
 use transport::peer::{Freshness, Peer};
-use transport::replay::Repetition;
+use transport::replay::ViewReplay;
 use wire::message::Part;
 
 /// The settings with which a controller is created. Only `configured` changes later ([`Input::Configured`]).
@@ -193,7 +193,7 @@ pub struct Controller {
     /// Versions of datagrams that this node speaks: [`Versions::OURS`], except in tests.
     speaks: Versions,
     /// Progress of the replay of committed views to the arbitrator.
-    repetition: Repetition,
+    replay: ViewReplay,
     schedule: Schedule,
     /// The state of this node's disks.
     health: Health,
@@ -230,7 +230,7 @@ impl Controller {
             has_arbitrator: settings.has_arbitrator,
             starting_until: settings.starting_until,
             automation: Automation::default(),
-            asks: false,
+            needs_consent: false,
             is_parked: false,
         };
         let mut random = Random::new(settings.seed);
@@ -259,7 +259,7 @@ impl Controller {
             ops: 0,
             seq: 0,
             speaks: Versions::OURS,
-            repetition: Repetition::default(),
+            replay: ViewReplay::default(),
             schedule: Schedule::default(),
             health: Health::default(),
         };
@@ -284,14 +284,14 @@ impl Controller {
     ) {
         self.now = self.now.max(now);
         self.schedule.begin();
-        let mut outlet = Outlet::default();
+        let mut outbox = Outbox::default();
         for input in inputs {
-            self.on_input(input, &mut outlet);
+            self.on_input(input, &mut outbox);
         }
-        self.note_liveness(&mut outlet);
-        self.send_beacons(&mut outlet);
+        self.note_liveness(&mut outbox);
+        self.send_beacons(&mut outbox);
         self.settle();
-        self.flush(outlet, out);
+        self.flush(outbox, out);
     }
 
     /// Parks or unparks this node, for a stop of the whole cluster. A parked node does not become Primary of any
@@ -304,31 +304,31 @@ impl Controller {
     /// State of one resource as of `now`, `None` if it is neither configured nor recorded.
     #[must_use]
     pub fn snapshot(&self, now: Instant, resource: ResourceId) -> Option<ResourceSnapshot> {
-        self.look(now, resource, |resource, cx| resource.snapshot(cx))
+        self.inspect(now, resource, |resource, cx| resource.snapshot(cx))
     }
 
     /// Why this node is Primary of the resource or is not, as of `now`, found by the same checks that decide it.
     /// `None` if the resource is neither configured nor recorded.
     #[must_use]
     pub fn why(&self, now: Instant, resource: ResourceId) -> Option<Why> {
-        self.look(now, resource, |resource, cx| resource.why(cx))
+        self.inspect(now, resource, |resource, cx| resource.why(cx))
     }
 
     /// What would happen to the resource on this node if `dead`, another node, died now. `None` if it is neither
     /// configured nor recorded.
     #[must_use]
     pub fn fate(&self, now: Instant, resource: ResourceId, dead: NodeId) -> Option<Fate> {
-        self.look(now, resource, |resource, cx| resource.fate(cx, dead))
+        self.inspect(now, resource, |resource, cx| resource.fate(cx, dead))
     }
 
     /// Runs a read-only query on a resource, with a context whose effects are discarded.
-    fn look<T>(
+    fn inspect<T>(
         &self,
         now: Instant,
         resource: ResourceId,
-        look: impl FnOnce(&Resource, &Context<'_>) -> T,
+        inspect: impl FnOnce(&Resource, &Context<'_>) -> T,
     ) -> Option<T> {
-        let mut outlet = Outlet::default();
+        let mut outbox = Outbox::default();
         let cx = Context {
             now,
             resource,
@@ -336,9 +336,9 @@ impl Controller {
             peers: &self.peers,
             random: &mut self.random.clone(),
             ops: &mut self.ops.clone(),
-            outlet: &mut outlet,
+            outbox: &mut outbox,
         };
-        Some(look(self.resources.get(&resource)?, &cx))
+        Some(inspect(self.resources.get(&resource)?, &cx))
     }
 
     /// Until when guests of a resource may run on this node if nothing more is heard; `None` if it is not active.
@@ -377,9 +377,10 @@ impl Controller {
                 rtt: peer.rtt().filter(|_| self.me.node.is_data()),
                 paths_up: peer.paths_up(now, window),
                 paths_silent: peer.paths_silent(window),
-                other_timing: (peer.relied_on)
-                    .is_some_and(|it| node.is_data() && it != self.me.timing.relied_on()),
-                store: peer.health(now, window).and_then(|it| it.store),
+                other_timing: (peer.relied_on).is_some_and(|relied_on| {
+                    node.is_data() && relied_on != self.me.timing.relied_on()
+                }),
+                store: peer.health(now, window).and_then(|health| health.store),
             };
         }
         let voters_seen = voters.iter().filter(|voter| voter.seen).count();
@@ -442,15 +443,15 @@ impl Controller {
 
     // ---- inputs ----
 
-    fn on_input(&mut self, input: Input, outlet: &mut Outlet) {
+    fn on_input(&mut self, input: Input, outbox: &mut Outbox) {
         match input {
-            Input::Received { path, datagram } => self.on_datagram(path, datagram, outlet),
+            Input::Received { path, datagram } => self.on_datagram(path, datagram, outbox),
             Input::NotUnderstood { header } => {
-                self.on_not_understood(&header, &mut outlet.actions);
+                self.on_not_understood(&header, &mut outbox.actions);
             }
-            Input::Persisted { op, ok } => self.on_persisted(op, ok, outlet),
+            Input::Persisted { op, ok } => self.on_persisted(op, ok, outbox),
             Input::Engine { resource, report } => {
-                self.update(resource, outlet, |resource, cx| {
+                self.update(resource, outbox, |resource, cx| {
                     resource.on_report(cx, report);
                 });
             }
@@ -460,41 +461,43 @@ impl Controller {
                 what,
                 deadline,
             } => {
-                let known = self.update(resource, outlet, |resource, cx| {
-                    resource.on_order(cx, order, what, deadline);
+                let known = self.update(resource, outbox, |resource, cx| {
+                    resource.on_command(cx, order, what, deadline);
                 });
                 if !known {
                     let result = Err(OrderRefusal::UnknownResource);
-                    outlet.actions.push(Action::OrderDone { order, result });
+                    outbox.actions.push(Action::OrderDone { order, result });
                 }
             }
-            Input::Configured(configured) => self.configure(&configured, outlet),
+            Input::Configured(configured) => self.configure(&configured, outbox),
             Input::Automation(automation) => {
                 self.me.automation = automation;
-                self.drive_all(outlet);
+                self.drive_all(outbox);
             }
             Input::Health(health) => self.health = health,
             Input::PeerNeeded(resource) => {
-                self.update(resource, outlet, |it, cx| it.end_hold_off(cx));
+                self.update(resource, outbox, |resource, cx| resource.end_hold_off(cx));
             }
             Input::Asks(asks) => {
-                self.me.asks = asks;
-                self.drive_all(outlet);
+                self.me.needs_consent = asks;
+                self.drive_all(outbox);
             }
             Input::Consent { resource, reply } => {
-                self.update(resource, outlet, |it, cx| it.on_consent(cx.now, reply));
+                self.update(resource, outbox, |resource, cx| {
+                    resource.on_consent(cx.now, reply)
+                });
             }
             Input::Stopping => {
                 for resource in self.resources.values_mut() {
                     resource.begin_stop();
                 }
-                self.drive_all(outlet);
+                self.drive_all(outbox);
             }
-            Input::Tick => self.drive_all(outlet),
+            Input::Tick => self.drive_all(outbox),
         }
     }
 
-    fn on_datagram(&mut self, path: u8, datagram: Datagram, outlet: &mut Outlet) {
+    fn on_datagram(&mut self, path: u8, datagram: Datagram, outbox: &mut Outbox) {
         let header = datagram.header;
         if !self.is_for_us(&header) {
             return;
@@ -506,24 +509,24 @@ impl Controller {
             _ => None,
         });
         let answers = answers.max();
-        if !header.from.is_data() && self.repetition.note_life(&header, self.resources.len()) {
+        if !header.from.is_data() && self.replay.note_identity(&header, self.resources.len()) {
             self.peers[header.from.index()].beacon_at = self.now;
         }
         let mut arrives = !self.sees(self.now, header.from);
         let peer = &mut self.peers[header.from.index()];
         match peer.note_datagram(self.now, path, &header, answers) {
-            Freshness::Old => return,
-            Freshness::Retired => return self.challenge(&header, &datagram.parts, outlet),
+            Freshness::Stale => return,
+            Freshness::Retired => return self.challenge(&header, &datagram.parts, outbox),
             Freshness::OldCopy { first } => {
                 // An arbitrator restored from a memory snapshot looks like the same process, but has lost every view
                 // since the snapshot.
-                let forgot = first && !header.from.is_data();
-                if forgot && self.repetition.begin_again(self.resources.len()) {
+                let lost_state = first && !header.from.is_data();
+                if lost_state && self.replay.begin_burst(self.resources.len()) {
                     self.peers[header.from.index()].beacon_at = self.now;
                 }
                 return;
             }
-            Freshness::NewLife => {
+            Freshness::Restarted => {
                 arrives = true;
                 if header.from.is_data() {
                     for resource in self.resources.values_mut() {
@@ -543,11 +546,11 @@ impl Controller {
             self.concern_all();
         }
         for part in datagram.parts {
-            self.on_part(&header, part, outlet);
+            self.on_part(&header, part, outbox);
         }
     }
 
-    fn on_part(&mut self, header: &Header, part: Part, outlet: &mut Outlet) {
+    fn on_part(&mut self, header: &Header, part: Part, outbox: &mut Outbox) {
         let from = header.from;
         match part {
             Part::Beacon {
@@ -557,7 +560,7 @@ impl Controller {
             } => {
                 let relied_on = Duration::from_millis(relied_on_ms.into());
                 self.peers[from.index()].relied_on = Some(relied_on);
-                self.on_beacon(header, sent, entries, outlet);
+                self.on_beacon(header, sent, entries, outbox);
             }
             Part::BeaconAck {
                 sent,
@@ -567,12 +570,12 @@ impl Controller {
             } => {
                 // Ignore an answer to a beacon of an earlier process: its send time may be from another clock.
                 if incarnation == self.me.incarnation && sent <= self.now {
-                    self.on_beacon_ack(header, sent, &granted, &refused, outlet);
+                    self.on_beacon_ack(header, sent, &granted, &refused, outbox);
                 }
             }
             Part::Prepare { resource, ballot } => {
                 if ballot.node == from.raw() {
-                    self.update_or_add(resource, outlet, |resource, cx| {
+                    self.update_or_add(resource, outbox, |resource, cx| {
                         resource.on_prepare(cx, from, ballot);
                     });
                 }
@@ -584,7 +587,7 @@ impl Controller {
             } => {
                 // To the arbitrator any data node may repeat a chosen view, not only the one whose round it was.
                 if ballot.node == from.raw() || !self.me.node.is_data() {
-                    self.update_or_add(resource, outlet, |resource, cx| {
+                    self.update_or_add(resource, outbox, |resource, cx| {
                         resource.on_accept(cx, from, ballot, &view);
                     });
                 }
@@ -593,35 +596,37 @@ impl Controller {
             | Part::Accepted { resource, .. }
             | Part::Nack { resource, .. } => {
                 let voter = header.voter;
-                self.update(resource, outlet, |resource, cx| {
+                self.update(resource, outbox, |resource, cx| {
                     resource.on_reply(cx, from, voter, &part);
                 });
             }
             Part::Learned { resource, view } => {
-                self.update(resource, outlet, |resource, cx| {
+                self.update(resource, outbox, |resource, cx| {
                     resource.on_learned(cx, view)
                 });
             }
-            Part::Health(health) => self.peers[from.index()].unwell = Some((self.now, health)),
+            Part::Health(health) => {
+                self.peers[from.index()].health_report = Some((self.now, health))
+            }
         }
     }
 
-    fn on_persisted(&mut self, op: OpId, ok: bool, outlet: &mut Outlet) {
+    fn on_persisted(&mut self, op: OpId, ok: bool, outbox: &mut Outbox) {
         if let Some(id) = self.writing.remove(&op) {
-            self.update(id, outlet, |resource, cx| resource.on_persisted(cx, op, ok));
+            self.update(id, outbox, |resource, cx| resource.on_persisted(cx, op, ok));
         }
     }
 
-    fn drive_all(&mut self, outlet: &mut Outlet) {
+    fn drive_all(&mut self, outbox: &mut Outbox) {
         self.schedule.note_all_driven(self.now);
         let ids: Vec<_> = self.resources.keys().copied().collect();
         for id in ids {
-            self.update(id, outlet, |_, _| {});
+            self.update(id, outbox, |_, _| {});
         }
     }
 
     /// Emits an event for each voter that has become reachable or unreachable.
-    fn note_liveness(&mut self, outlet: &mut Outlet) {
+    fn note_liveness(&mut self, outbox: &mut Outbox) {
         let others: Vec<_> = self.others().collect();
         for node in others {
             let seen = self.sees(self.now, node);
@@ -630,14 +635,14 @@ impl Controller {
                 continue;
             }
             peer.was_seen = seen;
-            outlet.actions.push(Action::Event(if seen {
+            outbox.actions.push(Action::Event(if seen {
                 ControllerEvent::NodeSeen { node }
             } else {
                 ControllerEvent::NodeLost { node }
             }));
             if !seen {
                 self.speed_up(node);
-                self.drive_all(outlet);
+                self.drive_all(outbox);
             }
         }
     }
@@ -652,7 +657,7 @@ impl Controller {
     fn update(
         &mut self,
         id: ResourceId,
-        outlet: &mut Outlet,
+        outbox: &mut Outbox,
         fact: impl FnOnce(&mut Resource, &mut Context<'_>),
     ) -> bool {
         let Some(resource) = self.resources.get_mut(&id) else {
@@ -665,7 +670,7 @@ impl Controller {
             peers: &self.peers,
             random: &mut self.random,
             ops: &mut self.ops,
-            outlet,
+            outbox,
         };
         fact(resource, &mut cx);
         resource.drive(&mut cx);
@@ -678,7 +683,7 @@ impl Controller {
     fn update_or_add(
         &mut self,
         id: ResourceId,
-        outlet: &mut Outlet,
+        outbox: &mut Outbox,
         fact: impl FnOnce(&mut Resource, &mut Context<'_>),
     ) {
         if !self.resources.contains_key(&id) && self.resources.len() < RESOURCES_MAX {
@@ -686,12 +691,12 @@ impl Controller {
             let resource = Resource::new(id, None, record, self.now, &self.me, &mut self.random);
             self.resources.insert(id, Box::new(resource));
         }
-        self.update(id, outlet, fact);
+        self.update(id, outbox, fact);
     }
 
-    fn configure(&mut self, configured: &[Configured], outlet: &mut Outlet) {
+    fn configure(&mut self, configured: &[Configured], outbox: &mut Outbox) {
         for one in configured {
-            self.update_or_add(one.resource, outlet, |resource, cx| {
+            self.update_or_add(one.resource, outbox, |resource, cx| {
                 resource.reconfigure(cx, *one);
             });
         }

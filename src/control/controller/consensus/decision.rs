@@ -226,13 +226,14 @@ impl Candidate {
             // A lossy takeover or a forced promotion may have been committed without activating this node: the other
             // node finished the round, or this one died. Then the replica is unchanged and no guest knows of the loss
             // yet, so the next view must be lossy, too (R17).
-            let is_of_before = facts
+            let has_old_generation = facts
                 .data_generation
-                .is_some_and(|it| it != view.data_generation);
-            let is_untold = view.lossy && facts.behind || view.forced && is_of_before;
+                .is_some_and(|generation| generation != view.data_generation);
+            let is_loss_unreported =
+                view.lossy && facts.behind || view.forced && has_old_generation;
             return Change::Recover {
                 replica,
-                lossy: lossy || (is_untold && rules.lossy_until_served),
+                lossy: lossy || (is_loss_unreported && rules.lossy_until_served),
                 ends_hold: self.ends_hold,
             };
         }
@@ -257,8 +258,8 @@ impl Candidate {
 /// Whether the peer has left `view`, given the view that it `reported` to have left (R12). It may serve again in a
 /// later one.
 #[must_use]
-pub fn has_left(said: Option<ViewNumber>, view: ViewNumber, rules: &Rules) -> bool {
-    said.is_some_and(|said| said == view || !rules.evidence_of_view)
+pub fn has_left(reported: Option<ViewNumber>, view: ViewNumber, rules: &Rules) -> bool {
+    reported.is_some_and(|reported| reported == view || !rules.evidence_of_view)
 }
 
 impl Change {

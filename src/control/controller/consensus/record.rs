@@ -339,13 +339,16 @@ mod tests {
             }
         };
         for number in [beyond, ViewNumber(u64::MAX)] {
-            assert_eq!(refused(|it, number| it.seal = number, number), "seal");
-            let accepted = |it: &mut VoterRecord, number| {
-                it.acceptor.accepted.as_mut().unwrap().1.number = number;
+            assert_eq!(
+                refused(|record, number| record.seal = number, number),
+                "seal"
+            );
+            let accepted = |record: &mut VoterRecord, number| {
+                record.acceptor.accepted.as_mut().unwrap().1.number = number;
             };
             assert_eq!(refused(accepted, number), "view number");
-            let committed = |it: &mut VoterRecord, number| {
-                it.committed.as_mut().unwrap().number = number;
+            let committed = |record: &mut VoterRecord, number| {
+                record.committed.as_mut().unwrap().number = number;
             };
             assert_eq!(refused(committed, number), "view number");
         }

@@ -152,7 +152,11 @@ impl Store {
         let writing = self.writing.map_or(self.version, |(_, version)| version);
         assert!(self.durable <= writing && writing <= self.version);
         assert!(self.dependents.len() <= DEPENDENTS_MAX);
-        debug_assert!(self.dependents.iter().all(|(it, _)| *it <= self.version));
+        debug_assert!(
+            self.dependents
+                .iter()
+                .all(|(version, _)| *version <= self.version)
+        );
     }
 }
 

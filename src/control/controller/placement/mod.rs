@@ -267,7 +267,7 @@ impl Stay {
 
 /// The failback history of one resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Memory {
+struct History {
     /// When failbacks began, in seconds since 1970, oldest first; at most [`FAILBACKS_MAX`].
     went: Vec<u64>,
     /// The configured wish, and since when this process knows it.
@@ -307,7 +307,7 @@ impl Refusal {
 /// A node's failback scheduler, with the history of each resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
-    memories: BTreeMap<ResourceId, Memory>,
+    histories: BTreeMap<ResourceId, History>,
     /// No failback begins before this time.
     pause_until: Option<Instant>,
     /// The resource that is being moved, and whether the move was counted when it began.
@@ -344,8 +344,8 @@ impl Placement {
         if preferred == node {
             return PlacementState::Home;
         }
-        let memory = self.memories.get(&id);
-        match stay(memory, wish, facts, clocks) {
+        let history = self.histories.get(&id);
+        match stay(history, wish, facts, clocks) {
             Some(stay) => PlacementState::Stays(stay),
             None => PlacementState::Due,
         }
@@ -363,7 +363,7 @@ impl Placement {
         if self.under_way.is_some() || self.pause_until.is_some_and(|until| now < until) {
             return None;
         }
-        let refused_at = |id: ResourceId| Some(self.memories.get(&id)?.refusal?.at);
+        let refused_at = |id: ResourceId| Some(self.histories.get(&id)?.refusal?.at);
         // Of equal ones the first in the given order.
         due.min_by_key(|(id, priority)| (!self.is_late(*id), refused_at(*id), *priority))
             .map(|(id, _)| id)
@@ -372,7 +372,7 @@ impl Placement {
     /// Whether the guest shut down after a move had stopped waiting for it, so that the resource can be moved now.
     #[must_use]
     pub fn is_late(&self, id: ResourceId) -> bool {
-        self.memories.get(&id).is_some_and(|memory| memory.late)
+        self.histories.get(&id).is_some_and(|history| history.late)
     }
 
     /// Whether the resource may leave this host now because the host has lost its network. Neither a preference nor an
@@ -381,8 +381,8 @@ impl Placement {
     /// after the death of a host there is none either.
     #[must_use]
     pub fn may_leave(&self, id: ResourceId, wish: &Wish, facts: &Facts, clocks: Clocks) -> bool {
-        let memory = self.memories.get(&id);
-        let limit = memory.and_then(|it| it.flap_limit(clocks.unix_seconds));
+        let history = self.histories.get(&id);
+        let limit = history.and_then(|history| history.flap_limit(clocks.unix_seconds));
         limit.is_none() && self.may_go(id, wish, facts, clocks.now)
     }
 
@@ -395,8 +395,8 @@ impl Placement {
     }
 
     fn may_go(&self, id: ResourceId, wish: &Wish, facts: &Facts, now: Instant) -> bool {
-        let memory = self.memories.get(&id);
-        let failed = memory.and_then(Memory::retry_at);
+        let history = self.histories.get(&id);
+        let failed = history.and_then(History::retry_at);
         let is_well = |since: Instant| now.since(since) >= DOUBT;
         // Missing writes and differing copies are left to an operator. Repeatable work may be interrupted: a verify,
         // and a resync from the peer to a new disk here. While the peer is stale, there is a `blocker`.
@@ -410,27 +410,30 @@ impl Placement {
 
     /// Notes the answer of the preferred node: why it refuses the resource, or `None` if it takes it.
     pub fn note_peer(&mut self, id: ResourceId, away: Option<Away>, now: Instant) {
-        let memory = self.memories.entry(id).or_default();
-        memory.refusal = away.map(|why| Refusal {
+        let history = self.histories.entry(id).or_default();
+        history.refusal = away.map(|why| Refusal {
             why,
             at: now,
-            times: memory.refusal.map_or(0, |it| it.times).saturating_add(1),
+            times: history
+                .refusal
+                .map_or(0, |refusal| refusal.times)
+                .saturating_add(1),
         });
     }
 
     /// Notes the configured wish. If it has changed, the whole hold-down begins again.
     pub fn note_wish(&mut self, id: ResourceId, wish: &Wish, now: Instant) {
-        let memory = self.memories.entry(id).or_default();
-        if memory.wish.is_none_or(|(known, _)| known != *wish) {
-            memory.wish = Some((*wish, now));
+        let history = self.histories.entry(id).or_default();
+        if history.wish.is_none_or(|(known, _)| known != *wish) {
+            history.wish = Some((*wish, now));
         }
     }
 
     /// Corrects failbacks that seem to lie in the future because the clock was set back: they count as of now, so
     /// that they block for a day at most.
     pub fn note_clock(&mut self, unix_seconds: u64) {
-        for memory in self.memories.values_mut() {
-            for went in &mut memory.went {
+        for history in self.histories.values_mut() {
+            for went in &mut history.went {
                 *went = (*went).min(unix_seconds);
             }
         }
@@ -439,12 +442,12 @@ impl Placement {
     /// Notes that a move begins. It counts towards the daily limit, even if it fails. Returns whether it is counted
     /// now: if its guest shut down late, it was already counted when the guest was asked.
     pub fn begin(&mut self, id: ResourceId, clocks: Clocks) -> bool {
-        let memory = self.memories.entry(id).or_default();
-        let was_counted = memory.asked.is_some_and(|(_, counted)| counted);
-        let counts = !(core::mem::take(&mut memory.late) && was_counted);
+        let history = self.histories.entry(id).or_default();
+        let was_counted = history.asked.is_some_and(|(_, counted)| counted);
+        let counts = !(core::mem::take(&mut history.late) && was_counted);
         self.under_way = Some((id, counts));
         if counts {
-            memory.note_went(clocks.unix_seconds);
+            history.note_failback(clocks.unix_seconds);
         }
         counts
     }
@@ -453,36 +456,36 @@ impl Placement {
     pub fn end(&mut self, id: ResourceId, ended: Ended, clocks: Clocks) {
         let counted = self.under_way.take() == Some((id, true));
         self.pause_until = Some(clocks.now.plus(PAUSE));
-        let memory = self.memories.entry(id).or_default();
-        memory.refusal = None;
-        memory.asked = match ended {
+        let history = self.histories.entry(id).or_default();
+        history.refusal = None;
+        history.asked = match ended {
             Ended::Asked { counts } => Some((clocks.now, counts)),
             _ => None,
         };
         if ended == (Ended::Asked { counts: true }) {
             // A guest that ignores shutdown requests is not asked again after a few.
-            memory.note_went(clocks.unix_seconds);
+            history.note_failback(clocks.unix_seconds);
         }
         match ended {
             Ended::Home => {
-                memory.failures = 0;
-                memory.retry_at = None;
+                history.failures = 0;
+                history.retry_at = None;
             }
-            Ended::Idle if counted => drop(memory.went.pop()),
+            Ended::Idle if counted => drop(history.went.pop()),
             Ended::Idle => {}
             Ended::Asked { .. } | Ended::Failed => {
                 let long_ago = |at: Instant| clocks.now.since(at) >= BACK_OFF_MAX;
-                if memory.retry_at.is_some_and(long_ago) {
-                    memory.failures = 0;
+                if history.retry_at.is_some_and(long_ago) {
+                    history.failures = 0;
                 }
-                let doublings = memory.failures.min(16);
-                memory.failures = memory.failures.saturating_add(1);
+                let doublings = history.failures.min(16);
+                history.failures = history.failures.saturating_add(1);
                 let longest = match ended {
                     Ended::Asked { counts: false } => UNREACHED_MAX,
                     _ => BACK_OFF_MAX,
                 };
                 let pause = (BACK_OFF_MIN * (1 << doublings)).min(longest);
-                memory.retry_at = Some(clocks.now.plus(pause));
+                history.retry_at = Some(clocks.now.plus(pause));
             }
         }
     }
@@ -490,36 +493,39 @@ impl Placement {
     /// Notes whether the guest has just shut down after the time given for it. If a move had asked it to, that move
     /// can go on now, and was counted when it asked.
     pub fn note_late(&mut self, id: ResourceId, went_late: bool, now: Instant) {
-        if let Some(memory) = self.memories.get_mut(&id) {
-            let asked = memory
+        if let Some(history) = self.histories.get_mut(&id) {
+            let asked = history
                 .asked
                 .is_some_and(|(at, _)| now.since(at) < ASKED_FOR);
-            memory.late = asked && went_late;
+            history.late = asked && went_late;
         }
     }
 
     /// Notes that this node does not serve the resource: the peer's refusal is void. Failures are remembered, since
     /// a host that fails whenever it becomes Primary gets here each time.
     pub fn note_gone(&mut self, id: ResourceId) {
-        if let Some(memory) = self.memories.get_mut(&id) {
-            memory.refusal = None;
+        if let Some(history) = self.histories.get_mut(&id) {
+            history.refusal = None;
         }
     }
 
     /// Adds a failback that an earlier process of this node began at that time.
     pub fn remember(&mut self, id: ResourceId, unix_seconds: u64) {
-        self.memories.entry(id).or_default().note_went(unix_seconds);
+        self.histories
+            .entry(id)
+            .or_default()
+            .note_failback(unix_seconds);
     }
 
     /// When the latest failbacks began, in seconds since 1970, oldest first.
     #[must_use]
     pub fn went(&self, id: ResourceId) -> &[u64] {
-        self.memories.get(&id).map_or(&[], |memory| &memory.went)
+        self.histories.get(&id).map_or(&[], |history| &history.went)
     }
 }
 
-impl Memory {
-    fn note_went(&mut self, unix_seconds: u64) {
+impl History {
+    fn note_failback(&mut self, unix_seconds: u64) {
         if self.went.len() >= FAILBACKS_MAX {
             self.went.remove(0);
         }
@@ -551,7 +557,7 @@ pub fn flap_limit(went: &[u64], unix_seconds: u64) -> Option<Duration> {
 
 /// Why the resource stays; `None` if it may fail back. Reasons that only an operator can change come first, then those
 /// that last longest.
-fn stay(memory: Option<&Memory>, wish: &Wish, facts: &Facts, clocks: Clocks) -> Option<Stay> {
+fn stay(history: Option<&History>, wish: &Wish, facts: &Facts, clocks: Clocks) -> Option<Stay> {
     let Clocks { now, unix_seconds } = clocks;
     if wish.failback == Failback::Never {
         return Some(Stay::Never);
@@ -571,10 +577,10 @@ fn stay(memory: Option<&Memory>, wish: &Wish, facts: &Facts, clocks: Clocks) -> 
     let Some(since) = facts.peer_well_since else {
         return Some(Stay::PeerNotWell);
     };
-    if let Some(left) = memory.and_then(|memory| memory.flap_limit(unix_seconds)) {
+    if let Some(left) = history.and_then(|history| history.flap_limit(unix_seconds)) {
         return Some(Stay::FlapLimit { left });
     }
-    let wished = memory.and_then(|memory| memory.wish);
+    let wished = history.and_then(|history| history.wish);
     let since = wished.map_or(since, |(_, wished)| since.max(wished));
     let left = since.plus(wish.hold_down).since(now);
     if !left.is_zero() {
@@ -586,12 +592,12 @@ fn stay(memory: Option<&Memory>, wish: &Wish, facts: &Facts, clocks: Clocks) -> 
             return Some(Stay::Window { left });
         }
     }
-    let retry = memory.and_then(Memory::retry_at);
+    let retry = history.and_then(History::retry_at);
     if let Some(left) = retry.map(|at| at.since(now)).filter(|left| !left.is_zero()) {
         return Some(Stay::BackOff { left });
     }
-    let refusal = memory.and_then(|memory| memory.refusal);
-    if let Some(refusal) = refusal.filter(|it| now < it.until()) {
+    let refusal = history.and_then(|history| history.refusal);
+    if let Some(refusal) = refusal.filter(|refusal| now < refusal.until()) {
         return Some(Stay::PeerAway(refusal.why));
     }
     if let Some(blocker) = facts.blocker {

@@ -45,7 +45,7 @@ pub struct Target {
     state: Option<(bool, Instant)>,
     answered: bool,
     /// The result that differs from `state`, and how many rounds in a row had it.
-    otherwise: (bool, u32),
+    streak: (bool, u32),
 }
 
 impl Target {
@@ -56,7 +56,7 @@ impl Target {
             address,
             state: None,
             answered: false,
-            otherwise: (false, 0),
+            streak: (false, 0),
         }
     }
 
@@ -69,12 +69,16 @@ impl Target {
     /// Records whether the address answered in a round. Returns whether it became reached or unreached by that.
     pub fn note(&mut self, answered: bool, now: Instant) -> bool {
         if self.state.is_some_and(|(reached, _)| reached == answered) {
-            self.otherwise = (answered, 0);
+            self.streak = (answered, 0);
             return false;
         }
-        let (said, times) = self.otherwise;
-        let times = if said == answered { times + 1 } else { 1 };
-        self.otherwise = (answered, times);
+        let (streak_result, times) = self.streak;
+        let times = if streak_result == answered {
+            times + 1
+        } else {
+            1
+        };
+        self.streak = (answered, times);
         let enough = if answered { FOUND_AFTER } else { LOST_AFTER };
         if times < enough {
             return false;
@@ -99,15 +103,17 @@ impl Target {
 
 /// Whether the address once answered this host, and has now been unreachable for at least [`DOUBT`].
 #[must_use]
-pub fn lost(it: &Seen) -> bool {
-    !it.reached && it.answered && it.steady >= DOUBT
+pub fn lost(seen: &Seen) -> bool {
+    !seen.reached && seen.answered && seen.steady >= DOUBT
 }
 
 /// Whether the peer reaches more than this host, and not just for a moment. Only addresses that both hosts report
 /// are compared.
 #[must_use]
 pub fn is_reason_to_leave(here: &[Seen], peer: &[Seen]) -> bool {
-    let both = here.iter().filter_map(|mine| Some((mine, of(peer, mine)?)));
+    let both = here
+        .iter()
+        .filter_map(|mine| Some((mine, entry_of(peer, mine)?)));
     let [mut mine, mut theirs] = [0, 0];
     for (here, there) in both {
         mine += usize::from(!lost(here));
@@ -121,14 +127,16 @@ pub fn is_reason_to_leave(here: &[Seen], peer: &[Seen]) -> bool {
 /// report counts as unreached by it.
 #[must_use]
 pub fn may_go_back(here: &[Seen], peer: &[Seen], hold_down: Duration) -> bool {
-    let steady = |it: &Seen| it.reached && it.steady >= hold_down;
-    let mine = here.iter().filter(|it| it.reached).count();
-    let theirs = here.iter().filter(|it| of(peer, it).is_some_and(steady));
+    let steady = |seen: &Seen| seen.reached && seen.steady >= hold_down;
+    let mine = here.iter().filter(|seen| seen.reached).count();
+    let theirs = here
+        .iter()
+        .filter(|seen| entry_of(peer, seen).is_some_and(steady));
     theirs.count() >= mine
 }
 
-fn of<'a>(peer: &'a [Seen], mine: &Seen) -> Option<&'a Seen> {
-    peer.iter().find(|it| it.address == mine.address)
+fn entry_of<'a>(peer: &'a [Seen], mine: &Seen) -> Option<&'a Seen> {
+    peer.iter().find(|seen| seen.address == mine.address)
 }
 
 #[cfg(test)]
@@ -162,7 +170,9 @@ mod tests {
             }
             (
                 news,
-                target.seen(Instant(second * SECOND)).map(|it| it.reached),
+                target
+                    .seen(Instant(second * SECOND))
+                    .map(|seen| seen.reached),
             )
         };
         assert_eq!(rounds(&mut target, &[true; 2]), (0, None), "not known yet");

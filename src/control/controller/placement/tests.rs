@@ -365,14 +365,14 @@ fn it_is_due_exactly_when_nothing_speaks_against_it() {
                                 busy: bit(5).then_some(Busy::Verify),
                                 ..ready()
                             };
-                            let memory = Memory {
+                            let history = History {
                                 went: went.to_vec(),
                                 retry_at,
                                 refusal,
-                                ..Memory::default()
+                                ..History::default()
                             };
                             let mut placement = Placement::default();
-                            placement.memories.insert(RES, memory);
+                            placement.histories.insert(RES, history);
                             let found = state(&placement, &wish, &facts, now);
                             let against =
                                 speaks_against(&wish, &facts, went, retry_at, refusal, now);

@@ -229,7 +229,7 @@ impl Precondition {
                 // The peer's last report still counts while the peer is silent, except after the resource was removed.
                 // Then only a reachable peer that still has the old data prevents a new resource of the same name.
                 let remembered = s.peer_holds_data && !s.ended;
-                let used = remembered || claim.is_some_and(|it| it.attached && !it.blank);
+                let used = remembered || claim.is_some_and(|claim| claim.attached && !claim.blank);
                 let otherwise = match s.ended {
                     true => Blocker::LeftOver { here: false },
                     false => Blocker::PeerNotBlank,
@@ -345,39 +345,41 @@ fn served_last(view: &View) -> ViewNumber {
 impl Situation<'_> {
     /// Whether nothing keeps the node from proposing to serve.
     pub(crate) fn allows(&self) -> bool {
-        Precondition::ALL
-            .into_iter()
-            .all(|it| !it.decides() || it.check(self).blocker().is_none())
+        Precondition::ALL.into_iter().all(|precondition| {
+            !precondition.decides() || precondition.check(self).blocker().is_none()
+        })
     }
 
     /// Whether only the hook's consent is missing. Without an operator's command, a node that has no quorum does not
     /// run the hook: it may take something, such as a licence, from a healthy Primary.
     pub(crate) fn is_time_to_ask(&self) -> bool {
-        let counts =
-            |it: &Precondition| *it != Precondition::Consented && (it.decides() || !self.ordered);
+        let counts = |precondition: &Precondition| {
+            *precondition != Precondition::Consented && (precondition.decides() || !self.ordered)
+        };
         let mut others = Precondition::ALL.into_iter().filter(counts);
-        self.consent != Consent::NotNeeded && others.all(|it| it.check(self).blocker().is_none())
+        self.consent != Consent::NotNeeded
+            && others.all(|precondition| precondition.check(self).blocker().is_none())
     }
 
     /// Checks all preconditions. Of several problems with the replica only the first is reported.
     pub(crate) fn checks(&self) -> Vec<(Precondition, Check)> {
         let mut replica_blocked = false;
-        let checks = Precondition::ALL.into_iter().map(|it| {
+        let checks = Precondition::ALL.into_iter().map(|precondition| {
             let of_replica = matches!(
-                it,
+                precondition,
                 Precondition::InSync
                     | Precondition::SameReplica
                     | Precondition::Whole
                     | Precondition::KeptEverything
             );
             // A hook that has not been asked yet is not reported as a blocker.
-            let is_open = it == Precondition::Consented && self.consent == Consent::Open;
+            let is_open = precondition == Precondition::Consented && self.consent == Consent::Open;
             if is_open || (of_replica && replica_blocked) {
-                return (it, Check::NotAsked);
+                return (precondition, Check::NotAsked);
             }
-            let check = it.check(self);
+            let check = precondition.check(self);
             replica_blocked |= of_replica && check.blocker().is_some();
-            (it, check)
+            (precondition, check)
         });
         checks.collect()
     }
@@ -523,7 +525,8 @@ impl Situation<'_> {
     /// Whether the peer has, or may soon report, a complete replica that is at least as new as this one, which may be
     /// an old backup. If both disks lost their caches, the peer's still has everything that was flushed.
     fn peer_may_be_newer(&self, replica: &ReplicaFacts) -> bool {
-        let is_newer = |it: &BeaconEntry| it.eligible && (it.kept || replica.lost_volatile);
+        let is_newer =
+            |claim: &BeaconEntry| claim.eligible && (claim.kept || replica.lost_volatile);
         match self.claim.filter(|(_, claim)| claim.attached) {
             Some((_, claim)) if is_newer(&claim) => true,
             // Only a report that cannot be a replay ends the wait.

@@ -96,7 +96,10 @@ impl Why {
             return ForceLoss::LeftOut;
         }
         let unmet = |wanted: &[Precondition]| {
-            let mut of = self.checks.iter().filter(|(it, _)| wanted.contains(it));
+            let mut of = self
+                .checks
+                .iter()
+                .filter(|(precondition, _)| wanted.contains(precondition));
             of.find_map(|(_, check)| check.blocker())
         };
         let of_replica = [

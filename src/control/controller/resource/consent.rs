@@ -21,14 +21,14 @@ use crate::controller::output::ControllerEvent;
 use crate::controller::promotion::consent::{Consent, Occasion, Question, Reply};
 
 /// How long a consent stays valid: several times the length of a consensus round with slow voter stores.
-const YES_LASTS: Duration = Duration::from_secs(10);
+const CONSENT_TTL: Duration = Duration::from_secs(10);
 
 /// Delay after a veto until the hook is asked again.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_AFTER_VETO: Duration = Duration::from_secs(5);
 
 /// How long a consent given before a planned move stays valid for its handover. A guest may have to shut down or to be
 /// migrated in between.
-const MOVE_LASTS: Duration = Duration::from_secs(3600);
+const MOVE_CONSENT_TTL: Duration = Duration::from_secs(3600);
 
 /// What was asked and answered about one resource.
 #[derive(Debug, Default)]
@@ -62,21 +62,21 @@ impl ConsentState {
 
     /// When the newest answer becomes too old.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        self.answer.map(|it| it.until)
+        self.answer.map(|answer| answer.until)
     }
 
-    /// Whether the command `what`, which has just arrived, needs no consent.
-    pub(super) fn take_waiver(&mut self, what: Order) -> bool {
-        core::mem::take(&mut self.waives_next) || what == Order::Force
+    /// Whether the command `kind`, which has just arrived, needs no consent.
+    pub(super) fn take_waiver(&mut self, kind: Order) -> bool {
+        core::mem::take(&mut self.waives_next) || kind == Order::Force
     }
 
     /// Notes that a command begins. It gets an answer of its own: the operator may just have fixed something.
-    pub(super) fn begin_order(&mut self, is_waived: bool) {
+    pub(super) fn begin_command(&mut self, is_waived: bool) {
         self.is_waived = is_waived;
-        self.turn_to(None);
+        self.reset_for(None);
     }
 
-    fn turn_to(&mut self, occasion: Option<Occasion>) {
+    fn reset_for(&mut self, occasion: Option<Occasion>) {
         (self.occasion, self.question, self.answer) = (occasion, None, None);
     }
 
@@ -84,14 +84,18 @@ impl ConsentState {
     pub(super) fn on_reply(&mut self, now: Instant, reply: Reply) {
         match reply {
             Reply::Answer { question, agrees } => {
-                let asked = self.question.take_if(|it| it.number == question);
+                let asked = self.question.take_if(|open| open.number == question);
                 if asked.is_some() {
-                    let until = now.plus(if agrees { YES_LASTS } else { ASK_AGAIN });
+                    let until = now.plus(if agrees {
+                        CONSENT_TTL
+                    } else {
+                        RETRY_AFTER_VETO
+                    });
                     self.answer = Some(Answer { agrees, until });
                 }
             }
             Reply::BeforeMove { agrees } => {
-                self.move_until = agrees.then(|| now.plus(MOVE_LASTS));
+                self.move_until = agrees.then(|| now.plus(MOVE_CONSENT_TTL));
             }
             Reply::Waived => self.waives_next = true,
         }
@@ -100,7 +104,7 @@ impl ConsentState {
     pub(super) fn check_invariants(&self) {
         debug_assert!(
             self.question
-                .is_none_or(|it| Some(it.occasion) == self.occasion)
+                .is_none_or(|question| Some(question.occasion) == self.occasion)
         );
         debug_assert!(self.answer.is_none() || self.occasion.is_some());
     }
@@ -110,7 +114,7 @@ impl Resource {
     /// Whether this inactive node has the consent to serve. With `ordered`, as if an operator had issued `primary`.
     pub(super) fn consent(&self, cx: &Context<'_>, ordered: bool) -> Consent {
         let state = &self.consent;
-        if !cx.me.asks || (state.is_waived && self.orders.wants_primary()) {
+        if !cx.me.needs_consent || (state.is_waived && self.commands.wants_primary()) {
             return Consent::NotNeeded;
         }
         let Some(occasion) = self.occasion(cx, ordered) else {
@@ -139,12 +143,15 @@ impl Resource {
         }
         let due = self.due_occasion(cx);
         if due != self.consent.occasion {
-            self.consent.turn_to(due);
+            self.consent.reset_for(due);
         }
         let Some(occasion) = due else { return };
         let is_open = self.consent.question.is_none()
-            && self.consent.answer.is_none_or(|it| cx.now >= it.until);
-        if is_open && self.consent(cx, self.orders.wants_primary()) != Consent::Given {
+            && self
+                .consent
+                .answer
+                .is_none_or(|answer| cx.now >= answer.until);
+        if is_open && self.consent(cx, self.commands.wants_primary()) != Consent::Given {
             let number = cx.next_op().0;
             self.consent.question = Some(Question { number, occasion });
             cx.event(ControllerEvent::ConsentWanted { resource: self.id });
@@ -153,10 +160,10 @@ impl Resource {
 
     /// The promotion that this node would propose now if it had the consent that it needs.
     fn due_occasion(&self, cx: &Context<'_>) -> Option<Occasion> {
-        if !cx.me.asks || self.role.is_active() {
+        if !cx.me.needs_consent || self.role.is_active() {
             return None;
         }
-        let ordered = self.orders.wants_primary();
+        let ordered = self.commands.wants_primary();
         let is_due = self.situation(cx, ordered).is_time_to_ask();
         self.occasion(cx, ordered).filter(|_| is_due)
     }
@@ -166,7 +173,7 @@ impl Resource {
     fn occasion(&self, cx: &Context<'_>, ordered: bool) -> Option<Occasion> {
         match self.record().standing() {
             Some(view) if view.primary == cx.me.node => {
-                (ordered && view.held && !self.orders.ends_hold()).then_some(Occasion::Order)
+                (ordered && view.held && !self.commands.ends_hold()).then_some(Occasion::Order)
             }
             _ if ordered => Some(Occasion::Order),
             Some(view) if self.peer.left() == Some(view.number) => Some(Occasion::HandOver),

@@ -6,7 +6,7 @@
 //! The *engine* is the resource's data path. The *grant* is this node's promise to the Primary not to take over for a
 //! while, and the *seal* is the highest view for which it refuses to promise that. R16 and the like cite docs/rules.md.
 //!
-//! Facts come in ([`Resource::on_report`], [`Resource::on_beacon`], [`Resource::on_order`], votes in `voter.rs`),
+//! Facts come in ([`Resource::on_report`], [`Resource::on_beacon`], [`Resource::on_command`], votes in `voter.rs`),
 //! then [`Resource::drive`] compares the present state with what is wanted (`proposer/next_proposal.rs`) and runs at
 //! most one round of the register at a time (`proposer/round.rs`). Nothing is decided from memory: a round reads the
 //! register first, and what is wanted is then determined again from what it read.
@@ -39,7 +39,7 @@ use super::output::{Action, ControllerEvent, EngineCommand, StepDownReason};
 use super::promotion::consent::Reply;
 use super::random::Random;
 use consent::ConsentState;
-use orders::{Orders, Stage};
+use orders::{Commands, Stage};
 use peer::claims::PeerClaims;
 use peer::session::PeerSession;
 use prepared::PreparedChanges;
@@ -65,7 +65,7 @@ pub(super) struct Resource {
     role: Role,
     prepared: PreparedChanges,
     proposer: Proposer,
-    orders: Orders,
+    commands: Commands,
     consent: ConsentState,
 }
 
@@ -111,7 +111,7 @@ impl Resource {
             role: Role::default(),
             prepared: PreparedChanges::default(),
             proposer: Proposer::new(now, record.acceptor.promised.round, random),
-            orders: Orders::default(),
+            commands: Commands::default(),
             consent: ConsentState::default(),
         }
     }
@@ -151,14 +151,14 @@ impl Resource {
     /// Whether this node proposes anything for the resource. A resource that is no longer configured can still be
     /// removed.
     fn takes_part(&self) -> bool {
-        self.configured.is_some() || self.orders.is_ending()
+        self.configured.is_some() || self.commands.is_ending()
     }
 
     /// Whether the Primary may acknowledge writes that only its own disk has: according to the configured protocol,
     /// or to what this replica recorded about the last one.
     fn answers_ahead(&self) -> bool {
-        let configured = self.configured.map(|it| it.protocol);
-        configured == Some(ReplicationProtocol::A) || self.replica.reports(|it| it.behind)
+        let configured = self.configured.map(|configured| configured.protocol);
+        configured == Some(ReplicationProtocol::A) || self.replica.reports(|facts| facts.behind)
     }
 
     pub(super) fn configure(&mut self, now: Instant, configured: Option<Configured>) {
@@ -172,7 +172,7 @@ impl Resource {
     /// decide by it.
     pub(super) fn reconfigure(&mut self, cx: &mut Context<'_>, configured: Configured) {
         let protocol = configured.protocol;
-        let old = self.configured.map(|it| it.protocol);
+        let old = self.configured.map(|configured| configured.protocol);
         self.configure(cx.now, Some(configured));
         if old.is_some_and(|old| old != protocol) {
             cx.engine(EngineCommand::Protocol(protocol));
@@ -262,8 +262,8 @@ impl Resource {
         self.release(cx);
         if self.takes_part() {
             self.role.note_lease(cx, self.serves_alone(cx.me));
-            self.note_peer_well(cx);
-            self.progress_order(cx);
+            self.note_peer_ready(cx);
+            self.progress_command(cx);
             self.ask_for_consent(cx);
             self.cancel_add_without_lease(cx);
             self.begin_add(cx);
@@ -272,7 +272,7 @@ impl Resource {
         }
         let (op, resource) = (cx.next_op(), self.id);
         if let Some(record) = self.store.next_write(cx.now, op) {
-            cx.outlet.actions.push(Action::Persist {
+            cx.outbox.actions.push(Action::Persist {
                 op,
                 resource,
                 record,
@@ -301,7 +301,7 @@ impl Resource {
                 }
                 Dependent::Reply { to, part } => cx.send(to, part),
                 Dependent::Mark { op } => cx.engine(EngineCommand::MarkDone { op, ok: true }),
-                Dependent::UpRecorded => self.end_order(cx, false),
+                Dependent::UpRecorded => self.complete_command(cx, false),
             }
         }
     }
@@ -322,9 +322,9 @@ impl Resource {
         };
         self.proposer.deadlines().for_each(&mut at);
         self.held_off_until(me).into_iter().for_each(&mut at);
-        if let Some(deadlines) = self.orders.deadlines(me) {
+        if let Some(deadlines) = self.commands.deadlines(me) {
             deadlines.into_iter().for_each(&mut at);
-            at(self.session.returns_until(self.role.since()));
+            at(self.session.rejoin_deadline(self.role.since()));
         }
         let active = self.role.is_active();
         if active {
@@ -339,7 +339,7 @@ impl Resource {
         }
         Waits {
             deadline: next,
-            suspicion: active || self.orders.stage() == Some(Stage::Leaving),
+            suspicion: active || self.commands.stage() == Some(Stage::Leaving),
             quiet_since: (!active).then_some(self.takes_part_since),
         }
     }
@@ -355,7 +355,7 @@ impl Resource {
         self.role.check_invariants(me);
         self.prepared.check_invariants(is_active);
         self.proposer.check_invariants(seal, &me.rules);
-        self.orders.check_invariants();
+        self.commands.check_invariants();
         self.consent.check_invariants();
         assert!(self.record().seal <= seal, "a stored seal is void (R6)");
     }

@@ -190,7 +190,7 @@ impl Resource {
             && free
             && peer_there
             && self.hold_off_left(cx.now, cx.me).is_none()
-            && !cx.peer_forgot(&view)
+            && !cx.peer_store_was_replaced(&view)
             && self.role.has_lease(cx.now)
         {
             self.prepared.prepare_add(cx, view.number.next());

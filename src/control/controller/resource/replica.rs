@@ -91,13 +91,15 @@ impl LocalReplica {
 
     /// Whether this replica still can serve, now that the voters agreed to `view`. They may have taken hours.
     pub(super) fn can_serve(&self, me: &Me, view: &View) -> bool {
-        let is_meant = |it: &ReplicaFacts| view.replicas[me.node.index()] == Some(it.replica);
+        let is_named = |facts: &ReplicaFacts| view.replicas[me.node.index()] == Some(facts.replica);
         // The same replica may have been attached again, and have lost writes that the view assumes it has.
-        let is_whole = |it: &ReplicaFacts| {
-            let kept = it.eligible && (view.lossy || !it.lost_volatile);
-            kept || it.is_new() || view.cause == ViewCause::Forced
+        let is_whole = |facts: &ReplicaFacts| {
+            let kept = facts.eligible && (view.lossy || !facts.lost_volatile);
+            kept || facts.is_new() || view.cause == ViewCause::Forced
         };
-        let is_fit = self.facts.is_some_and(|it| is_meant(&it) && is_whole(&it));
+        let is_fit = self
+            .facts
+            .is_some_and(|facts| is_named(&facts) && is_whole(&facts));
         replicator::rare!(
             "a decision is about a disk that is there no more",
             if self.facts.is_some() && !is_fit

@@ -138,8 +138,9 @@ impl Resource {
             lease_lapsed: false,
         });
         self.prepared.clear();
-        self.orders.note_activation();
-        let is_unclean = view.in_sync == InSync::BOTH && self.replica.reports(|it| it.unclean);
+        self.commands.note_activation();
+        let is_unclean =
+            view.in_sync == InSync::BOTH && self.replica.reports(|facts| facts.unclean);
         self.session.reset_faults(is_unclean);
         if view.cause == ViewCause::Forced {
             // An earlier failure of this disk no longer counts: what it holds is the resource now.
@@ -148,7 +149,7 @@ impl Resource {
         cx.engine(EngineCommand::Activate(activation));
         let resource = self.id;
         cx.event(ControllerEvent::Activated { resource, view });
-        cx.outlet.urgent.push(self.id);
+        cx.outbox.urgent.push(self.id);
     }
 
     pub(super) fn step_down(&mut self, cx: &mut Context<'_>, reason: StepDownReason) {
@@ -161,7 +162,7 @@ impl Resource {
         cx.engine(EngineCommand::StepDown);
         let resource = self.id;
         cx.event(ControllerEvent::SteppedDown { resource, reason });
-        cx.outlet.urgent.push(self.id);
+        cx.outbox.urgent.push(self.id);
     }
 
     /// Steps down after the replica was detached if it was the only one in sync: nothing is left to serve.
@@ -191,8 +192,9 @@ impl Resource {
         let knows = |view: &View| {
             view.voters.recognises(cx.me.node.peer(), voter) || !cx.me.rules.known_granters
         };
-        let counts =
-            |it: &&mut Active| sent >= it.since && view <= it.view.number && knows(&it.view);
+        let counts = |active: &&mut Active| {
+            sent >= active.since && view <= active.view.number && knows(&active.view)
+        };
         let Some(active) = self.role.active.as_mut().filter(counts) else {
             replicator::rare!("a grant does not count (R11)");
             return;
@@ -246,7 +248,7 @@ impl Resource {
     /// this node believes committed: that happens if the arbitrator has lost that view, and no node could replay it.
     pub(super) fn is_news(&self, view: &View) -> bool {
         let (number, committed) = (self.committed_number(), self.committed());
-        let differs = committed.is_some_and(|it| it.primary != view.primary);
+        let differs = committed.is_some_and(|known| known.primary != view.primary);
         view.number > number || (view.number == number && !self.role.is_active() && differs)
     }
 

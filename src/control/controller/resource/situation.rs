@@ -28,13 +28,13 @@ impl Resource {
             node: cx.me.node,
             voter: cx.me.voter,
             up: cx.me.node.is_data() && self.is_up(),
-            leaving: self.orders.wants_down() || self.role.is_stopping() || cx.me.is_parked,
+            leaving: self.commands.wants_down() || self.role.is_stopping() || cx.me.is_parked,
             ordered,
-            ends_hold: self.orders.ends_hold(),
+            ends_hold: self.commands.ends_hold(),
             view: self.record().standing(),
             ended: self.has_ended(),
             replica: self.replica.facts(),
-            returns: self.may_return(cx),
+            returns: self.may_rejoin(cx),
             disk_failed: self.replica.has_failed(),
             vetoed: self.replica.is_vetoed(),
             forced: false,
@@ -49,7 +49,11 @@ impl Resource {
             grant_until: self.grant.until(),
             grant_counts: cx.me.rules.grant_outlives_lease,
             has_arbitrator: cx.me.has_arbitrator,
-            failover: match self.configured.map(|it| it.failover).unwrap_or_default() {
+            failover: match self
+                .configured
+                .map(|configured| configured.failover)
+                .unwrap_or_default()
+            {
                 // A takeover that may lose writes needs a person, unless the configuration allows it beforehand.
                 Failover::Auto if self.answers_ahead() => Failover::Manual,
                 Failover::Bounded if self.may_lack_anything() => Failover::Manual,
@@ -67,8 +71,10 @@ impl Resource {
     /// Whether this replica has lost its write cache while guests' flushes were not replicated to it. Then its loss is
     /// unbounded, and its content may not be a prefix of the guests' writes.
     fn may_lack_anything(&self) -> bool {
-        let is_flushed = self.configured.is_none_or(|it| it.flush_sync);
-        !is_flushed && self.replica.reports(|it| it.lost_volatile)
+        let is_flushed = self
+            .configured
+            .is_none_or(|configured| configured.flush_sync);
+        !is_flushed && self.replica.reports(|facts| facts.lost_volatile)
     }
 
     /// Whether `change` would make this node serve although the peer may have kept acknowledged writes that are missing
@@ -88,7 +94,7 @@ impl Resource {
         );
         let situation = Situation {
             view: current,
-            ..self.situation(cx, self.orders.wants_primary())
+            ..self.situation(cx, self.commands.wants_primary())
         };
         let check = Precondition::KeptEverything.check(&situation);
         needs_all && check.blocker().is_some()
@@ -116,7 +122,7 @@ impl Resource {
         match self.peer.fresh(cx) {
             None => cx.now < self.takes_part_since.plus(cx.me.timing.suspicion),
             Some(claim) => {
-                let timeout = self.orders.since().map(|at| at.plus(ATTACH_TIMEOUT));
+                let timeout = self.commands.since().map(|at| at.plus(ATTACH_TIMEOUT));
                 claim.up && !claim.attached && timeout.is_some_and(|end| cx.now < end)
             }
         }
@@ -129,7 +135,9 @@ impl Resource {
             return Instant::ZERO;
         }
         let peer = me.node.peer();
-        let preferred = self.configured.is_some_and(|it| it.prefer == Some(peer));
+        let preferred = self
+            .configured
+            .is_some_and(|configured| configured.prefer == Some(peer));
         let could = self
             .record()
             .newest()
@@ -147,7 +155,9 @@ impl Resource {
             Some(DiskAway::MayHaveKept) => true,
             // The peer's disk has at least the flushed writes. So does this one, unless it was restored from a backup,
             // which cannot be detected if this node's voter store was lost.
-            Some(DiskAway::LostItsCache) if self.replica.reports(|it| it.unvouched.is_some()) => {
+            Some(DiskAway::LostItsCache)
+                if self.replica.reports(|facts| facts.unvouched.is_some()) =>
+            {
                 true
             }
             Some(DiskAway::LostItsCache) => {
@@ -171,7 +181,7 @@ impl Resource {
         let (node, peer) = (cx.me.node, cx.me.node.peer());
         let keeper = Keeper::Diskless;
         let waits = [false, true].map(|ahead| Blocker::PeerKeptMore { ahead, keeper });
-        if blockers.iter().any(|it| waits.contains(it)) {
+        if blockers.iter().any(|blocker| waits.contains(blocker)) {
             return Some(peer);
         }
         let claim = self.peer.fresh(cx)?;

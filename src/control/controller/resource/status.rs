@@ -21,11 +21,11 @@ use crate::controller::wire::message::BeaconEntry;
 impl Resource {
     /// This node's beacon about the resource.
     ///
-    /// `deaf`: nothing has come from the peer for longer than any lease. A node that needs a lease does not serve then,
-    /// though its beacons may still arrive. They must not say that it serves, or the peer would wait for ever. An
-    /// undecided Add requires a lease, just as an in-sync peer does (R4).
-    pub(crate) fn beacon_entry(&self, me: &Me, deaf: bool) -> BeaconEntry {
-        let serves = self.role.is_active() && (!deaf || self.serves_alone(me));
+    /// `peer_is_silent`: nothing has come from the peer for longer than any lease. A node that needs a lease does not
+    /// serve then, though its beacons may still arrive. They must not say that it serves, or the peer would wait for
+    /// ever. An undecided Add requires a lease, just as an in-sync peer does (R4).
+    pub(crate) fn beacon_entry(&self, me: &Me, peer_is_silent: bool) -> BeaconEntry {
+        let serves = self.role.is_active() && (!peer_is_silent || self.serves_alone(me));
         let known = self.committed_for_others(me).map(|view| view.number);
         let served = self.role.view().map(|view| view.number);
         let replica = self.replica.facts();
@@ -49,7 +49,7 @@ impl Resource {
     }
 
     /// The newest committed view, if it is newer than `known`, the newest one that another node knows.
-    pub(crate) fn news_for(&self, me: &Me, known: ViewNumber) -> Option<View> {
+    pub(crate) fn newer_view_than(&self, me: &Me, known: ViewNumber) -> Option<View> {
         self.committed_for_others(me)
             .filter(|view| view.number > known)
     }
@@ -69,7 +69,7 @@ impl Resource {
             view: self.committed().filter(|view| !view.is_end()),
             removed: self
                 .replica
-                .reports(|it| it.stranger || (self.has_ended() && !it.is_new())),
+                .reports(|facts| facts.stranger || (self.has_ended() && !facts.is_new())),
             lease_remaining,
             lease_lapsed: self.role.lease_lapsed(),
             may_promote: !self.role.is_active() && blockers.is_empty(),
@@ -88,8 +88,8 @@ impl Resource {
             }),
             peer_disk: self.peer_disk(cx),
             hold_off: self.hold_off_left(cx.now, cx.me),
-            peer_well_since: self.session.well_since(),
-            forgot: NodeId::ALL.map(|node| self.forgot(cx, node)),
+            peer_well_since: self.session.ready_since(),
+            forgot: NodeId::ALL.map(|node| self.store_was_replaced(cx, node)),
             votes_seen: self.votes_seen(cx, None),
             move_blocker: self
                 .role
@@ -107,7 +107,7 @@ impl Resource {
 
     /// For `twinadm why`: all facts that decide whether this node serves.
     pub(crate) fn why(&self, cx: &Context<'_>) -> Why {
-        let situation = self.situation(cx, self.orders.wants_primary());
+        let situation = self.situation(cx, self.commands.wants_primary());
         Why {
             active: self.role.view(),
             checks: situation.checks(),
@@ -127,7 +127,7 @@ impl Resource {
             },
             votes_lost: self.votes_are_lost(cx),
             failover: situation.failover,
-            order: self.orders.what(),
+            order: self.commands.kind(),
             proposal: self.proposer.proposal_kind(),
             last_abort: self.proposer.last_abort(),
         }
@@ -147,7 +147,7 @@ impl Resource {
         if peer_serves && !peer_dies {
             return Fate::Unaffected;
         }
-        let mut situation = self.situation(cx, self.orders.wants_primary());
+        let mut situation = self.situation(cx, self.commands.wants_primary());
         situation.votes_seen = seen;
         let mut after = situation.grant_remaining();
         if peer_dies {

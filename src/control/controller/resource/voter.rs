@@ -21,7 +21,7 @@ impl Resource {
     pub(crate) fn on_prepare(&mut self, cx: &mut Context<'_>, from: NodeId, ballot: Ballot) {
         if from != cx.me.node {
             self.proposer.note_foreign_round(cx.now);
-            if self.is_idle_alone(cx.me) {
+            if self.is_inactive_sole_voter(cx.me) {
                 return;
             }
             self.proposer.yield_to(cx, ballot);
@@ -58,7 +58,7 @@ impl Resource {
         if from != cx.me.node {
             self.proposer.note_foreign_round(cx.now);
             self.proposer.suspect_newer_view();
-            if self.is_idle_alone(cx.me) {
+            if self.is_inactive_sole_voter(cx.me) {
                 return;
             }
         }
@@ -93,7 +93,7 @@ impl Resource {
     /// The newest committed view and its Accept, to be replayed to the arbitrator with the store id `arbitrator`, in
     /// case it was restored from a backup. `None` if the view does not record that id, or if one voter decided it
     /// alone: then the arbitrator hears only of that voter's next view.
-    pub(crate) fn settled(&self, me: &Me, arbitrator: VoterId) -> Option<[Part; 2]> {
+    pub(crate) fn view_to_replay(&self, me: &Me, arbitrator: VoterId) -> Option<[Part; 2]> {
         let (ballot, view) = self.record().acceptor.accepted?;
         let settled = self.committed_for_others(me) == Some(view)
             && view.voters.needed() == VoterSet::MAJORITY
@@ -145,13 +145,13 @@ impl Resource {
         let voters = self.record().newest().map(|view| view.voters);
         let votes = |node: &NodeId| {
             let there = cx.voter_there(*node).filter(|_| Some(*node) != dead);
-            there.is_some_and(|id| voters.is_none_or(|it| it.recognises(*node, id)))
+            there.is_some_and(|id| voters.is_none_or(|voters| voters.recognises(*node, id)))
         };
         NodeId::ALL.iter().filter(|node| votes(node)).count()
     }
 
     /// Whether `voter` answers with another store than the newest view records.
-    pub(super) fn forgot(&self, cx: &Context<'_>, voter: NodeId) -> bool {
+    pub(super) fn store_was_replaced(&self, cx: &Context<'_>, voter: NodeId) -> bool {
         let recorded = self
             .record()
             .newest()
@@ -164,8 +164,9 @@ impl Resource {
     /// stores. A voter that is only silent may return.
     pub(super) fn votes_are_lost(&self, cx: &Context<'_>) -> bool {
         self.record().newest().is_some_and(|view| {
-            let is_left =
-                |node: &NodeId| view.voters.0[node.index()].is_some() && !self.forgot(cx, *node);
+            let is_left = |node: &NodeId| {
+                view.voters.0[node.index()].is_some() && !self.store_was_replaced(cx, *node)
+            };
             let left = NodeId::ALL.iter().filter(|node| is_left(node)).count();
             left < view.voters.needed()
         })

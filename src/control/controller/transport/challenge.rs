@@ -15,18 +15,18 @@ use core::time::Duration;
 
 use super::heartbeat::push_beacons;
 use crate::controller::Controller;
-use crate::controller::context::Outlet;
+use crate::controller::context::Outbox;
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::Part;
 
 /// Least time between two challenges to one node: a recording may be replayed at any rate. Less than the time between
 /// beacons to the arbitrator, so that one that comes a little early is answered, too. A fast replay can use up every
 /// challenge; that delays only two hosts that have retired each other.
-const CHALLENGE_PAUSE: Duration = Duration::from_millis(500);
+const CHALLENGE_INTERVAL_MIN: Duration = Duration::from_millis(500);
 
 impl Controller {
     /// Answers a datagram of a retired voter store, if it has a beacon and no other was answered just now.
-    pub(crate) fn challenge(&mut self, header: &Header, parts: &[Part], outlet: &mut Outlet) {
+    pub(crate) fn challenge(&mut self, header: &Header, parts: &[Part], outbox: &mut Outbox) {
         let beacon = parts.iter().find_map(|part| match part {
             Part::Beacon { sent, .. } => Some(*sent),
             _ => None,
@@ -36,8 +36,8 @@ impl Controller {
             return;
         };
         replicator::rare!("a retired voter store is challenged");
-        peer.challenge_at = self.now.plus(CHALLENGE_PAUSE);
-        let reply = &mut outlet.parts[header.from.index()];
+        peer.challenge_at = self.now.plus(CHALLENGE_INTERVAL_MIN);
+        let reply = &mut outbox.parts[header.from.index()];
         reply.push(Part::BeaconAck {
             sent,
             incarnation: header.incarnation,
@@ -139,7 +139,7 @@ mod tests {
 
         /// One node hears a recording of the other; what it says to that is lost.
         fn replay_to(&mut self, index: usize) -> Vec<Datagram> {
-            let [to, from] = [index, 1 - index].map(|it| self.nodes[it].me.node);
+            let [to, from] = [index, 1 - index].map(|index| self.nodes[index].me.node);
             self.said_after(index, recording(from, to))
         }
 

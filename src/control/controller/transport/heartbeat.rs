@@ -10,42 +10,47 @@
 use replicator::types::{Instant, ResourceId, ViewNumber};
 
 use crate::controller::Controller;
-use crate::controller::context::Outlet;
+use crate::controller::context::Outbox;
 use crate::controller::lease::{GrantAnswer, Timing};
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::{BEACON_ENTRIES_MAX, BeaconEntry, Part};
 
 impl Controller {
     /// Adds the beacons that are due, and those that a resource has asked for.
-    pub(crate) fn send_beacons(&mut self, outlet: &mut Outlet) {
+    pub(crate) fn send_beacons(&mut self, outbox: &mut Outbox) {
         if !self.me.node.is_data() {
             return;
         }
-        let urgent = core::mem::take(&mut outlet.urgent);
+        let urgent = core::mem::take(&mut outbox.urgent);
         let others: Vec<_> = self.others().collect();
         let peer = &self.peers[self.me.node.peer().index()];
-        let deaf = peer.is_silent(self.now, self.me.timing.grant);
+        let peer_is_silent = peer.is_silent(self.now, self.me.timing.grant);
         for node in others {
             let due = self.now >= self.peers[node.index()].beacon_at;
             if due {
-                self.peers[node.index()].beacon_at = self.now.plus(self.beacon_pause(node));
+                self.peers[node.index()].beacon_at = self.now.plus(self.beacon_interval(node));
             } else if urgent.is_empty() || !node.is_data() {
                 continue;
             }
             let entries: Vec<_> = self
                 .resources
                 .values()
-                .map(|resource| (resource.configured(), resource.beacon_entry(&self.me, deaf)))
+                .map(|resource| {
+                    (
+                        resource.configured(),
+                        resource.beacon_entry(&self.me, peer_is_silent),
+                    )
+                })
                 .filter(|(configured, entry)| {
                     *configured && (due || urgent.contains(&entry.resource))
                 })
                 .map(|(_, entry)| entry)
                 .collect();
-            let parts = &mut outlet.parts[node.index()];
+            let parts = &mut outbox.parts[node.index()];
             push_beacons(parts, self.now, &self.me.timing, &entries);
             if !node.is_data() {
-                let again = self.repeated_now();
-                outlet.parts[node.index()].extend(again);
+                let again = self.replay_parts();
+                outbox.parts[node.index()].extend(again);
             }
         }
     }
@@ -56,7 +61,7 @@ impl Controller {
         header: &Header,
         sent: Instant,
         entries: Vec<BeaconEntry>,
-        outlet: &mut Outlet,
+        outbox: &mut Outbox,
     ) {
         let from = header.from;
         let is_successor = from.is_data() && self.me.node.is_data();
@@ -65,8 +70,8 @@ impl Controller {
         for entry in entries {
             let (id, view) = (entry.resource, entry.view);
             let mut news = None;
-            let known = self.update(id, outlet, |resource, cx| {
-                news = resource.news_for(cx.me, view);
+            let known = self.update(id, outbox, |resource, cx| {
+                news = resource.newer_view_than(cx.me, view);
                 if !is_successor {
                     return;
                 }
@@ -82,10 +87,10 @@ impl Controller {
             }
             if let Some(view) = news {
                 let part = Part::Learned { resource: id, view };
-                outlet.parts[from.index()].push(part);
+                outbox.parts[from.index()].push(part);
             }
         }
-        outlet.parts[from.index()].push(Part::BeaconAck {
+        outbox.parts[from.index()].push(Part::BeaconAck {
             sent,
             incarnation: header.incarnation,
             granted,
@@ -100,7 +105,7 @@ impl Controller {
         sent: Instant,
         granted: &[(ResourceId, ViewNumber)],
         refused: &[(ResourceId, ViewNumber)],
-        outlet: &mut Outlet,
+        outbox: &mut Outbox,
     ) {
         let (from, voter) = (header.from, header.voter);
         self.peers[from.index()].note_answer(self.now, sent);
@@ -109,12 +114,12 @@ impl Controller {
             return; // Only the possible successor can grant a lease.
         }
         for (resource, view) in granted {
-            self.update(*resource, outlet, |resource, cx| {
+            self.update(*resource, outbox, |resource, cx| {
                 resource.on_granted(cx, voter, *view, sent);
             });
         }
         for (resource, seal) in refused {
-            self.update(*resource, outlet, |resource, cx| {
+            self.update(*resource, outbox, |resource, cx| {
                 resource.on_refused(cx, *seal)
             });
         }

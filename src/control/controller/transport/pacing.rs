@@ -17,23 +17,23 @@ use replicator::types::{Instant, NodeId};
 use crate::controller::{ARBITRATOR_BEACON, Controller};
 
 /// Time from an answered beacon to the next one, in the steady state.
-const CALM: Duration = Duration::from_secs(2);
+const STEADY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time from an unanswered beacon to the next one, in the steady state.
-const UNANSWERED: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time from a beacon that was not answered to the next one, while the peer is not seen.
-const UNANSWERED_ALONE: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL_WITHOUT_PEER: Duration = Duration::from_millis(200);
 
 impl Controller {
     /// Time from the beacon that is sent to `node` now to the next one, unless [`Self::slow_down`] prolongs it.
-    pub(crate) fn beacon_pause(&self, node: NodeId) -> Duration {
+    pub(crate) fn beacon_interval(&self, node: NodeId) -> Duration {
         if node.is_data() {
             self.me.timing.beacon
-        } else if self.is_calm() {
-            UNANSWERED
+        } else if self.is_steady() {
+            RETRY_INTERVAL
         } else if !self.sees(self.now, self.me.node.peer()) {
-            UNANSWERED_ALONE
+            RETRY_INTERVAL_WITHOUT_PEER
         } else {
             ARBITRATOR_BEACON
         }
@@ -46,9 +46,9 @@ impl Controller {
         if from.is_data() || self.now >= next {
             return;
         }
-        if next == sent.plus(UNANSWERED) && self.is_calm() {
-            self.peers[from.index()].beacon_at = sent.plus(CALM);
-        } else if next == sent.plus(UNANSWERED_ALONE) {
+        if next == sent.plus(RETRY_INTERVAL) && self.is_steady() {
+            self.peers[from.index()].beacon_at = sent.plus(STEADY_INTERVAL);
+        } else if next == sent.plus(RETRY_INTERVAL_WITHOUT_PEER) {
             self.peers[from.index()].beacon_at = sent.plus(ARBITRATOR_BEACON);
         }
     }
@@ -61,8 +61,8 @@ impl Controller {
     }
 
     /// Whether this host is in the steady state: it sees both other nodes, and no burst of replayed views is running.
-    fn is_calm(&self) -> bool {
-        let repeats = self.repetition.is_hurried() && !self.resources.is_empty();
+    fn is_steady(&self) -> bool {
+        let repeats = self.replay.is_in_burst() && !self.resources.is_empty();
         !repeats && self.others().all(|node| self.sees(self.now, node))
     }
 }

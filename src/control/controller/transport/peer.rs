@@ -55,7 +55,7 @@ pub(crate) struct Peer {
     /// Versions of datagrams that the node speaks; `None` while that is uncertain.
     speaks: Option<Versions>,
     /// The node's last report of disk faults, and when it arrived.
-    pub(crate) unwell: Option<(Instant, Health)>,
+    pub(crate) health_report: Option<(Instant, Health)>,
 }
 
 /// One life of a node, from a start of its process to the next, and which of its datagrams were heard.
@@ -75,10 +75,10 @@ pub(crate) enum Freshness {
     /// The first copy of this datagram.
     New,
     /// The first datagram since the node restarted, or since it got a new voter store: its earlier reports are stale.
-    NewLife,
+    Restarted,
     /// A duplicate, for example by another path; or a datagram from an earlier life of the node; or one that is far
     /// too late.
-    Old,
+    Stale,
     /// From a voter store that another one seems to have replaced. It does not count, but the order of two stores is
     /// only a guess: see `challenge.rs`.
     Retired,
@@ -105,7 +105,7 @@ impl Peer {
             challenge_at: now,
             was_seen: false,
             speaks: None,
-            unwell: None,
+            health_report: None,
         }
     }
 
@@ -125,12 +125,12 @@ impl Peer {
         let is_certain = is_news || self.speaks == Some(header.speaks);
         self.speaks = is_certain.then_some(header.speaks);
         let freshness = match self.note_header(header, answers) {
-            Freshness::Old if is_news => {
+            Freshness::Stale if is_news => {
                 replicator::rare!("a node answers from an older copy of itself");
                 let first = self.from_copy.replace(now).is_none();
                 Freshness::OldCopy { first }
             }
-            void @ (Freshness::Old | Freshness::Retired) => void,
+            ignored @ (Freshness::Stale | Freshness::Retired) => ignored,
             counts => {
                 self.from_copy = None;
                 if let Some(known) = self.identity.as_mut().filter(|_| answers.is_some()) {
@@ -157,7 +157,7 @@ impl Peer {
         if let Some(known) = same_life {
             return match known.window.note(header.seq) {
                 true => Freshness::New,
-                false => Freshness::Old,
+                false => Freshness::Stale,
             };
         }
         let older_life = self.identity.is_some_and(|known| {
@@ -165,14 +165,14 @@ impl Peer {
         });
         if older_life {
             replicator::rare!("a datagram comes from an earlier life");
-            return Freshness::Old;
+            return Freshness::Stale;
         }
         // Otherwise an attacker could replay datagrams of a replaced voter store and make this node forget what it
         // heard from the present one. An answer to a beacon newer than all those answered so far cannot be a
         // recording: then the datagram that retired this voter was one.
-        let of_the_past = self.retired.contains(&Some(header.voter))
+        let is_retired = self.retired.contains(&Some(header.voter))
             && answers.is_none_or(|sent| self.answered.is_some_and(|newest| sent <= newest));
-        if of_the_past {
+        if is_retired {
             replicator::rare!("a datagram comes from a retired voter store");
             return Freshness::Retired;
         }
@@ -192,7 +192,7 @@ impl Peer {
         if first {
             Freshness::New
         } else {
-            Freshness::NewLife
+            Freshness::Restarted
         }
     }
 
@@ -226,16 +226,17 @@ impl Peer {
 
     /// Versions in which to send a datagram to the node, newest first. That is only the newest one that it has in
     /// common with `ours`; or all of `ours` while its versions are uncertain, or after it answered nothing for
-    /// `patience`: it may have been restarted with an older program.
+    /// `timeout`: it may have been restarted with an older program.
     pub(crate) fn versions(
         &self,
         now: Instant,
-        patience: Duration,
+        timeout: Duration,
         ours: Versions,
     ) -> Rev<RangeInclusive<u8>> {
-        let speaks = self.speaks.filter(|_| !self.is_suspect(now, patience));
+        let speaks = self.speaks.filter(|_| !self.is_suspect(now, timeout));
         let common = speaks.and_then(|theirs| ours.newest_common(theirs));
-        let (oldest, newest) = common.map_or((ours.oldest, ours.newest), |it| (it, it));
+        let (oldest, newest) =
+            common.map_or((ours.oldest, ours.newest), |version| (version, version));
         (oldest..=newest).rev()
     }
 
@@ -256,7 +257,7 @@ impl Peer {
 
     /// The disk faults that the node has reported within `window`. It sends no report while there are none.
     pub(crate) fn health(&self, now: Instant, window: Duration) -> Option<&Health> {
-        let (at, health) = self.unwell.as_ref()?;
+        let (at, health) = self.health_report.as_ref()?;
         (now < at.plus(window)).then_some(health)
     }
 
@@ -265,15 +266,15 @@ impl Peer {
         self.rtt
     }
 
-    /// When the node becomes suspect unless it answers: `patience` after the send time of its newest answered
+    /// When the node becomes suspect unless it answers: `timeout` after the send time of its newest answered
     /// beacon, or after this process began if it never answered one.
-    pub(crate) fn suspect_at(&self, patience: Duration) -> Instant {
-        self.answered.unwrap_or(self.started).plus(patience)
+    pub(crate) fn suspect_at(&self, timeout: Duration) -> Instant {
+        self.answered.unwrap_or(self.started).plus(timeout)
     }
 
-    /// Whether `patience` has passed since the newest answered beacon was sent, see [`Self::suspect_at`].
-    pub(crate) fn is_suspect(&self, now: Instant, patience: Duration) -> bool {
-        now >= self.suspect_at(patience)
+    /// Whether `timeout` has passed since the newest answered beacon was sent, see [`Self::suspect_at`].
+    pub(crate) fn is_suspect(&self, now: Instant, timeout: Duration) -> bool {
+        now >= self.suspect_at(timeout)
     }
 
     /// Whether the node answered a beacon sent less than `window` ago.
@@ -281,9 +282,9 @@ impl Peer {
         self.answered.is_some() && !self.is_suspect(now, window)
     }
 
-    /// Whether nothing at all arrived from the node for `patience`, not even one-way.
-    pub(crate) fn is_silent(&self, now: Instant, patience: Duration) -> bool {
-        now >= self.heard().unwrap_or(self.started).plus(patience)
+    /// Whether nothing at all arrived from the node for `timeout`, not even one-way.
+    pub(crate) fn is_silent(&self, now: Instant, timeout: Duration) -> bool {
+        now >= self.heard().unwrap_or(self.started).plus(timeout)
     }
 
     /// When a datagram of the node's present life last arrived, even if the link works in one direction only.
@@ -373,7 +374,7 @@ mod tests {
         );
         assert_eq!(
             peer.note_datagram(at(2), 1, &header(1, 5), None),
-            Freshness::Old
+            Freshness::Stale
         );
         assert_eq!(peer.paths_up(at(3), Duration::from_millis(100)), 0b11);
         assert_eq!(
@@ -387,14 +388,14 @@ mod tests {
     #[test]
     fn only_an_answer_to_a_new_beacon_tells_what_it_speaks() {
         let mut peer = Peer::new(at(0));
-        let patience = Duration::from_millis(200);
+        let timeout = Duration::from_millis(200);
         let range = |newest| Versions { oldest: 3, newest };
         let said = |seq, newest| Header {
             speaks: range(newest),
             ..header(1, seq)
         };
         let versions =
-            |peer: &Peer, now| -> Vec<_> { peer.versions(at(now), patience, range(4)).collect() };
+            |peer: &Peer, now| -> Vec<_> { peer.versions(at(now), timeout, range(4)).collect() };
         assert_eq!(versions(&peer, 0), [4, 3]);
         for (answers, newest, expected) in [
             (Some(at(10)), 4, &[4][..]),
@@ -454,11 +455,11 @@ mod tests {
         );
         assert_eq!(
             peer.note_datagram(at(2), 0, &header(2, 1), None),
-            Freshness::NewLife
+            Freshness::Restarted
         );
         assert_eq!(
             peer.note_datagram(at(3), 0, &header(1, 51), None),
-            Freshness::Old
+            Freshness::Stale
         );
         assert_eq!(
             peer.note_datagram(at(3), 0, &header(2, 2), None),
@@ -479,7 +480,7 @@ mod tests {
         };
         assert_eq!(
             peer.note_datagram(at(2), 0, &replaced, None),
-            Freshness::NewLife
+            Freshness::Restarted
         );
         assert_eq!(peer.voter(), Some(VoterId(0x99)));
     }
@@ -495,7 +496,7 @@ mod tests {
         };
         for voter in 1..=4 {
             let said = peer.note_datagram(at(1), 0, &of(voter, 1), None);
-            assert!(matches!(said, Freshness::New | Freshness::NewLife));
+            assert!(matches!(said, Freshness::New | Freshness::Restarted));
         }
         peer.note_answer(at(9), at(8));
         for _ in 0..2 {
@@ -504,7 +505,7 @@ mod tests {
                 assert_eq!(again, Freshness::Retired);
             }
             let again = peer.note_datagram(at(20), 0, &of(4, 1), Some(at(8)));
-            assert_eq!(again, Freshness::Old);
+            assert_eq!(again, Freshness::Stale);
         }
         assert_eq!(peer.voter(), Some(VoterId(4)));
     }
@@ -522,11 +523,11 @@ mod tests {
         peer.note_datagram(at(1), 0, &living(1), None);
         peer.note_answer(at(9), at(8));
         let first = peer.note_datagram(at(10), 0, &recorded(5), None);
-        assert_eq!(first, Freshness::NewLife);
+        assert_eq!(first, Freshness::Restarted);
         let silent = peer.note_datagram(at(11), 0, &living(2), None);
         assert_eq!(silent, Freshness::Retired);
         let answer = peer.note_datagram(at(12), 0, &living(3), Some(at(11)));
-        assert_eq!(answer, Freshness::NewLife);
+        assert_eq!(answer, Freshness::Restarted);
         let second = peer.note_datagram(at(13), 0, &recorded(6), None);
         assert_eq!(second, Freshness::Retired);
         assert_eq!(
@@ -549,11 +550,11 @@ mod tests {
             (freshness, peer.is_from_copy(at(now), window))
         };
         assert_eq!(hear(11, 500, 10), (Freshness::New, false));
-        assert_eq!(hear(12, 500, 10), (Freshness::Old, false));
+        assert_eq!(hear(12, 500, 10), (Freshness::Stale, false));
         let copy = |first| Freshness::OldCopy { first };
         assert_eq!(hear(21, 100, 20), (copy(true), true));
         assert_eq!(hear(31, 101, 30), (copy(false), true));
-        assert_eq!(hear(231, 500, 10), (Freshness::Old, false));
+        assert_eq!(hear(231, 500, 10), (Freshness::Stale, false));
         assert_eq!(hear(241, 102, 240), (copy(false), true));
         assert_eq!(hear(251, 501, 250), (Freshness::New, false));
     }
@@ -561,14 +562,14 @@ mod tests {
     #[test]
     fn hearing_without_being_answered_does_not_clear_suspicion() {
         let mut peer = Peer::new(at(0));
-        let patience = Duration::from_millis(200);
+        let timeout = Duration::from_millis(200);
         for seq in 0..10 {
             peer.note_datagram(at(seq * 50), 0, &header(1, seq), None);
         }
-        assert!(peer.is_suspect(at(450), patience));
+        assert!(peer.is_suspect(at(450), timeout));
         peer.note_answer(at(451), at(440));
-        assert!(!peer.is_suspect(at(451), patience));
-        assert_eq!(peer.suspect_at(patience), at(640));
+        assert!(!peer.is_suspect(at(451), timeout));
+        assert_eq!(peer.suspect_at(timeout), at(640));
         assert_eq!(peer.rtt(), Some(Duration::from_millis(11)));
     }
 

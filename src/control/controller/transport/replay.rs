@@ -21,15 +21,15 @@ use crate::controller::{ARBITRATOR_BEACON, Controller};
 
 /// Number of existing resources replayed with each beacon: 520 bytes, which fit into the beacon's datagram if that
 /// lists up to 20 resources. This only makes up for datagrams of the burst that were lost.
-const EACH_BEACON: usize = 2;
+const RESOURCES_PER_BEACON: usize = 2;
 
 /// Number of resources replayed with each beacon during a burst, which lasts until every resource, even a removed one,
 /// has been sent twice: 23 datagrams a second.
-const AT_FIRST: usize = 100;
+const RESOURCES_PER_BURST_BEACON: usize = 100;
 
 /// The progress of the replay to the arbitrator.
 #[derive(Debug, Default)]
-pub(crate) struct Repetition {
+pub(crate) struct ViewReplay {
     /// Voter id, boot id and incarnation in the newest datagram of the arbitrator, even if it looked like an old
     /// one. After a restore from a copy made before the last start the incarnation is the same again; only the boot
     /// id differs.
@@ -37,72 +37,75 @@ pub(crate) struct Repetition {
     /// The resource that was replayed last.
     last: ResourceId,
     /// How many resources the burst still has to send.
-    hurried: usize,
-    /// When the newest parts were first sent, and the values of `last` and `hurried` before that, for a retransmission.
+    burst_left: usize,
+    /// When the newest parts were first sent, and the values of `last` and `burst_left` before that, for a
+    /// retransmission.
     newest: Option<(Instant, ResourceId, usize)>,
 }
 
-impl Repetition {
+impl ViewReplay {
     /// Notes a datagram of the arbitrator. If it has restarted since its last one, it may have forgotten any of the
     /// `resources`. Returns whether to send it a beacon at once: not during a burst, or each replayed datagram of an
     /// earlier life would cause a beacon.
-    pub(crate) fn note_life(&mut self, header: &Header, resources: usize) -> bool {
+    pub(crate) fn note_identity(&mut self, header: &Header, resources: usize) -> bool {
         let life = Some((header.voter, header.boot_id, header.incarnation));
         if self.life == life {
             return false;
         }
         self.life = life;
-        self.begin_again(resources)
+        self.begin_burst(resources)
     }
 
     /// Whether a burst is running.
-    pub(crate) fn is_hurried(&self) -> bool {
-        self.hurried > 0
+    pub(crate) fn is_in_burst(&self) -> bool {
+        self.burst_left > 0
     }
 
-    /// Begins a burst over all `resources`. Returns whether to send a beacon at once, as [`Self::note_life`] does.
-    pub(crate) fn begin_again(&mut self, resources: usize) -> bool {
+    /// Begins a burst over all `resources`. Returns whether to send a beacon at once, as [`Self::note_identity`] does.
+    pub(crate) fn begin_burst(&mut self, resources: usize) -> bool {
         self.newest = None;
-        core::mem::replace(&mut self.hurried, 2 * resources.max(1)) == 0
+        core::mem::replace(&mut self.burst_left, 2 * resources.max(1)) == 0
     }
 }
 
 impl Controller {
     /// The parts to send with a beacon to the arbitrator. A beacon that retries an unanswered one carries the same
     /// parts, but only within the usual beacon interval: the arbitrator may be receiving although its answers are lost.
-    pub(crate) fn repeated_now(&mut self) -> Vec<Part> {
+    pub(crate) fn replay_parts(&mut self) -> Vec<Part> {
         let answered = self.peers[NodeId::ARBITRATOR.index()].answered();
         let is_lost =
             |sent: Instant| answered < Some(sent) && self.now < sent.plus(ARBITRATOR_BEACON);
-        let own = &mut self.repetition;
+        let own = &mut self.replay;
         match own.newest.filter(|(sent, ..)| is_lost(*sent)) {
-            Some((_, last, hurried)) => (own.last, own.hurried) = (last, hurried),
-            None => own.newest = Some((self.now, own.last, own.hurried)),
+            Some((_, last, burst_left)) => (own.last, own.burst_left) = (last, burst_left),
+            None => own.newest = Some((self.now, own.last, own.burst_left)),
         }
-        self.next_repeated()
+        self.next_replay_parts()
     }
 
     /// The parts for the next resources in round-robin order.
-    fn next_repeated(&mut self) -> Vec<Part> {
-        let Some((arbitrator, ..)) = self.repetition.life else {
+    fn next_replay_parts(&mut self) -> Vec<Part> {
+        let Some((arbitrator, ..)) = self.replay.life else {
             return Vec::new();
         };
-        let Repetition { last, hurried, .. } = self.repetition;
-        let count = hurried.min(AT_FIRST);
+        let ViewReplay {
+            last, burst_left, ..
+        } = self.replay;
+        let count = burst_left.min(RESOURCES_PER_BURST_BEACON);
         let later = (self.resources).range((Excluded(last), Unbounded));
         let in_turn = later.chain(self.resources.range(..=last));
         let due: Vec<_> = match count {
             0 => in_turn
                 .filter(|(_, resource)| !resource.has_ended())
-                .take(EACH_BEACON)
+                .take(RESOURCES_PER_BEACON)
                 .collect(),
             _ => in_turn.take(count).collect(),
         };
-        self.repetition.hurried = hurried.saturating_sub(due.len());
-        self.repetition.last = due.last().map_or(last, |(id, _)| **id);
+        self.replay.burst_left = burst_left.saturating_sub(due.len());
+        self.replay.last = due.last().map_or(last, |(id, _)| **id);
         let settled = due
             .iter()
-            .filter_map(|(_, it)| it.settled(&self.me, arbitrator));
+            .filter_map(|(_, resource)| resource.view_to_replay(&self.me, arbitrator));
         settled.flatten().collect()
     }
 }
@@ -162,11 +165,11 @@ mod tests {
     fn hear(controller: &mut Controller, voter: u128, boot_id: u128, incarnation: u32) -> bool {
         let header = voice(voter, boot_id, incarnation);
         let count = controller.resources.len();
-        controller.repetition.note_life(&header, count)
+        controller.replay.note_identity(&header, count)
     }
 
     fn repeated(controller: &mut Controller) -> Vec<u64> {
-        let parts = controller.next_repeated();
+        let parts = controller.next_replay_parts();
         let ids = parts.chunks(2).map(|pair| match pair {
             [
                 Part::Learned { view, .. },
@@ -222,7 +225,7 @@ mod tests {
         let mut first_at = |millis, is_answered| {
             let now = Instant::ZERO.plus(Duration::from_millis(millis));
             controller.now = now;
-            let parts = controller.repeated_now();
+            let parts = controller.replay_parts();
             if is_answered {
                 controller.peers[NodeId::ARBITRATOR.index()].note_answer(now, now);
             }
@@ -266,7 +269,7 @@ mod tests {
             let datagram = Datagram { header, parts };
             let input = Input::Received { path: 0, datagram };
             controller.handle(sent, input, &mut Vec::new());
-            controller.repetition.hurried
+            controller.replay.burst_left
         };
         let left = [1, 2, 3, 4, 5, 6, 7].map(|second| left_after_answer(second, 500 + second));
         assert_eq!(left, [500, 400, 300, 200, 100, 0, 0]);

@@ -7,7 +7,7 @@
 
 use replicator::types::NodeId;
 
-use crate::controller::context::{Outlet, seen_window};
+use crate::controller::context::{Outbox, seen_window};
 use crate::controller::wire::header::Header;
 use crate::controller::wire::message::{self, Datagram, Part};
 use crate::controller::{ARBITRATOR_BEACON, Action, Controller};
@@ -22,30 +22,30 @@ impl Controller {
     }
 
     /// Appends the actions of an input to `out`, with all messages packed into datagrams.
-    pub(crate) fn flush(&mut self, outlet: Outlet, out: &mut Vec<Action>) {
-        for action in &outlet.actions {
+    pub(crate) fn flush(&mut self, outbox: Outbox, out: &mut Vec<Action>) {
+        for action in &outbox.actions {
             if let Action::Persist { op, resource, .. } = action {
                 self.writing.insert(*op, *resource);
             }
         }
-        out.extend(outlet.actions);
+        out.extend(outbox.actions);
         let is_beacon = |part: &Part| matches!(part, Part::Beacon { .. } | Part::BeaconAck { .. });
-        for (node, mut parts) in NodeId::ALL.into_iter().zip(outlet.parts) {
+        for (node, mut parts) in NodeId::ALL.into_iter().zip(outbox.parts) {
             if !self.health.is_well() && parts.iter().any(is_beacon) {
                 parts.push(Part::Health(self.health.clone()));
             }
             for parts in message::pack(parts) {
-                self.say(node, &parts, out);
+                self.send_datagram(node, &parts, out);
             }
         }
     }
 
     /// Sends `parts` to `node` in each version that it may need. All copies have the same sequence number, so that the
     /// receiver handles only one of them.
-    fn say(&mut self, node: NodeId, parts: &[Part], out: &mut Vec<Action>) {
+    fn send_datagram(&mut self, node: NodeId, parts: &[Part], out: &mut Vec<Action>) {
         self.seq += 1;
-        let patience = seen_window(node, &self.me);
-        for version in self.peers[node.index()].versions(self.now, patience, self.speaks) {
+        let timeout = seen_window(node, &self.me);
+        for version in self.peers[node.index()].versions(self.now, timeout, self.speaks) {
             let header = Header {
                 version,
                 speaks: self.speaks,
@@ -74,7 +74,7 @@ impl Controller {
         if self.now >= peer.beacon_at {
             // Half the interval of beacons, so that one that comes a little early is answered, too.
             peer.beacon_at = self.now.plus(ARBITRATOR_BEACON / 2);
-            self.say(header.from, &[], out);
+            self.send_datagram(header.from, &[], out);
         }
     }
 }

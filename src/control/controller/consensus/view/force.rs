@@ -140,7 +140,7 @@ mod tests {
                     assert_ne!(next.data_generation, view.data_generation);
                     assert!(next.forced && next.lossy && !next.held);
                     assert_eq!(next.replicas[node.index()], Some(ReplicaId(0xb3)));
-                    let follows = alone.map_or(view.number.next(), |it| it.number);
+                    let follows = alone.map_or(view.number.next(), |alone| alone.number);
                     assert_eq!(next.number, follows);
                     let counts = next.voters.0.iter().flatten().count();
                     assert_eq!(counts, if alone.is_some() { 1 } else { 3 });

@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use replicator::types::View;
 
-use super::{Pending, Stage};
+use super::{RunningCommand, Stage};
 use crate::controller::consensus::view::Change;
 use crate::controller::context::{Context, Me};
 use crate::controller::input::Order;
@@ -21,17 +21,17 @@ use crate::controller::resource::Resource;
 
 /// How long a move may suspend guest I/O until everything is durable on both replicas: longer than a healthy disk
 /// needs, and shorter than guests wait before they give up.
-const QUIET_MAX: Duration = Duration::from_secs(5);
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long this node may try to serve again after a failed move, as a multiple of the takeover delay: enough to commit
 /// a view over a bad network, and then to get a lease or remove the peer.
 const RETURN_GRANTS: u32 = 2;
 
-impl Pending {
+impl RunningCommand {
     /// How long the present stage may last; zero if only the command's own deadline limits it.
     pub(super) fn timeout(&self, me: &Me) -> Duration {
         match self.stage {
-            Stage::Quiescing => QUIET_MAX,
+            Stage::Quiescing => QUIESCE_TIMEOUT,
             // As long as the peer would have waited before an unplanned takeover.
             Stage::Leaving => me.timing.grant,
             Stage::Returning => me.timing.grant * RETURN_GRANTS,
@@ -46,7 +46,7 @@ impl Pending {
     }
 
     /// Whether the command goes on after its deadline: a move must not be given up while no node serves.
-    pub(super) fn is_past_its_deadline(&self) -> bool {
+    pub(super) fn outlives_deadline(&self) -> bool {
         self.is(Order::Move) && matches!(self.stage, Stage::Leaving | Stage::Returning)
     }
 }
@@ -80,12 +80,12 @@ impl Resource {
 
     /// Why this node cannot hand over to its peer now; empty if it can.
     pub(crate) fn move_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
-        let Some(view) = self.role.view().map(|it| it.number) else {
+        let Some(view) = self.role.view().map(|view| view.number) else {
             return vec![Blocker::NobodyServes];
         };
         let mut blockers = Vec::new();
         if !self.role.peer_is_in_sync(cx.me) {
-            let returns = self.may_return(cx);
+            let returns = self.may_rejoin(cx);
             blockers.push(Blocker::PeerNotInSync { view, returns });
         }
         let silent = cx.peer_is_suspect();
@@ -113,88 +113,88 @@ impl Resource {
     /// not held for a peer that has gone away meanwhile.
     pub(super) fn progress_move(&mut self, cx: &mut Context<'_>, stage: Stage) {
         if self.peer_serves(cx) {
-            return self.end_order(cx, false);
+            return self.complete_command(cx, false);
         }
         let mut blockers = self.move_blockers(cx);
         let quiescing = stage == Stage::Quiescing;
-        if quiescing && blockers.is_empty() && self.orders.stage_is_over(cx) {
+        if quiescing && blockers.is_empty() && self.commands.stage_is_over(cx) {
             blockers.push(Blocker::NotQuiet);
         }
         // A beacon from before the command may be outdated, so guests are not held before the next one.
-        let since = self.orders.since().unwrap_or(cx.now);
+        let since = self.commands.since().unwrap_or(cx.now);
         let heard = self.peer.is_heard_since(since);
-        let hopeless = blockers
+        let is_permanent = blockers
             .iter()
             .any(|blocker| !blocker.may_pass() && (heard || *blocker != Blocker::PeerNotUp));
         // The peer fell silent just before the command: no beacon will come.
         let silent = !heard && cx.now >= since.plus(cx.me.timing.suspicion) && !blockers.is_empty();
         if quiescing && !blockers.is_empty() {
             self.unquiesce(cx);
-            self.orders.refuse(cx, blockers);
-        } else if hopeless || silent {
-            self.orders.refuse(cx, blockers);
+            self.commands.refuse(cx, blockers);
+        } else if is_permanent || silent {
+            self.commands.refuse(cx, blockers);
         } else if !quiescing && blockers.is_empty() && heard {
             self.begin_quiesce(cx);
         }
     }
 
     pub(super) fn unquiesce(&mut self, cx: &mut Context<'_>) {
-        if let Some(order) = self.orders.running.filter(|_| self.role.is_active()) {
-            cx.engine(EngineCommand::Unquiesce(order.quiesce));
+        if let Some(command) = self.commands.running.filter(|_| self.role.is_active()) {
+            cx.engine(EngineCommand::Unquiesce(command.quiesce));
         }
     }
 
     /// Steps down, now that everything is durable on both replicas, and tells the peer at once.
-    pub(super) fn leave_to_peer(&mut self, cx: &mut Context<'_>, view: &View, what: Order) {
-        if what == Order::Move {
+    pub(super) fn leave_to_peer(&mut self, cx: &mut Context<'_>, view: &View, kind: Order) {
+        if kind == Order::Move {
             let blockers = self.move_blockers(cx);
             if !blockers.is_empty() {
                 self.unquiesce(cx);
-                return self.orders.refuse(cx, blockers);
+                return self.commands.refuse(cx, blockers);
             }
         }
         let is_followed = self.role.peer_is_in_sync(cx.me) && !self.awaits_view(cx);
-        if what == Order::HandOver && !is_followed {
+        if kind == Order::HandOver && !is_followed {
             replicator::rare!("a stop waits for the next view (R20)");
             // Another view may be chosen already, and then no node might take over. Guests are served until that is
             // known.
             self.unquiesce(cx);
-            return self.orders.set_stage(cx, Stage::AwaitingQuorum);
+            return self.commands.set_stage(cx, Stage::AwaitingQuorum);
         }
-        self.role.hand_over(view.number, what == Order::HandOver);
+        self.role.hand_over(view.number, kind == Order::HandOver);
         self.step_down(cx, StepDownReason::Ordered);
-        self.orders.set_stage(cx, Stage::Leaving);
+        self.commands.set_stage(cx, Stage::Leaving);
     }
 
-    pub(super) fn progress_leaving(&mut self, cx: &mut Context<'_>, what: Order) {
+    pub(super) fn progress_leaving(&mut self, cx: &mut Context<'_>, kind: Order) {
         if self
             .committed()
             .is_none_or(|view| view.primary != cx.me.node)
         {
-            return self.end_order(cx, false);
+            return self.complete_command(cx, false);
         }
         // A view that was being decided when this node stepped down may have removed the peer.
         let peer = cx.me.node.peer();
-        let cannot = self
+        let peer_is_stale = self
             .committed()
             .is_some_and(|view| !view.in_sync.contains(peer));
         let silent = cx.peer_is_suspect();
-        if what == Order::Move && (cannot || silent || self.orders.stage_is_over(cx)) {
-            self.orders.set_stage(cx, Stage::Returning);
+        if kind == Order::Move && (peer_is_stale || silent || self.commands.stage_is_over(cx)) {
+            self.commands.set_stage(cx, Stage::Returning);
         }
     }
 
     pub(super) fn progress_returning(&mut self, cx: &mut Context<'_>) {
         if self.role.is_active() {
             replicator::rare!("a Primary serves again after a move that was not taken");
-            self.orders.refuse(cx, vec![Blocker::NotTaken]);
+            self.commands.refuse(cx, vec![Blocker::NotTaken]);
         } else if self.names_peer(cx) {
-            self.end_order(cx, false);
-        } else if self.orders.stage_is_over(cx) {
+            self.complete_command(cx, false);
+        } else if self.commands.stage_is_over(cx) {
             // This node goes on trying by itself, since there is no hold.
             let mut blockers = self.blockers(cx);
             blockers.push(Blocker::Undecided);
-            self.orders.refuse(cx, blockers);
+            self.commands.refuse(cx, blockers);
         }
     }
 }

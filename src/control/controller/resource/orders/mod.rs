@@ -19,7 +19,7 @@ use core::time::Duration;
 use replicator::types::{Instant, NodeId, QuiesceId, ViewNumber, VoterId};
 
 use super::Resource;
-use super::peer::session::RETURN_TIME;
+use super::peer::session::REJOIN_TIMEOUT;
 use crate::controller::consensus::store::Dependent;
 use crate::controller::context::{Context, Me, seen_window};
 use crate::controller::input::{Order, OrderId};
@@ -31,8 +31,8 @@ pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The running command, and the lasting effects of earlier ones.
 #[derive(Debug, Default)]
-pub(super) struct Orders {
-    running: Option<Pending>,
+pub(super) struct Commands {
+    running: Option<RunningCommand>,
     /// The version of the voter record that holds the newest command `up` or `down`. It may not be durable yet.
     up_version: u64,
     /// An operator issued `up` on the Primary of record: the hold ends.
@@ -41,9 +41,9 @@ pub(super) struct Orders {
 
 /// A command being carried out.
 #[derive(Clone, Copy, Debug)]
-struct Pending {
+struct RunningCommand {
     id: OrderId,
-    what: Order,
+    kind: Order,
     since: Instant,
     deadline: Instant,
     stage: Stage,
@@ -85,42 +85,43 @@ pub(super) enum Stage {
     Ending,
 }
 
-impl Pending {
+impl RunningCommand {
     /// Until when the command waits for a returning replica before it goes on without it.
-    fn awaits_return_until(&self) -> Instant {
+    fn awaits_rejoin_until(&self) -> Instant {
         let given = self.deadline.since(self.since);
-        self.since.plus(RETURN_TIME.min(given / 2))
+        self.since.plus(REJOIN_TIMEOUT.min(given / 2))
     }
 
-    fn is(&self, what: Order) -> bool {
-        self.what == what
+    fn is(&self, kind: Order) -> bool {
+        self.kind == kind
     }
 }
 
-impl Orders {
+impl Commands {
     pub(super) fn stage(&self) -> Option<Stage> {
-        self.running.map(|order| order.stage)
+        self.running.map(|command| command.stage)
     }
 
-    pub(super) fn what(&self) -> Option<Order> {
-        self.running.map(|order| order.what)
+    pub(super) fn kind(&self) -> Option<Order> {
+        self.running.map(|command| command.kind)
     }
 
     /// The newest view known when the command was given.
     pub(super) fn about(&self) -> Option<ViewNumber> {
-        self.running.map(|order| order.about)
+        self.running.map(|command| command.about)
     }
 
     pub(super) fn since(&self) -> Option<Instant> {
-        self.running.map(|order| order.since)
+        self.running.map(|command| command.since)
     }
 
     pub(super) fn wants_primary(&self) -> bool {
-        matches!(self.what(), Some(Order::Primary | Order::Force))
+        matches!(self.kind(), Some(Order::Primary | Order::Force))
     }
 
+    /// Whether the running command is making this node stop serving, or needs it to stay inactive.
     pub(super) fn wants_down(&self) -> bool {
-        match self.what() {
+        match self.kind() {
             Some(
                 Order::Secondary
                 | Order::Down
@@ -149,7 +150,7 @@ impl Orders {
     }
 
     pub(super) fn has_quiesced(&self) -> bool {
-        self.running.is_some_and(|order| order.quiesced)
+        self.running.is_some_and(|command| command.quiesced)
     }
 
     pub(super) fn ends_hold(&self) -> bool {
@@ -161,62 +162,62 @@ impl Orders {
     }
 
     pub(super) fn deadlines(&self, me: &Me) -> Option<[Instant; 6]> {
-        let order = self.running?;
+        let command = self.running?;
         Some([
-            order.deadline,
-            order.since.plus(ATTACH_TIMEOUT),
-            order.awaits_return_until(),
+            command.deadline,
+            command.since.plus(ATTACH_TIMEOUT),
+            command.awaits_rejoin_until(),
             // At the first of these a move gives up a silent peer, at the second a demotion gives up a missing
             // majority.
-            order.since.plus(me.timing.suspicion),
-            order.since.plus(seen_window(NodeId::ARBITRATOR, me)),
-            order.stage_since.plus(order.timeout(me)),
+            command.since.plus(me.timing.suspicion),
+            command.since.plus(seen_window(NodeId::ARBITRATOR, me)),
+            command.stage_since.plus(command.timeout(me)),
         ])
     }
 
     /// Whether the running command's stage has lasted as long as it may.
     fn stage_is_over(&self, cx: &Context<'_>) -> bool {
         self.running
-            .is_some_and(|order| cx.now >= order.stage_since.plus(order.timeout(cx.me)))
+            .is_some_and(|command| cx.now >= command.stage_since.plus(command.timeout(cx.me)))
     }
 
     fn set_stage(&mut self, cx: &Context<'_>, stage: Stage) {
-        if let Some(order) = &mut self.running {
-            order.stage = stage;
-            order.stage_since = cx.now;
+        if let Some(command) = &mut self.running {
+            command.stage = stage;
+            command.stage_since = cx.now;
         }
     }
 
     /// Ends the command as superseded by another command or another view.
     fn supersede(&mut self, cx: &mut Context<'_>) {
-        if let Some(order) = self.running.take() {
-            cx.order_done(order.id, Err(OrderRefusal::Superseded));
+        if let Some(command) = self.running.take() {
+            cx.command_done(command.id, Err(OrderRefusal::Superseded));
         }
     }
 
     pub(super) fn refuse(&mut self, cx: &mut Context<'_>, blockers: Vec<Blocker>) {
-        if let Some(order) = self.running.take() {
-            let waited = cx.now.since(order.since);
+        if let Some(command) = self.running.take() {
+            let waited = cx.now.since(command.since);
             let refusal = OrderRefusal::Blocked { blockers, waited };
-            cx.order_done(order.id, Err(refusal));
+            cx.command_done(command.id, Err(refusal));
         }
     }
 
     pub(super) fn check_invariants(&self) {
         let Some(order) = &self.running else { return };
-        let demotes = matches!(order.what, Order::Secondary | Order::Down);
-        let hands_over = matches!(order.what, Order::HandOver | Order::Move);
+        let demotes = matches!(order.kind, Order::Secondary | Order::Down);
+        let hands_over = matches!(order.kind, Order::HandOver | Order::Move);
         let fits = match order.stage {
             Stage::Promoting => self.wants_primary(),
             Stage::AwaitingQuorum | Stage::Quiescing => demotes || hands_over,
             Stage::Holding => demotes,
             Stage::Leaving => hands_over,
             Stage::Returning => order.is(Order::Move),
-            Stage::Recording => matches!(order.what, Order::Up | Order::Down),
+            Stage::Recording => matches!(order.kind, Order::Up | Order::Down),
             Stage::ChangingVoter => {
-                matches!(order.what, Order::ReadmitVoter(_) | Order::ReplaceVoter(_))
+                matches!(order.kind, Order::ReadmitVoter(_) | Order::ReplaceVoter(_))
             }
-            Stage::Ending => matches!(order.what, Order::End | Order::Shorten { .. }),
+            Stage::Ending => matches!(order.kind, Order::End | Order::Shorten { .. }),
         };
         debug_assert!(fits, "an order is in a stage of another one: {order:?}");
         debug_assert!(!order.quiesced || matches!(order.stage, Stage::Holding | Stage::Recording));
@@ -225,72 +226,72 @@ impl Orders {
 
 impl Resource {
     /// Begins a command, or refuses it.
-    pub(crate) fn on_order(
+    pub(crate) fn on_command(
         &mut self,
         cx: &mut Context<'_>,
         id: OrderId,
-        what: Order,
+        kind: Order,
         deadline: Instant,
     ) {
-        let is_waived = self.consent.take_waiver(what);
-        if self.configured.is_none() && what != Order::End {
-            return cx.order_done(id, Err(OrderRefusal::UnknownResource));
+        let is_waived = self.consent.take_waiver(kind);
+        if self.configured.is_none() && kind != Order::End {
+            return cx.command_done(id, Err(OrderRefusal::UnknownResource));
         }
-        if what == Order::Fenced {
+        if kind == Order::Fenced {
             // `confirm-fenced` only records a fact, so it leaves a running command alone, which may be waiting for that
             // fact.
             let result = self.note_fenced(cx);
-            return cx.order_done(id, result);
+            return cx.command_done(id, result);
         }
-        if let Some(running) = self.orders.running {
-            let promotes = |order| matches!(order, Order::Primary | Order::Force);
-            let may_overrule = !matches!(what, Order::Move | Order::End | Order::Shorten { .. });
-            let overrules = promotes(running.what) && !promotes(what) && may_overrule;
+        if let Some(running) = self.commands.running {
+            let promotes = |command| matches!(command, Order::Primary | Order::Force);
+            let may_overrule = !matches!(kind, Order::Move | Order::End | Order::Shorten { .. });
+            let overrules = promotes(running.kind) && !promotes(kind) && may_overrule;
             if !overrules {
-                return cx.order_done(id, Err(OrderRefusal::Busy));
+                return cx.command_done(id, Err(OrderRefusal::Busy));
             }
-            self.orders.supersede(cx);
+            self.commands.supersede(cx);
         }
-        if let Err(refusal) = self.check_end(cx, what) {
-            return cx.order_done(id, Err(refusal));
+        if let Err(refusal) = self.check_end(cx, kind) {
+            return cx.command_done(id, Err(refusal));
         }
         // An earlier `up` counts until a majority can record it, unless this command says the contrary.
-        self.orders.ends_hold &= !matches!(what, Order::Secondary | Order::Down);
-        match self.first_stage(cx, what) {
-            None => cx.order_done(id, Ok(self.done(true))),
+        self.commands.ends_hold &= !matches!(kind, Order::Secondary | Order::Down);
+        match self.first_stage(cx, kind) {
+            None => cx.command_done(id, Ok(self.done(true))),
             Some(stage) => {
-                self.consent.begin_order(is_waived);
-                self.orders.running = Some(Pending {
+                self.consent.begin_command(is_waived);
+                self.commands.running = Some(RunningCommand {
                     id,
-                    what,
+                    kind,
                     since: cx.now,
                     deadline,
                     stage,
                     stage_since: cx.now,
                     about: self.newest_number(),
-                    vote: self.vote_to_end(what),
+                    vote: self.vote_to_end(kind),
                     quiesce: QuiesceId::default(),
                     quiesced: false,
-                    parks: what == Order::HandOver && cx.me.is_parked,
+                    parks: kind == Order::HandOver && cx.me.is_parked,
                 });
-                if what == Order::Force || self.has_ended() {
+                if kind == Order::Force || self.has_ended() {
                     // The data generation drawn earlier may already be that of the view which this command replaces.
                     self.proposer.renew_generation(cx);
                 }
                 if stage == Stage::Recording {
-                    self.record_up(what);
+                    self.record_up(kind);
                 }
             }
         }
     }
 
     /// The first stage of a command; `None` if there is nothing to do.
-    fn first_stage(&self, cx: &Context<'_>, what: Order) -> Option<Stage> {
+    fn first_stage(&self, cx: &Context<'_>, kind: Order) -> Option<Stage> {
         let active = self.role.is_active();
         let up = self.is_up();
         // An earlier command may have been given up before its record was durable.
-        let recorded = self.store.is_durable(self.orders.up_version);
-        match what {
+        let recorded = self.store.is_durable(self.commands.up_version);
+        match kind {
             Order::Primary => (!active).then_some(Stage::Promoting),
             Order::Force => (!active || self.is_stuck(cx)).then_some(Stage::Promoting),
             Order::Up => (!up || !recorded || self.is_held_here(cx)).then_some(Stage::Recording),
@@ -298,11 +299,11 @@ impl Resource {
             Order::Fenced => None,
             Order::End | Order::Shorten { .. } => Some(Stage::Ending),
             Order::ReadmitVoter(_) | Order::ReplaceVoter(_) => {
-                (!self.has_changed_voter(cx, what)).then_some(Stage::ChangingVoter)
+                (!self.has_changed_voter(cx, kind)).then_some(Stage::ChangingVoter)
             }
             Order::HandOver if cx.me.is_parked => active.then_some(Stage::AwaitingQuorum),
             Order::HandOver => {
-                let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_return(cx));
+                let follows = self.role.peer_is_in_sync(cx.me) || (active && self.may_rejoin(cx));
                 let moves = follows && !cx.me.automation.keeps_places();
                 moves.then_some(Stage::AwaitingQuorum)
             }
@@ -343,112 +344,114 @@ impl Resource {
         Ok(self.done(!waits))
     }
 
-    fn record_up(&mut self, what: Order) {
-        let up = what == Order::Up;
-        self.orders.ends_hold = up;
+    fn record_up(&mut self, kind: Order) {
+        let up = kind == Order::Up;
+        self.commands.ends_hold = up;
         if !up {
             self.peer.forget_data();
         }
-        self.orders.up_version = self.store.change(|record| record.up = up);
+        self.commands.up_version = self.store.change(|record| record.up = up);
         self.store
-            .when_durable(self.orders.up_version, Dependent::UpRecorded);
+            .when_durable(self.commands.up_version, Dependent::UpRecorded);
     }
 
     /// Advances the running command.
-    pub(super) fn progress_order(&mut self, cx: &mut Context<'_>) {
-        let Some(order) = self.orders.running else {
+    pub(super) fn progress_command(&mut self, cx: &mut Context<'_>) {
+        let Some(command) = self.commands.running else {
             return;
         };
-        match order.stage {
-            _ if order.parks && !self.role.is_active() => self.end_order(cx, true),
-            Stage::AwaitingQuorum if order.parks => self.begin_quiesce(cx),
+        match command.stage {
+            _ if command.parks && !self.role.is_active() => self.complete_command(cx, true),
+            Stage::AwaitingQuorum if command.parks => self.begin_quiesce(cx),
             Stage::Promoting => self.progress_promotion(cx),
-            Stage::AwaitingQuorum | Stage::Quiescing if order.what == Order::Move => {
-                self.progress_move(cx, order.stage);
+            Stage::AwaitingQuorum | Stage::Quiescing if command.kind == Order::Move => {
+                self.progress_move(cx, command.stage);
             }
-            Stage::AwaitingQuorum => self.progress_awaiting_quorum(cx, &order),
+            Stage::AwaitingQuorum => self.progress_awaiting_quorum(cx, &command),
             // This node stepped down meanwhile for another reason.
             Stage::Quiescing if !self.role.is_active() => {
-                let next = match order.what {
+                let next = match command.kind {
                     Order::HandOver => Stage::Leaving,
                     _ => Stage::Holding,
                 };
-                self.orders.set_stage(cx, next);
+                self.commands.set_stage(cx, next);
             }
             // The engine would wait for ever. Acknowledged writes stay where they are, as after a crash of this
             // process.
-            Stage::Quiescing if order.what != Order::HandOver && self.has_no_copy(cx) => {
+            Stage::Quiescing if command.kind != Order::HandOver && self.has_no_copy(cx) => {
                 self.step_down(cx, StepDownReason::Ordered);
-                self.orders.set_stage(cx, Stage::Holding);
+                self.commands.set_stage(cx, Stage::Holding);
             }
-            Stage::Holding => self.progress_hold(cx, order.what),
-            Stage::Leaving => self.progress_leaving(cx, order.what),
+            Stage::Holding => self.progress_hold(cx, command.kind),
+            Stage::Leaving => self.progress_leaving(cx, command.kind),
             Stage::Returning => self.progress_returning(cx),
             Stage::ChangingVoter => self.progress_voter_change(cx),
             Stage::Ending => self.progress_ending(cx),
             Stage::Quiescing | Stage::Recording => {}
         }
-        let over = |order: Pending| cx.now >= order.deadline && !order.is_past_its_deadline();
-        if self.orders.running.is_some_and(over) {
-            self.give_order_up(cx);
+        let over =
+            |command: RunningCommand| cx.now >= command.deadline && !command.outlives_deadline();
+        if self.commands.running.is_some_and(over) {
+            self.abandon_command(cx);
         }
     }
 
     /// Advances a demotion or a hand-over to the moment in which guests' requests are held.
-    fn progress_awaiting_quorum(&mut self, cx: &mut Context<'_>, order: &Pending) {
-        let handover = order.what == Order::HandOver;
-        if self.awaits_return(cx) {
+    fn progress_awaiting_quorum(&mut self, cx: &mut Context<'_>, command: &RunningCommand) {
+        let handover = command.kind == Order::HandOver;
+        if self.awaits_rejoin(cx) {
             // Wait: the next view will list both replicas as in sync.
         } else if handover && !self.role.peer_is_in_sync(cx.me) {
             // The peer was removed meanwhile, or this node serves no more.
-            self.end_order(cx, true);
+            self.complete_command(cx, true);
         } else if handover && !self.peer_could_follow(cx) {
             // Wait: the peer's next beacon may say that it can.
         } else if handover && self.awaits_view(cx) {
             // Wait: the next view may leave no other node that could serve.
         } else if !self.role.is_active() {
-            self.orders.set_stage(cx, Stage::Holding);
+            self.commands.set_stage(cx, Stage::Holding);
         } else if self.votes_seen(cx, None) >= self.votes_needed() {
             self.begin_quiesce(cx);
-        } else if !handover && cx.now >= order.since.plus(seen_window(NodeId::ARBITRATOR, cx.me)) {
+        } else if !handover && cx.now >= command.since.plus(seen_window(NodeId::ARBITRATOR, cx.me))
+        {
             // Both other voters were asked, and none answered. Tell the operator, and go on serving guests.
-            self.give_order_up(cx);
+            self.abandon_command(cx);
         }
     }
 
     /// Lets the engine make everything durable. New requests of guests wait from now on.
     fn begin_quiesce(&mut self, cx: &mut Context<'_>) {
-        self.orders.set_stage(cx, Stage::Quiescing);
-        if let Some(order) = &mut self.orders.running {
-            order.quiesce = QuiesceId(cx.next_op().0);
-            cx.engine(EngineCommand::Quiesce(order.quiesce));
+        self.commands.set_stage(cx, Stage::Quiescing);
+        if let Some(command) = &mut self.commands.running {
+            command.quiesce = QuiesceId(cx.next_op().0);
+            cx.engine(EngineCommand::Quiesce(command.quiesce));
         }
     }
 
     fn progress_promotion(&mut self, cx: &mut Context<'_>) {
         if self.role.is_active() {
             if !self.progress_forced_primary(cx) {
-                self.end_order(cx, false);
+                self.complete_command(cx, false);
             }
             return;
         }
-        let blockers = self.order_blockers(cx);
+        let blockers = self.promotion_blockers(cx);
         // The peer's last beacon may say that it serves although it has died since: its next beacon decides, or its
         // silence. That does not apply if this replica is not in sync: then the peer may go on serving unheard. Other
         // reasons, such as data on the peer, do not go away with its silence either.
         let heard = self
             .peer
-            .is_heard_since(self.orders.since().unwrap_or(cx.now));
+            .is_heard_since(self.commands.since().unwrap_or(cx.now));
         let newest = self.record().newest();
         let counts = newest.is_some_and(|view| view.in_sync.contains(cx.me.node));
-        let serves = |it: &Blocker| matches!(it, Blocker::PeerActive { .. });
-        let is_old = counts && !heard && blockers.iter().any(serves);
-        if !is_old && blockers.iter().any(|blocker| !blocker.may_pass()) {
-            self.orders.refuse(cx, blockers);
+        let serves = |blocker: &Blocker| matches!(blocker, Blocker::PeerActive { .. });
+        let claim_may_be_stale = counts && !heard && blockers.iter().any(serves);
+        if !claim_may_be_stale && blockers.iter().any(|blocker| !blocker.may_pass()) {
+            self.commands.refuse(cx, blockers);
         }
     }
 
-    fn progress_hold(&mut self, cx: &mut Context<'_>, what: Order) {
+    fn progress_hold(&mut self, cx: &mut Context<'_>, kind: Order) {
         let held_or_not_ours = self
             .committed()
             .is_none_or(|view| view.held || view.primary != cx.me.node);
@@ -459,53 +462,55 @@ impl Resource {
         if !held_or_not_ours || newer_accepted {
             return;
         }
-        if what == Order::Down {
-            self.orders.set_stage(cx, Stage::Recording);
-            self.record_up(what);
+        if kind == Order::Down {
+            self.commands.set_stage(cx, Stage::Recording);
+            self.record_up(kind);
         } else {
-            self.end_order(cx, false);
+            self.complete_command(cx, false);
         }
     }
 
     /// Continues the command once the engine has quiesced. A late answer to an abandoned command is ignored, since
     /// guests may have written since.
     pub(super) fn on_quiesced(&mut self, cx: &mut Context<'_>, answered: QuiesceId) {
-        let awaits = |it: &Pending| it.stage == Stage::Quiescing && it.quiesce <= answered;
-        let Some(order) = self.orders.running.filter(awaits) else {
+        let awaits = |command: &RunningCommand| {
+            command.stage == Stage::Quiescing && command.quiesce <= answered
+        };
+        let Some(command) = self.commands.running.filter(awaits) else {
             replicator::rare!(
                 "a late answer is to an order that was given up (R20)",
-                if self.orders.stage() == Some(Stage::Quiescing)
+                if self.commands.stage() == Some(Stage::Quiescing)
             );
             return;
         };
         let Some(view) = self.role.view() else { return };
-        match order.what {
-            _ if order.parks => {
+        match command.kind {
+            _ if command.parks => {
                 self.step_down(cx, StepDownReason::Ordered);
-                self.end_order(cx, true);
+                self.complete_command(cx, true);
             }
-            Order::HandOver | Order::Move => self.leave_to_peer(cx, &view, order.what),
+            Order::HandOver | Order::Move => self.leave_to_peer(cx, &view, command.kind),
             _ => {
                 self.step_down(cx, StepDownReason::Ordered);
-                self.orders.set_stage(cx, Stage::Holding);
-                if let Some(order) = &mut self.orders.running {
-                    order.quiesced = true;
+                self.commands.set_stage(cx, Stage::Holding);
+                if let Some(command) = &mut self.commands.running {
+                    command.quiesced = true;
                 }
             }
         }
     }
 
-    pub(super) fn end_order(&mut self, cx: &mut Context<'_>, already: bool) {
-        if let Some(order) = self.orders.running.take() {
-            cx.order_done(order.id, Ok(self.done(already)));
+    pub(super) fn complete_command(&mut self, cx: &mut Context<'_>, already: bool) {
+        if let Some(command) = self.commands.running.take() {
+            cx.command_done(command.id, Ok(self.done(already)));
         }
     }
 
     /// Refuses the running command with the reasons why it is stuck, and undoes its current stage.
-    fn give_order_up(&mut self, cx: &mut Context<'_>) {
-        let mut blockers = match self.orders.stage() {
+    fn abandon_command(&mut self, cx: &mut Context<'_>) {
+        let mut blockers = match self.commands.stage() {
             Some(Stage::Promoting) if self.proposer.is_force_undecided() => Vec::new(),
-            Some(Stage::Promoting) => self.order_blockers(cx),
+            Some(Stage::Promoting) => self.promotion_blockers(cx),
             Some(Stage::Quiescing) => {
                 self.unquiesce(cx);
                 vec![Blocker::NotQuiet]
@@ -519,10 +524,10 @@ impl Resource {
             Some(Stage::ChangingVoter) => self.voter_change_blockers(cx),
             Some(Stage::Holding) => {
                 // A voter may have accepted the hold. A refused command must not leave one behind.
-                self.orders.ends_hold = true;
+                self.commands.ends_hold = true;
                 Vec::new()
             }
-            Some(Stage::AwaitingQuorum) if self.orders.what() == Some(Order::Move) => {
+            Some(Stage::AwaitingQuorum) if self.commands.kind() == Some(Order::Move) => {
                 self.move_blockers(cx)
             }
             Some(Stage::AwaitingQuorum | Stage::Leaving | Stage::Returning | Stage::Ending)
@@ -536,7 +541,7 @@ impl Resource {
         if blockers.is_empty() {
             blockers.push(Blocker::Undecided);
         }
-        self.orders.refuse(cx, blockers);
+        self.commands.refuse(cx, blockers);
     }
 
     fn done(&self, already: bool) -> Done {
@@ -548,11 +553,11 @@ impl Resource {
 
     /// Whether a command that makes this node step down should wait for a returning replica. The view that this node
     /// leaves behind decides which node may serve next, so it should list both replicas as in sync.
-    fn awaits_return(&self, cx: &Context<'_>) -> bool {
-        let in_time = |order: Pending| cx.now < order.awaits_return_until();
+    fn awaits_rejoin(&self, cx: &Context<'_>) -> bool {
+        let in_time = |command: RunningCommand| cx.now < command.awaits_rejoin_until();
         self.role.is_active()
             && !self.role.peer_is_in_sync(cx.me)
-            && self.may_return(cx)
-            && self.orders.running.is_some_and(in_time)
+            && self.may_rejoin(cx)
+            && self.commands.running.is_some_and(in_time)
     }
 }

@@ -41,26 +41,26 @@ impl Resource {
 
     /// Ends the command once the last view, or the one without the last volume, is committed, or if it cannot be.
     pub(super) fn progress_ending(&mut self, cx: &mut Context<'_>) {
-        let is_wanted = |view: View| match self.orders.what() {
+        let is_wanted = |view: View| match self.commands.kind() {
             Some(Order::Shorten { blocks, .. }) => view.size_blocks <= blocks,
             _ => view.is_end(),
         };
         match self.proposer.last_abort() {
-            _ if self.committed().is_some_and(is_wanted) => self.end_order(cx, false),
-            Some((ProposalKind::End, Abort::NotFounded)) => self.end_order(cx, true),
+            _ if self.committed().is_some_and(is_wanted) => self.complete_command(cx, false),
+            Some((ProposalKind::End, Abort::NotFounded)) => self.complete_command(cx, true),
             // Another view was decided, in which a guest may have got the volume.
-            Some((ProposalKind::Resize, _)) => self.orders.supersede(cx),
+            Some((ProposalKind::Resize, _)) => self.commands.supersede(cx),
             _ => {
                 if let Some(blocker) = self.end_blocker(cx) {
-                    self.orders.refuse(cx, vec![blocker]);
+                    self.commands.refuse(cx, vec![blocker]);
                 }
             }
         }
     }
 
     /// Checks that a command to remove the resource or its last volume may begin. Any other command passes.
-    pub(super) fn check_end(&mut self, cx: &Context<'_>, what: Order) -> Result<(), OrderRefusal> {
-        if !matches!(what, Order::End | Order::Shorten { .. }) {
+    pub(super) fn check_end(&mut self, cx: &Context<'_>, kind: Order) -> Result<(), OrderRefusal> {
+        if !matches!(kind, Order::End | Order::Shorten { .. }) {
             return Ok(());
         }
         // The result of an earlier command does not concern this one.

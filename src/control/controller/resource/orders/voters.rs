@@ -27,8 +27,8 @@ use crate::controller::resource::Resource;
 impl Resource {
     /// The change of the votes to propose now, if any.
     pub(crate) fn voter_proposal(&self, cx: &Context<'_>, voters: &VoterSet) -> Option<Change> {
-        let ordered = self.ordered_voter_change();
-        if let Some((voter, replaced)) = ordered
+        let requested = self.requested_voter_change();
+        if let Some((voter, replaced)) = requested
             && let Some(id) = voters.0[voter.index()]
         {
             let there = cx.voter_there(voter);
@@ -42,11 +42,11 @@ impl Resource {
 
     /// The voter whose vote is changed by a command, and whether it is replaced: then its vote ends even if no other
     /// voter is there yet.
-    fn ordered_voter_change(&self) -> Option<(NodeId, bool)> {
-        if self.orders.stage() != Some(Stage::ChangingVoter) {
+    fn requested_voter_change(&self) -> Option<(NodeId, bool)> {
+        if self.commands.stage() != Some(Stage::ChangingVoter) {
             return None;
         }
-        match self.orders.what()? {
+        match self.commands.kind()? {
             Order::ReadmitVoter(voter) => Some((voter, false)),
             Order::ReplaceVoter(voter) => Some((voter, true)),
             _ => None,
@@ -65,8 +65,8 @@ impl Resource {
     }
 
     /// Whether there is nothing to do for a command that changes a voter.
-    pub(super) fn has_changed_voter(&self, cx: &Context<'_>, what: Order) -> bool {
-        match what {
+    pub(super) fn has_changed_voter(&self, cx: &Context<'_>, kind: Order) -> bool {
+        match kind {
             Order::ReadmitVoter(voter) => self.is_voter_changed(cx, voter, false),
             // A voter that is there and votes does not fulfil the command: it should end that vote.
             Order::ReplaceVoter(voter) => {
@@ -78,24 +78,24 @@ impl Resource {
 
     /// Ends the command when its views are committed, or refuses it if it cannot succeed.
     pub(super) fn progress_voter_change(&mut self, cx: &mut Context<'_>) {
-        let Some((voter, replaced)) = self.ordered_voter_change() else {
+        let Some((voter, replaced)) = self.requested_voter_change() else {
             return;
         };
         let decided = !self.proposer.is_undecided() && !self.keeps_its_vote(cx, voter);
         if decided && self.is_voter_changed(cx, voter, replaced) {
             // Nothing was decided if the voter was only silent, and is back with its vote.
-            let already = Some(self.committed_number()) <= self.orders.about();
-            return self.end_order(cx, already);
+            let already = Some(self.committed_number()) <= self.commands.about();
+            return self.complete_command(cx, already);
         }
         let blockers = self.voter_change_blockers(cx);
         if blockers.iter().any(|blocker| !blocker.may_pass()) {
-            self.orders.refuse(cx, blockers);
+            self.commands.refuse(cx, blockers);
         }
     }
 
-    /// The store whose vote the command `what` should end, as the newest view records it.
-    pub(super) fn vote_to_end(&self, what: Order) -> Option<VoterId> {
-        let Order::ReplaceVoter(voter) = what else {
+    /// The store whose vote the command `kind` should end, as the newest view records it.
+    pub(super) fn vote_to_end(&self, kind: Order) -> Option<VoterId> {
+        let Order::ReplaceVoter(voter) = kind else {
             return None;
         };
         self.record().newest()?.voters.0[voter.index()]
@@ -105,12 +105,12 @@ impl Resource {
     /// whatever else was decided since.
     fn keeps_its_vote(&self, cx: &Context<'_>, voter: NodeId) -> bool {
         let there = cx.voter_there(voter);
-        there.is_some() && there == self.orders.running.and_then(|order| order.vote)
+        there.is_some() && there == self.commands.running.and_then(|command| command.vote)
     }
 
     /// Why the command that changes a voter cannot succeed now.
     pub(super) fn voter_change_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
-        let Some((voter, replaced)) = self.ordered_voter_change() else {
+        let Some((voter, replaced)) = self.requested_voter_change() else {
             return Vec::new();
         };
         let Some(view) = self.record().standing() else {

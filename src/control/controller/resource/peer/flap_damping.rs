@@ -29,6 +29,7 @@ pub(super) struct Losses {
 }
 
 impl Losses {
+    /// Counts a loss of the peer at `now`.
     pub(super) fn note(&mut self, now: Instant) {
         let earlier = now < self.last.plus(LOSSES_WINDOW);
         self.count = if earlier { self.count } else { 0 }.saturating_add(1);

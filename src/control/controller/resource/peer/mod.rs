@@ -41,25 +41,28 @@ impl Resource {
         let committed = self.committed_for_others(cx.me);
 
         let relied_on = cx.peer().relied_on;
-        let timing = relied_on.map_or(cx.me.timing, |it| cx.me.timing.granting_to(it));
+        let timing = relied_on.map_or(cx.me.timing, |relied_on| {
+            cx.me.timing.granting_to(relied_on)
+        });
         let (grant, view) = (&mut self.grant, entry.view);
         Some(answer_beacon(grant, committed, from, view, cx.now, &timing))
     }
 
     /// Updates since when the peer could take over at any moment. Every interruption resets that.
-    pub(super) fn note_peer_well(&mut self, cx: &Context<'_>) {
+    pub(super) fn note_peer_ready(&mut self, cx: &Context<'_>) {
         if !cx.me.node.is_data() {
             return;
         }
-        let is_ready = |it: BeaconEntry| it.up && it.attached && it.eligible && it.kept;
+        let is_ready =
+            |claim: BeaconEntry| claim.up && claim.attached && claim.eligible && claim.kept;
         let is_there = self.peer.says(cx, is_ready) && !cx.peer_is_suspect();
         let could_follow = self.role.peer_is_in_sync(cx.me) && is_there;
-        self.session.note_well(cx.now, could_follow);
+        self.session.note_ready(cx.now, could_follow);
     }
 
     /// Whether a replica that is not in sync may soon be added again: both nodes are reachable, one of them serves, and
     /// the replicas were connected a moment ago.
-    pub(super) fn may_return(&self, cx: &Context<'_>) -> bool {
+    pub(super) fn may_rejoin(&self, cx: &Context<'_>) -> bool {
         if !cx.me.node.is_data() {
             return false;
         }
@@ -70,7 +73,7 @@ impl Resource {
         // that delay.
         let is_held_off =
             self.prepared.has_caught_up() && self.session.hold_off_end(cx.me).is_some();
-        let soon = cx.now < self.session.returns_until(self.role.since()) || is_held_off;
+        let soon = cx.now < self.session.rejoin_deadline(self.role.since()) || is_held_off;
         peer.is_some() && !silent && served && soon
     }
 
@@ -87,7 +90,7 @@ impl Resource {
     /// peer, or if a command needs it now.
     pub(super) fn held_off_until(&self, me: &Me) -> Option<Instant> {
         let is_alone = self.role.view()?.in_sync.contains(me.node) && self.serves_alone(me);
-        let waits = self.prepared.is_resynced() && is_alone && self.orders.what().is_none();
+        let waits = self.prepared.is_resynced() && is_alone && self.commands.kind().is_none();
         self.session.hold_off_end(me).filter(|_| waits)
     }
 

@@ -23,7 +23,7 @@ const SESSION_GRACE: Duration = Duration::from_secs(1);
 
 /// The longest time that an equal replica takes to be added again on healthy hosts: a pause between two attempts to
 /// connect, the handshake, two flushes and a view.
-pub(crate) const RETURN_TIME: Duration = Duration::from_secs(5);
+pub(crate) const REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why an active Primary must go on without a peer that is connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub(crate) struct PeerSession {
     /// This activation began with blocks that may differ from the peer's: serve alone first, resync it later.
     unclean: bool,
     /// Since when the peer could have taken over from this active node at any moment.
-    well_since: Option<Instant>,
+    ready_since: Option<Instant>,
 }
 
 impl PeerSession {
@@ -82,7 +82,7 @@ impl PeerSession {
                 self.fault.get_or_insert(PeerFault::Lag);
             }
             EngineReport::PeerCaughtUp => {
-                self.fault = self.fault.filter(|it| *it != PeerFault::Lag);
+                self.fault = self.fault.filter(|fault| *fault != PeerFault::Lag);
             }
             EngineReport::PeerUnprepared => {
                 // If the peer was removed meanwhile, the report is late and does not concern the next Add.
@@ -135,9 +135,9 @@ impl PeerSession {
         self.compared_at = now;
     }
 
-    pub(super) fn note_well(&mut self, now: Instant, could_follow: bool) {
-        let is_well = could_follow && self.is_connected() && self.fault.is_none();
-        self.well_since = self.well_since.or(Some(now)).filter(|_| is_well);
+    pub(super) fn note_ready(&mut self, now: Instant, could_follow: bool) {
+        let is_ready = could_follow && self.is_connected() && self.fault.is_none();
+        self.ready_since = self.ready_since.or(Some(now)).filter(|_| is_ready);
     }
 
     pub(crate) fn forget_losses(&mut self) {
@@ -157,8 +157,8 @@ impl PeerSession {
         self.since
     }
 
-    pub(crate) fn well_since(&self) -> Option<Instant> {
-        self.well_since
+    pub(crate) fn ready_since(&self) -> Option<Instant> {
+        self.ready_since
     }
 
     pub(crate) fn is_peer_unprepared(&self) -> bool {
@@ -182,8 +182,8 @@ impl PeerSession {
     }
 
     /// The time after which a replica that is still not in sync is assumed to need a real resync.
-    pub(crate) fn returns_until(&self, active_since: Instant) -> Instant {
-        self.compared_at.max(active_since).plus(RETURN_TIME)
+    pub(crate) fn rejoin_deadline(&self, active_since: Instant) -> Instant {
+        self.compared_at.max(active_since).plus(REJOIN_TIMEOUT)
     }
 
     pub(crate) fn check_invariants(&self, is_active: bool) {

@@ -23,7 +23,7 @@ use crate::controller::resource::Resource;
 impl Resource {
     /// Whether this voter decided its newest view alone and does not serve. Others may have gone on without it, so
     /// it does not vote until it serves again or hears what they decided.
-    pub(crate) fn is_idle_alone(&self, me: &Me) -> bool {
+    pub(crate) fn is_inactive_sole_voter(&self, me: &Me) -> bool {
         !self.role.is_active()
             && self.record().newest().is_some_and(|view| {
                 view.voters.needed() == 1 && view.voters.recognises(me.node, me.voter)
@@ -33,7 +33,8 @@ impl Resource {
     /// The view to report to other nodes: the newest committed one, unless this node decided it alone and does not
     /// serve.
     pub(crate) fn committed_for_others(&self, me: &Me) -> Option<View> {
-        self.committed().filter(|_| !self.is_idle_alone(me))
+        self.committed()
+            .filter(|_| !self.is_inactive_sole_voter(me))
     }
 
     /// Drops this node's forced view in favour of `view`, if the other nodes have continued from the view before it and
@@ -41,7 +42,7 @@ impl Resource {
     pub(crate) fn yield_to_others(&mut self, cx: &mut Context<'_>, view: &View) {
         let went_on =
             view.number > self.grant.seal() && era(view.number) < era(self.newest_number());
-        if !went_on || !self.is_idle_alone(cx.me) {
+        if !went_on || !self.is_inactive_sole_voter(cx.me) {
             return;
         }
         self.proposer.attempt = None;
@@ -55,7 +56,7 @@ impl Resource {
     /// The highest view to seal, that is, to refuse leases for, before this node serves. If this node decided its
     /// newest view alone, no other node serves in that view, and nodes that continued without it must not be refused.
     pub(super) fn seal_before(&self, me: &Me) -> ViewNumber {
-        if self.is_idle_alone(me) {
+        if self.is_inactive_sole_voter(me) {
             self.grant.seal()
         } else {
             self.newest_number()
@@ -63,8 +64,8 @@ impl Resource {
     }
 
     /// Why the command to become Primary cannot succeed now.
-    pub(crate) fn order_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
-        if self.orders.what() != Some(Order::Force) || self.role.is_active() {
+    pub(crate) fn promotion_blockers(&self, cx: &Context<'_>) -> Vec<Blocker> {
+        if self.commands.kind() != Some(Order::Force) || self.role.is_active() {
             return self.blockers(cx);
         }
         let mut blockers = self.forced_situation(cx).blockers();
@@ -83,7 +84,7 @@ impl Resource {
             .proposer
             .undecided
             .is_some_and(|undecided| undecided.view.number == newest);
-        self.orders.about() != Some(newest) && !own
+        self.commands.about() != Some(newest) && !own
     }
 
     /// The situation for a forced promotion: the operator gives up what this replica lacks.
@@ -98,8 +99,8 @@ impl Resource {
     /// The forced change to propose: only if an operator has asked for it, it is allowed, and a plain `primary` would
     /// not succeed.
     pub(super) fn forced_proposal(&self, cx: &Context<'_>) -> Option<Change> {
-        self.force_ordered_since()?;
-        let about = self.orders.about()?;
+        self.force_requested_since()?;
+        let about = self.commands.about()?;
         let replica = self.replica.facts()?.replica;
         self.record().standing()?;
         if self.view_moved() || !self.forced_situation(cx).allows() || !self.force_is_needed(cx) {
@@ -113,31 +114,33 @@ impl Resource {
         })
     }
 
-    fn force_ordered_since(&self) -> Option<Instant> {
-        self.orders
+    fn force_requested_since(&self) -> Option<Instant> {
+        self.commands
             .since()
-            .filter(|_| self.orders.what() == Some(Order::Force))
+            .filter(|_| self.commands.kind() == Some(Order::Force))
     }
 
     /// Whether a plain `primary` would be refused, or would wait for voters that are gone.
     fn force_is_needed(&self, cx: &Context<'_>) -> bool {
         let mut unmet = self.situation(cx, true).blockers().into_iter();
-        unmet.any(|blocker| !blocker.may_pass() || blocker.awaits_force()) || self.is_left_alone(cx)
+        unmet.any(|blocker| !blocker.may_pass() || blocker.awaits_force())
+            || self.other_voters_are_gone(cx)
     }
 
     /// Whether the forced promotion has waited for the takeover delay, and none of the other voters that the newest
     /// view records is reachable. A voter that answers with another store id was replaced, and does not count. If this
     /// node's own store was replaced, the arbitrator does not count either, since the two have no majority.
-    pub(super) fn is_left_alone(&self, cx: &Context<'_>) -> bool {
-        let (Some(since), Some(view)) = (self.force_ordered_since(), self.record().newest()) else {
+    pub(super) fn other_voters_are_gone(&self, cx: &Context<'_>) -> bool {
+        let (Some(since), Some(view)) = (self.force_requested_since(), self.record().newest())
+        else {
             return false;
         };
         let counts = |node| {
             cx.voter_there(node)
                 .is_some_and(|id| view.voters.recognises(node, id))
         };
-        let forgot = !view.voters.recognises(cx.me.node, cx.me.voter);
-        let mut others = cx.others().filter(|node| node.is_data() || !forgot);
+        let lost_own_vote = !view.voters.recognises(cx.me.node, cx.me.voter);
+        let mut others = cx.others().filter(|node| node.is_data() || !lost_own_vote);
         cx.now >= since.plus(cx.me.timing.grant) && !others.any(counts)
     }
 
@@ -160,10 +163,10 @@ impl Resource {
     /// if it has no usable replica, it steps down. It then begins again with another lineage, since its peer may have
     /// taken over. Returns whether there is such a command.
     pub(crate) fn progress_forced_primary(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.force_ordered_since().is_none() || !self.is_stuck(cx) {
+        if self.force_requested_since().is_none() || !self.is_stuck(cx) {
             return false;
         }
-        if self.is_left_alone(cx) || self.has_no_copy(cx) {
+        if self.other_voters_are_gone(cx) || self.has_no_copy(cx) {
             self.step_down(cx, StepDownReason::Ordered);
         }
         true
@@ -186,8 +189,8 @@ impl Resource {
     /// While no majority has promised: decides alone, in two steps, if a forced promotion was requested and no other
     /// voter is left.
     pub(super) fn progress_alone(&mut self, cx: &mut Context<'_>, attempt: &Attempt) {
-        let wished = matches!(self.next_proposal(cx), Some(Change::Force { .. }));
-        if !wished || !self.is_left_alone(cx) {
+        let is_wanted = matches!(self.next_proposal(cx), Some(Change::Force { .. }));
+        if !is_wanted || !self.other_voters_are_gone(cx) {
             return;
         }
         if !attempt.alone {
@@ -208,7 +211,7 @@ impl Resource {
             self.proposer.refused_for = promised;
             self.proposer.attempt = None;
             return self
-                .orders
+                .commands
                 .refuse(cx, vec![Blocker::ViewMoved { view: promised }]);
         }
         if newest.data_generation == self.proposer.generation {

@@ -28,12 +28,12 @@ use crate::controller::rules::Rules;
 use crate::controller::wire::message::Part;
 
 /// Number of retransmissions before a silent voter may be dismissed.
-const ASKED_AGAIN: u32 = 2;
+const RETRIES_BEFORE_DISMISSAL: u32 = 2;
 
 /// Number of retransmissions at the beacon (heartbeat) interval. Later ones come once a second, so that a long
 /// partition causes little traffic.
-const EAGER_REPEATS: u32 = 10;
-const LAZY_REPEAT: Duration = Duration::from_secs(1);
+const FAST_RETRIES: u32 = 10;
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Back-off windows double up to this power of two: 16 quarter beacons.
 const BACK_OFF_DOUBLINGS_MAX: u32 = 4;
@@ -67,8 +67,8 @@ struct Attempt {
     round: Round,
     phase: Phase,
     /// When to repeat the message to voters that have not answered.
-    again_at: Instant,
-    repeats: u32,
+    retry_at: Instant,
+    retries: u32,
     /// The newest committed view known when it began.
     committed_at_begin: ViewNumber,
     /// Voters that refused this round, as bits.
@@ -132,13 +132,13 @@ impl Attempt {
     fn presence_of(&self, voters: &VoterSet, voter: NodeId, id: VoterId) -> Presence {
         let votes = |node: &NodeId| {
             let promise = self.round.promises[node.index()];
-            *node != voter && promise.is_some_and(|it| voters.recognises(*node, it.voter))
+            *node != voter && promise.is_some_and(|promise| voters.recognises(*node, promise.voter))
         };
         let both = NodeId::ALL.iter().filter(|node| votes(node)).count() == 2;
         match self.round.promises[voter.index()] {
             Some(promise) if promise.voter == id => Presence::Alive,
             Some(_) if both => Presence::Gone,
-            None if both && self.repeats >= ASKED_AGAIN => Presence::Gone,
+            None if both && self.retries >= RETRIES_BEFORE_DISMISSAL => Presence::Gone,
             _ => Presence::Open,
         }
     }
@@ -199,8 +199,8 @@ impl Proposer {
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Instant> {
-        let again_at = self.attempt.map(|attempt| attempt.again_at);
-        again_at.into_iter().chain([self.pause_until])
+        let retry_at = self.attempt.map(|attempt| attempt.retry_at);
+        retry_at.into_iter().chain([self.pause_until])
     }
 
     pub(super) fn forget_abort(&mut self) {
@@ -244,20 +244,20 @@ impl Proposer {
     }
 
     /// Repeats the message of the present phase to voters that have not answered. All messages are idempotent.
-    fn repeat(&mut self, cx: &mut Context<'_>) {
+    fn retransmit(&mut self, cx: &mut Context<'_>) {
         let Some(attempt) = &mut self.attempt else {
             return;
         };
-        if cx.now < attempt.again_at {
+        if cx.now < attempt.retry_at {
             return;
         }
-        attempt.repeats += 1;
-        let pace = if attempt.repeats < EAGER_REPEATS {
+        attempt.retries += 1;
+        let interval = if attempt.retries < FAST_RETRIES {
             cx.me.timing.beacon
         } else {
-            LAZY_REPEAT.max(cx.me.timing.beacon)
+            SLOW_RETRY_INTERVAL.max(cx.me.timing.beacon)
         };
-        attempt.again_at = cx.now.plus(pace);
+        attempt.retry_at = cx.now.plus(interval);
         let (round, resource) = (attempt.round, cx.resource);
         let ballot = round.ballot;
         for node in cx.others() {

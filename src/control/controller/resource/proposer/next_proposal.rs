@@ -22,7 +22,7 @@ use crate::controller::resource::orders::Stage;
 
 /// A round that only reads the register waits until no other node has run a round for this time: several times the
 /// length of a round with slow voter stores.
-const ASK_AFTER_QUIET: Duration = Duration::from_secs(2);
+const READ_ROUND_DELAY: Duration = Duration::from_secs(2);
 
 impl Resource {
     /// The change to propose now, if any.
@@ -38,25 +38,25 @@ impl Resource {
 
     /// Whether to run a round of the register, be it only to read it.
     pub(super) fn wants_round(&self, cx: &Context<'_>) -> bool {
-        self.next_proposal(cx).is_some() || self.wants_to_know(cx)
+        self.next_proposal(cx).is_some() || self.wants_to_read(cx)
     }
 
     /// Whether to ask the voters although there is nothing to change. A view may have been decided for this node
     /// while it was down or cut off, and the node that decided it may have died before it could report that. A read
     /// that finds such a view finishes it.
-    fn wants_to_know(&self, cx: &Context<'_>) -> bool {
+    fn wants_to_read(&self, cx: &Context<'_>) -> bool {
         // The peer may have decided something before it fell silent.
-        let returning = self.orders.stage() == Some(Stage::Returning);
+        let returning = self.commands.stage() == Some(Stage::Returning);
         let could_serve = self.configured.is_some()
             && cx.me.node.is_data()
             && !self.role.is_active()
             && self.is_up()
             && self.replica.is_attached()
-            && (self.orders.what().is_none() || returning);
+            && (self.commands.kind().is_none() || returning);
 
         // A mere read must not preempt another node's round.
         let others_decide =
-            cx.now < self.proposer.others_round_at.plus(ASK_AFTER_QUIET) && !returning;
+            cx.now < self.proposer.others_round_at.plus(READ_ROUND_DELAY) && !returning;
         self.proposer.may_be_behind
             && could_serve
             && !self.peer.serves(cx)
@@ -64,6 +64,7 @@ impl Resource {
             && !self.grant.runs(cx.now)
     }
 
+    /// The next change of a node that serves in `view`, in order of urgency.
     fn proposal_as_primary(&self, cx: &Context<'_>, view: &View) -> Option<Change> {
         let is_left_out = !view.in_sync.contains(cx.me.node);
         // A proposal that was sent but not decided comes first.
@@ -116,13 +117,17 @@ impl Resource {
         let current = self.role.since().max(self.session.since());
         let last = self.peer.last();
         let left = last.is_some_and(|(at, claim)| at >= current && !claim.up);
-        cx.peer_is_suspect() || left || self.session.has_failed(cx) || cx.peer_forgot(view)
+        cx.peer_is_suspect()
+            || left
+            || self.session.has_failed(cx)
+            || cx.peer_store_was_replaced(view)
     }
 
+    /// The next change of a node that does not serve: that of a running command, or else its own promotion.
     fn proposal_as_secondary(&self, cx: &Context<'_>) -> Option<Change> {
         let newest = self.record().standing();
-        if self.orders.is_ending() {
-            return Some(match self.orders.what() {
+        if self.commands.is_ending() {
+            return Some(match self.commands.kind() {
                 Some(Order::Shorten { blocks, about }) => Change::Resize {
                     size_blocks: blocks,
                     number: about.next(),
@@ -130,12 +135,12 @@ impl Resource {
                 _ => Change::End,
             });
         }
-        if self.orders.stage() == Some(Stage::Holding) {
+        if self.commands.stage() == Some(Stage::Holding) {
             let lossy = (self.answers_ahead() || self.replica.may_be_ahead())
-                && !self.orders.has_quiesced();
+                && !self.commands.has_quiesced();
             return newest.map(|_| Change::Hold { lossy });
         }
-        let ordered = self.orders.wants_primary();
+        let ordered = self.commands.wants_primary();
         if let Some(change) = self.forced_proposal(cx) {
             return Some(change);
         }
@@ -151,7 +156,7 @@ impl Resource {
             node: cx.me.node,
             facts,
             answers_ahead: self.answers_ahead(),
-            ends_hold: ordered || self.orders.ends_hold(),
+            ends_hold: ordered || self.commands.ends_hold(),
             peer_left: self.peer.left(),
         };
         Some(candidate.promotion(view, &cx.me.rules))
@@ -161,7 +166,9 @@ impl Resource {
     /// last one: the peer may have another configuration, and only the engines find out whether both mean the same
     /// volumes. They then use the smaller size. If this disk holds data, it is never truncated to the peer's size.
     fn found(&self, cx: &Context<'_>, replica: &ReplicaFacts) -> Change {
-        let several = self.configured.is_some_and(|it| it.blocks_min > 0);
+        let several = self
+            .configured
+            .is_some_and(|configured| configured.blocks_min > 0);
         let keeps_size = several || replica.protected;
         let peer_size = self
             .peer

@@ -15,7 +15,7 @@
 
 use replicator::types::{Ballot, CommittedView, Instant, NodeId, View, ViewNumber, VoterId};
 
-use super::{Attempt, Drain, LAZY_REPEAT, Phase, Presence, Undecided, apply};
+use super::{Attempt, Drain, Phase, Presence, SLOW_RETRY_INTERVAL, Undecided, apply};
 use crate::controller::consensus::decision::{Knowledge, Outcome, Step, has_left};
 use crate::controller::consensus::register::{Promise, Read, Round};
 use crate::controller::consensus::view::{Abort, Change};
@@ -36,7 +36,7 @@ impl Resource {
                 Phase::Accepting { .. } => self.progress_accepting(cx, &attempt),
             },
         }
-        self.proposer.repeat(cx);
+        self.proposer.retransmit(cx);
     }
 
     fn begin_round(&mut self, cx: &mut Context<'_>) {
@@ -62,8 +62,8 @@ impl Resource {
         self.proposer.attempt = Some(Attempt {
             round: Round::new(ballot),
             phase: Phase::Preparing,
-            again_at: cx.now.plus(cx.me.timing.beacon),
-            repeats: 0,
+            retry_at: cx.now.plus(cx.me.timing.beacon),
+            retries: 0,
             committed_at_begin: self.committed_number(),
             refused_by: 0,
             alone,
@@ -113,7 +113,7 @@ impl Resource {
             attempt.round.promises[node.index()].is_none()
                 && cx.peers[node.index()].voter().is_some()
         });
-        missing_but_seen && attempt.repeats < 2
+        missing_but_seen && attempt.retries < 2
     }
 
     /// Acts on what a majority says the register holds: finishes that view, or applies the wanted change to it.
@@ -125,7 +125,7 @@ impl Resource {
             Step::Contradiction => {
                 self.contradiction(cx, self.committed_number());
                 self.proposer.give_up_round(cx);
-                self.proposer.pause_until = cx.now.plus(LAZY_REPEAT);
+                self.proposer.pause_until = cx.now.plus(SLOW_RETRY_INTERVAL);
             }
             Step::Overtaken => self.proposer.give_up_round(cx),
             Step::Resolved(committed) => {
@@ -171,7 +171,8 @@ impl Resource {
         Knowledge {
             node: cx.me.node,
             committed: self.committed(),
-            committed_at_begin: attempt.map_or(ViewNumber::NONE, |it| it.committed_at_begin),
+            committed_at_begin: attempt
+                .map_or(ViewNumber::NONE, |attempt| attempt.committed_at_begin),
             active: self.role.view(),
             undecided: proposed.or(self.proposer.undecided.map(|undecided| undecided.view)),
         }
@@ -229,8 +230,9 @@ impl Resource {
     /// round, and until that is corrected the node takes it for the newest. If so, the view that the register holds
     /// is proposed again.
     fn correct_own_vote(&mut self, cx: &mut Context<'_>, current: Option<View>) {
-        let misled = !self.role.is_active() && self.record().newest() != current.as_ref();
-        match current.filter(|_| misled) {
+        let own_vote_is_stale =
+            !self.role.is_active() && self.record().newest() != current.as_ref();
+        match current.filter(|_| own_vote_is_stale) {
             Some(view) => self.accept(cx, view, None),
             None => self.proposer.attempt = None,
         }
@@ -316,8 +318,9 @@ impl Resource {
         // Meanwhile the replica may have been detached, or the command given up. Or the engine has reported late that
         // the replica may lack acknowledged writes: then the view must say so (R17).
         let is_lossy = |change| matches!(change, Change::Takeover { lossy: true, .. });
-        let is_other =
-            |wish: Change| wish.kind() != change.kind() || is_lossy(wish) && !is_lossy(change);
+        let is_other = |wanted: Change| {
+            wanted.kind() != change.kind() || is_lossy(wanted) && !is_lossy(change)
+        };
         if self.next_proposal(cx).is_none_or(is_other) {
             replicator::rare!("a takeover is given up while it drains");
             self.proposer.attempt = None;
@@ -335,8 +338,8 @@ impl Resource {
         };
         attempt.round.propose(view);
         attempt.phase = Phase::Accepting { change };
-        attempt.again_at = cx.now.plus(cx.me.timing.beacon);
-        attempt.repeats = 0;
+        attempt.retry_at = cx.now.plus(cx.me.timing.beacon);
+        attempt.retries = 0;
         let ballot = attempt.round.ballot;
         // From here on the outcome is unknown until a majority answers. If this node wants nothing any more by then, it
         // still has to find out: its own voter holds the view, and may be the only one.
@@ -361,7 +364,7 @@ impl Resource {
         self.proposer.attempt = None;
         // No successor will ever be possible, so there is no hurry to try again.
         let pause = match reason {
-            Abort::Exhausted { .. } => LAZY_REPEAT,
+            Abort::Exhausted { .. } => SLOW_RETRY_INTERVAL,
             _ => cx.me.timing.beacon,
         };
         self.proposer.pause_until = cx.now.plus(pause);
@@ -379,8 +382,8 @@ impl Resource {
         // After two refusals no majority is left. After one there may be, but it is not waited for long.
         let refusals = attempt.refused_by.count_ones();
         // The voters that should have accepted are gone, and a forced promotion does not wait for them.
-        let in_vain = !attempt.alone && self.is_left_alone(cx);
-        if in_vain || refusals >= 2 || (refusals == 1 && cx.now >= attempt.again_at) {
+        let is_futile = !attempt.alone && self.other_voters_are_gone(cx);
+        if is_futile || refusals >= 2 || (refusals == 1 && cx.now >= attempt.retry_at) {
             self.proposer.give_up_round(cx);
         }
     }
@@ -396,8 +399,8 @@ impl Resource {
         if newest.is_some_and(|view| view.primary == me)
             && let Some(attempt) = &mut self.proposer.attempt
         {
-            attempt.repeats = 0;
-            attempt.again_at = now;
+            attempt.retries = 0;
+            attempt.retry_at = now;
         }
     }
 
@@ -456,9 +459,9 @@ impl Resource {
         self.prepared.note_commit(view.number);
         let resource = self.id;
         cx.send_others(&Part::Learned { resource, view });
-        cx.outlet.urgent.push(self.id);
+        cx.outbox.urgent.push(self.id);
         let newest = self.newest_number();
-        let is_wanted = self.is_up() && !self.orders.wants_down();
+        let is_wanted = self.is_up() && !self.commands.wants_down();
         match Outcome::of(committed, &self.knowledge(cx), change, newest) {
             Outcome::Activate(activation) if self.replica.can_serve(cx.me, &view) && is_wanted => {
                 self.activate(cx, activation);
