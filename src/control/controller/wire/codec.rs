@@ -54,12 +54,19 @@ const FORCED: u8 = 4;
 
 /// Appends fields.
 pub trait Put {
+    /// Appends one byte.
     fn put_u8(&mut self, value: u8);
+    /// Appends a little-endian `u16`.
     fn put_u16(&mut self, value: u16);
+    /// Appends a little-endian `u32`.
     fn put_u32(&mut self, value: u32);
+    /// Appends a little-endian `u64`.
     fn put_u64(&mut self, value: u64);
+    /// Appends a little-endian `u128`.
     fn put_u128(&mut self, value: u128);
+    /// Appends a ballot: round, node and incarnation.
     fn put_ballot(&mut self, ballot: Ballot);
+    /// Appends a view, in a fixed number of bytes. An absent id is written as 0.
     fn put_view(&mut self, view: &View);
 }
 
@@ -131,6 +138,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    /// Begins to read at the first of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
@@ -144,22 +152,27 @@ impl<'a> Reader<'a> {
         Ok(*head)
     }
 
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, CodecError> {
         Ok(u8::from_le_bytes(self.take()?))
     }
 
+    /// Reads a little-endian `u16`.
     pub(crate) fn u16(&mut self) -> Result<u16, CodecError> {
         Ok(u16::from_le_bytes(self.take()?))
     }
 
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Result<u32, CodecError> {
         Ok(u32::from_le_bytes(self.take()?))
     }
 
+    /// Reads a little-endian `u64`.
     pub(crate) fn u64(&mut self) -> Result<u64, CodecError> {
         Ok(u64::from_le_bytes(self.take()?))
     }
 
+    /// Reads a little-endian `u128`.
     pub fn u128(&mut self) -> Result<u128, CodecError> {
         Ok(u128::from_le_bytes(self.take()?))
     }
@@ -184,6 +197,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads a node id; `field` names it in the error.
     pub(crate) fn node(&mut self, field: &'static str) -> Result<NodeId, CodecError> {
         let raw = self.u8()?;
         NodeId::from_raw(raw).ok_or(unknown(field, raw))
@@ -204,6 +218,7 @@ impl<'a> Reader<'a> {
         Ok(round)
     }
 
+    /// Reads a ballot; a round above [`Ballot::ROUND_MAX`] is refused.
     pub(crate) fn ballot(&mut self) -> Result<Ballot, CodecError> {
         Ok(Ballot {
             round: self.round()?,
@@ -212,6 +227,7 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Reads a view. One without a number, a data node as Primary or an in-sync replica is refused.
     pub(crate) fn view(&mut self) -> Result<View, CodecError> {
         let number = self.view_number("view number")?;
         if number == ViewNumber::NONE {
