@@ -1,7 +1,14 @@
-//! Reads the definition of a libvirt domain, and replaces what is behind one of its disks. Pure: XML in, XML out.
+//! Reads and edits the *definition* of a guest (a virtual machine): its libvirt domain XML. All functions are pure.
 //!
-//! Each function accepts a whole definition or a part of one. One that cannot be parsed has no disks, unless the
-//! function says otherwise; [`check_xml`] tells why.
+//! twinblk replicates a *resource*, a set of disks (*volumes*), between two hosts, and serves each volume to QEMU as an
+//! NBD export or over a vhost-user socket. It has to know whether a guest really uses these. For example, a backup tool
+//! takes an external snapshot, after which the guest writes to a local overlay file and nothing is replicated;
+//! [`check_disk`] detects that. This file has the queries about disks and memory. The submodules edit disks, list what
+//! a guest needs of its host, and derive isolated copies.
+//!
+//! A disk is identified by its *target*, its name in the guest, such as `vda`. Each function accepts a whole definition
+//! or a fragment. A definition that cannot be parsed counts as having no disks, unless the function says otherwise;
+//! [`check_xml`] gives the parse error.
 
 mod edit;
 mod inventory;
@@ -25,7 +32,7 @@ use super::facts::Fault;
 /// The `type` of a disk that is served over vhost-user.
 pub const VHOST_USER: &str = "vhostuser";
 
-/// What a disk will have behind it.
+/// The new storage for a disk, as XML fragments for [`with_backing`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backing {
     /// The disk's `type`.
@@ -51,7 +58,7 @@ pub fn disk_with<'a>(domain: &'a str, target: &str) -> Option<&'a str> {
     domain.get(range.ok()??)
 }
 
-/// What is behind a disk, if its definition says where that is.
+/// The storage behind a disk, if the definition gives its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Behind {
     /// A device or a file.
@@ -94,7 +101,7 @@ impl Source {
             let socket = value("path");
             return Some(Self::Export { name, socket });
         }
-        let socket = child(source, "host").and_then(|it| it.attribute("socket"));
+        let socket = child(source, "host").and_then(|host| host.attribute("socket"));
         (source.attribute("protocol") == Some("nbd")).then(|| Self::Export {
             name: value("name").unwrap_or_default(),
             socket: socket.map(str::to_owned),
@@ -102,10 +109,13 @@ impl Source {
     }
 }
 
-/// The volume behind a vhost-user socket of twinblk, named like its NBD export: `RES` or `RES/NUMBER`.
+/// The NBD export name (`RES` or `RES/NUMBER`) of the volume behind a vhost-user socket of twinblk; `None` for any
+/// other path.
 pub fn export_at(socket: &str) -> Option<String> {
     let (_, file) = socket.rsplit_once("/vhost/")?;
-    let stem = file.strip_suffix(".sock").filter(|it| !it.contains('/'))?;
+    let stem = file
+        .strip_suffix(".sock")
+        .filter(|stem| !stem.contains('/'))?;
     Some(match stem.rsplit_once('.') {
         Some((resource, number)) if number.parse::<u32>().is_ok() => format!("{resource}/{number}"),
         _ => stem.to_owned(),
@@ -147,26 +157,26 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
         let disk = tree.disk(target)?;
         let layer = |image, holder| Layer {
             source: child(image, "source").and_then(Source::of),
-            format: (child(image, holder).and_then(|it| it.attribute("type")))
+            format: (child(image, holder).and_then(|node| node.attribute("type")))
                 .unwrap_or("raw")
                 .to_owned(),
         };
-        let below = |image: &_| child(*image, "backingStore").filter(|it| it.has_children());
+        let below = |image: &_| child(*image, "backingStore").filter(|store| store.has_children());
         let chain = core::iter::successors(below(&disk), below);
         let in_source = |name: &str| {
             child(disk, "source")
-                .and_then(|it| child(it, name))
+                .and_then(|source| child(source, name))
                 .is_some()
         };
         let policy = |name| Some(child(disk, "driver")?.attribute(name)?.to_owned());
         Some(Disk {
             top: layer(disk, "driver"),
-            beneath: chain.map(|it| layer(it, "format")).collect(),
+            beneath: chain.map(|image| layer(image, "format")).collect(),
             error_policy: policy("error_policy"),
             read_error_policy: policy("rerror_policy"),
             source_needs: ["encryption", "slices", "dataStore"]
                 .into_iter()
-                .find(|it| in_source(it)),
+                .find(|name| in_source(name)),
             is_encrypted: in_source("encryption") || child(disk, "encryption").is_some(),
             is_vhost_user: disk.attribute("type") == Some(VHOST_USER),
         })
@@ -174,7 +184,7 @@ pub fn disk_of(domain: &str, target: &str) -> Option<Disk> {
     read(domain, describe).ok()?
 }
 
-/// What is behind the disk with that target.
+/// The storage behind the disk with that target.
 #[must_use]
 pub fn behind(domain: &str, target: &str) -> Option<Behind> {
     match disk_of(domain, target)?.top.source? {
@@ -192,23 +202,23 @@ pub fn behind(domain: &str, target: &str) -> Option<Behind> {
 pub fn sources(domain: &str) -> Result<Vec<Source>, XmlError> {
     read(domain, |tree| {
         // The `dev` of a network card's source is no path.
-        let is_card = |it: Node<'_, '_>| is(it, "interface") || is(it, "actual");
+        let is_card = |node: Node<'_, '_>| is(node, "interface") || is(node, "actual");
         let elements = tree
             .elements("source")
-            .filter(|it| !it.parent().is_some_and(is_card));
+            .filter(|source| !source.parent().is_some_and(is_card));
         let arguments = tree
             .all_elements()
-            .filter(|it| it.tag_name().name() == "arg");
-        let words = arguments.filter_map(|it| it.attribute("value"));
-        let words = words.flat_map(|it| it.split([',', '=', '"']));
-        let words = words.map(|it| it.trim_start_matches("nbd:unix:"));
-        let paths = words.filter(|it| it.starts_with('/'));
-        let paths = paths.map(|it| match export_at(it) {
+            .filter(|element| element.tag_name().name() == "arg");
+        let words = arguments.filter_map(|argument| argument.attribute("value"));
+        let words = words.flat_map(|word| word.split([',', '=', '"']));
+        let words = words.map(|word| word.trim_start_matches("nbd:unix:"));
+        let paths = words.filter(|word| word.starts_with('/'));
+        let paths = paths.map(|path| match export_at(path) {
             Some(name) => Source::Export {
                 name,
-                socket: Some(it.to_owned()),
+                socket: Some(path.to_owned()),
             },
-            None => Source::Path(it.to_owned()),
+            None => Source::Path(path.to_owned()),
         });
         elements.filter_map(Source::of).chain(paths).collect()
     })
@@ -220,14 +230,14 @@ pub fn paths_behind(domain: &str) -> Vec<String> {
     let paths = sources(domain)
         .into_iter()
         .flatten()
-        .filter_map(|it| match it {
+        .filter_map(|source| match source {
             Source::Path(path) => Some(path),
             Source::Volume { .. } | Source::Export { .. } => None,
         });
     paths.collect()
 }
 
-/// The directory that has the volumes of a storage pool, by the pool's definition.
+/// The directory that holds the volumes of a libvirt storage pool, from the pool's XML.
 #[must_use]
 pub fn pool_path(pool: &str) -> Option<String> {
     let path = |tree: &Tree<'_>| {
@@ -242,10 +252,10 @@ pub fn pool_path(pool: &str) -> Option<String> {
 #[must_use]
 pub fn security_label(capabilities: &str, model: &str) -> Option<String> {
     let label = |tree: &Tree<'_>| {
-        let text = |module, name| child(module, name).and_then(|it| it.text());
+        let text = |module, name| child(module, name).and_then(|node| node.text());
         let module = tree
             .elements("secmodel")
-            .find(|it| text(*it, "model") == Some(model))?;
+            .find(|module| text(*module, "model") == Some(model))?;
         Some(text(module, "baselabel").unwrap_or_default().to_owned())
     };
     read(capabilities, label).ok()?
@@ -258,18 +268,21 @@ pub fn names_export(domain: &str, name: &str) -> bool {
     let is_in = |text: &str| {
         text.match_indices(name).any(|(at, _)| {
             let (before, after) = (&text[..at], &text[at + name.len()..]);
-            let goes_on = after.starts_with(|it: char| it.is_ascii_digit() || it == '.');
-            !goes_on && (before.is_empty() || may_precede_export(before))
+            let continues = after.starts_with(|next: char| next.is_ascii_digit() || next == '.');
+            !continues && (before.is_empty() || may_precede_export(before))
         })
     };
-    let in_values = |tree: &Tree<'_>| tree.all_elements().any(|it| has_value(it, is_in));
-    let is_it = |it: &Source| matches!(it, Source::Export { name: own, .. } if own == name);
+    let in_values = |tree: &Tree<'_>| tree.all_elements().any(|element| has_value(element, is_in));
+    let is_named_export =
+        |source: &Source| matches!(source, Source::Export { name: own, .. } if own == name);
     read(domain, in_values).unwrap_or_else(|_| is_in(domain))
-        || sources(domain).is_ok_and(|all| all.iter().any(is_it))
+        || sources(domain).is_ok_and(|all| all.iter().any(is_named_export))
 }
 
 fn has_value(element: Node<'_, '_>, is_wanted: impl Fn(&str) -> bool) -> bool {
-    element.attributes().any(|it| is_wanted(it.value()))
+    element
+        .attributes()
+        .any(|attribute| is_wanted(attribute.value()))
 }
 
 /// Whether an export's name can begin after this text: a quote or separator, or a URI up to its path.
@@ -278,7 +291,9 @@ fn may_precede_export(text: &str) -> bool {
         return text.ends_with(['\'', '"', '=', ':', ',']);
     };
     let host = uri.rfind("://").map(|at| &uri[at + 3..]);
-    host.is_some_and(|host| !host.contains(|it: char| "/'\"".contains(it) || it.is_whitespace()))
+    host.is_some_and(|host| {
+        !host.contains(|character: char| "/'\"".contains(character) || character.is_whitespace())
+    })
 }
 
 /// Devices and files without which the guest does not start: for each, the name of the disk in the guest, and the
@@ -309,16 +324,16 @@ pub fn shares_memory(domain: &str) -> bool {
             value("source", "type") == Some("memfd") || child(backing, "hugepages").is_some();
         let cells_share = tree
             .elements("cell")
-            .any(|it| it.attribute("memAccess") == Some("shared"));
+            .any(|cell| cell.attribute("memAccess") == Some("shared"));
         Some(is_in_memory && (value("access", "mode") == Some("shared") || cells_share))
     };
     read(domain, shares).ok().flatten().unwrap_or(false)
 }
 
-/// The parts of a guest's definition that should be the same on both hosts.
+/// The virtual hardware of a guest, which should be the same on both hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Build {
-    /// Most memory that it may have, in bytes.
+    /// Maximum memory size, in bytes.
     pub memory_bytes: Option<u64>,
     /// Number of virtual processors.
     pub processors: Option<u32>,
@@ -336,10 +351,10 @@ pub fn build_of(domain: &str) -> Build {
         };
         let cards = tree
             .elements("mac")
-            .filter_map(|it| it.attribute("address"));
+            .filter_map(|mac| mac.attribute("address"));
         Build {
             memory_bytes: number("memory").and_then(|kib| kib.checked_mul(1024)),
-            processors: number("vcpu").and_then(|it| it.try_into().ok()),
+            processors: number("vcpu").and_then(|count| count.try_into().ok()),
             cards: cards.map(str::to_owned).collect(),
         }
     };
@@ -358,7 +373,7 @@ pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
     if domain == socket {
         return Ok(());
     }
-    let has_it = |element: Node<'_, '_>| has_value(element, |it| it.contains(socket));
+    let names_socket = |element: Node<'_, '_>| has_value(element, |value| value.contains(socket));
     let check = |tree: &Tree<'_>| {
         let (mut is_there, mut disk_end) = (false, 0);
         for element in tree.all_elements() {
@@ -367,11 +382,13 @@ pub fn check_disk(domain: &str, socket: &str) -> Result<(), Fault> {
             }
             if !is(element, "disk") {
                 // Arguments for QEMU itself (`qemu:commandline`) may name it, too.
-                is_there |= has_it(element);
+                is_there |= names_socket(element);
                 continue;
             }
             disk_end = element.range().end;
-            let is_in = |name| child(element, name).is_some_and(|it| it.descendants().any(has_it));
+            let is_in = |name| {
+                child(element, name).is_some_and(|node| node.descendants().any(names_socket))
+            };
             if is_in("source") {
                 is_there = true;
             } else if is_in("backingStore") {
@@ -406,7 +423,10 @@ pub fn attribute<'a>(head: &'a str, name: &str) -> Option<&'a str> {
         let rest = head[at + name.len()..].strip_prefix('=');
         rest.filter(|_| begins)
     })?;
-    let quote = rest.chars().next().filter(|it| matches!(it, '\'' | '"'))?;
+    let quote = rest
+        .chars()
+        .next()
+        .filter(|first| matches!(first, '\'' | '"'))?;
     rest[1..].split(quote).next()
 }
 
@@ -454,7 +474,7 @@ mod tests {
         let argument =
             format!("<domain><arg value='socket,id=disk,path={socket},reconnect=1'/></domain>");
         for domain in [bound, argument] {
-            let named = ["vm-db/1", "vm-db/10", "vm-db/0"].map(|it| names_export(&domain, it));
+            let named = ["vm-db/1", "vm-db/10", "vm-db/0"].map(|name| names_export(&domain, name));
             assert_eq!(named, [true, false, false]);
             assert!(paths_behind(&domain).is_empty());
         }
@@ -504,7 +524,7 @@ mod tests {
         assert_eq!(paths_behind(two), ["/a&b.img", "/dev/sdb"]);
     }
 
-    /// Story: the second disk was never mirrored, and its file is on one host only.
+    /// Scenario: the second disk was never mirrored, and its file is on one host only.
     #[test]
     fn what_must_be_there_for_a_start_is_found() {
         assert_eq!(
@@ -584,8 +604,8 @@ mod tests {
         assert_eq!(behind(&new, "vda"), export);
     }
 
-    /// Story: a backup made an external snapshot. The socket is still in the definition, behind a file that takes all
-    /// writes.
+    /// Scenario: a backup made an external snapshot. The socket is still in the definition, behind a file that takes
+    /// all writes.
     #[test]
     fn a_file_before_the_resource_is_not_the_resource() {
         const SOCKET: &str = "/a&b.sock";

@@ -1,35 +1,52 @@
-//! Inputs, orders and states of a guest's state machine.
+//! The inputs, outputs and states of the state machine that runs a guest (a virtual machine, or a service) on whichever
+//! of two hosts serves its replicated disks.
+//!
+//! For example, after a failover the daemon passes in [`ResourceRole::Primary`]. The machine reports
+//! [`State::WaitingForFence`] while the old host may still run the guest, and then emits [`Order::Create`],
+//! [`Order::Guard`] and [`Order::Resume`]. The daemon carries out each order, and reports the guest's state afterwards
+//! as [`Seen`].
+//!
+//! Terms:
+//!
+//! - A *resource* is the guest's set of replicated disks (*volumes*). The Primary serves it, and the Secondary receives
+//!   the writes. The *view* is the cluster's agreed record of which node is Primary.
+//! - An *activation* is one uninterrupted term of this node as Primary.
+//! - A *lease* is the peer's promise not to take over for a short time. A guest may outlive the lease by at most the
+//!   *start delay* (1 s by default), so a node that takes over waits that long.
+//! - A *guardian* is a separate process that kills the guest after the lease has expired, even if the daemon hangs.
+//! - A *domain* is the hypervisor's record of a guest.
 
 use core::time::Duration;
 
 use replicator::types::{GuestPhase, Instant};
 
-/// What this node may do with the resource, as of now.
+/// This node's current role for the resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResourceRole {
-    /// It does not serve.
+    /// This node does not serve the resource.
     Secondary {
-        /// The newest known view names the peer as Primary, or an operator holds the resource: a guest that still runs
-        /// here must end.
+        /// The newest known view names the peer as Primary, or an operator has put the resource on hold. A guest that
+        /// still runs here must be killed.
         superseded: bool,
     },
-    /// It serves, or is about to.
+    /// This node serves the resource, or is about to.
     Primary(ActivationFacts),
 }
 
-/// One activation of this node.
+/// One activation: an uninterrupted term of this node as Primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActivationFacts {
     /// Number of the activation, counted from 1 since the daemon started.
     pub number: u64,
-    /// Number of the newest activation up to this one that followed the other node, or a loss of acknowledged writes;
-    /// 0 if none. Guests that are older must end.
+    /// Number of the latest activation, up to this one, that began after the peer was Primary or after a loss of
+    /// acknowledged writes; 0 if there is none. A guest started before it has stale memory, and must be killed.
     pub taken: u64,
-    /// Acknowledged writes may have been lost before it: a guest that ran then takes them for durable.
+    /// Acknowledged writes may have been lost before this activation. A guest that was running then believes that they
+    /// are durable.
     pub lossy: bool,
-    /// How the Primary changed with it.
+    /// How the Primary changed when this activation began.
     pub change: PrimaryChange,
-    /// The engine serves clients.
+    /// The replication engine is serving I/O.
     pub serves: bool,
     /// When the lease ends or ended; `None` while none is needed.
     pub lease: Option<Instant>,
@@ -38,25 +55,26 @@ pub struct ActivationFacts {
 /// How the Primary changed with an activation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrimaryChange {
-    /// It did not: this node was the Primary before, too.
+    /// No change: this node was the previous Primary, too.
     None,
-    /// The other node stopped its guest and gave the resource away by order, or the resource is new.
+    /// The peer stopped its guest and handed the resource over, or the resource is new.
     Planned,
-    /// The other node may just have lost the resource, and its guest may still run for κ.
+    /// A failover: the peer may just have lost the resource, and its guest may still run for the start delay.
     Unplanned,
 }
 
-/// What is known about the end of the guest on the other host, in the newest activation.
+/// How this node knows, in its newest activation, that the guest on the other host has ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Fence {
-    /// It has ended κ after the activation, at the latest.
+    /// By a time bound: the guest has ended one start delay after the activation began, at the latest.
     #[default]
     Bound,
-    /// It has ended: its own node or an operator said so. Nothing is waited for.
+    /// The guest's own node or an operator has confirmed its end, so there is nothing to wait for.
     Proved,
-    /// The site does not rely on κ alone: the guest is not started before the other host is known to be off.
+    /// The configuration does not rely on the time bound alone: the guest is not started until the other host is known
+    /// to be powered off, usually by a fence agent.
     Owed {
-        /// Why that is not known; `None` while the first try is under way.
+        /// Why fencing has failed; `None` while the first attempt is in progress.
         failure: Option<String>,
     },
 }
@@ -69,7 +87,7 @@ impl Fence {
     }
 }
 
-/// A process, identified by more than its id, which the system reuses.
+/// Identifies a process by its id and start time, since the kernel reuses ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId {
     /// Process id.
@@ -78,16 +96,18 @@ pub struct ProcessId {
     pub start: u64,
 }
 
-/// Result of one check: the process according to the kernel, the domain according to the hypervisor.
+/// The result of one probe of the guest: its process according to the kernel, and its domain according to the
+/// hypervisor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
-    /// The process that has the resource's disk.
+    /// The guest's process, which uses the resource's disk.
     pub process: Option<ProcessId>,
     /// State of the domain according to the hypervisor, which may hang or be wrong.
     pub domain: Result<DomainState, Fault>,
-    /// Whether a guardian listens for that process; `None`: not checked.
+    /// Whether a guardian watches that process; `None` if that was not checked.
     pub guarded: Option<bool>,
-    /// What is wrong with the disk of the running guest, or, if none runs, of the one that would be started.
+    /// Set if the guest's disk is not the resource, or is unusable. This describes the running guest or, if none runs,
+    /// the one that would be started.
     pub astray: Option<Fault>,
     /// If the guest is paused for a disk error: which disk has which error, in the hypervisor's words.
     pub disk_error: Option<String>,
@@ -100,7 +120,7 @@ pub enum DomainState {
     Running,
     /// It is paused, and its process exists.
     Paused(PauseReason),
-    /// It is on its way down.
+    /// It is shutting down.
     ShuttingDown,
     /// It is off.
     Off(Ended),
@@ -119,7 +139,7 @@ pub enum PauseReason {
     Other,
 }
 
-/// How a guest came to be off.
+/// Why a guest is off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     /// It has not run since its host started.
@@ -135,14 +155,14 @@ pub enum Ended {
 }
 
 impl Ended {
-    /// Whether people, or the guest itself, wanted it to end.
+    /// Whether the guest ended on purpose, by its own action or an operator's.
     #[must_use]
     pub fn is_meant(self) -> bool {
         matches!(self, Self::ByHand | Self::ByOthers | Self::Migrated)
     }
 }
 
-/// Why something could not be done with a guest.
+/// Why an operation on a guest failed, or would be unsafe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The hypervisor did not answer in time.
@@ -151,15 +171,16 @@ pub enum Fault {
     NoDomain,
     /// The domain has no disk that is this resource.
     OtherDisk,
-    /// Its disk is not the resource itself any more but, for example, a snapshot's file: what the guest writes is not
-    /// mirrored.
+    /// The guest's writes bypass replication: they go to a local file, such as the overlay of an external snapshot,
+    /// instead of the resource.
     PastMirror {
         /// The disk, by its name in the guest.
         target: String,
         /// Where the writes go.
         file: String,
     },
-    /// The volume is older than the guest: what it wrote last is only on the other host. The text says where.
+    /// The volume is stale: the guest's latest writes bypassed replication, and are only on the other host. The text
+    /// says where.
     NewerThere(String),
     /// One of its disks is not on this host.
     NotHere {
@@ -170,7 +191,7 @@ pub enum Fault {
     },
     /// A guest of this resource that was started under another domain still runs; its process id.
     OtherGuest(i32),
-    /// It does not fit into the memory that this host has for guests.
+    /// The guest does not fit into this host's memory limit for guests.
     NoRoom(Shortage),
     /// The guardian could not be started.
     NoGuardian(String),
@@ -181,9 +202,9 @@ pub enum Fault {
 /// Why a guest does not fit into the memory that its host has for guests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// Most memory that it may have.
+    /// The guest's maximum memory size.
     pub needed_bytes: u64,
-    /// What the other guests leave.
+    /// The memory that the other guests leave free.
     pub free_bytes: u64,
 }
 
@@ -191,24 +212,24 @@ pub struct Shortage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OrderId(pub u64);
 
-/// Something to be done with a guest. Orders to the hypervisor may take long or never end, and at most one is under
-/// way; the three signals are sent at once.
+/// An action that the state machine asks the daemon to carry out. An order to the hypervisor may take long or hang, and
+/// at most one is in flight. The three signals are sent at once, regardless of that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Only check the guest's state.
+    /// Probe the guest's state.
     Look,
-    /// Like [`Order::Look`], but nothing depends on the answer, and the guest has probably not changed: what the
-    /// hypervisor has said about all guests will do.
+    /// Like [`Order::Look`], but no decision depends on the answer, and the guest has probably not changed. The
+    /// hypervisor's listing of all guests is sufficient.
     Glance,
-    /// Check the state, and also what is behind its disk now.
+    /// Probe the state, and also which storage currently backs the guest's disk.
     Inspect,
-    /// Check the state, and discard saved memory of the guest, which is older than the volume.
+    /// Probe the state, and discard any saved memory image of the guest, which is older than the volume.
     Forget,
     /// Create the guest, paused.
     Create,
     /// Start a guardian for the process.
     Guard(ProcessId),
-    /// Let it run.
+    /// Resume the paused guest.
     Resume,
     /// Ask it to shut down.
     Shutdown,
@@ -231,32 +252,33 @@ pub enum StopStep {
     Destroy,
 }
 
-/// What has to happen to a guest before its resource is given away.
+/// Whether and how a guest has to be stopped, usually because its resource is about to be handed to the peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stop {
-    /// Nothing: it may run.
+    /// No stop is requested: the guest may run.
     #[default]
     No,
-    /// Let it run, and do not start it again when it has ended: it is being migrated to the other host.
+    /// The guest is being migrated to the other host. Let it run, and do not restart it when it ends.
     Migrates,
-    /// Do not start it. If it runs all the same, let it: nobody ordered it to stop.
+    /// Do not start the guest. If it is running nevertheless, leave it running, and let the request fail.
     KeptOff,
-    /// Ask it to shut down, as configured, but never end it by force: no operator ordered that.
+    /// Ask the guest to shut down as configured, but never end it by force, since no operator asked for force.
+    /// Automatic moves use this, for example.
     Wished,
-    /// Stop it as configured.
+    /// Stop the guest by the steps of `on-demote`, including force.
     Asked,
     /// Kill it at once.
     Forced,
 }
 
 impl Stop {
-    /// What an operator's command asks for.
+    /// The request for an operator's command, with or without `--force`.
     #[must_use]
     pub fn ordered(force: bool) -> Self {
         if force { Self::Forced } else { Self::Asked }
     }
 
-    /// The stronger of two wishes.
+    /// The stronger of two requests.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let both = [self, other];
@@ -267,33 +289,34 @@ impl Stop {
             Self::KeptOff,
             Self::Migrates,
         ];
-        let strongest = order.into_iter().find(|it| both.contains(it));
+        let strongest = order.into_iter().find(|stop| both.contains(stop));
         strongest.unwrap_or(Self::No)
     }
 }
 
-/// Why a guest is not started although its resource stays here.
+/// Why a guest is kept off although this node continues to serve its resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Hold {
+    /// The guest is not kept off.
     #[default]
     None,
-    /// For a restart or a cluster stop.
+    /// The guest is kept off for the duration of a restart or a cluster stop.
     Temporary,
-    /// An operator has stopped it.
+    /// An operator has stopped the guest, which stays off until it is started again.
     Stopped,
 }
 
-/// How far a live migration of the guest to this node has come, by what the other node has said.
+/// The progress of a live migration to this node, as reported by the source node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Arrival {
-    /// There is none, or it is over.
+    /// No migration is in progress.
     #[default]
     None,
     /// A process of the guest will appear here, paused, and receive its memory.
     Awaited,
-    /// It has all of its memory, and its predecessor has ended.
+    /// The process here has received all memory, and the process on the source has ended.
     Released {
-        /// Number of the only activation in which it may continue: the one that followed its predecessor directly.
+        /// Number of the only activation in which the guest may be resumed: the one that directly follows the source's.
         activation: u64,
     },
 }
@@ -301,24 +324,24 @@ pub enum Arrival {
 /// Why a guest is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KillReason {
-    /// The other node has the resource, or had it meanwhile.
+    /// The peer is Primary, or has been since the guest started.
     Superseded,
-    /// The lease ended so long ago that the other node may soon start the guest.
+    /// The lease expired so long ago that the peer may soon start the guest.
     LeaseOver,
     /// An operator forced it.
     Forced,
-    /// It was being migrated here, and that was given up: the volume may be newer than its memory.
+    /// A migration to this node was aborted, so the volume may be newer than the process's memory.
     Abandoned,
 }
 
-/// Why starting a guest was given up. Only after [`Blocked::StartFailed`] it may still be tried from time to time.
+/// Why this node has given up starting a guest. Only [`Blocked::StartFailed`] may still be retried periodically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Blocked {
-    /// Starting it failed; the fault of the last try.
+    /// The start failed; this is the fault of the last attempt.
     StartFailed(Fault),
     /// The guest crashed too often.
     Flapping,
-    /// Somebody has used its volume while it was off.
+    /// Another client, such as a repair or restore tool, has used the volume while the guest was off.
     InHand,
 }
 
@@ -327,15 +350,15 @@ pub enum Blocked {
 pub enum State {
     /// Not checked yet.
     Unknown,
-    /// Off here, and nobody wants it on here.
+    /// Off, and not meant to run on this node.
     Off,
     /// Switched off from within or by somebody.
     OffByHand,
-    /// It ended by itself, and automation is frozen.
+    /// It ended unexpectedly, and is not restarted because an operator has frozen automatic actions.
     Ended,
-    /// `on-failover = "leave"`, and nobody started it.
+    /// Off, because `on-failover = "leave"` disables automatic starts and nobody has started it.
     Left,
-    /// The old host's guest may still run.
+    /// The start is delayed, since the guest may still run on the previous Primary.
     WaitingForFence {
         /// When it may be started; [`Instant::NEVER`] while that depends on [`Fence::Owed`].
         until: Instant,
@@ -344,7 +367,7 @@ pub enum State {
     Unfenced(String),
     /// The resource is not served yet, or its lease is over.
     WaitingForDisk,
-    /// Waiting for the next try.
+    /// A start has failed, and will be retried.
     WaitingToRetry {
         /// When the next try may begin.
         until: Instant,
@@ -366,18 +389,18 @@ pub enum State {
     Incoming,
     /// It is paused, but not by twinblk.
     Paused(PauseReason),
-    /// It stops with a disk error each time it is resumed, although the resource is served.
+    /// It pauses on an I/O error each time it is resumed, although the resource is served.
     DiskFails {
-        /// Why that disk may not be the resource at all.
+        /// Set if the disk may not be the resource at all.
         astray: Option<Fault>,
         /// Which disk has which error, if that is known.
         error: Option<String>,
     },
-    /// Frozen since the lease ended.
+    /// Its process is frozen, because the lease has expired or this node has stepped down.
     Frozen,
-    /// It is being stopped by order.
+    /// It is being stopped on request.
     Stopping,
-    /// It did not stop although it was ordered to.
+    /// It is still running after a request to stop it.
     StopFailed,
     /// Killed, but its process still exists.
     Killing(KillReason),

@@ -1,10 +1,26 @@
-//! One guest on one node: facts in, orders out.
+//! The state machine of one guest (a virtual machine, or a service) on one node. It keeps the guest running on the node
+//! that serves its replicated disks, and never on both nodes at once.
 //!
-//! Everything is level-triggered: a fact replaces the older one, then [`Guest::drive`] compares what
-//! is with what is wanted. What must not wait for a hypervisor (freeze, thaw, kill) never does.
+//! For example, this node takes over from a dead peer. The machine waits until the old guest must have ended, and then
+//! emits `Create` (paused), `Guard` and `Resume`. If this node is later cut off and its lease expires, the machine
+//! emits `Freeze` and then `Kill`.
 //!
-//! [`Guest`] is made of parts, each in a file of its own. This file has its inputs and what follows from them, `status`
-//! the questions that it answers.
+//! The machine does no I/O, and is level-triggered: each input replaces an older fact, and [`Guest::drive`] then
+//! compares the actual state with the wanted one and appends *orders* for the daemon to carry out. The hypervisor gets
+//! one order at a time, and each result comes with a *probe* of the guest's state. Freeze, thaw and kill are signals,
+//! which never wait for the hypervisor.
+//!
+//! Terms:
+//!
+//! - The *resource* is the guest's set of replicated disks (*volumes*), and the Primary is the node that serves it. An
+//!   *activation* is one uninterrupted term of this node as Primary.
+//! - A *lease* is the peer's promise not to take over for a short time. A guest may outlive it by at most the *start
+//!   delay*, so a node that takes over waits that long.
+//! - A *guardian* is a separate process that kills the guest after the lease has expired, even if the daemon hangs.
+//! - While an operator has *frozen automation*, a guest that ends is not restarted. A node in *standby* is being
+//!   emptied of resources, for example before a reboot.
+//!
+//! Each part of [`Guest`] has its own submodule. This file has the inputs and the decisions; `status` has the queries.
 
 mod authority;
 mod downtime;
@@ -36,50 +52,51 @@ use process::{Origin, Process};
 pub(super) use starts::CRASH_WINDOW;
 use starts::Starts;
 pub use starts::{CRASHES_MAX, STARTS_MAX};
-pub(super) use status::Need;
+pub(super) use status::MemoryNeed;
 use stopping::{Action, Stopping};
 
-/// How often the hypervisor is asked about a guest on the Primary, where its process is watched anyway. The next two
-/// are for a node that does not serve, and for when a change is expected.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-const LOOK_EVERY_AWAY: Duration = Duration::from_secs(10);
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// Interval between probes on the Primary, where the exit of the process is noticed without a probe.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between probes on a node that does not serve the resource.
+const PROBE_INTERVAL_SECONDARY: Duration = Duration::from_secs(10);
+/// Interval between probes while a change is expected.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Replaces `on-demote` for `stop` and `restart`, which have their own timeout.
-const KEEP_ASKING: [StopStep; 1] = [StopStep::Shutdown(Duration::from_secs(3600))];
+/// Replaces the configured stop steps for `twinadm stop` and `restart`, which have their own timeout.
+const SHUTDOWN_ONLY: [StopStep; 1] = [StopStep::Shutdown(Duration::from_secs(3600))];
 
 /// The configuration of a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuestSettings {
-    /// Start it wherever the resource is promoted; otherwise it is only stopped and killed.
+    /// Whether the guest is started automatically on the Primary. If not, it is only stopped and killed.
     pub starts: bool,
-    /// How it is stopped before the resource is given away.
+    /// The steps by which the guest is stopped before the resource is handed to the peer.
     pub on_demote: Vec<StopStep>,
-    /// A guest here may use the resource although the other node serves it (`forward`).
+    /// A Secondary forwards I/O to the Primary (`forward`), so a guest may run here while the peer serves the resource.
     pub forwards: bool,
     /// Deadlines after the end of a lease, and after a takeover.
     pub timing: GuestTiming,
 }
 
-/// What the rest of the node has last said; each is set by the method of [`Guest`] with its name.
+/// The state of the rest of the node, as last passed to the setters of [`Guest`].
 #[derive(Clone, Copy, Debug, Default)]
 struct Conditions {
     /// The other node is Primary.
-    elsewhere: bool,
-    /// A tool uses the volume.
-    used: bool,
-    /// Other guests of this host have to be started first.
-    waits: bool,
+    peer_is_primary: bool,
+    /// A client other than the guest, such as a repair tool, is using the volume.
+    volume_in_use: bool,
+    /// Guests with a higher priority have to be started first.
+    waits_for_priority: bool,
     /// Guests that it depends on do not run yet.
-    held: bool,
+    waits_for_dependencies: bool,
     hold: Hold,
     /// Automation is frozen: a guest that ended stays off.
-    still: bool,
+    automation_frozen: bool,
     /// This node is in standby.
     standby: bool,
     /// This node is moving resources automatically.
-    moves: bool,
-    /// Its table was added while another node served.
+    is_moving_resources: bool,
+    /// The guest was added to the configuration while the peer was Primary.
     added_elsewhere: bool,
     /// It is a service.
     is_service: bool,
@@ -99,7 +116,7 @@ pub struct Guest {
     stopping: Stopping,
     downtime: Downtime,
     migration: Migration,
-    /// Since when it should run and does not.
+    /// Since when the guest has been paused, starting or waiting for its disk on the Primary.
     idle_since: Option<Instant>,
 }
 
@@ -123,18 +140,19 @@ impl Guest {
         }
     }
 
-    /// Takes what the previous daemon process knew. To be called before any other input.
+    /// Restores the state that the previous daemon process saved. Call this before any other input.
     pub fn recall(&mut self, memo: Memo) {
         self.downtime.recall(&memo);
         self.migration.recall(&memo, self.orders.last());
-        // It may still appear. If this guest is not started here any more, one that appears was migrated here.
+        // A guest that was being created may still appear. If automatic starts are off by now, a process that appears
+        // was migrated here instead.
         self.starts.recall(memo.is_made && self.settings.starts);
     }
 
-    // ---- inputs; each appends what follows from it ----
+    // ---- inputs; the handlers append the resulting orders to `out` ----
 
-    /// Takes what this node may do with the resource. To be called whenever that has changed, and before each
-    /// deadline, since leases are renewed without notice.
+    /// Updates this node's role. Call this whenever the role changes, and before each deadline, since lease renewals
+    /// are not announced.
     pub fn handle_role(
         &mut self,
         now: Instant,
@@ -148,7 +166,7 @@ impl Guest {
         self.drive(out);
     }
 
-    /// Takes the result of an order to the hypervisor, with a check that was made after it.
+    /// Handles the result of an order to the hypervisor. `seen` is a probe that was made after the order.
     pub fn handle_done(
         &mut self,
         now: Instant,
@@ -158,18 +176,18 @@ impl Guest {
         out: &mut Vec<(OrderId, Order)>,
     ) {
         self.now = self.now.max(now);
-        let Some(what) = self.orders.finish(order) else {
+        let Some(finished) = self.orders.finish(order) else {
             return;
         };
-        self.stopping.note_look(order);
-        self.note_seen(seen, what);
+        self.stopping.note_probe(order);
+        self.note_seen(seen, finished);
         let runs = self.probe.has_seen_domain() && self.process.as_ref().is_some_and(Process::runs);
-        let stays = runs && self.stopping.has_looked() && self.stopping.stop() != Stop::Migrates;
-        self.migration.note_look(order, stays);
-        if what == Order::Create && result == Err(Fault::TimedOut) {
+        let stays = runs && self.stopping.has_probed() && self.stopping.stop() != Stop::Migrates;
+        self.migration.note_probe(order, stays);
+        if finished == Order::Create && result == Err(Fault::TimedOut) {
             self.starts.note_create_timeout(self.process.is_some());
         }
-        self.note_result(what, result);
+        self.note_result(finished, result);
         self.drive(out);
     }
 
@@ -181,8 +199,12 @@ impl Guest {
         out: &mut Vec<(OrderId, Order)>,
     ) {
         self.now = self.now.max(now);
-        if self.process.as_ref().is_some_and(|it| it.id() == process) {
-            self.note_gone();
+        if self
+            .process
+            .as_ref()
+            .is_some_and(|known| known.id() == process)
+        {
+            self.note_process_exit();
         }
         self.drive(out);
     }
@@ -204,18 +226,19 @@ impl Guest {
             self.migration.begin_departure();
         }
         if self.stopping.set(stop, self.orders.last()) {
-            self.probe.look_at(self.now);
+            self.probe.schedule_at(self.now);
         }
         self.drive(out);
     }
 
-    /// Like [`Self::handle_stop`], for a request after another one that has ended: nothing is started between the two.
+    /// Like [`Self::handle_stop`], for a request that directly follows a finished one. The guest is not started in
+    /// between.
     pub fn handle_next_stop(&mut self, now: Instant, stop: Stop, out: &mut Vec<(OrderId, Order)>) {
         self.stopping.end();
         self.handle_stop(now, stop, out);
     }
 
-    /// Takes how far a migration to this node has come. It may be called again with the same.
+    /// Updates the progress of a live migration to this node. Repeating the same value has no effect.
     pub fn handle_arrival(
         &mut self,
         now: Instant,
@@ -224,22 +247,22 @@ impl Guest {
     ) {
         self.now = self.now.max(now);
         if self.migration.set_arrival(arrival, self.orders.last()) {
-            self.look_for_incoming();
+            self.probe_for_incoming();
             self.drive(out);
         }
     }
 
-    /// Acts on deadlines that have come.
+    /// Acts on expired deadlines.
     pub fn handle_tick(&mut self, now: Instant, out: &mut Vec<(OrderId, Order)>) {
         self.now = self.now.max(now);
         self.drive(out);
     }
 
-    /// Makes the next check due now, if the guest is configured to be started and the last check says that it cannot be.
-    /// Takes effect with the next [`Self::handle_role`].
+    /// Makes the next probe due now, if the guest is configured to start but the last probe found that it cannot. Takes
+    /// effect with the next [`Self::handle_role`].
     pub fn recheck(&mut self) {
         if self.settings.starts && !self.can_start() {
-            self.probe.look_by(self.now);
+            self.probe.schedule_by(self.now);
         }
     }
 
@@ -251,7 +274,8 @@ impl Guest {
         }
     }
 
-    /// Sets whether it is kept off. That stops nothing. Takes effect with the next [`Self::handle_role`].
+    /// Sets whether the guest is kept off. This does not stop a running guest. Takes effect with the next
+    /// [`Self::handle_role`].
     pub fn set_hold(&mut self, hold: Hold) {
         self.conditions.hold = hold;
         if hold == Hold::Stopped {
@@ -259,7 +283,7 @@ impl Guest {
         }
     }
 
-    /// Takes an operator's command to start it, however it has ended or failed before. Takes effect with the next
+    /// Handles an operator's command to start the guest, however it ended or failed before. Takes effect with the next
     /// [`Self::handle_role`].
     pub fn request_start(&mut self) {
         if self.process.is_none() {
@@ -268,19 +292,19 @@ impl Guest {
         }
     }
 
-    /// Takes the settings of a changed table, which count from the next start or stop on.
+    /// Replaces the settings after a configuration change. They apply from the next start or stop.
     pub fn reconfigure(&mut self, settings: GuestSettings) {
         self.settings = settings;
     }
 
-    /// Notes that its table was added while another node serves: a process that is here already has never been this
-    /// node's guest, and is left alone. To be called before any other input.
+    /// Notes that the guest was added to the configuration while the peer is Primary. A process that already exists
+    /// here has never been managed by this node, and is left alone. Call this before any other input.
     pub fn note_added_elsewhere(&mut self) {
         self.conditions.added_elsewhere = true;
     }
 
-    /// Notes that it is a service. Until that is resumed it has no address and runs nothing, so it is created while it
-    /// waits for κ. To be called before any other input.
+    /// Notes that the workload is a service. A service has no address and runs nothing until it is resumed, so it is
+    /// already created during the start delay. Call this before any other input.
     pub fn note_service(&mut self) {
         self.conditions.is_service = true;
     }
@@ -290,23 +314,22 @@ impl Guest {
         self.settings.forwards = forwards;
     }
 
-    /// Sets whether the newest known view names the other node as Primary. Takes effect with the next
-    /// [`Self::handle_role`].
-    pub fn set_elsewhere(&mut self, elsewhere: bool) {
-        if elsewhere && !self.conditions.elsewhere {
+    /// Sets whether the peer is Primary, as far as this node knows. Takes effect with the next [`Self::handle_role`].
+    pub fn set_elsewhere(&mut self, peer_is_primary: bool) {
+        if peer_is_primary && !self.conditions.peer_is_primary {
             self.probe.note_saved_is_stale();
-            self.probe.look_by(self.now.plus(LOOK_AGAIN));
+            self.probe.schedule_by(self.now.plus(RECHECK_INTERVAL));
         }
-        self.conditions.elsewhere = elsewhere;
-        if elsewhere {
-            self.note_away();
+        self.conditions.peer_is_primary = peer_is_primary;
+        if peer_is_primary {
+            self.note_peer_served();
         }
     }
 
     /// Sets whether automation is frozen here. Takes effect with the next [`Self::handle_role`], since the known
     /// role may be outdated.
-    pub fn set_still(&mut self, still: bool) {
-        self.conditions.still = still;
+    pub fn set_still(&mut self, automation_frozen: bool) {
+        self.conditions.automation_frozen = automation_frozen;
     }
 
     /// Sets whether this node is in standby. Takes effect with the next [`Self::handle_role`].
@@ -314,66 +337,67 @@ impl Guest {
         self.conditions.standby = standby;
     }
 
-    /// Sets whether this node is moving resources automatically. It moves one after the other, first those whose
-    /// guests shut down late. Takes effect with the next [`Self::handle_role`].
-    pub fn set_moves(&mut self, moves: bool) {
-        self.conditions.moves = moves;
+    /// Sets whether this node is moving resources automatically. It moves one at a time, so the restart of a guest that
+    /// shut down late for its move is postponed meanwhile. Takes effect with the next [`Self::handle_role`].
+    pub fn set_moves(&mut self, is_moving_resources: bool) {
+        self.conditions.is_moving_resources = is_moving_resources;
     }
 
-    /// Sets whether its volume is used by a client that came after the guest had ended: a tool. Takes effect with the
-    /// next [`Self::handle_role`].
-    pub fn set_used(&mut self, used: bool) {
-        self.conditions.used = used;
+    /// Sets whether the volume is used by a client that connected after the guest had ended, such as a repair tool.
+    /// Takes effect with the next [`Self::handle_role`].
+    pub fn set_used(&mut self, volume_in_use: bool) {
+        self.conditions.volume_in_use = volume_in_use;
     }
 
-    /// Sets whether guests that go first are still being started here. Takes effect with the next
+    /// Sets whether guests with a higher priority are still being started here. Takes effect with the next
     /// [`Self::handle_role`].
     pub fn set_waits(&mut self, waits: bool) {
-        self.conditions.waits = waits;
+        self.conditions.waits_for_priority = waits;
     }
 
     /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Self::handle_role`].
-    pub fn set_held(&mut self, held: bool) {
-        self.conditions.held = held;
+    pub fn set_held(&mut self, waits_for_dependencies: bool) {
+        self.conditions.waits_for_dependencies = waits_for_dependencies;
     }
 
-    /// Sets what is known about the guest on the other host. Takes effect with the next [`Self::handle_role`], and
-    /// must be about the activation that is given there.
+    /// Sets how the guest on the other host is known to have ended. Takes effect with the next [`Self::handle_role`],
+    /// and must refer to the activation that is passed there.
     pub fn set_fence(&mut self, fence: &Fence) {
         self.authority.set_fence(fence);
     }
 
-    /// Sets why the process that has ended never came to run, if the driver knows that. Its end then counts as a failed
-    /// start, and not as a crash. Takes effect with the next [`Self::handle_done`].
+    /// Sets why the last process exited before it ever ran, if the daemon knows that. The exit then counts as a failed
+    /// start, not as a crash. Takes effect with the next [`Self::handle_done`].
     pub fn set_start_failure(&mut self, fault: Option<Fault>) {
         self.starts.set_late_failure(fault);
     }
 
-    /// Ends the pause before its next try. Takes effect with the next [`Self::handle_role`].
+    /// Notes that memory has become free for the guest, which ends the back-off before its next start. Takes effect
+    /// with the next [`Self::handle_role`].
     pub(super) fn note_room(&mut self) {
         self.starts.note_room();
     }
 
-    // ---- facts ----
+    // ---- recording facts ----
 
     fn begin_activation(&mut self, activation: ActivationFacts) {
         // A guest may have been paused because it was without its disk for a moment.
-        self.probe.look_by(self.now.plus(LOOK_AGAIN));
-        self.look_for_incoming();
+        self.probe.schedule_by(self.now.plus(RECHECK_INTERVAL));
+        self.probe_for_incoming();
         let (has_stop, was_given_up) = (
             self.stopping.stop() != Stop::No,
             self.starts.blocked().is_some(),
         );
         self.downtime.begin_activation(
             activation.change,
-            self.conditions.still,
+            self.conditions.automation_frozen,
             has_stop,
             was_given_up,
         );
         self.starts.begin_activation();
         // If this node merely steps down and returns, a guest that somebody switched off or works on stays off.
         if activation.change != PrimaryChange::None {
-            self.note_away();
+            self.note_peer_served();
         }
         if activation.lossy {
             self.probe.note_saved_is_stale();
@@ -383,25 +407,25 @@ impl Guest {
         }
     }
 
-    /// Notes that the other node has, or has had, the volume.
-    fn note_away(&mut self) {
-        self.downtime.note_away(self.process.is_some());
+    /// Notes that the peer is Primary, or has been.
+    fn note_peer_served(&mut self) {
+        self.downtime.note_peer_served(self.process.is_some());
         self.migration.end_departure();
         self.starts.withdraw_request();
     }
 
-    /// Has the guest checked at once if the target of a migration was not found yet: a small guest arrives between
-    /// two checks, and is paused until it is found.
-    fn look_for_incoming(&mut self) {
+    /// Schedules a probe at once if the target process of a migration has not been found yet, or the migration was
+    /// aborted. A small guest arrives between two regular probes, and stays paused until it is found.
+    fn probe_for_incoming(&mut self) {
         if self.migration.is_receiving() && self.process.is_none() || self.migration.is_abandoned()
         {
-            self.probe.look_at(self.now);
+            self.probe.schedule_at(self.now);
         }
     }
 
-    /// Takes the result of a check that was made after the order `after`.
+    /// Records the result of a probe that followed the order `after`.
     fn note_seen(&mut self, seen: Seen, after: Order) {
-        let is_first_look = !self.probe.has_looked();
+        let is_first_probe = !self.probe.has_probed();
         let is_first_answer = self.probe.note_seen(&seen);
         if let Some(process) = &mut self.process {
             process.note_disk_error(seen.disk_error);
@@ -409,56 +433,65 @@ impl Guest {
         match (seen.process, &mut self.process) {
             (Some(id), Some(known)) if known.id() == id => {
                 let was_fresh = known.is_fresh();
-                known.note_same(self.now, seen.domain.ok(), seen.guarded);
+                known.note_probe(self.now, seen.domain.ok(), seen.guarded);
                 // A service takes longer to start than the order to resume it.
                 if was_fresh && known.runs() {
                     self.starts.succeed();
                 }
             }
-            (Some(id), _) => self.adopt(id, seen.domain.ok(), is_first_look, after),
+            (Some(id), _) => self.adopt(id, seen.domain.ok(), is_first_probe, after),
             (None, _) => self.note_no_process(&seen.domain, is_first_answer),
         }
-        self.probe.look_at(self.now.plus(self.look_pause()));
+        self.probe.schedule_at(self.now.plus(self.probe_interval()));
     }
 
-    /// Begins to watch a process that was not known yet; `run`: what the hypervisor says, if it has answered.
+    /// Begins to track a newly found process, and determines which activation it belongs to. `domain_state` is its
+    /// state according to the hypervisor, if that has answered.
     fn adopt(
         &mut self,
         id: ProcessId,
-        run: Option<DomainState>,
-        is_first_look: bool,
+        domain_state: Option<DomainState>,
+        is_first_probe: bool,
         after: Order,
     ) {
         let created_in = self.starts.note_process(after == Order::Create);
         let is_fresh = after == Order::Create || created_in.is_some();
-        let born = match self.authority.activation() {
+        let started_in = match self.authority.activation() {
             _ if is_fresh => created_in,
-            None if is_first_look && self.conditions.added_elsewhere => None,
-            _ if is_first_look => Some(0),
+            None if is_first_probe && self.conditions.added_elsewhere => None,
+            _ if is_first_probe => Some(0),
             None if self.settings.forwards => None,
-            // A guest does not start without its disk: so on a Secondary, this one had it while this node still served.
-            Some(_) | None => Some(self.authority.newest()),
+            // A guest cannot start without its disk. So one that is found on a Secondary started while this node was
+            // still Primary.
+            Some(_) | None => Some(self.authority.newest_activation()),
         };
         let origin = match self.migration.is_receiving() {
             true => Origin::Incoming,
             false => Origin::Local,
         };
-        self.process = Some(Process::new(self.now, id, origin, born, is_fresh, run));
-        self.downtime.note_process(is_first_look);
+        self.process = Some(Process::new(
+            self.now,
+            id,
+            origin,
+            started_in,
+            is_fresh,
+            domain_state,
+        ));
+        self.downtime.note_process(is_first_probe);
     }
 
-    /// Notes that the guest does not run; `is_first_answer`: the hypervisor has answered for the first time.
+    /// Notes that a probe found no process. `is_first_answer` says that the hypervisor has answered for the first time.
     fn note_no_process(&mut self, domain: &Result<DomainState, Fault>, is_first_answer: bool) {
-        self.note_gone();
+        self.note_process_exit();
         if let Ok(DomainState::Off(how)) = *domain
             && is_first_answer
             && how.is_meant()
-            && !self.migration.has_ended_it(how)
+            && !self.migration.caused_exit(how)
         {
             let stays = self
                 .authority
                 .activation()
-                .is_none_or(|it| it.change == PrimaryChange::None);
+                .is_none_or(|activation| activation.change == PrimaryChange::None);
             self.downtime
                 .note_earlier_end(self.now, how, stays, self.conditions.standby);
         }
@@ -470,45 +503,47 @@ impl Guest {
         }
     }
 
-    /// Handles the end of the process, if there was one; the reason for it decides what becomes of the guest.
-    fn note_gone(&mut self) {
+    /// Handles the exit of the tracked process, if there is one. The reason for the exit decides whether the guest is
+    /// restarted.
+    fn note_process_exit(&mut self) {
         let Some(process) = self.process.take() else {
             return;
         };
-        self.probe.look_at(self.now);
-        self.probe.end_doubts();
+        self.probe.schedule_at(self.now);
+        self.probe.cancel_extra_probes();
         if process.is_incoming() {
-            // It has never been this node's guest.
+            // The target process of an unfinished migration never was this node's guest.
             return;
         }
         let exit = if self.stopping.awaits_end() {
             Exit::Ordered
-        } else if process.killed().is_some() || self.authority.is_outlived(self.now) {
+        } else if process.killed().is_some() || self.authority.is_past_kill_deadline(self.now) {
             Exit::Killed
         } else {
             Exit::Unexpected {
-                // With frozen automation and no order that waits for its end, the guest stays off: somebody may be
-                // working on its disk.
-                stays_off: self.conditions.still && self.stopping.stop() == Stop::No,
-                was_shutting_down: process.run() == DomainState::ShuttingDown,
+                // With frozen automation and no stop request, the guest stays off: somebody may be working on its disk.
+                stays_off: self.conditions.automation_frozen && self.stopping.stop() == Stop::No,
+                was_shutting_down: process.domain_state() == DomainState::ShuttingDown,
             }
         };
         self.downtime
             .note_exit(self.now, exit, self.conditions.standby);
     }
 
-    fn note_result(&mut self, what: Order, result: Result<(), Fault>) {
+    fn note_result(&mut self, order: Order, result: Result<(), Fault>) {
         let now = self.now;
-        match (what, result, &mut self.process) {
-            (Order::Forget, Ok(()), _) => self.probe.note_forgotten(),
-            // The hypervisor reports the guest's state, but not what its disk is.
+        match (order, result, &mut self.process) {
+            (Order::Forget, Ok(()), _) => self.probe.note_saved_memory_discarded(),
+            // The hypervisor reports the guest's state, but not which storage backs its disk.
             (Order::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
                 self.stopping.fail()
             }
-            (Order::Forget, Err(_), _) => self.probe.look_at(now.plus(LOOK_EVERY_AWAY)),
+            (Order::Forget, Err(_), _) => {
+                self.probe.schedule_at(now.plus(PROBE_INTERVAL_SECONDARY))
+            }
             (Order::Create, result, None) => {
                 let fault = result.err().unwrap_or(Fault::OtherDisk);
-                self.starts.fail(now, fault, self.probe.is_silent());
+                self.starts.fail(now, fault, self.probe.is_unresponsive());
             }
             (Order::Guard(id), result, Some(process)) if process.id() == id => {
                 process.note_guard(now, result)
@@ -526,27 +561,29 @@ impl Guest {
         }
     }
 
-    fn look_pause(&self) -> Duration {
-        let changing = self.process.as_ref().is_some_and(|it| !it.runs());
+    /// Time until the next probe.
+    fn probe_interval(&self) -> Duration {
+        let changing = self.process.as_ref().is_some_and(|process| !process.runs());
         match self.authority.activation() {
-            // An order to stop waits for a check that is made after it.
-            _ if self.stopping.awaits_look() => Duration::ZERO,
-            // So does the start of a guest after a migration that was given up.
+            // A stop request needs a probe that is newer than the request.
+            _ if self.stopping.awaits_probe() => Duration::ZERO,
+            // So does the start of a guest after an aborted migration.
             _ if self.migration.is_abandoned() => Duration::ZERO,
-            _ if self.migration.is_receiving() => LOOK_AGAIN,
-            _ if changing || self.downtime.is_unexplained() => LOOK_AGAIN,
+            _ if self.migration.is_receiving() => RECHECK_INTERVAL,
+            _ if changing || self.downtime.is_unexplained() => RECHECK_INTERVAL,
             // Somebody may start the guest with its old saved memory.
-            _ if self.probe.must_forget() => LOOK_AGAIN,
-            Some(_) => LOOK_EVERY,
-            None if self.probe.has_missed_once() => LOOK_EVERY,
-            None => LOOK_EVERY_AWAY,
+            _ if self.probe.must_discard_saved_memory() => RECHECK_INTERVAL,
+            Some(_) => PROBE_INTERVAL,
+            None if self.probe.has_missed_once() => PROBE_INTERVAL,
+            None => PROBE_INTERVAL_SECONDARY,
         }
     }
 
-    // ---- what follows ----
+    // ---- decisions ----
 
+    /// Compares the actual state with the wanted one, and appends the orders that are due.
     fn drive(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        // On a node that does not serve, it may be migrating in, and is paused until all of it is there.
+        // Only the Primary counts: on a Secondary, the guest may be paused because it is still being migrated in.
         let is_idle = self.authority.is_primary()
             && matches!(
                 self.state(),
@@ -554,11 +591,11 @@ impl Guest {
             );
         self.idle_since = is_idle.then(|| self.idle_since.unwrap_or(self.now));
         // A guest that is being created has its disk open, too.
-        let is_used = self.conditions.used && !self.is_made() && self.process.is_none();
+        let is_used = self.conditions.volume_in_use && !self.is_made() && self.process.is_none();
         self.downtime
             .note_use(self.now, is_used, self.starts.blocked().is_some());
-        if self.conditions.moves {
-            self.downtime.put_off_restart(self.now);
+        if self.conditions.is_moving_resources {
+            self.downtime.postpone_restart(self.now);
         }
         self.take_over_incoming();
         self.drive_signals(out);
@@ -571,31 +608,35 @@ impl Guest {
             }
         }
         if self.orders.is_idle() {
-            self.drive_looks(out);
+            self.drive_probes(out);
         }
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
     }
 
-    /// Makes a process that was released this node's guest.
+    /// Makes the target process of a migration this node's guest, once the source has released it to run.
     fn take_over_incoming(&mut self) {
         if let Some(activation) = self.authority.activation()
             && self.migration.is_released_for(activation)
             && self
                 .process
                 .as_mut()
-                .is_some_and(|it| it.arrive(activation.number))
+                .is_some_and(|process| process.arrive(activation.number))
         {
             self.migration.end_reception();
-            // Its predecessor is known to have ended.
-            self.authority.lift_fence(self.now);
+            // The process on the source is known to have ended.
+            self.authority.end_start_delay(self.now);
         }
     }
 
     /// Kills, freezes and thaws: these never wait for the hypervisor.
     fn drive_signals(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        if let Some(why) = self.process.as_ref().and_then(|it| self.must_die(it)) {
+        if let Some(why) = self
+            .process
+            .as_ref()
+            .and_then(|process| self.kill_reason(process))
+        {
             self.kill(why, out);
         }
         if let Some(process) = &mut self.process {
@@ -606,45 +647,52 @@ impl Guest {
         }
     }
 
-    fn must_die(&self, process: &Process) -> Option<KillReason> {
+    /// Why the process has to be killed now; `None` if it may live.
+    fn kill_reason(&self, process: &Process) -> Option<KillReason> {
         if process.is_incoming() {
             // If it runs, somebody has started or resumed it by hand.
             let is_abandoned =
                 !self.migration.is_awaited() || process.runs() || process.killed().is_some();
             return is_abandoned.then_some(KillReason::Abandoned);
         }
-        let by_lease = self.authority.kill_reason(self.now, process.born()?);
+        let by_lease = self.authority.kill_reason(self.now, process.started_in()?);
         by_lease.or((self.stopping.stop() == Stop::Forced).then_some(KillReason::Forced))
     }
 
     fn kill(&mut self, why: KillReason, out: &mut Vec<(OrderId, Order)>) {
-        if let Some(order) = self.process.as_mut().and_then(|it| it.kill(self.now, why)) {
+        if let Some(order) = self
+            .process
+            .as_mut()
+            .and_then(|process| process.kill(self.now, why))
+        {
             self.orders.signal(order, out);
         }
     }
 
+    /// On the Primary, gives the next order that gets the guest running: create, guard or resume.
     fn drive_run(&mut self, out: &mut Vec<(OrderId, Order)>) {
         let Some(activation) = self.authority.activation() else {
             return;
         };
         let (now, may_run) = (self.now, self.authority.may_run(self.now));
-        // Not a guest: libvirt's hooks and devices are at work as soon as it is created.
-        let may_create = may_run || self.conditions.is_service && self.authority.gate_is_open(now);
+        // Only a service is created during the start delay. For a virtual machine, libvirt's hooks and devices are
+        // active as soon as it is created.
+        let may_create = may_run || self.conditions.is_service && self.authority.is_serving(now);
         let may_resume = may_run && !self.is_created_early();
         let starts = self.is_started_here();
         match &mut self.process {
             Some(process) if !process.takes_orders(now) => {}
             Some(process) if !process.is_guarded() => {
-                self.orders.ask(Order::Guard(process.id()), out)
+                self.orders.submit(Order::Guard(process.id()), out)
             }
             Some(process) if process.is_incoming() => {}
-            // If it went on after its last page was sent, the target's memory would be outdated.
+            // If the guest were resumed after its last page was sent, the target's memory would be stale.
             Some(_) if self.stopping.stop() == Stop::Migrates => {}
             Some(process) => {
                 let departs = self.migration.departs();
                 if may_resume && process.begin_resume(now, starts, departs) {
-                    self.probe.end_doubts();
-                    self.orders.ask(Order::Resume, out);
+                    self.probe.cancel_extra_probes();
+                    self.orders.submit(Order::Resume, out);
                 }
             }
             None if may_create => self.drive_start(activation, out),
@@ -654,60 +702,67 @@ impl Guest {
 
     /// Starts a guest that is off on the Primary and may be created, if that is due.
     fn drive_start(&mut self, activation: ActivationFacts, out: &mut Vec<(OrderId, Order)>) {
-        let waits = self.starts.pauses(self.now) || self.downtime.holds_back(self.now);
+        let waits = self.starts.is_backing_off(self.now) || self.downtime.delays_start(self.now);
         let wanted = self.is_started_here()
-            && !self.is_left_off()
+            && !self.needs_manual_start()
             && !self.may_have_incoming()
-            && !self.authority.is_fence_owed()
+            && !self.authority.awaits_fence_agent()
             && self.is_its_turn()
-            && !self.conditions.held
+            && !self.conditions.waits_for_dependencies
             && (self.starts.blocked().is_none() || self.is_tried_on());
         // Somebody may have switched it off before this daemon started, which only the hypervisor knows.
         let known = self.probe.has_answer() || activation.change != PrimaryChange::None;
-        if known && self.probe.has_looked() && wanted && !waits {
+        if known && self.probe.has_probed() && wanted && !waits {
             self.downtime.note_start();
             self.starts.begin(activation.number);
-            self.orders.ask(Order::Create, out);
+            self.orders.submit(Order::Create, out);
         }
     }
 
+    /// Gives the next order that stops the guest.
     fn drive_stop(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        let is_ours = |it: &Process| !it.is_foreign() && it.killed().is_none();
+        let is_ours = |process: &Process| !process.is_foreign() && process.killed().is_none();
         if !self.process.as_ref().is_some_and(is_ours) {
             return;
         }
         let hold = self.conditions.hold;
-        // What it has written past the mirror matters only if the resource leaves.
-        let is_astray = self.probe.astray().is_some() && hold == Hold::None;
+        // Writes that bypassed replication matter only if the resource moves to the peer.
+        let has_disk_mismatch = self.probe.disk_mismatch().is_some() && hold == Hold::None;
         let steps = match hold != Hold::None && self.stopping.stop() == Stop::Wished {
-            true => &KEEP_ASKING[..],
+            true => &SHUTDOWN_ONLY[..],
             false => &self.settings.on_demote[..],
         };
-        match self.stopping.next_action(self.now, steps, is_astray) {
-            Some(Action::Inspect) => self.orders.ask(Order::Inspect, out),
+        match self
+            .stopping
+            .next_action(self.now, steps, has_disk_mismatch)
+        {
+            Some(Action::Inspect) => self.orders.submit(Order::Inspect, out),
             Some(Action::Shutdown) => {
-                // If it follows `stop` too late, it counts as switched off by hand.
+                // A guest that obeys `twinadm stop` only after the timeout counts as switched off on purpose, and is
+                // not restarted.
                 if hold != Hold::Stopped {
-                    self.downtime.note_asked_to_go(self.now);
+                    self.downtime.note_shutdown_request(self.now);
                 }
-                self.orders.ask(Order::Shutdown, out);
+                self.orders.submit(Order::Shutdown, out);
             }
-            Some(Action::Destroy) => self.orders.ask(Order::Destroy, out),
+            Some(Action::Destroy) => self.orders.submit(Order::Destroy, out),
             Some(Action::Kill) => self.kill(KillReason::Forced, out),
             None => {}
         }
     }
 
-    fn drive_looks(&mut self, out: &mut Vec<(OrderId, Order)>) {
-        if self.probe.take_doubt() {
-            self.orders.ask(Order::Look, out);
+    fn drive_probes(&mut self, out: &mut Vec<(OrderId, Order)>) {
+        if self.probe.take_extra_probe() {
+            self.orders.submit(Order::Look, out);
         } else if self.probe.is_due(self.now) {
             let order = match self.is_settled() {
-                _ if self.probe.must_forget() && self.process.is_none() => Order::Forget,
+                _ if self.probe.must_discard_saved_memory() && self.process.is_none() => {
+                    Order::Forget
+                }
                 true => Order::Glance,
                 false => Order::Look,
             };
-            self.orders.ask(order, out);
+            self.orders.submit(order, out);
         }
     }
 
@@ -720,7 +775,7 @@ impl Guest {
         if let Some(process) = &self.process {
             process.check_invariants();
             assert!(self.probe.has_answer());
-            let is_spared = self.must_die(process).is_some() && process.killed().is_none();
+            let is_spared = self.kill_reason(process).is_some() && process.killed().is_none();
             assert!(!is_spared, "a guest may run on two hosts");
         }
     }

@@ -1,25 +1,33 @@
-//! Decides when a guest that follows its volume is started, frozen, stopped and killed. Pure; one [`Guest`] per guest
-//! and node.
+//! Decides when a guest (a virtual machine) is started, frozen, stopped and killed, so that it follows its replicated
+//! disks between two hosts. A service on the host is managed in the same way.
 //!
-//! It only decides. What this node may do comes in as [`ResourceRole`], what the hypervisor and the kernel report as
-//! [`Seen`], and what has to be done goes out as [`Order`]s. It knows no processes, no libvirt, no clocks.
-//!
-//! The one invariant: twinblk never lets a guest's processors run on two hosts at once. Its two halves meet in
-//! [`GuestTiming`] (κ: how long a guest may outlive the lease; σ: `Timing::effect`):
+//! The invariant is that a guest's processors never run on both hosts at once. The Primary, the node that serves the
+//! disks, holds a *lease*: its peer's promise not to take over for a short time. If host A is cut off, its lease
+//! expires, and host B takes over. A must have killed its guest before B starts it, and the two cannot talk. So both
+//! keep the deadlines of [`GuestTiming`], which derive from the *start delay* (1 s by default):
 //!
 //! ```text
-//!  the holder:    lease ends E ── freeze ──▶ frozen ── kill ──▶ gone         all within κ of E + σ
-//!  the successor: takes over (not before E + σ) ───────── start_after ──▶ starts   later than κ
+//!  old Primary:  lease ends ── freeze ──▶ frozen ── kill ──▶ gone, within the start delay
+//!  new Primary:  takes over (only after the lease has ended) ─────── start delay ──▶ starts the guest
 //! ```
 //!
-//! The successor does not wait if the guest is known to have ended, and may wait for a fence agent, too ([`Fence`]).
+//! An action of the old Primary may take effect up to `Timing::effect` after it has checked its lease. So its guest is
+//! gone within the start delay of the end of the lease plus that time, and no takeover comes before the end of the
+//! lease plus that time. The new Primary skips the delay if the guest is known to have ended, and may also have to wait
+//! for a fence agent to power the other host off ([`Fence`]).
 //!
-//! The holder's half is also kept by a guardian process, which knows only E and the guest's process, so that it holds
-//! when the daemon hangs or dies. So a guest is created *paused*, given its guardian, and only then allowed to run. A
-//! guest that is migrated live arrives paused, too, and runs only when its volume has followed (`machine/migration.rs`).
+//! The daemon may hang or die, so each guest also has a *guardian*: a process that knows only the end of the lease and
+//! the guest's process, and keeps the old Primary's deadlines. A guest is therefore created paused, given its guardian,
+//! and only then resumed. A guest that is migrated live arrives paused, too, and runs only when its disks are served on
+//! the new host (`machine/migration.rs`).
+//!
+//! This module only decides; it uses no processes, libvirt or clocks. There is one [`Guest`] state machine for each
+//! guest on each node. Its inputs are the node's [`ResourceRole`] and the reports of hypervisor and kernel ([`Seen`]).
+//! Its outputs are [`Order`]s, which the daemon carries out.
 
 pub mod definition;
 mod facts;
+mod failed_start;
 mod machine;
 #[cfg(test)]
 mod pair;
@@ -28,7 +36,6 @@ mod room;
 mod scenarios;
 mod timing;
 mod watchdog;
-mod way_back;
 
 pub use facts::Hold;
 pub use facts::{
@@ -36,8 +43,8 @@ pub use facts::{
     OrderId, PauseReason, PrimaryChange, ProcessId, ResourceRole, Seen, Shortage, State, Stop,
     StopStep,
 };
+pub use failed_start::{Attempt, Obstacle, PeerSays, SETTLED, Trial, WayBack};
 pub use machine::{CRASHES_MAX, Guest, GuestSettings, Memo, STARTS_MAX};
 pub use room::{Room, Tenant};
 pub use timing::GuestTiming;
 pub use watchdog::{Bound, Feeder, Step, Stillness, watchdog_timeout};
-pub use way_back::{Attempt, Obstacle, PeerSays, SETTLED, Trial, WayBack};

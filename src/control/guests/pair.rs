@@ -1,9 +1,16 @@
-//! Two machines with their hypervisors and guardians under one clock, with events in random order. An oracle too
-//! simple to be wrong checks that at most one guest runs, and none after another one has run since it
-//! did itself.
+//! A randomised test that a guest (a virtual machine) never runs on two hosts at once, and never resumes with stale
+//! memory after the other host has run it.
 //!
-//! Views and leases are modelled by their promises alone: a takeover waits for the grant, everything
-//! else may happen at any time.
+//! [`World`] has two hosts under one clock. Each has the production [`Guest`] state machine, a fake hypervisor, and a
+//! fake *guardian*: the process that kills the guest after the lease has expired, even if the daemon hangs. A seeded
+//! generator picks the events: link failures, daemon crashes and hangs, hypervisor errors, failovers and planned moves.
+//!
+//! The cluster protocol is modelled only by its guarantees. The Primary (`owner`) holds a *lease*, the peer's promise
+//! not to take over. The peer takes over only after its own, slightly longer measure of that promise (the *grant*) has
+//! expired. An *activation* is one term of a node as Primary. Everything else may happen at any time.
+//!
+//! The oracle lets each running guest make a numbered write, and fails if a guest has missed another's write. Each
+//! [`Mutant`] removes one safety rule, to show that the oracle notices.
 
 use core::time::Duration;
 
@@ -34,10 +41,10 @@ enum Mutant {
 }
 
 /// xorshift64*: decides the order of events in a run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn throw(&mut self, sides: u64) -> u64 {
+impl Rng {
+    fn below(&mut self, sides: u64) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
@@ -45,7 +52,7 @@ impl Dice {
     }
 
     fn one_in(&mut self, sides: u64) -> bool {
-        self.throw(sides) == 0
+        self.below(sides) == 0
     }
 }
 
@@ -56,7 +63,7 @@ struct Vm {
     frozen: bool,
     /// Until when its guardian lets it run; `None`: it has no guardian.
     guardian: Option<Instant>,
-    /// By how much that guardian is late: at most what is left of σ + κ.
+    /// How late that guardian acts: at most what remains of `Timing::effect` plus the start delay.
     late: Duration,
     /// The [`World::writes`] that its memory knows of; `None`: it has not booted yet, and will read them from its disk.
     knows: Option<u64>,
@@ -88,6 +95,7 @@ struct Host {
     vm: Option<Vm>,
     /// The order that the hypervisor has, with the number of the daemon process that gave it.
     asked: Option<(u64, OrderId, Order)>,
+    /// Number of the current daemon process; it grows with each restart.
     life: u64,
     activation: Option<(u64, PrimaryChange)>,
     activations: u64,
@@ -107,6 +115,7 @@ struct World {
     now: Instant,
     hosts: [Host; 2],
     owner: usize,
+    /// The peer is marked as outdated, so it cannot take over, and the Primary needs no lease.
     solo: bool,
     grant: Instant,
     linked: bool,
@@ -245,26 +254,26 @@ impl World {
         }
     }
 
-    fn step(&mut self, dice: &mut Dice) {
-        let node = usize::try_from(dice.throw(2)).unwrap();
-        match dice.throw(24) {
+    fn step(&mut self, rng: &mut Rng) {
+        let node = usize::try_from(rng.below(2)).unwrap();
+        match rng.below(24) {
             0..=7 => {
-                for _ in 0..=dice.throw(20) {
-                    self.tick(dice);
+                for _ in 0..=rng.below(20) {
+                    self.tick(rng);
                 }
             }
             8..=10 => self.renew(),
-            11 => self.linked = dice.one_in(2),
+            11 => self.linked = rng.one_in(2),
             12 | 13 => self.take_over(),
             14 => self.recover(),
             15 => self.change_in_sync(),
-            16 if dice.one_in(3) => self.hosts[node].guest = None,
+            16 if rng.one_in(3) => self.hosts[node].guest = None,
             17 if self.hosts[node].guest.is_none() => self.boot(node),
-            18 => self.hosts[node].hangs = !self.hosts[node].hangs && dice.one_in(2),
-            19 if dice.one_in(3) => self.hosts[node].vm = None,
-            20 => self.move_by_order(),
+            18 => self.hosts[node].hangs = !self.hosts[node].hangs && rng.one_in(2),
+            19 if rng.one_in(3) => self.hosts[node].vm = None,
+            20 => self.planned_move(),
             _ => {
-                self.answer(node, dice, 5);
+                self.answer(node, rng, 5);
             }
         }
         for node in 0..2 {
@@ -273,12 +282,12 @@ impl World {
     }
 
     /// The kernel, the guardians and the daemons' own deadlines.
-    fn tick(&mut self, dice: &mut Dice) {
+    fn tick(&mut self, rng: &mut Rng) {
         self.now = self.now.plus(TICK);
-        if self.linked && !dice.one_in(8) {
+        if self.linked && !rng.one_in(8) {
             self.renew();
         }
-        if dice.one_in(3) {
+        if rng.one_in(3) {
             self.take_over();
             self.recover();
         }
@@ -298,11 +307,11 @@ impl World {
                 self.hosts[node].knows_superseded = true;
             }
             self.drive(node, |guest, now, out| guest.handle_tick(now, out));
-            if dice.one_in(2) {
-                self.answer(node, dice, 8);
+            if rng.one_in(2) {
+                self.answer(node, rng, 8);
             }
         }
-        self.judge();
+        self.check_oracle();
     }
 
     fn renew(&mut self) {
@@ -329,7 +338,7 @@ impl World {
         self.log
             .push(format!("{:?}: {node} is Primary, {change:?}", self.now));
         self.owner = node;
-        // A takeover leaves the other node out of the view.
+        // A takeover marks the other node as outdated.
         self.solo = change == PrimaryChange::Unplanned;
         self.grant = self.now.plus(TIMING.grant);
         self.hosts[node].knows_superseded = false;
@@ -343,8 +352,8 @@ impl World {
         }
     }
 
-    /// Removes the peer from the view, or adds it. An Add makes the lease necessary, and the guardian hears of that
-    /// first.
+    /// Marks the peer as outdated, or as in sync again. The latter makes a lease necessary, and the guardian learns of
+    /// that first.
     fn change_in_sync(&mut self) {
         let owner = self.owner;
         let Some(lease) = self.hosts[owner].lease.filter(|_| self.runs(owner)) else {
@@ -362,7 +371,7 @@ impl World {
         }
     }
 
-    fn move_by_order(&mut self) {
+    fn planned_move(&mut self) {
         let (owner, peer) = (self.owner, 1 - self.owner);
         if !self.runs(owner) || !self.runs(peer) || !self.linked || self.solo {
             return;
@@ -388,9 +397,9 @@ impl World {
 
     /// Lets the hypervisor carry out its order and answer, whether or not the daemon that asked still runs. One answer
     /// in `fails_one_in` is a failure.
-    fn answer(&mut self, node: usize, dice: &mut Dice, fails_one_in: u64) {
-        let ok = !dice.one_in(fails_one_in);
-        let says = !dice.one_in(8);
+    fn answer(&mut self, node: usize, rng: &mut Rng, fails_one_in: u64) {
+        let ok = !rng.one_in(fails_one_in);
+        let says = !rng.one_in(8);
         let Some((life, id, order)) = self.hosts[node].asked.take() else {
             return;
         };
@@ -507,8 +516,8 @@ impl World {
         }
     }
 
-    /// Each guest that runs writes, and must know of all writes before.
-    fn judge(&mut self) {
+    /// The oracle: each running guest makes a write, and must have seen all earlier writes.
+    fn check_oracle(&mut self) {
         let vms = self.hosts.iter_mut().filter_map(|host| host.vm.as_mut());
         for vm in vms.filter(|vm| vm.cpu_on && !vm.frozen) {
             if *vm.knows.get_or_insert(self.writes) != self.writes {
@@ -528,14 +537,14 @@ impl World {
 
 /// Runs one random order of events, with or without live migrations, and returns its end.
 fn run(mutant: Mutant, seed: u64, migrates: bool) -> Result<World, String> {
-    let mut dice = Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+    let mut rng = Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
     let mut world = World::new(mutant);
     for _ in 0..STEPS {
-        world.step(&mut dice);
-        world.judge();
+        world.step(&mut rng);
+        world.check_oracle();
         if migrates {
-            world.migrate(&mut dice);
-            world.judge();
+            world.migrate(&mut rng);
+            world.check_oracle();
         }
         if let Some(wrong) = world.wrong {
             return Err(format!("seed {seed}: {wrong}"));

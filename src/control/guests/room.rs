@@ -1,38 +1,43 @@
-//! Shares out the memory that a host has for guests (`guest-memory`, docs/design.md#memory).
+//! Admission control for guest memory: keeps a failover from starting more guests (virtual machines) than the host has
+//! memory for (the `guest-memory` setting, docs/design.md#memory).
 //!
-//! Invariant: twinblk starts a guest only if it fits beside those that have their share. Nothing is ever taken from a
-//! guest that runs, whoever started it.
+//! For example, a host with a limit of 56 GiB runs guests of 40 GiB and takes over two more of 16 GiB each. The one
+//! with the lower priority number gets a *share*, a reservation of memory, and starts. The other is blocked until a
+//! share is released. Guests are identified by their *resource*, the set of replicated disks that they run on.
+//!
+//! Invariant: twinblk starts a guest only if it fits beside the existing shares. A running guest never loses its share,
+//! whoever started it.
 
 use std::collections::BTreeMap;
 
 use replicator::types::ResourceId;
 
 use super::facts::Shortage;
-use super::machine::{Guest, Need};
+use super::machine::{Guest, MemoryNeed};
 
-/// The memory for guests, and who has how much of it.
+/// A host's memory limit for guests, and the share that each guest has reserved.
 #[derive(Clone, Debug, Default)]
 pub struct Room {
-    /// `None`: everything fits.
+    /// `None` if there is no limit.
     limit_bytes: Option<u64>,
     shares: BTreeMap<ResourceId, u64>,
 }
 
-/// A guest, with what decides about its share.
+/// A guest, with the facts that determine its share.
 #[derive(Debug)]
 pub struct Tenant<'a> {
     /// Its resource.
     pub resource: ResourceId,
     /// Lower values go first.
     pub priority: u32,
-    /// Most memory that it may have; 0 if that is not known.
+    /// Its maximum memory size; 0 if that is not known.
     pub memory_bytes: u64,
     /// Its state machine.
     pub guest: &'a mut Guest,
 }
 
 impl Room {
-    /// An empty host.
+    /// A host on which no memory is reserved yet.
     #[must_use]
     pub fn new(limit_bytes: Option<u64>) -> Self {
         Self {
@@ -46,7 +51,7 @@ impl Room {
         self.limit_bytes = limit_bytes;
     }
 
-    /// Why a guest with this much memory does not fit; `None` if it does, or has its share already.
+    /// The shortage if a guest of this size does not fit; `None` if it fits, or if its existing share is large enough.
     #[must_use]
     pub fn shortage(&self, resource: ResourceId, needed_bytes: u64) -> Option<Shortage> {
         let limit = self.limit_bytes?;
@@ -59,7 +64,7 @@ impl Room {
         })
     }
 
-    /// Gives a guest its share, before it is started.
+    /// Reserves memory for a guest that is about to be started.
     ///
     /// # Errors
     /// If it does not fit.
@@ -71,33 +76,39 @@ impl Room {
         Ok(())
     }
 
-    /// Brings the shares up to date with all guests of the host, and gives what is free to those that wait for it.
+    /// Recomputes the shares from the states of all guests of the host. Then gives free memory to the guests that are
+    /// blocked for lack of it, in order of priority.
     pub fn share_out(&mut self, tenants: &mut [Tenant<'_>]) {
         let before = core::mem::take(&mut self.shares);
-        for it in tenants.iter() {
-            let share = match it.guest.need() {
-                Need::Now => Some(it.memory_bytes),
-                // So a guest that has crashed does not lose its place to one that waits.
-                Need::Soon => before.get(&it.resource).copied(),
-                Need::None => None,
+        for tenant in tenants.iter() {
+            let share = match tenant.guest.need() {
+                MemoryNeed::Now => Some(tenant.memory_bytes),
+                // A guest that is restarted after a crash keeps its share, so that no waiting guest takes it.
+                MemoryNeed::Soon => before.get(&tenant.resource).copied(),
+                MemoryNeed::None => None,
             };
-            self.shares.extend(share.map(|share| (it.resource, share)));
+            self.shares
+                .extend(share.map(|share| (tenant.resource, share)));
         }
-        tenants.sort_by_key(|it| it.priority);
-        for it in tenants.iter_mut().filter(|it| it.guest.waits_for_room()) {
-            if self.claim(it.resource, it.memory_bytes).is_ok() {
-                it.guest.note_room();
+        tenants.sort_by_key(|tenant| tenant.priority);
+        for tenant in tenants
+            .iter_mut()
+            .filter(|tenant| tenant.guest.waits_for_room())
+        {
+            if self.claim(tenant.resource, tenant.memory_bytes).is_ok() {
+                tenant.guest.note_room();
             }
         }
     }
 
-    /// The room as it will be once the guests that are due here have started: what one more has to fit into.
+    /// The reservations as they will be once all guests that are due to start here have started. A further guest, such
+    /// as one to be moved here, has to fit beside these.
     #[must_use]
     pub fn planned(&self, tenants: &[Tenant<'_>]) -> Self {
         let mut planned = self.clone();
-        for it in tenants {
-            if it.guest.need() != Need::None && it.guest.given_up().is_none() {
-                planned.shares.insert(it.resource, it.memory_bytes);
+        for tenant in tenants {
+            if tenant.guest.need() != MemoryNeed::None && tenant.guest.given_up().is_none() {
+                planned.shares.insert(tenant.resource, tenant.memory_bytes);
             }
         }
         planned

@@ -1,4 +1,14 @@
-//! One host's guest, story by story.
+//! Scenario tests of the state machine that starts, stops, freezes and kills a guest (a virtual machine) on one of two
+//! hosts with replicated disks. This file has the harness and the basic cases; the submodules have one subject each.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state. Freeze, thaw and kill are collected in
+//! `signals`.
+//!
+//! An *activation* is one term of the node as Primary, which serves the disks. Its *lease* is the peer's promise not to
+//! take over. A *guardian* is the process that kills the guest after the lease has expired. A "Scenario" comment
+//! describes the situation, and often the wrong outcome that the test rules out.
 
 use core::time::Duration;
 
@@ -17,8 +27,7 @@ mod room;
 mod starting;
 mod stopping;
 
-/// A guest with a scripted host around it: every order of the hypervisor is kept until the test
-/// answers it.
+/// A guest's state machine on a scripted host. Each order to the hypervisor stays pending until the test answers it.
 struct Host {
     guest: Guest,
     now: Instant,
@@ -215,7 +224,7 @@ fn activation(number: u64, change: PrimaryChange, lease: Option<Instant>) -> Res
 const SUPERSEDED: ResourceRole = ResourceRole::Secondary { superseded: true };
 const INACTIVE: ResourceRole = ResourceRole::Secondary { superseded: false };
 
-/// The other host was lost: its guest may still run for κ, so the one here waits that long.
+/// The other host was lost. Its guest may still run for the start delay, so the guest here waits that long.
 #[test]
 fn after_a_takeover_the_guest_waits_for_the_fence() {
     let mut host = Host::primary(PrimaryChange::Unplanned);
@@ -228,7 +237,8 @@ fn after_a_takeover_the_guest_waits_for_the_fence() {
     host.starts();
 }
 
-/// What is known of all guests will do for one that runs or is off, but not where it is missed or counted.
+/// The hypervisor's listing of all guests (`Order::Glance`) suffices for a guest in a steady state, but not after an
+/// exit or a stop request.
 #[test]
 fn a_guest_is_only_glanced_at_while_nothing_depends_on_it() {
     let mut host = Host::running();
@@ -248,14 +258,14 @@ fn a_guest_is_only_glanced_at_while_nothing_depends_on_it() {
     assert!(host.guest.is_stopped());
 }
 
-/// The other host gave it away by order, its guest stopped: nothing to wait for.
+/// The other host stopped its guest and handed the resource over, so there is nothing to wait for.
 #[test]
 fn after_an_orderly_change_the_guest_starts_at_once() {
     let mut host = Host::primary(PrimaryChange::Planned);
     host.starts();
 }
 
-/// Story: a backup took an external snapshot and never committed it. From then on the guest writes to a file on its
+/// Scenario: a backup took an external snapshot and never committed it. From then on the guest writes to a file on its
 /// host. Weeks later it comes back to that host, and would start from the old file over the new volume.
 #[test]
 fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
@@ -316,7 +326,7 @@ fn a_guest_beside_the_mirror_is_told_of_and_never_started() {
     assert_eq!((host.asked, host.made), (None, 0));
 }
 
-/// Story: since a snapshot the guest had written to a file of the other host, which died. Here the volume was weeks
+/// Scenario: since a snapshot the guest had written to a file of the other host, which died. Here the volume was weeks
 /// old, and the guest booted from it. Now somebody has to decide that.
 #[test]
 fn a_guest_that_has_newer_data_elsewhere_is_started_by_people_alone() {
@@ -351,7 +361,7 @@ fn a_guest_that_has_newer_data_elsewhere_is_started_by_people_alone() {
     assert_eq!(host.guest.state(), blocked, "and people are told");
 }
 
-/// Story: the guest was saved when its host went down. It ran on the other one for a week; back here `virsh start`
+/// Scenario: the guest was saved when its host went down. It ran on the other one for a week; back here `virsh start`
 /// would bring last week's memory back over today's disk.
 #[test]
 fn what_was_saved_is_discarded_once_the_volume_was_elsewhere() {
@@ -478,7 +488,7 @@ fn a_destroy_that_fails_becomes_a_kill() {
     assert_eq!(host.took_signals(), [Order::Kill(vm)]);
 }
 
-/// The order was refused after all: the guest that it stopped starts again.
+/// The command was refused after all: the guest that it stopped starts again.
 #[test]
 fn a_guest_stopped_for_nothing_starts_again() {
     let mut host = Host::running();
@@ -504,8 +514,8 @@ fn a_guest_that_crashes_is_started_here_until_it_flaps() {
     assert_eq!(host.guest.state(), State::Blocked(Blocked::Flapping));
 }
 
-/// Story: each backup of the host stopped the daemon for some seconds. The guardian killed the guest, as it should, but
-/// the lease was back before the daemon looked. The fourth time, the guest stayed off as one that keeps crashing.
+/// Scenario: each backup of the host stopped the daemon for some seconds. The guardian killed the guest, as it should,
+/// but the lease was back before the daemon looked. The fourth time, the guest stayed off as one that keeps crashing.
 #[test]
 fn a_guest_that_was_killed_while_the_daemon_was_stopped_has_not_crashed() {
     let mut host = Host::running();
@@ -538,7 +548,7 @@ fn a_frozen_node_starts_no_guest_again_but_what_an_order_brings() {
     host.ends(Ended::Crashed);
     host.answers(Order::Look);
     assert_eq!(host.guest.state(), State::Ended);
-    // A Recover, or a restart of the daemon, is no order.
+    // Resuming as Primary, or a restart of the daemon, is no operator's command.
     host.becomes(ResourceRole::Secondary { superseded: false });
     host.becomes(activation(3, PrimaryChange::None, None));
     assert_eq!(host.guest.state(), State::Ended);
@@ -603,7 +613,7 @@ fn a_left_over_of_before_another_nodes_turn_is_killed() {
     }
 }
 
-/// A guest that somebody starts where clients are passed on to the Primary uses the volume there: it is left alone.
+/// A guest that somebody starts on a Secondary that forwards I/O uses the Primary's volume, and is left alone.
 #[test]
 fn a_guest_that_is_passed_on_is_left_alone() {
     let mut host = Host::with(|settings| settings.forwards = true);
@@ -616,8 +626,8 @@ fn a_guest_that_is_passed_on_is_left_alone() {
     assert_eq!(host.took_signals(), []);
 }
 
-/// Story: the guest was migrated to this node, and used the volume through the Primary. That one died with writes that
-/// it had acknowledged and not sent: the guest's next fsync would succeed although they are lost.
+/// Scenario: the guest was migrated to this node, and used the volume through the Primary. That one died with writes
+/// that it had acknowledged and not sent: the guest's next fsync would succeed although they are lost.
 #[test]
 fn a_guest_that_was_passed_on_does_not_outlive_a_loss() {
     for lossy in [false, true] {
@@ -655,7 +665,7 @@ fn a_guest_found_where_nothing_is_passed_on_had_the_volume_and_is_killed() {
     assert_eq!(host.took_signals(), [Order::Kill(vm)]);
 }
 
-/// An order to stop does not rely on earlier checks: somebody may have started the guest since.
+/// A command to stop does not rely on earlier checks: somebody may have started the guest since.
 #[test]
 fn a_guest_is_stopped_only_when_a_look_after_the_order_says_so() {
     let mut host = Host::running();
@@ -663,7 +673,7 @@ fn a_guest_is_stopped_only_when_a_look_after_the_order_says_so() {
     host.answers(Order::Look);
     assert!(host.guest.is_stopped());
     host.wait(5 * SECOND);
-    // A check is under way that was made before the order.
+    // A check is under way that was made before the command.
     let seen = host.seen();
     let (look, _) = host.asked.take().unwrap();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));

@@ -1,4 +1,10 @@
-//! Derives the deadlines of guests from those of leases.
+//! Derives the deadlines that keep a guest (a virtual machine) from running on both hosts during a failover.
+//!
+//! The Primary, the node that serves the guest's disks, holds a *lease*: its peer's promise not to take over for a
+//! short time. The guest may outlive the lease by at most the *start delay*, and a node that takes over waits that long
+//! before it starts the guest. For example, the default lease is 2.5 s and the start delay 1 s. A Primary that is cut
+//! off freezes its guest 0.25 s after the lease has expired and kills it after 0.5 s, while the peer starts the guest
+//! just over 1 s after its takeover.
 
 use core::time::Duration;
 
@@ -10,22 +16,24 @@ pub struct GuestTiming {
     /// From the end of the lease until the guest is frozen; if the lease returns before that, the guest notices
     /// nothing.
     pub freeze_after: Duration,
-    /// From the end of the lease until the guest is killed. The rest of κ is time for the kernel to do so.
+    /// From the end of the lease until the guest is killed. The rest of the start delay is time for the kernel to end
+    /// the process.
     pub kill_after: Duration,
-    /// From a takeover until the guest is started: κ, lengthened by the most that two clocks may differ.
+    /// From a takeover until the guest is started: the start delay, lengthened by the largest difference between the
+    /// rates of two clocks.
     pub start_after: Duration,
 }
 
 impl GuestTiming {
-    /// The deadlines for leases with this `timing`. κ, by which a guest may outlive its lease, is two fifths of the
-    /// lease: 0.2 s, 1 s and 3.2 s in the three profiles.
+    /// The deadlines for leases with this `timing`. The start delay is two fifths of the lease: 0.2 s, 1 s and 3.2 s in
+    /// the three timing profiles.
     #[must_use]
     pub fn of(timing: &Timing) -> Self {
-        let kappa = timing.lease * 2 / 5;
+        let start_delay = timing.lease * 2 / 5;
         Self {
-            freeze_after: kappa / 4,
-            kill_after: kappa / 2,
-            start_after: kappa * (100 + RATE_ERROR_PERCENT) / (100 - RATE_ERROR_PERCENT)
+            freeze_after: start_delay / 4,
+            kill_after: start_delay / 2,
+            start_after: start_delay * (100 + RATE_ERROR_PERCENT) / (100 - RATE_ERROR_PERCENT)
                 + Duration::from_nanos(1),
         }
     }
@@ -36,10 +44,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn with_the_worst_clocks_half_of_kappa_is_left_for_the_kernel() {
+    fn with_the_worst_clocks_half_of_the_start_delay_is_left_for_the_kernel() {
         for timing in [Timing::FAST, Timing::DEFAULT, Timing::RELAXED] {
             let guests = GuestTiming::of(&timing);
-            // The holder's clock runs 1 % slow, the successor's 1 % fast. Real nanoseconds.
+            // The old Primary's clock runs 1 % slow, the new Primary's 1 % fast. Both results are in real nanoseconds.
             let killed = (timing.lease + timing.effect + guests.kill_after).as_nanos() * 100 / 99;
             let started = (timing.grant + guests.start_after).as_nanos() * 100 / 101;
             let left = started - killed;

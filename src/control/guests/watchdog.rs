@@ -1,16 +1,21 @@
-//! Decides when the host's watchdog is fed: the last resort against a guest that runs on where it must not.
+//! Decides when the host's watchdog is fed. The watchdog is the last resort against a guest (a virtual machine) that
+//! keeps running here after the peer has taken it over, for example because this host's kernel hangs and kills nothing.
 //!
-//! Once fed, the watchdog lets this host live for another W (its timeout), whatever happens. So it is fed only as long
-//! as W ends before the successor may start any guest of this host. A host that hangs is then reset in time without
-//! any action, and one that works is reset for a single reason: a guest that must be dead could not be shown to be
-//! dead.
+//! A guest runs under a *lease*, the peer's promise not to take over for a short time. The peer renews it by answering
+//! periodic *beacons*. Once the lease has expired, the guest must be dead within the *start delay* (1 s by default),
+//! after which the peer may start it. Normally the guest's *guardian* process kills it. The *warden*, the process that
+//! feeds the watchdog and uses this module, kills it too, and verifies that it has stopped ([`Stillness`]).
+//!
+//! Each feed lets the host live for another watchdog timeout, whatever happens. So [`Feeder`] feeds only while that
+//! timeout would end before the peer may start any guest of this host. A host that hangs is then reset in time without
+//! any action. A working host is reset only if a guest that must be dead cannot be shown to be dead.
 //!
 //! ```text
-//!   fed for the last time │◀──────────── W ────────────▶│ reset, unless every guest is shown to be dead
-//!   ──────────────────────┴──── lease ends E ── killed ─┴── E + κ ── the successor starts it
+//!   last feed             │◀───── watchdog timeout ────▶│ reset, unless every guest is shown to be dead
+//!   ──────────────────────┴───── lease ends ─── killed ─┴── start delay ends ── the peer starts the guest
 //! ```
 //!
-//! While no guest depends on a lease, no other node may start one, and the watchdog is stopped.
+//! While no guest depends on a lease, the peer may not start any of them, and the watchdog is stopped.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -20,28 +25,27 @@ use replicator::types::Instant;
 use super::facts::ProcessId;
 use crate::controller::lease::Timing;
 
-/// How many times it is fed within one timeout while leases are renewed.
-const MEALS: u32 = 8;
+/// How many times the watchdog is fed within one timeout while leases are renewed.
+const FEEDS_PER_TIMEOUT: u32 = 8;
 
-/// Interval of feeding near the last moment in which that is allowed, so that nearly all of W is left after the last
-/// time.
-const LAST_MEALS: Duration = Duration::from_millis(20);
+/// Feed interval shortly before feeding has to end, so that nearly a whole timeout is left after the last feed.
+const FINAL_FEED_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Longest timeout of the watchdog in whole seconds: as long as a fresh lease and κ after it, less two beacon
-/// intervals for delays. `None`: leases are too short for any watchdog.
+/// The longest usable watchdog timeout, in whole seconds: a fresh lease plus the start delay, less two beacon intervals
+/// for latency. `None` if leases are too short for any watchdog.
 #[must_use]
 pub fn watchdog_timeout(timing: &Timing) -> Option<u32> {
-    let kappa = timing.lease * 2 / 5;
-    let most = (timing.lease + kappa).saturating_sub(timing.beacon * 2);
+    let start_delay = timing.lease * 2 / 5;
+    let most = (timing.lease + start_delay).saturating_sub(timing.beacon * 2);
     u32::try_from(most.as_secs()).ok().filter(|secs| *secs > 0)
 }
 
-/// Until when a guest may run.
+/// The time limit of one guest: the end of its lease, and the deadlines that follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bound {
     /// End of the lease; [`Instant::NEVER`] while the node needs none.
     pub until: Instant,
-    /// Time from `until` to the kill by its guardian: half of κ.
+    /// Time from `until` until the guardian kills the guest: half of the start delay.
     pub kill_after: Duration,
 }
 
@@ -52,14 +56,15 @@ impl Bound {
         self.until.plus(self.kill_after * 9 / 8)
     }
 
-    /// Whether a warden may begin to answer for the guest. To start one may take as long as a lease, so it may have
-    /// missed the newest lease: no guest is killed for the end of an old one. Its guardian knows better.
+    /// Whether a newly started warden may take responsibility for the guest. Starting a warden may take as long as a
+    /// lease, so an expired lease may have been renewed meanwhile. The warden must not kill a guest for that, and
+    /// leaves it to the guardian, which knows the current lease.
     #[must_use]
     pub fn can_be_taken_over(&self, now: Instant) -> bool {
         now < self.until
     }
 
-    /// When the guest must be dead: its successor starts later, by either host's clock.
+    /// When the guest must be dead. The peer starts it later than this, by either host's clock.
     #[must_use]
     pub fn dead_by(&self) -> Instant {
         self.until.plus(self.kill_after * 2)
@@ -79,12 +84,13 @@ pub enum Step {
     Stop,
 }
 
+/// A guest that the watchdog protects.
 #[derive(Clone, Copy, Debug)]
-struct Ward {
+struct GuardedGuest {
     bound: Bound,
-    /// At some moment of this lease, the watchdog's timeout was shorter than the time left until the guest must be
-    /// dead: it counts from then on. For a guest that comes too late nothing can be promised, and no host is reset for
-    /// it.
+    /// Whether the watchdog can enforce this guest's deadline: at some moment under a lease, a whole timeout still
+    /// fitted before the guest must be dead. For a guest that is registered too late nothing can be guaranteed, and the
+    /// host is not reset for it.
     covered: bool,
 }
 
@@ -94,7 +100,7 @@ pub struct Feeder {
     timeout: Duration,
     /// When it was last fed; `None`: it is stopped.
     fed: Option<Instant>,
-    wards: BTreeMap<ProcessId, Ward>,
+    guests: BTreeMap<ProcessId, GuardedGuest>,
 }
 
 impl Feeder {
@@ -104,22 +110,22 @@ impl Feeder {
         Self {
             timeout,
             fed: None,
-            wards: BTreeMap::new(),
+            guests: BTreeMap::new(),
         }
     }
 
-    /// Sets until when a guest may run, whatever was said before.
+    /// Registers a guest, or replaces its time limit.
     pub fn guard(&mut self, process: ProcessId, bound: Bound) {
-        let ward = Ward {
+        let guest = GuardedGuest {
             bound,
             covered: false,
         };
-        self.wards.entry(process).or_insert(ward).bound = bound;
+        self.guests.entry(process).or_insert(guest).bound = bound;
     }
 
     /// Removes a guest that was shown to run no more.
     pub fn release(&mut self, process: ProcessId) {
-        self.wards.remove(&process);
+        self.guests.remove(&process);
     }
 
     /// Whether the watchdog is counting down.
@@ -137,17 +143,19 @@ impl Feeder {
     /// Returns what to do now, and assumes that it is done.
     pub fn look(&mut self, now: Instant) -> Step {
         let end = now.plus(self.timeout);
-        for ward in self.wards.values_mut() {
-            let leased = ward.bound.until != Instant::NEVER;
-            ward.covered = leased && (ward.covered || end <= ward.bound.dead_by());
+        for guest in self.guests.values_mut() {
+            let leased = guest.bound.until != Instant::NEVER;
+            guest.covered = leased && (guest.covered || end <= guest.bound.dead_by());
         }
-        let last_moment = self.last_moment();
-        let step = match (self.fed, last_moment) {
+        let feed_deadline = self.feed_deadline();
+        let step = match (self.fed, feed_deadline) {
             (None, None) => Step::Nothing,
             (Some(_), None) => Step::Stop,
             // A guest has just become covered.
             (None, Some(_)) => Step::Start,
-            (Some(fed), Some(last)) if now <= last && now >= fed.plus(self.pause(now, last)) => {
+            (Some(fed), Some(last))
+                if now <= last && now >= fed.plus(self.feed_interval(now, last)) =>
+            {
                 Step::Feed
             }
             (Some(_), Some(_)) => Step::Nothing,
@@ -164,31 +172,36 @@ impl Feeder {
     #[must_use]
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let fed = self.fed?;
-        let Some(last) = self.last_moment() else {
-            return Some(fed.plus(self.timeout / MEALS));
+        let Some(last) = self.feed_deadline() else {
+            return Some(fed.plus(self.timeout / FEEDS_PER_TIMEOUT));
         };
-        let near = before(last, self.near());
-        let next = fed.plus(self.pause(now, last));
-        let next = if now < near { next.min(near) } else { next };
+        let final_start = before(last, self.final_period());
+        let next = fed.plus(self.feed_interval(now, last));
+        let next = if now < final_start {
+            next.min(final_start)
+        } else {
+            next
+        };
         (now <= last).then_some(next)
     }
 
-    /// Last moment at which the watchdog may be fed, by the leases known now.
-    fn last_moment(&self) -> Option<Instant> {
-        let covered = self.wards.values().filter(|ward| ward.covered);
-        let dead_by = covered.map(|ward| ward.bound.dead_by()).min()?;
+    /// The latest time at which the watchdog may be fed, by the leases known now; `None` if no guest is covered.
+    fn feed_deadline(&self) -> Option<Instant> {
+        let covered = self.guests.values().filter(|guest| guest.covered);
+        let dead_by = covered.map(|guest| guest.bound.dead_by()).min()?;
         Some(before(dead_by, self.timeout))
     }
 
-    fn pause(&self, now: Instant, last: Instant) -> Duration {
-        match last.since(now) > self.near() {
-            true => self.timeout / MEALS,
-            false => LAST_MEALS,
+    fn feed_interval(&self, now: Instant, last: Instant) -> Duration {
+        match last.since(now) > self.final_period() {
+            true => self.timeout / FEEDS_PER_TIMEOUT,
+            false => FINAL_FEED_INTERVAL,
         }
     }
 
-    fn near(&self) -> Duration {
-        self.timeout / (2 * MEALS)
+    /// Length of the period before the last allowed feed in which the watchdog is fed at the short interval.
+    fn final_period(&self) -> Duration {
+        self.timeout / (2 * FEEDS_PER_TIMEOUT)
     }
 }
 
@@ -197,11 +210,11 @@ fn before(at: Instant, by: Duration) -> Instant {
     Instant(at.0.saturating_sub(nanos))
 }
 
-/// Shows whether a killed process has stopped running: by the CPU time, in clock ticks, that it and its virtual
-/// processors spend outside of the kernel.
+/// Detects that a killed process has stopped running, from the CPU time, in clock ticks, that it and its virtual
+/// processors spend outside the kernel.
 ///
-/// The process may remain for long without harm: while the kernel frees a large guest's memory, or while it waits for
-/// a disk that hangs. Once it is within the kernel, a killed process never leaves it again.
+/// The process may linger without harm while the kernel frees a large guest's memory, or waits for a hung disk. Once a
+/// killed process is inside the kernel, it never leaves it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stillness {
     since: Instant,
@@ -224,9 +237,9 @@ impl Stillness {
         if now.since(self.since) < Self::LASTS {
             return false;
         }
-        let still = ticks.saturating_sub(self.ticks) <= 1;
+        let stopped = ticks.saturating_sub(self.ticks) <= 1;
         *self = Self::new(now, ticks);
-        still
+        stopped
     }
 }
 
@@ -250,8 +263,8 @@ mod tests {
 
     #[test]
     fn each_timing_leaves_as_much_as_it_can() {
-        let timeouts =
-            [Timing::FAST, Timing::DEFAULT, Timing::RELAXED].map(|it| watchdog_timeout(&it));
+        let timeouts = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED]
+            .map(|timing| watchdog_timeout(&timing));
         assert_eq!(timeouts, [None, Some(3), Some(10)]);
     }
 
@@ -303,15 +316,15 @@ mod tests {
 
     #[test]
     fn a_killed_process_that_uses_no_time_is_past_running() {
-        let mut still = Stillness::new(at(0), 100);
-        assert!(!still.look(at(49), 100), "too early to tell");
-        assert!(!still.look(at(50), 105), "it runs");
-        assert!(still.look(at(100), 106));
+        let mut detector = Stillness::new(at(0), 100);
+        assert!(!detector.look(at(49), 100), "too early to tell");
+        assert!(!detector.look(at(50), 105), "it runs");
+        assert!(detector.look(at(100), 106));
     }
 
     /// A host with a guest: beacons are answered or lost, and from some moment on none is answered.
     #[derive(Clone, Debug)]
-    struct Story {
+    struct Scenario {
         relaxed: bool,
         /// Of each beacon before the cut, whether it was answered.
         answered: Vec<bool>,
@@ -324,7 +337,7 @@ mod tests {
         dies_percent: u64,
     }
 
-    fn stories() -> impl Strategy<Value = Story> {
+    fn scenarios() -> impl Strategy<Value = Scenario> {
         (
             any::<bool>(),
             prop::collection::vec(prop::bool::weighted(0.8), 1..40),
@@ -332,7 +345,7 @@ mod tests {
             prop::option::of(0_u64..20_000),
             0_u64..70,
         )
-            .prop_map(|(relaxed, answered, late, hangs, dies_percent)| Story {
+            .prop_map(|(relaxed, answered, late, hangs, dies_percent)| Scenario {
                 relaxed,
                 answered,
                 late,
@@ -341,7 +354,7 @@ mod tests {
             })
     }
 
-    struct Ending {
+    struct Outcome {
         /// When the watchdog resets the host.
         reset: Option<Instant>,
         /// When the guest must be dead, by the newest lease.
@@ -350,9 +363,9 @@ mod tests {
         dead: bool,
     }
 
-    /// Plays a story millisecond by millisecond.
-    fn play(story: &Story) -> Ending {
-        let timing = if story.relaxed {
+    /// Simulates a scenario millisecond by millisecond.
+    fn play(scenario: &Scenario) -> Outcome {
+        let timing = if scenario.relaxed {
             Timing::RELAXED
         } else {
             Timing::DEFAULT
@@ -362,33 +375,33 @@ mod tests {
         let beacon = u64::try_from(timing.beacon.as_millis()).unwrap();
         let mut newest = bound(&timing, at(0).plus(timing.lease));
         feeder.guard(GUEST, newest);
-        let (mut fed, mut wakes, mut late) = (None::<Instant>, at(0), story.late.iter().cycle());
+        let (mut fed, mut wakes, mut late) = (None::<Instant>, at(0), scenario.late.iter().cycle());
         let mut dead = false;
         for millis in 0..60_000 {
             let now = at(millis);
             if fed.is_some_and(|fed| now >= fed.plus(timeout)) {
                 let (reset, dead_by) = (Some(now), newest.dead_by());
-                return Ending {
+                return Outcome {
                     reset,
                     dead_by,
                     dead,
                 };
             }
-            if story.hangs.is_some_and(|hangs| millis >= hangs) {
+            if scenario.hangs.is_some_and(|hangs| millis >= hangs) {
                 continue;
             }
             if dead && fed.is_none() {
                 break;
             }
             let number = usize::try_from(millis / beacon).unwrap();
-            let heard = millis % beacon == 0 && story.answered.get(number) == Some(&true);
+            let heard = millis % beacon == 0 && scenario.answered.get(number) == Some(&true);
             if heard && now < newest.until {
                 newest = bound(&timing, now.plus(timing.lease));
                 feeder.guard(GUEST, newest);
                 wakes = now;
             }
             let left = newest.dead_by().since(newest.until.plus(newest.kill_after));
-            let shown = left * u32::try_from(story.dies_percent).unwrap() / 100;
+            let shown = left * u32::try_from(scenario.dies_percent).unwrap() / 100;
             if now >= newest.until.plus(newest.kill_after + shown) {
                 feeder.release(GUEST);
                 dead = true;
@@ -406,7 +419,7 @@ mod tests {
             let next = feeder.next_deadline(now);
             wakes = next.map_or(Instant::NEVER, |next| next.max(at(millis + 1)).plus(late));
         }
-        Ending {
+        Outcome {
             reset: None,
             dead_by: newest.dead_by(),
             dead,
@@ -414,22 +427,22 @@ mod tests {
     }
 
     proptest! {
-        /// Whenever a host hangs that had a lease, it is reset before its successor starts the guest.
+        /// A host that hangs while it has a lease is reset before the peer starts the guest.
         #[test]
-        fn a_host_that_hangs_is_reset_in_time(story in stories()) {
-            let ending = play(&story);
-            match ending.reset {
-                Some(reset) => prop_assert!(!ending.dead && reset <= ending.dead_by),
+        fn a_host_that_hangs_is_reset_in_time(scenario in scenarios()) {
+            let outcome = play(&scenario);
+            match outcome.reset {
+                Some(reset) => prop_assert!(!outcome.dead && reset <= outcome.dead_by),
                 // A host that hangs from the start never let a guest run.
-                None => prop_assert!(ending.dead || story.hangs == Some(0)),
+                None => prop_assert!(outcome.dead || scenario.hangs == Some(0)),
             }
         }
 
         /// A host that is cut off and ends its guest in time lives on, however late it wakes up.
         #[test]
-        fn a_host_that_shows_its_guest_dead_is_not_reset(mut story in stories()) {
-            story.hangs = None;
-            prop_assert_eq!(play(&story).reset, None);
+        fn a_host_that_shows_its_guest_dead_is_not_reset(mut scenario in scenarios()) {
+            scenario.hangs = None;
+            prop_assert_eq!(play(&scenario).reset, None);
         }
     }
 }

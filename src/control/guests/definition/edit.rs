@@ -1,4 +1,11 @@
-//! Changes the source and the settings of a disk. Only the byte ranges that change are rewritten.
+//! Edits the disks and the memory backing in the libvirt domain XML of a guest (a virtual machine).
+//!
+//! For example, to put a guest on replicated storage, [`with_backing`] replaces the qcow2 file behind its disk `vda`
+//! with twinblk's NBD export, and keeps the disk's bus, address and tuning. A disk is identified by its `target`, its
+//! name in the guest.
+//!
+//! Each function takes XML text and returns the new text. It collects replacements of byte ranges from the parsed tree
+//! and applies them to the original, so all other formatting, comments and unknown elements are preserved.
 
 use core::ops::Range;
 
@@ -8,10 +15,10 @@ use super::xml::{Tree, child, escaped, is, read};
 use super::{Backing, VHOST_USER, shares_memory};
 
 /// Elements of a disk, beside `<source>`, that describe its old source.
-const OF_SOURCE: [&str; 3] = ["backingStore", "mirror", "auth"];
+const SOURCE_ELEMENTS: [&str; 3] = ["backingStore", "mirror", "auth"];
 
 /// Attributes of a `<driver>` that tune QEMU's block layer. libvirt refuses them for vhost-user, which bypasses it.
-const OF_BLOCK_LAYER: [&str; 9] = [
+const BLOCK_LAYER_ATTRIBUTES: [&str; 9] = [
     "cache",
     "copy_on_read",
     "detect_zeroes",
@@ -23,7 +30,8 @@ const OF_BLOCK_LAYER: [&str; 9] = [
     "rerror_policy",
 ];
 
-/// Elements of a disk that libvirt refuses for vhost-user, and whose loss the guest or its owner would notice.
+/// Elements of a disk that libvirt refuses for vhost-user, and that cannot be dropped without the guest or its owner
+/// noticing.
 const NOT_FOR_VHOST_USER: [&str; 10] = [
     "blockio",
     "encryption",
@@ -37,7 +45,7 @@ const NOT_FOR_VHOST_USER: [&str; 10] = [
     "wwn",
 ];
 
-/// A range of the text, and what takes its place.
+/// A byte range of the XML text, and its replacement.
 type Edit = (Range<usize>, String);
 
 /// The domain with `backing` behind `target`; `None` if it has no such disk.
@@ -51,8 +59,8 @@ pub fn with_backing(domain: &str, target: &str, backing: &Backing) -> Option<Str
     })
 }
 
-/// The domain with the disk `target`, which is a volume of a storage pool, named by its `path` instead; `None` if it has
-/// no such disk.
+/// The domain with the disk `target`, which is a volume of a storage pool, named by its `path` instead; `None` if it
+/// has no such disk.
 #[must_use]
 pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool) -> Option<String> {
     let (kind, attribute) = match is_device {
@@ -62,10 +70,10 @@ pub fn with_volume_path(domain: &str, target: &str, path: &str, is_device: bool)
     edited(domain, |tree| {
         let disk = tree.disk(target)?;
         let source = child(disk, "source")?;
-        let old = ["pool", "volume", "mode"].map(|it| source.attribute_node(it));
+        let old = ["pool", "volume", "mode"].map(|name| source.attribute_node(name));
         let old = old.into_iter().flatten();
         let mut edits: Vec<_> = old
-            .map(|it| (tree.locate(it.range()), String::new()))
+            .map(|attribute| (tree.locate(attribute.range()), String::new()))
             .collect();
         edits.push(set_attribute(tree, disk, "type", kind));
         edits.push(set_attribute(tree, source, attribute, path));
@@ -87,8 +95,11 @@ pub fn without_address(domain: &str, target: &str) -> Option<String> {
 
 fn without(domain: &str, target: &str, element: &str) -> Option<String> {
     edited(domain, |tree| {
-        let elements = tree.disk(target)?.children().filter(|it| is(*it, element));
-        Some(elements.map(|it| removal(tree, it)).collect())
+        let elements = tree
+            .disk(target)?
+            .children()
+            .filter(|child| is(*child, element));
+        Some(elements.map(|child| removal(tree, child)).collect())
     })
 }
 
@@ -96,7 +107,7 @@ fn without(domain: &str, target: &str, element: &str) -> Option<String> {
 #[must_use]
 pub fn allows_snapshots(domain: &str, target: &str) -> bool {
     let allows = |tree: &Tree<'_>| {
-        (tree.disk(target)).is_some_and(|it| it.attribute("snapshot") != Some("no"))
+        (tree.disk(target)).is_some_and(|disk| disk.attribute("snapshot") != Some("no"))
     };
     read(domain, allows).unwrap_or(false)
 }
@@ -109,22 +120,22 @@ pub fn with_snapshots(domain: &str, target: &str, are_allowed: bool) -> Option<S
         let disk = tree.disk(target)?;
         let ban = disk
             .attribute_node("snapshot")
-            .filter(|it| it.value() == "no");
+            .filter(|snapshot| snapshot.value() == "no");
         Some(match are_allowed {
-            true => Vec::from_iter(ban.map(|it| (tree.locate(it.range()), String::new()))),
+            true => Vec::from_iter(ban.map(|ban| (tree.locate(ban.range()), String::new()))),
             false => vec![set_attribute(tree, disk, "snapshot", "no")],
         })
     })
 }
 
-/// An element of the disk `target` with which it cannot use vhost-user.
+/// The name of an element of the disk `target` that prevents the use of vhost-user, if there is one.
 #[must_use]
 pub fn vhost_user_obstacle(domain: &str, target: &str) -> Option<&'static str> {
     let find = |tree: &Tree<'_>| {
         let disk = tree.disk(target)?;
         NOT_FOR_VHOST_USER
             .into_iter()
-            .find(|it| child(disk, it).is_some())
+            .find(|name| child(disk, name).is_some())
     };
     read(domain, find).ok()?
 }
@@ -135,18 +146,22 @@ pub fn with_shared_memory(domain: &str) -> Option<String> {
     edited(domain, |tree| {
         let private = tree
             .elements("cell")
-            .filter(|it| it.attribute("memAccess") == Some("private"));
+            .filter(|cell| cell.attribute("memAccess") == Some("private"));
         let mut edits: Vec<_> = private
-            .map(|it| set_attribute(tree, it, "memAccess", "shared"))
+            .map(|cell| set_attribute(tree, cell, "memAccess", "shared"))
             .collect();
         let backing = tree.elements("memoryBacking").next();
-        let has = |name| backing.and_then(|it| child(it, name));
+        let has = |name| backing.and_then(|backing| child(backing, name));
         let source = match has("hugepages") {
             Some(_) => "",
             None => "<source type='memfd'/>",
         };
         let old = [has("access"), has("source").filter(|_| !source.is_empty())];
-        edits.extend(old.into_iter().flatten().map(|it| removal(tree, it)));
+        edits.extend(
+            old.into_iter()
+                .flatten()
+                .map(|element| removal(tree, element)),
+        );
         let new = format!("{source}<access mode='shared'/>");
         let (after, new) = match backing {
             Some(backing) => (backing.last_element_child()?, new),
@@ -159,9 +174,10 @@ pub fn with_shared_memory(domain: &str) -> Option<String> {
         edits.push((tree.locate(end..end), new));
         Some(edits)
     })
-    .filter(|it| shares_memory(it))
+    .filter(|xml| shares_memory(xml))
 }
 
+/// Parses `domain`, and applies the edits that `find` returns. `None` if parsing or `find` fails, or if edits overlap.
 fn edited(domain: &str, find: impl FnOnce(&Tree<'_>) -> Option<Vec<Edit>>) -> Option<String> {
     let mut edits = read(domain, find).ok()??;
     edits.sort_by_key(|(range, _)| (range.start, range.end));
@@ -183,10 +199,10 @@ fn backing_edits<'a>(tree: &Tree<'a>, disk: Node<'a, 'a>, backing: &Backing) -> 
         None => edits.push(inserted(&backing.driver)),
     }
     if let Some(driver) = child(disk, "driver").filter(|_| backing.kind == VHOST_USER) {
-        let refused = OF_BLOCK_LAYER
+        let refused = BLOCK_LAYER_ATTRIBUTES
             .iter()
-            .filter_map(|it| driver.attribute_node(*it));
-        edits.extend(refused.map(|it| (tree.locate(it.range()), String::new())));
+            .filter_map(|name| driver.attribute_node(*name));
+        edits.extend(refused.map(|attribute| (tree.locate(attribute.range()), String::new())));
     }
     edits.push(match child(disk, "source") {
         Some(source) => (tree.locate(source.range()), backing.source.clone()),
@@ -194,27 +210,33 @@ fn backing_edits<'a>(tree: &Tree<'a>, disk: Node<'a, 'a>, backing: &Backing) -> 
     });
     let stale = disk
         .children()
-        .filter(|it| OF_SOURCE.iter().any(|name| is(*it, name)));
-    edits.extend(stale.map(|it| removal(tree, it)));
+        .filter(|child| SOURCE_ELEMENTS.iter().any(|name| is(*child, name)));
+    edits.extend(stale.map(|child| removal(tree, child)));
     Some(edits)
 }
 
+/// The edits that give `driver` the format of the `<driver>` element `wanted`, and the attributes of it that it lacks.
 fn driver_edits<'a>(tree: &Tree<'a>, driver: Node<'a, 'a>, wanted: &str) -> Option<Vec<Edit>> {
     let merge = |wanted: &Tree<'_>| {
         let wanted = wanted.top.first_element_child()?;
-        let changes = wanted
-            .attributes()
-            .filter(|it| match driver.attribute(it.name()) {
-                Some(old) => it.name() == "type" && old != it.value(),
-                None => true,
-            });
-        let changes = changes.map(|it| set_attribute(tree, driver, it.name(), it.value()));
+        let changes =
+            wanted
+                .attributes()
+                .filter(|attribute| match driver.attribute(attribute.name()) {
+                    Some(old) => attribute.name() == "type" && old != attribute.value(),
+                    None => true,
+                });
+        let changes = changes
+            .map(|attribute| set_attribute(tree, driver, attribute.name(), attribute.value()));
         let mut edits: Vec<_> = changes.collect();
         // libvirt refuses the settings of qcow2 for any other format.
-        if wanted.attribute("type").is_some_and(|it| it != "qcow2") {
-            edits.extend(child(driver, "metadata_cache").map(|it| removal(tree, it)));
+        if wanted
+            .attribute("type")
+            .is_some_and(|format| format != "qcow2")
+        {
+            edits.extend(child(driver, "metadata_cache").map(|cache| removal(tree, cache)));
             let unref = driver.attribute_node("discard_no_unref");
-            edits.extend(unref.map(|it| (tree.locate(it.range()), String::new())));
+            edits.extend(unref.map(|unref| (tree.locate(unref.range()), String::new())));
         }
         Some(edits)
     };
@@ -231,7 +253,7 @@ fn set_attribute(tree: &Tree<'_>, element: Node<'_, '_>, name: &str, value: &str
     let end = element
         .attributes()
         .next_back()
-        .map_or(after_name, |it| it.range().end);
+        .map_or(after_name, |last| last.range().end);
     (tree.locate(end..end), format!(" {attribute}"))
 }
 

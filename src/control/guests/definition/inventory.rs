@@ -1,5 +1,9 @@
-//! Sorts what a definition names into three kinds: disks that can be replicated, things that every host must have, and
-//! devices that tie the guest to its host.
+//! Takes the inventory of a guest (a virtual machine) from its libvirt domain XML, to decide whether it can be
+//! replicated and fail over to another host.
+//!
+//! The inventory has three parts: writable disks, which have to be replicated; requirements, which every host has to
+//! meet; and devices that tie the guest to its current host. For example, a qcow2 system disk belongs to the first, an
+//! ISO image and the bridge `br0` to the second, and a passed-through PCI card to the third.
 
 use replicator::types::{HostRequirement, Platform};
 use roxmltree::Node;
@@ -7,7 +11,7 @@ use roxmltree::Node;
 use super::xml::{Tree, XmlError, child, is, read, target_of};
 use super::{Source, VHOST_USER, build_of};
 
-/// What a guest consists of.
+/// The disks, host requirements and host-bound devices of a guest.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
     /// Name of the domain.
@@ -18,13 +22,13 @@ pub struct Inventory {
     pub disks: Vec<WritableDisk>,
     /// What any host needs to start it.
     pub requirements: Vec<HostRequirement>,
-    /// What no other host can give it.
+    /// The devices that tie it to its current host.
     pub local_devices: Vec<LocalDevice>,
     /// It sees the host's processor as it is, so that libvirt cannot tell whether a live migration is safe.
     pub passes_host_cpu: bool,
 }
 
-/// A disk whose data have to follow the guest.
+/// A disk that the guest writes to, and that therefore has to be replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WritableDisk {
     /// Its name in the guest.
@@ -39,7 +43,7 @@ pub struct WritableDisk {
     pub is_vhost_user: bool,
     /// The definition says what an I/O error does.
     pub has_error_policy: bool,
-    /// The copy or commit that is under way.
+    /// The libvirt block copy or commit job that is in progress, if any.
     pub mirror: Option<Mirror>,
 }
 
@@ -80,7 +84,7 @@ impl Inventory {
     /// The writable disk with this name in the guest.
     #[must_use]
     pub fn disk(&self, target: &str) -> Option<&WritableDisk> {
-        self.disks.iter().find(|it| it.target == target)
+        self.disks.iter().find(|disk| disk.target == target)
     }
 
     fn of_tree(tree: &Tree<'_>) -> Self {
@@ -96,19 +100,19 @@ impl Inventory {
         }));
         inventory.add_platform(domain);
         let devices = child(domain, "devices").into_iter();
-        for device in devices.flat_map(|it| it.children()) {
+        for device in devices.flat_map(|devices| devices.children()) {
             inventory.add_device(device);
         }
         inventory
     }
 
     fn require(&mut self, requirement: Option<HostRequirement>) {
-        let new = requirement.filter(|it| !self.requirements.contains(it));
+        let new = requirement.filter(|requirement| !self.requirements.contains(requirement));
         self.requirements.extend(new);
     }
 
     fn require_path(&mut self, path: Option<String>) {
-        let absolute = path.filter(|it| it.starts_with('/'));
+        let absolute = path.filter(|path| path.starts_with('/'));
         self.require(absolute.map(HostRequirement::Path));
     }
 
@@ -209,7 +213,7 @@ impl Inventory {
             target,
             source: source.filter(|_| !is_direct),
             is_pool_volume: disk.attribute("type") == Some("volume"),
-            is_encrypted: disk.descendants().any(|it| is(it, "encryption")),
+            is_encrypted: disk.descendants().any(|node| is(node, "encryption")),
             is_vhost_user: disk.attribute("type") == Some(VHOST_USER),
             has_error_policy: value_at(disk, &["driver"], "error_policy").is_some(),
             mirror: child(disk, "mirror").map(|mirror| Mirror {
@@ -220,7 +224,7 @@ impl Inventory {
     }
 }
 
-/// What a host needs for a medium that the guest only reads. A server is reached from any host.
+/// What a host needs for a read-only medium. An NBD export needs nothing, since any host can reach its server.
 fn medium(source: Source) -> Option<HostRequirement> {
     match source {
         Source::Path(path) => (!path.is_empty()).then_some(HostRequirement::Path(path)),
@@ -271,7 +275,7 @@ mod tests {
              <tpm><backend type='emulator' version='2.0'/></tpm>",
         );
         assert_eq!(inventory.name, "it's");
-        let targets: Vec<_> = inventory.disks.iter().map(|it| &it.target).collect();
+        let targets: Vec<_> = inventory.disks.iter().map(|disk| &disk.target).collect();
         assert_eq!(targets, ["vda", "vdb"]);
         let mirror = Mirror {
             destination: Some(Source::Path("/b".into())),
@@ -297,8 +301,8 @@ mod tests {
         let cpu = |attributes: &str| {
             let element = format!("<cpu {attributes}><model>EPYC</model></cpu>");
             let inventory = with(&element, "");
-            let is_it = |it: &HostRequirement| matches!(it, HostRequirement::Cpu { element: own, .. } if *own == element);
-            let is_required = inventory.requirements.iter().any(is_it);
+            let is_cpu = |requirement: &HostRequirement| matches!(requirement, HostRequirement::Cpu { element: own, .. } if *own == element);
+            let is_required = inventory.requirements.iter().any(is_cpu);
             (is_required, inventory.passes_host_cpu)
         };
         assert_eq!(cpu("mode='custom' check='partial'"), (true, false));

@@ -1,7 +1,13 @@
-//! Derives the definition of a copy of a guest that can run beside it, or on an unrelated host.
+//! Derives the libvirt domain XML for an isolated copy of a guest (a virtual machine), which can run beside the
+//! original or on an unrelated host.
 //!
-//! Invariant: the copy shares no identity, disk, state file, socket or host device with the original. Only known
-//! elements are kept, so one that a later libvirt adds is left out.
+//! For example, an operator boots last night's backup to test it, while the real guest keeps running. The copy gets its
+//! own name, UUID, disk files and UEFI variables, and by default no network, so that it cannot disturb the original.
+//! [`Isolation`] holds these replacements, and [`Isolation::apply`] builds the XML. A *volume* is one of the original's
+//! replicated disks, identified by its number.
+//!
+//! Invariant: the copy shares no identity, disk, state file, socket or host device with the original. The XML is
+//! rebuilt from allowlists (the space-separated constants below), so an element that a later libvirt adds is left out.
 
 use roxmltree::Node;
 
@@ -44,7 +50,7 @@ pub enum Network {
     Named(String),
 }
 
-/// What the copy gets instead of the original's.
+/// The settings that replace the original's in the copy.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Isolation {
@@ -62,7 +68,7 @@ pub struct Isolation {
     pub capabilities: String,
 }
 
-/// The copy.
+/// The definition of the copy, and how it differs from the original.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Isolated {
@@ -74,9 +80,9 @@ pub struct Isolated {
     pub has_encoded_disk: bool,
     /// The networks of libvirt that the original is on.
     pub original_networks: Vec<String>,
-    /// The devices that it lacks.
+    /// The original's devices that were left out.
     pub omitted: Vec<String>,
-    /// The files that it boots from, other than those of packages. The guest can read them.
+    /// The host files that it boots from, except those installed by packages. The guest can read them.
     pub host_files: Vec<String>,
     /// Whether it has to do without KVM.
     pub is_emulated: bool,
@@ -116,8 +122,10 @@ impl Builder<'_> {
         let has_kvm = self.isolation.capabilities.contains("<domain type='kvm'");
         self.result.is_emulated = wants_kvm && !has_kvm;
         let kind = if wants_kvm && has_kvm { "kvm" } else { "qemu" };
-        let [name, uuid] = [&self.isolation.name, &self.isolation.uuid].map(|it| escaped(it));
-        let parts: String = elements(domain).filter_map(|it| self.part(it)).collect();
+        let [name, uuid] = [&self.isolation.name, &self.isolation.uuid].map(|text| escaped(text));
+        let parts: String = elements(domain)
+            .filter_map(|child| self.part(child))
+            .collect();
         format!(
             "<domain type='{kind}'>\n<name>{name}</name>\n<uuid>{uuid}</uuid>\n{parts}</domain>\n"
         )
@@ -127,10 +135,12 @@ impl Builder<'_> {
         Some(match node.tag_name().name() {
             "os" => self.os(node),
             "devices" => {
-                let devices: String = elements(node).filter_map(|it| self.device(it)).collect();
+                let devices: String = elements(node)
+                    .filter_map(|child| self.device(child))
+                    .collect();
                 format!("<devices>\n{devices}</devices>\n")
             }
-            // A new generation tells Windows that it runs from a backup.
+            // A new generation id tells Windows that it runs from a backup.
             "genid" => "<genid/>\n".to_owned(),
             "cpu" if self.result.is_emulated => format!(
                 "<cpu mode='maximum'>{}</cpu>\n",
@@ -146,21 +156,22 @@ impl Builder<'_> {
     fn os(&mut self, os: Node<'_, '_>) -> String {
         let files =
             os.descendants()
-                .filter_map(|it| match lists(BOOT_FILES, it.tag_name().name()) {
+                .filter_map(|node| match lists(BOOT_FILES, node.tag_name().name()) {
                     true => Some(
-                        it.descendants()
+                        node.descendants()
                             .filter(Node::is_text)
-                            .filter_map(|it| it.text())
+                            .filter_map(|text| text.text())
                             .map(str::trim)
                             .collect(),
                     ),
-                    false => it.attribute("template").map(str::to_owned),
+                    false => node.attribute("template").map(str::to_owned),
                 });
-        let is_public =
-            |it: &String| it.is_empty() || (it.starts_with("/usr/share/") && !it.contains(".."));
+        let is_public = |path: &String| {
+            path.is_empty() || (path.starts_with("/usr/share/") && !path.contains(".."))
+        };
         self.result
             .host_files
-            .extend(files.filter(|it| !is_public(it)));
+            .extend(files.filter(|path| !is_public(path)));
         let path = escaped(&self.isolation.nvram);
         let mut inner = String::new();
         for node in elements(os) {
@@ -205,8 +216,8 @@ impl Builder<'_> {
             {
                 it
             }
-            Some(it) if it.contains("q35") => "q35",
-            Some(it) => it.split('-').next().unwrap_or(it),
+            Some(original) if original.contains("q35") => "q35",
+            Some(original) => original.split('-').next().unwrap_or(original),
         };
         format!(" machine='{}'", escaped(machine))
     }
@@ -219,7 +230,7 @@ impl Builder<'_> {
                 attributes(node, "")
             )
         };
-        let type_of = |name| child(node, name).and_then(|it| it.attribute("type"));
+        let type_of = |name| child(node, name).and_then(|child| child.attribute("type"));
         Some(match (name, node.attribute("type")) {
             ("disk", _) => return self.disk(node).or_else(|| self.omit(node)),
             ("interface", _) => return self.interface(node),
@@ -239,7 +250,12 @@ impl Builder<'_> {
                 "<backend{}/>",
                 attributes(child(node, "backend")?, "persistent_state")
             )),
-            ("graphics", _) if node.prev_siblings().skip(1).all(|it| !is(it, name)) => {
+            ("graphics", _)
+                if node
+                    .prev_siblings()
+                    .skip(1)
+                    .all(|sibling| !is(sibling, name)) =>
+            {
                 "<graphics type='vnc'><listen type='socket'/></graphics>\n".to_owned()
             }
             ("graphics" | "emulator" | "audio", _) | (_, Some("spicevmc")) => return None,
@@ -255,7 +271,7 @@ impl Builder<'_> {
             .disks
             .push((target_of(disk)?.to_owned(), volume));
         let format = child(disk, "driver")
-            .and_then(|it| it.attribute("type"))
+            .and_then(|driver| driver.attribute("type"))
             .unwrap_or("raw");
         let encryption = children(disk, "encryption") + &children(source, "encryption");
         self.result.has_encoded_disk |= format != "raw" || !encryption.is_empty();
@@ -274,7 +290,7 @@ impl Builder<'_> {
     }
 
     fn interface(&mut self, node: Node<'_, '_>) -> Option<String> {
-        let network = child(node, "source").and_then(|it| it.attribute("network"));
+        let network = child(node, "source").and_then(|source| source.attribute("network"));
         self.result
             .original_networks
             .extend(network.map(str::to_owned));
@@ -295,6 +311,7 @@ impl Builder<'_> {
         ))
     }
 
+    /// Records that a device is left out. Always returns `None`.
     fn omit(&mut self, node: Node<'_, '_>) -> Option<String> {
         let kind = node.attribute("device").unwrap_or(node.tag_name().name());
         self.result
@@ -304,24 +321,27 @@ impl Builder<'_> {
     }
 }
 
+/// Whether the space-separated list `names` contains `name`.
 fn lists(names: &str, name: &str) -> bool {
-    names.split(' ').any(|it| it == name)
+    names.split(' ').any(|listed| listed == name)
 }
 
 fn elements<'a>(node: Node<'a, 'a>) -> impl Iterator<Item = Node<'a, 'a>> {
     node.children().filter(Node::is_element)
 }
 
+/// The XML of the children of `node` that `names` lists.
 fn children(node: Node<'_, '_>, names: &str) -> String {
-    let listed = elements(node).filter(|it| lists(names, it.tag_name().name()));
-    listed.map(|it| copy(it, 0)).collect()
+    let listed = elements(node).filter(|child| lists(names, child.tag_name().name()));
+    listed.map(|child| copy(child, 0)).collect()
 }
 
+/// The attributes of `node` as XML, without those in `except` and [`PLACEMENT`].
 fn attributes(node: Node<'_, '_>, except: &str) -> String {
-    let kept = node
-        .attributes()
-        .filter(|it| !lists(except, it.name()) && !lists(PLACEMENT, it.name()));
-    kept.map(|it| format!(" {}='{}'", it.name(), escaped(it.value())))
+    let kept = node.attributes().filter(|attribute| {
+        !lists(except, attribute.name()) && !lists(PLACEMENT, attribute.name())
+    });
+    kept.map(|attribute| format!(" {}='{}'", attribute.name(), escaped(attribute.value())))
         .collect()
 }
 
@@ -335,7 +355,7 @@ fn copy(node: Node<'_, '_>, depth: usize) -> String {
     if depth > DEPTH_MAX || (name == "entry" && node.attribute("name") == Some("uuid")) {
         return String::new();
     }
-    let inner: String = elements(node).map(|it| copy(it, depth + 1)).collect();
+    let inner: String = elements(node).map(|child| copy(child, depth + 1)).collect();
     format!(
         "<{name}{}>{}{inner}</{name}>\n",
         attributes(node, ""),
@@ -373,8 +393,8 @@ mod tests {
             network,
             ..Isolation::default()
         };
-        let locate = |it: &Source| {
-            matches!(it, Source::Export { name, .. } if name == "db/3")
+        let locate = |source: &Source| {
+            matches!(source, Source::Export { name, .. } if name == "db/3")
                 .then(|| (3, "/srv/it's".to_owned()))
         };
         isolation.apply(ORIGINAL, &locate).unwrap()

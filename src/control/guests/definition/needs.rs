@@ -1,4 +1,13 @@
-//! Finds everything of the host that a definition names: what a start needs, and where the guest stores data.
+//! Lists what a guest (a virtual machine) needs of its host, and where it stores data, from its *definition*: its
+//! libvirt domain XML.
+//!
+//! A failover works only if the other host can start the guest, and has all of its data. For example, a guest uses the
+//! bridge `br0`, an ISO image, and a second disk in a local file. [`Footprint::of`] returns the first two as [`Need`]s,
+//! which the daemon checks on both hosts in advance. It returns the disk as a [`Store`], so that the daemon can warn
+//! that it is not replicated. A replicated disk is a *volume* of a *resource*, and appears in the definition as an
+//! export behind a local socket.
+//!
+//! The table in `rules` says which elements and attributes refer to the host, and this file interprets their values.
 
 use core::net::IpAddr;
 use std::collections::BTreeSet;
@@ -29,66 +38,94 @@ const LIBVIRT_DIRECTORIES: [&str; 4] = [
     "/var/lib/libvirt/qemu/domain-",
 ];
 
-/// One thing without which a host does not run a guest.
+/// One requirement that a host has to meet to run a guest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// No other domain has its name or its UUID, and it does not run there.
+    /// No other domain on the host has the guest's name or UUID, and the guest does not already run there.
     Identity {
+        /// The domain's name.
         name: String,
+        /// The domain's UUID.
         uuid: String,
     },
+    /// An emulator that supports this machine type.
     Machine(Platform),
+    /// UEFI firmware for this platform.
     Uefi(Platform),
+    /// A processor that can provide the guest's CPU model.
     CpuModel {
+        /// The platform on which the model has to work.
         platform: Platform,
+        /// The definition's `<cpu>` element, as XML.
         element: String,
     },
+    /// Enough memory.
     Memory {
+        /// The guest's maximum memory size.
         bytes: u64,
     },
-    /// Without a size, pages of the host's default size.
+    /// Enough huge pages.
     HugePages {
+        /// The size of a page; `None` for the host's default size.
         page_bytes: Option<u64>,
+        /// The total size of these pages.
         bytes: u64,
     },
+    /// The host processors to which the guest is pinned.
     Cpus(BTreeSet<u32>),
+    /// The NUMA nodes to which its memory is bound.
     NumaNodes(BTreeSet<u32>),
+    /// A network interface or bridge, by name.
     Interface(String),
+    /// A local IP address on which the guest listens.
     Address(IpAddr),
     /// A TCP port that is free.
     Port(u16),
+    /// A libvirt network, by name.
     Network(String),
+    /// A libvirt network filter, by name.
     NetworkFilter(String),
+    /// A libvirt storage pool, by name.
     Pool(String),
+    /// A volume in a libvirt storage pool.
     PoolVolume {
+        /// The pool's name.
         pool: String,
+        /// The volume's name.
         volume: String,
     },
     /// A secret of libvirt, by UUID or usage.
     Secret(String),
     /// A file that is only read, so that a copy serves as well. A qcow2 image needs its backing file, too.
     File {
+        /// The file's absolute path.
         path: String,
+        /// Whether the file is a qcow2 image.
         is_qcow2: bool,
     },
     /// A directory in which the guest creates a log or a socket.
     Directory(String),
     /// A device, a socket, a shared directory, or a file of a package.
     Path(String),
+    /// An installed helper program, by name.
     Program(&'static str),
+    /// A USB device that is passed through.
     Usb {
+        /// The USB vendor id.
         vendor: u32,
+        /// The USB product id.
         product: u32,
     },
 }
 
 impl Need {
-    /// A file that is only read, unless it belongs to the kernel.
+    /// The need for a path that the guest only reads: a [`Self::File`], or a [`Self::Path`] under `/dev`, `/sys` or
+    /// `/proc`, which cannot be copied.
     pub fn input(path: &str, is_qcow2: bool) -> Self {
         let path = path.to_owned();
         match ["/dev/", "/sys/", "/proc/"]
             .iter()
-            .any(|it| path.starts_with(it))
+            .any(|prefix| path.starts_with(prefix))
         {
             true => Self::Path(path),
             false => Self::File { path, is_qcow2 },
@@ -98,7 +135,9 @@ impl Need {
     /// The directory of a file that is created at the start, unless libvirt provides it.
     fn output(path: &str) -> Option<Self> {
         let (directory, _) = path.rsplit_once('/')?;
-        let is_provided = LIBVIRT_DIRECTORIES.iter().any(|it| path.starts_with(it));
+        let is_provided = LIBVIRT_DIRECTORIES
+            .iter()
+            .any(|prefix| path.starts_with(prefix));
         (directory.starts_with('/') && !is_provided).then(|| Self::Directory(directory.to_owned()))
     }
 }
@@ -116,43 +155,48 @@ impl From<HostRequirement> for Need {
             HostRequirement::NetworkFilter(name) => Self::NetworkFilter(name),
             HostRequirement::Path(path) => Self::Path(path),
             HostRequirement::PoolVolume { pool, volume } => Self::PoolVolume { pool, volume },
-            // Its package depends on that of swtpm.
+            // The package of `swtpm_setup` depends on that of `swtpm`, so this checks for both.
             HostRequirement::TpmEmulator => Self::Program("swtpm_setup"),
         }
     }
 }
 
-/// A place to which the guest writes data that outlast it.
+/// Persistent storage that the guest writes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Store {
+    /// The kind of storage.
     pub kind: StoreKind,
     /// Its name in the guest, such as `vdb`.
     pub target: String,
     /// Its path, or its name on a server.
     pub place: String,
-    /// The export behind a local socket that it is, or that lies beneath it.
+    /// The name of the export, if the storage or an image in its backing chain is served through a local socket.
     pub export: Option<String>,
     /// The definition says that other hosts reach the same data.
     pub(crate) is_shared: bool,
-    /// The file, device or volume of the host that it is.
+    /// The host's file, device or pool volume that holds the data.
     pub(crate) backing: Option<Need>,
 }
 
+/// The kind of a [`Store`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreKind {
-    /// A disk that `guest protect` can take in.
+    /// An ordinary disk, which `twinadm guest protect` can convert to a replicated volume.
     Disk,
     /// A LUN, persistent memory, or a drive on QEMU's command line.
     Device,
+    /// A host directory that is shared with the guest.
     Directory,
 }
 
-/// What a definition names of its host.
+/// Everything on the host that a definition refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
+    /// What a host needs to start the guest.
     pub needs: Vec<Need>,
+    /// The persistent storage that the guest writes to.
     pub stores: Vec<Store>,
-    /// It is the definition of a guest that has a process.
+    /// The definition is the live one of a guest that has a process.
     pub is_active: bool,
 }
 
@@ -165,7 +209,7 @@ impl Footprint {
             .into_iter()
             .map(Need::from)
         {
-            // The rules tell the kinds of paths and volumes apart.
+            // Paths and pool volumes are added by the rules below, which distinguish their kinds.
             if !matches!(
                 need,
                 Need::Path(_) | Need::PoolVolume { .. } | Need::Identity { .. }
@@ -176,7 +220,7 @@ impl Footprint {
         let memory_bytes = build_of(domain).memory_bytes.unwrap_or(0);
         read(domain, |tree| {
             footprint.is_active =
-                child(tree.top, "domain").is_some_and(|it| it.has_attribute("id"));
+                child(tree.top, "domain").is_some_and(|root| root.has_attribute("id"));
             let mut skipped_end = 0;
             for element in tree.all_elements() {
                 if element.range().start >= skipped_end && !footprint.visit(element, memory_bytes) {
@@ -188,7 +232,7 @@ impl Footprint {
     }
 
     fn need(&mut self, need: Option<Need>) {
-        let new = need.filter(|it| !self.needs.contains(it));
+        let new = need.filter(|need| !self.needs.contains(need));
         self.needs.extend(new);
     }
 
@@ -203,7 +247,7 @@ impl Footprint {
         });
     }
 
-    /// Applies the rules of one element. Returns whether those inside it count.
+    /// Applies the rules for one element. Returns whether its descendants have to be visited, too.
     fn visit(&mut self, element: Node<'_, '_>, memory_bytes: u64) -> bool {
         let parent = element.parent_element().unwrap_or(element);
         if is(element, "disk") && !self.add_disk(element) {
@@ -230,6 +274,8 @@ impl Footprint {
         true
     }
 
+    /// Interprets one value by its rule, and returns the resulting need. Stores and further needs are recorded
+    /// directly.
     fn apply(
         &mut self,
         kind: Kind,
@@ -241,7 +287,7 @@ impl Footprint {
         let existing = || Some(Need::Path(path?.to_owned()));
         let is_server = element
             .attribute("mode")
-            .is_some_and(|it| it == "bind" || it == "server");
+            .is_some_and(|mode| mode == "bind" || mode == "server");
         let device_type = parent.attribute("type");
         match kind {
             Kind::Firmware if value.starts_with("/usr/share/") => existing(),
@@ -309,12 +355,12 @@ impl Footprint {
             Kind::ModulePages => {
                 let kib = |text: &str| text.parse::<u64>().ok()?.checked_mul(1024);
                 let bytes = kib(child(child(parent.parent()?, "target")?, "size")?.text()?)?;
-                let page_bytes = Some(kib(value).filter(|it| *it > PAGE_LEN)?);
+                let page_bytes = Some(kib(value).filter(|size| *size > PAGE_LEN)?);
                 // The guest's memory includes its modules.
                 let is_counted = element
                     .document()
                     .descendants()
-                    .any(|it| is(it, "hugepages"));
+                    .any(|node| is(node, "hugepages"));
                 self.needs
                     .extend((!is_counted).then_some(Need::HugePages { page_bytes, bytes }));
                 None
@@ -325,19 +371,20 @@ impl Footprint {
         }
     }
 
-    /// Returns whether every host needs what the disk names. A copy of a writable disk is of no use.
+    /// Records a writable disk as a store. Returns whether the paths inside the element are needs of every host. Those
+    /// of a writable local disk are not, since a copy of it is of no use.
     fn add_disk(&mut self, disk: Node<'_, '_>) -> bool {
         let has = |name| child(disk, name).is_some();
         let device = disk.attribute("device").unwrap_or("disk");
         let source = child(disk, "source");
         let is_empty = device != "disk"
-            && source.is_none_or(|it| Source::of(it).is_none() && !it.has_children());
+            && source.is_none_or(|source| Source::of(source).is_none() && !source.has_children());
         // A floppy is a medium like a CD: if the guest does write to it, the hosts' files differ, which is reported.
         if matches!(device, "cdrom" | "floppy") || has("readonly") || has("transient") || is_empty {
             return true;
         }
-        let mut chain = core::iter::successors(Some(disk), |it| child(*it, "backingStore"));
-        let export = chain.find_map(|it| match Source::of(child(it, "source")?)? {
+        let mut chain = core::iter::successors(Some(disk), |image| child(*image, "backingStore"));
+        let export = chain.find_map(|image| match Source::of(child(image, "source")?)? {
             // A resource's socket has its name, and the first volume as its default export.
             Source::Export { name, socket } if name.is_empty() => Some(
                 socket?
@@ -350,7 +397,7 @@ impl Footprint {
             Source::Path(_) | Source::Volume { .. } => None,
         });
         let is_export = export.is_some();
-        let is_remote = source.is_some_and(|it| value_in(it, "host", "name").is_some());
+        let is_remote = source.is_some_and(|source| value_in(source, "host", "name").is_some());
         self.stores.push(Store {
             kind: if device == "disk" {
                 StoreKind::Disk
@@ -371,16 +418,17 @@ impl Footprint {
         is_export && disk.attribute("type") == Some("network")
     }
 
+    /// Adds the huge pages of a `<hugepages>` element: for the NUMA cells that it names, and for the remaining memory.
     fn add_huge_pages(&mut self, element: Node<'_, '_>, memory_bytes: u64) {
         let kib =
             |node: Node<'_, '_>, name| node.attribute(name)?.parse::<u64>().ok()?.checked_mul(1024);
-        let pages = element.children().filter(|it| is(*it, "page"));
+        let pages = element.children().filter(|child| is(*child, "page"));
         let (of_cells, of_rest): (Vec<_>, Vec<_>) =
-            pages.partition(|it| it.has_attribute("nodeset"));
+            pages.partition(|page| page.has_attribute("nodeset"));
         let cells: Vec<_> = element
             .document()
             .descendants()
-            .filter(|it| is(*it, "cell"))
+            .filter(|node| is(*node, "cell"))
             .collect();
         let mut rest = memory_bytes;
         for page in &of_cells {
@@ -390,29 +438,29 @@ impl Footprint {
                 .unwrap_or_default();
             let is_named = |cell: &&Node<'_, '_>| {
                 cell.attribute("id")
-                    .and_then(|it| it.parse().ok())
-                    .is_some_and(|it| ids.contains(&it))
+                    .and_then(|id| id.parse().ok())
+                    .is_some_and(|id| ids.contains(&id))
             };
             let sizes = cells
                 .iter()
                 .filter(is_named)
-                .filter_map(|it| kib(*it, "memory"));
+                .filter_map(|cell| kib(*cell, "memory"));
             let bytes = sizes.reduce(u64::saturating_add).unwrap_or(rest);
             rest = rest.saturating_sub(bytes);
             let page_bytes = kib(*page, "size");
             self.needs.push(Need::HugePages { page_bytes, bytes });
         }
         if of_cells.is_empty() || !of_rest.is_empty() {
-            let page_bytes = of_rest.first().and_then(|it| kib(*it, "size"));
+            let page_bytes = of_rest.first().and_then(|page| kib(*page, "size"));
             self.needs.push(Need::HugePages {
                 page_bytes,
                 bytes: rest,
             });
         }
         // libvirt lets a cell opt out by naming the size of ordinary pages.
-        self.needs.retain(|it| {
+        self.needs.retain(|need| {
             !matches!(
-                it,
+                need,
                 Need::HugePages {
                     page_bytes: Some(PAGE_LEN),
                     ..
@@ -450,7 +498,7 @@ fn hardware(source: Node<'_, '_>) -> Option<Need> {
         format!("/dev/bus/usb/{bus:0>3}/{device:0>3}")
     } else {
         let [domain, bus, slot, function] =
-            ["domain", "bus", "slot", "function"].map(|it| hex("address", it));
+            ["domain", "bus", "slot", "function"].map(|name| hex("address", name));
         format!(
             "/sys/bus/pci/devices/{:04x}:{:02x}:{:02x}.{:x}",
             domain?, bus?, slot?, function?
@@ -461,7 +509,7 @@ fn hardware(source: Node<'_, '_>) -> Option<Need> {
 
 /// Parses a set such as `0-3,^2,8`, as libvirt and the kernel write it.
 pub fn id_set(text: &str) -> Option<BTreeSet<u32>> {
-    let number = |text: &str| text.trim().parse().ok().filter(|it| *it <= ID_MAX);
+    let number = |text: &str| text.trim().parse().ok().filter(|id| *id <= ID_MAX);
     let mut ids = BTreeSet::new();
     for part in text.split(',') {
         if let Some(excluded) = part.trim().strip_prefix('^') {
@@ -474,18 +522,18 @@ pub fn id_set(text: &str) -> Option<BTreeSet<u32>> {
     Some(ids)
 }
 
-/// The interfaces of the host on which a network of libvirt builds, by the network's definition.
+/// The host interfaces that a libvirt network requires, from the network's XML.
 pub fn network_needs(network: &str) -> Vec<Need> {
     let interfaces = read(network, |tree| {
         let is_hosts = tree
             .elements("forward")
-            .any(|it| it.attribute("mode") == Some("bridge"));
+            .any(|forward| forward.attribute("mode") == Some("bridge"));
         let bridges = tree
             .elements("bridge")
-            .filter_map(|it| it.attribute("name").filter(|_| is_hosts));
+            .filter_map(|bridge| bridge.attribute("name").filter(|_| is_hosts));
         let ports = tree.elements("interface").chain(tree.elements("pf"));
-        let names = bridges.chain(ports.filter_map(|it| it.attribute("dev")));
-        names.map(|it| Need::Interface(it.to_owned())).collect()
+        let names = bridges.chain(ports.filter_map(|port| port.attribute("dev")));
+        names.map(|name| Need::Interface(name.to_owned())).collect()
     });
     interfaces.unwrap_or_default()
 }

@@ -1,4 +1,9 @@
-//! Where libvirt keeps a domain's UEFI variables and TPM state, by its definition.
+//! Finds the files in which libvirt keeps the UEFI variables and the TPM state of a guest (a virtual machine), from its
+//! domain XML.
+//!
+//! These files are outside the guest's replicated disks, so twinblk copies them to the other host separately. Without
+//! them, a Windows guest with BitLocker would ask for its recovery key after a failover. The copy overwrites the same
+//! path on the other host, so paths in system directories are refused, as is state that the other host could not use.
 
 use roxmltree::Node;
 use thiserror::Error;
@@ -8,15 +13,16 @@ use super::xml::{Tree, XmlError, child, read};
 /// libvirt's directory of UEFI variables.
 const NVRAM_DIR: &str = "/var/lib/libvirt/qemu/nvram/";
 
-/// Likewise for firmware that leaves its variables to QEMU (`<varstore>`).
+/// libvirt's directory for firmware that leaves its variables to QEMU (`<varstore>`).
 const VARSTORE_DIR: &str = "/var/lib/libvirt/qemu/varstore/";
 
-/// Top directories of the host's own files, such as the firmware's templates, which no guest's state may replace.
+/// Top-level directories of the host's own files, such as firmware templates, which a guest's state must never
+/// overwrite.
 const SYSTEM_DIRS: [&str; 11] = [
     "bin", "boot", "dev", "etc", "lib", "lib64", "proc", "run", "sbin", "sys", "usr",
 ];
 
-/// Directories within those where guests are kept all the same.
+/// Exceptions to [`SYSTEM_DIRS`], in which guests do keep their files.
 const GUEST_DIRS: [&str; 2] = ["/etc/libvirt/qemu/nvram/", "/run/media/"];
 
 /// libvirt's directory of TPM states, with one directory for each UUID.
@@ -45,7 +51,7 @@ pub enum UnsupportedState {
     /// It is not a definition as libvirt prints it.
     #[error("its definition has no name or no valid UUID")]
     NoIdentity,
-    /// The place of its UEFI variables.
+    /// Its UEFI variables are not in a file that may be overwritten.
     #[error(
         "its UEFI variables are not a file, or in a directory of the system: copy them into {NVRAM_DIR}"
     )]
@@ -53,10 +59,10 @@ pub enum UnsupportedState {
     /// Its TPM is a device of the host, or run by another program.
     #[error("its TPM is not emulated by libvirt")]
     TpmNotEmulated,
-    /// The other host would need the secret.
+    /// Its TPM state is encrypted, and the other host would need the secret.
     #[error("its TPM state is encrypted with a secret of this host")]
     TpmEncrypted,
-    /// The place of its TPM state.
+    /// Its TPM state is not in libvirt's default directory.
     #[error("its TPM state is not in {TPM_DIR}")]
     TpmElsewhere,
 }
@@ -68,9 +74,13 @@ pub enum UnsupportedState {
 pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
     let files = |tree: &Tree<'_>| {
         let domain = child(tree.top, "domain").ok_or(UnsupportedState::NoIdentity)?;
-        let text = |name| child(domain, name).and_then(|it| it.text());
-        let is_uuid =
-            |it: &&str| it.len() == 36 && it.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+        let text = |name| child(domain, name).and_then(|node| node.text());
+        let is_uuid = |uuid: &&str| {
+            uuid.len() == 36
+                && uuid
+                    .bytes()
+                    .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
+        };
         let identity = text("name").zip(text("uuid").filter(is_uuid));
         let (name, uuid) = identity.ok_or(UnsupportedState::NoIdentity)?;
         let nvram = child(domain, "os").map(|os| nvram_of(os, name));
@@ -91,33 +101,34 @@ pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
 fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedState> {
     if let Some(varstore) = child(os, "varstore") {
         let written = varstore.attribute("path").map(str::to_owned);
-        return own_file(written.unwrap_or_else(|| format!("{VARSTORE_DIR}{name}.json"))).map(Some);
+        return check_overwritable(written.unwrap_or_else(|| format!("{VARSTORE_DIR}{name}.json")))
+            .map(Some);
     }
-    let loader = |key| child(os, "loader").and_then(|it| it.attribute(key));
+    let loader = |key| child(os, "loader").and_then(|loader| loader.attribute(key));
     let nvram = child(os, "nvram");
     let is_uefi = os.attribute("firmware") == Some("efi") || loader("type") == Some("pflash");
     if nvram.is_none() && (!is_uefi || loader("stateless") == Some("yes")) {
         return Ok(None);
     }
-    let written = match nvram.and_then(|it| child(it, "source")) {
+    let written = match nvram.and_then(|nvram| child(nvram, "source")) {
         Some(source) => Some(source.attribute("file").unwrap_or_default()),
         None => nvram
-            .and_then(|it| it.text())
-            .filter(|it| !it.trim().is_empty()),
+            .and_then(|nvram| nvram.text())
+            .filter(|text| !text.trim().is_empty()),
     };
     // Before 9.2, libvirt may choose the path only when it starts the guest.
     let path = written.map_or_else(|| format!("{NVRAM_DIR}{name}_VARS.fd"), str::to_owned);
-    own_file(path).map(Some)
+    check_overwritable(path).map(Some)
 }
 
 /// Accepts a path that may be overwritten with a guest's UEFI variables.
-fn own_file(path: String) -> Result<String, UnsupportedState> {
-    let mut parts = path.split('/').filter(|it| !it.is_empty());
+fn check_overwritable(path: String) -> Result<String, UnsupportedState> {
+    let mut parts = path.split('/').filter(|part| !part.is_empty());
     let is_plain = path.starts_with('/')
         && !path.ends_with('/')
-        && parts.clone().all(|it| it != "." && it != "..");
-    let is_of_system = parts.next().is_some_and(|it| SYSTEM_DIRS.contains(&it))
-        && !GUEST_DIRS.iter().any(|it| path.starts_with(it));
+        && parts.clone().all(|part| part != "." && part != "..");
+    let is_of_system = parts.next().is_some_and(|top| SYSTEM_DIRS.contains(&top))
+        && !GUEST_DIRS.iter().any(|prefix| path.starts_with(prefix));
     match is_plain && !is_of_system {
         true => Ok(path),
         false => Err(UnsupportedState::NvramElsewhere),
@@ -125,7 +136,8 @@ fn own_file(path: String) -> Result<String, UnsupportedState> {
 }
 
 fn tpm_of(device: Node<'_, '_>, uuid: &str) -> Result<String, UnsupportedState> {
-    let backend = child(device, "backend").filter(|it| it.attribute("type") == Some("emulator"));
+    let backend =
+        child(device, "backend").filter(|backend| backend.attribute("type") == Some("emulator"));
     let backend = backend.ok_or(UnsupportedState::TpmNotEmulated)?;
     if child(backend, "encryption").is_some() {
         return Err(UnsupportedState::TpmEncrypted);
@@ -180,7 +192,7 @@ mod tests {
             (written(&format!("{NVRAM_DIR}../web.fd")), elsewhere()),
             (written(&format!("{NVRAM_DIR}..")), elsewhere()),
         ] {
-            assert_eq!(files(&os).map(|it| it.nvram), wanted, "{os}");
+            assert_eq!(files(&os).map(|state| state.nvram), wanted, "{os}");
         }
     }
 
@@ -212,7 +224,7 @@ mod tests {
         ] {
             let tpm =
                 format!("<devices><tpm><backend {attributes}>{inner}</backend></tpm></devices>");
-            assert_eq!(files(&tpm).map(|it| it.tpm), wanted, "{tpm}");
+            assert_eq!(files(&tpm).map(|state| state.tpm), wanted, "{tpm}");
         }
         let no_uuid = "<domain><name>web</name><uuid>../web</uuid></domain>";
         assert_eq!(state_files(no_uuid), Err(UnsupportedState::NoIdentity));

@@ -1,20 +1,25 @@
-//! Parses XML from libvirt with bounded time and memory, and maps its nodes back to the text.
+//! Parses libvirt's XML, such as the *definition* of a virtual machine, with bounded time and memory, and maps the
+//! parsed nodes back to byte ranges of the text so that callers can edit it in place.
+//!
+//! The input may be oversized, malformed, or only a fragment. For example, a lone `<qemu:arg/>` has no declaration of
+//! its namespace prefix, and two `<disk>` elements have no common root. So [`read`] checks size limits first, wraps the
+//! text in a `<top>` element, and declares missing prefixes there.
 
 use core::ops::Range;
 
 use roxmltree::{Document, Node, ParsingOptions};
 use thiserror::Error;
 
-/// Longest definition, in bytes. That of a guest with thousands of pinned processors has less than a tenth of it.
+/// Maximum length of a definition, in bytes. A guest with thousands of pinned processors needs less than a tenth of it.
 pub const LEN_MAX: usize = 4 << 20;
 
-/// Most nodes, which bounds the parser's memory.
+/// Maximum number of nodes, which bounds the parser's memory.
 const NODES_MAX: u32 = 200_000;
 
-/// Most attributes of an element, and most namespace declarations: the parser's time is quadratic in both.
+/// Maximum number of attributes of an element, and of namespace declarations: the parser's time is quadratic in both.
 const ATTRIBUTES_MAX: usize = 128;
 
-/// Most namespace prefixes without a declaration. Each costs another pass.
+/// Maximum number of undeclared namespace prefixes. Each costs another pass.
 const UNDECLARED_MAX: usize = 4;
 
 /// Why a text is not read as a definition.
@@ -33,10 +38,11 @@ pub enum XmlError {
 
 /// A parsed definition, or any sequence of its elements.
 pub(super) struct Tree<'a> {
-    /// An element around the whole text.
+    /// The synthetic element that wraps the whole text.
     pub(super) top: Node<'a, 'a>,
-    /// Where the text begins in what was parsed, and how much of its beginning was left out there.
+    /// Length of the opening `<top>` tag, which precedes the text in the parser's input.
     start: usize,
+    /// Number of bytes removed from the beginning of the text: the byte order mark and the XML declaration.
     skipped: usize,
 }
 
@@ -48,24 +54,24 @@ impl<'a> Tree<'a> {
 
     /// The elements with this name, except in `<metadata>`, which belongs to other programs.
     pub(super) fn elements(&self, name: &'a str) -> impl Iterator<Item = Node<'a, 'a>> {
-        self.all_elements().filter(move |it| is(*it, name))
+        self.all_elements().filter(move |node| is(*node, name))
     }
 
     /// All elements, except in `<metadata>`.
     pub(super) fn all_elements(&self) -> impl Iterator<Item = Node<'a, 'a>> + use<'a> {
         let mut metadata_end = 0;
-        self.top.descendants().filter(move |it| {
-            if is(*it, "metadata") {
-                metadata_end = metadata_end.max(it.range().end);
+        self.top.descendants().filter(move |node| {
+            if is(*node, "metadata") {
+                metadata_end = metadata_end.max(node.range().end);
             }
-            it.is_element() && it.range().start >= metadata_end
+            node.is_element() && node.range().start >= metadata_end
         })
     }
 
     /// The disk with this name in the guest.
     pub(super) fn disk(&self, target: &str) -> Option<Node<'a, 'a>> {
         self.elements("disk")
-            .find(|it| target_of(*it) == Some(target))
+            .find(|disk| target_of(*disk) == Some(target))
     }
 }
 
@@ -76,7 +82,7 @@ pub(super) fn is(node: Node<'_, '_>, name: &str) -> bool {
 }
 
 pub(super) fn child<'a>(node: Node<'a, 'a>, name: &str) -> Option<Node<'a, 'a>> {
-    node.children().find(|it| is(*it, name))
+    node.children().find(|child| is(*child, name))
 }
 
 /// The disk's name in the guest.
@@ -90,7 +96,7 @@ pub(super) fn read<T>(text: &str, reader: impl FnOnce(&Tree<'_>) -> T) -> Result
     let body = text.trim_start_matches('\u{feff}');
     let declared = body.trim_start().strip_prefix("<?xml ");
     let body = declared
-        .and_then(|it| it.split_once("?>"))
+        .and_then(|rest| rest.split_once("?>"))
         .map_or(body, |(_, rest)| rest);
     // libvirt keeps prefixes in `<metadata>` that nothing declares, and a part of a definition lacks the declarations.
     let mut declarations = Vec::new();
@@ -124,17 +130,17 @@ fn check_size(text: &str) -> Result<(), XmlError> {
     if text.len() > LEN_MAX {
         return Err(XmlError::TooLong);
     }
-    let is_crowded = |tag: &str| {
+    let has_too_many_attributes = |tag: &str| {
         let values = tag.split('=').skip(1);
-        let mut values = values.filter(|it| it.trim_start().starts_with(['\'', '"']));
+        let mut values = values.filter(|value| value.trim_start().starts_with(['\'', '"']));
         values.nth(ATTRIBUTES_MAX).is_some()
     };
     // No attribute fits into fewer bytes than ` a=''`.
     let mut tags = text
         .split('<')
         .take(NODES_MAX as usize * 2)
-        .filter(|it| it.len() > 5 * ATTRIBUTES_MAX);
-    match tags.any(is_crowded) || text.matches("xmlns").nth(ATTRIBUTES_MAX).is_some() {
+        .filter(|tag| tag.len() > 5 * ATTRIBUTES_MAX);
+    match tags.any(has_too_many_attributes) || text.matches("xmlns").nth(ATTRIBUTES_MAX).is_some() {
         true => Err(XmlError::TooComplex),
         false => Ok(()),
     }

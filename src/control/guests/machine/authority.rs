@@ -1,8 +1,18 @@
-//! Whether this node may let the guest run: its role, its lease, and what the guest waits for after its volume came
-//! from the other host: κ, nothing, or a fence agent (docs/design.md#fence-agents).
+//! Tracks whether this node may let its guest (a virtual machine) run, and when it has to freeze or kill it, so that
+//! the guest never runs on both hosts.
 //!
-//! Invariant: [`Fence::Owed`] only keeps a guest from being created. It never ends the wait for κ, and a guest that is
-//! here already is looked after as usual.
+//! Only the Primary, the node that serves the guest's replicated disks, may run it. Each uninterrupted term as Primary
+//! is a numbered *activation*. While the peer could take over, the Primary also needs a *lease*: the peer's promise not
+//! to do so for a short time.
+//!
+//! For example, with the default timing a Primary that is cut off freezes its guest 0.25 s after the lease has expired,
+//! and kills it after 0.5 s. A separate *guardian* process does the same, in case the daemon hangs. The peer takes
+//! over, and waits for the *start delay* of 1 s before it runs the guest. It skips the delay if the old guest is known
+//! to have ended, and may also have to wait for a fence agent to power the other host off
+//! (docs/design.md#fence-agents).
+//!
+//! Invariant: waiting for a fence agent ([`Fence::Owed`]) only keeps a guest from being created. It never shortens the
+//! start delay, and a guest that already exists here is managed as usual.
 
 use core::time::Duration;
 
@@ -14,24 +24,24 @@ use crate::guests::facts::{
 use crate::guests::timing::GuestTiming;
 
 /// How long a killed guest may take to end: the kernel has to free its memory.
-const DIES_WITHIN: Duration = Duration::from_secs(10);
+const KILL_DURATION_MAX: Duration = Duration::from_secs(10);
 
-/// What this node may do with the guest's resource.
+/// This node's role and lease for the guest's disks, and the deadlines that follow from them.
 #[derive(Clone, Debug)]
 pub(super) struct Authority {
     timing: GuestTiming,
     role: ResourceRole,
     role_since: Instant,
     /// Number of the newest activation; 0 before the first one since the daemon started.
-    newest: u64,
-    /// End of the newest lease; `None` if the node needed none last.
+    newest_activation: u64,
+    /// End of the newest lease; `None` if the node needed no lease when it was last Primary.
     lease_end: Option<Instant>,
-    /// When the last lease known here was last found to have been over for so long that guests are killed. It may have
-    /// been renewed. But if this daemon was stopped meanwhile, a guardian has killed the guest.
-    outlived_at: Option<Instant>,
+    /// When a role update last found the previous lease expired beyond the kill deadline. That update may have renewed
+    /// the lease, but if the daemon was suspended meanwhile, the guardian has killed the guest.
+    missed_kill_deadline_at: Option<Instant>,
     fence: Fence,
-    /// From when on the guest may run.
-    fence_until: Instant,
+    /// Earliest time at which the guest may run: the end of the start delay.
+    start_delay_end: Instant,
 }
 
 impl Authority {
@@ -40,15 +50,15 @@ impl Authority {
             timing,
             role: ResourceRole::Secondary { superseded: false },
             role_since: now,
-            newest: 0,
+            newest_activation: 0,
             lease_end: None,
-            outlived_at: None,
+            missed_kill_deadline_at: None,
             fence: Fence::Bound,
-            fence_until: now,
+            start_delay_end: now,
         }
     }
 
-    /// Takes the present role. Returns the activation that begins with it, if any.
+    /// Updates the role. Returns the activation if a new one begins.
     pub(super) fn set_role(&mut self, now: Instant, role: ResourceRole) -> Option<ActivationFacts> {
         let before = self.activation();
         self.role = role;
@@ -58,23 +68,23 @@ impl Authority {
             }
             return None;
         };
-        let begins = before.is_none_or(|it| it.number != activation.number);
+        let begins = before.is_none_or(|previous| previous.number != activation.number);
         if begins {
-            self.newest = activation.number;
+            self.newest_activation = activation.number;
             self.role_since = now;
-            self.fence_until = match activation.change {
+            self.start_delay_end = match activation.change {
                 PrimaryChange::Planned => now,
                 PrimaryChange::None | PrimaryChange::Unplanned => now.plus(self.timing.start_after),
             };
-        } else if self.is_outlived(now) {
-            self.outlived_at = Some(now);
+        } else if self.is_past_kill_deadline(now) {
+            self.missed_kill_deadline_at = Some(now);
         }
         self.lease_end = activation.lease;
-        self.fence_until = match self.fence {
-            Fence::Bound => self.fence_until,
-            Fence::Proved => self.fence_until.min(now),
-            // The wait for guests that go first counts from there.
-            Fence::Owed { .. } => self.fence_until.max(now),
+        self.start_delay_end = match self.fence {
+            Fence::Bound => self.start_delay_end,
+            Fence::Proved => self.start_delay_end.min(now),
+            // The wait for guests with a higher priority counts from this time, so it begins only after fencing.
+            Fence::Owed { .. } => self.start_delay_end.max(now),
         };
         begins.then_some(activation)
     }
@@ -85,11 +95,11 @@ impl Authority {
     }
 
     /// Lets the guest run from now on.
-    pub(super) fn lift_fence(&mut self, now: Instant) {
-        self.fence_until = now;
+    pub(super) fn end_start_delay(&mut self, now: Instant) {
+        self.start_delay_end = now;
     }
 
-    /// The activation by which this node is Primary.
+    /// The current activation; `None` on a Secondary.
     pub(super) fn activation(&self) -> Option<ActivationFacts> {
         match self.role {
             ResourceRole::Primary(activation) => Some(activation),
@@ -101,29 +111,31 @@ impl Authority {
         self.activation().is_some()
     }
 
-    pub(super) fn newest(&self) -> u64 {
-        self.newest
+    pub(super) fn newest_activation(&self) -> u64 {
+        self.newest_activation
     }
 
-    pub(super) fn fence_until(&self) -> Instant {
-        self.fence_until
+    pub(super) fn start_delay_end(&self) -> Instant {
+        self.start_delay_end
     }
 
     pub(super) fn may_run(&self, now: Instant) -> bool {
-        self.gate_is_open(now) && now >= self.fence_until
+        self.is_serving(now) && now >= self.start_delay_end
     }
 
-    pub(super) fn gate_is_open(&self, now: Instant) -> bool {
-        self.activation()
-            .is_some_and(|it| it.serves && it.lease.is_none_or(|end| now < end))
+    /// Whether this node serves I/O: it is Primary, and holds a valid lease if it needs one.
+    pub(super) fn is_serving(&self, now: Instant) -> bool {
+        self.activation().is_some_and(|activation| {
+            activation.serves && activation.lease.is_none_or(|end| now < end)
+        })
     }
 
-    pub(super) fn is_fence_owed(&self) -> bool {
+    pub(super) fn awaits_fence_agent(&self) -> bool {
         matches!(self.fence, Fence::Owed { .. })
     }
 
-    /// The state of a guest that waits for [`Fence::Owed`].
-    pub(super) fn state_unfenced(&self) -> State {
+    /// The state to report for a guest that waits for the fence agent.
+    pub(super) fn fence_agent_state(&self) -> State {
         match &self.fence {
             Fence::Owed { failure: Some(why) } => State::Unfenced(why.clone()),
             _ => State::WaitingForFence {
@@ -132,27 +144,30 @@ impl Authority {
         }
     }
 
-    /// Why a process of the activation `born` must be killed; `None` if it may live.
-    pub(super) fn kill_reason(&self, now: Instant, born: u64) -> Option<KillReason> {
+    /// Why a process that was started in the activation `started_in` must be killed; `None` if it may live. It is
+    /// superseded if the peer has been Primary since then, or acknowledged writes were lost.
+    pub(super) fn kill_reason(&self, now: Instant, started_in: u64) -> Option<KillReason> {
         let superseded = match self.role {
             ResourceRole::Secondary { superseded } => superseded,
-            ResourceRole::Primary(activation) => born < activation.taken,
+            ResourceRole::Primary(activation) => started_in < activation.taken,
         };
         match superseded {
             true => Some(KillReason::Superseded),
-            false => self.is_outlived(now).then_some(KillReason::LeaseOver),
+            false => self
+                .is_past_kill_deadline(now)
+                .then_some(KillReason::LeaseOver),
         }
     }
 
-    /// Whether the newest known lease has been over for so long that guests are killed.
-    pub(super) fn is_outlived(&self, now: Instant) -> bool {
+    /// Whether the newest known lease expired so long ago that the guest has to be killed.
+    pub(super) fn is_past_kill_deadline(&self, now: Instant) -> bool {
         self.kill_at().is_some_and(|at| now >= at)
     }
 
     /// Whether a guest that ended at `end` may have been killed by its guardian.
-    pub(super) fn was_outlived_at(&self, end: Instant) -> bool {
-        self.outlived_at
-            .is_some_and(|at| end.since(at) < DIES_WITHIN)
+    pub(super) fn may_have_been_fenced_at(&self, end: Instant) -> bool {
+        self.missed_kill_deadline_at
+            .is_some_and(|at| end.since(at) < KILL_DURATION_MAX)
     }
 
     pub(super) fn must_freeze(&self, now: Instant) -> bool {
@@ -163,22 +178,23 @@ impl Authority {
         self.lease_end.map(|at| at.plus(self.timing.kill_after))
     }
 
-    /// Counts from when clients are not served: the end of the lease or of the activation.
+    /// When the guest is frozen. The delay counts from when I/O stopped being served: the end of the lease or of the
+    /// activation.
     fn freeze_at(&self) -> Option<Instant> {
-        let shut_since = self
+        let unserved_since = self
             .activation()
-            .map_or(Some(self.role_since), |it| it.lease);
-        shut_since.map(|at| at.plus(self.timing.freeze_after))
+            .map_or(Some(self.role_since), |activation| activation.lease);
+        unserved_since.map(|at| at.plus(self.timing.freeze_after))
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
-        [self.freeze_at(), self.kill_at(), Some(self.fence_until)]
+        [self.freeze_at(), self.kill_at(), Some(self.start_delay_end)]
     }
 
     pub(super) fn check_invariants(&self) {
         if let Some(activation) = self.activation() {
             assert_eq!(
-                (self.newest, self.lease_end),
+                (self.newest_activation, self.lease_end),
                 (activation.number, activation.lease)
             );
         }

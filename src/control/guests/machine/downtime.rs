@@ -1,4 +1,16 @@
-//! Why a guest is off, and whether that leaves it to people to start it again.
+//! Tracks why a guest (a virtual machine) is off, to decide whether twinblk restarts it or leaves that to an operator.
+//!
+//! A guest that crashed, or that twinblk killed, is restarted. One that was switched off on purpose stays off, and so
+//! does one whose *volume* (its replicated disk) somebody is repairing. Those reasons are forgotten once the peer node
+//! has served the volume.
+//!
+//! The difficult case is a *late shutdown*. A move to the peer asks the guest to shut down, and gives up after 60 s
+//! because the guest is installing updates. Ten minutes later the guest powers off. That looks like a deliberate
+//! shutdown, but nobody wanted the guest off, so it is restarted after a short delay.
+//!
+//! An *activation* is one uninterrupted term of this node as Primary, the node that serves the volume. While an
+//! operator has *frozen automation*, a guest that ends by itself is not restarted. A node in *standby* is being emptied
+//! of guests, for example before a reboot.
 
 use core::time::Duration;
 
@@ -9,43 +21,43 @@ use super::authority::Authority;
 use super::migration::Migration;
 use crate::guests::facts::{Blocked, DomainState, Ended, Fault, PrimaryChange, State};
 
-/// A guest that shuts down within this time after a request is taken to have followed it, even if the order has given
-/// up waiting. Installing updates can take this long.
-const GOES_WITHIN: Duration = Duration::from_secs(30 * 60);
-/// Like [`GOES_WITHIN`], on a node in standby. There, a guest that shuts down later is switched off by people or by a
-/// reboot of the host: if it were started again, it would be killed with its host.
-const GOES_WITHIN_IN_STANDBY: Duration = Duration::from_secs(60);
-/// Pause before a guest that shut down late is started again. A move that had asked it can go on meanwhile, and
-/// anybody who wanted it off is using its disk by then.
-const LATE_PAUSE: Duration = Duration::from_secs(20);
-/// Longest such pause, while other resources are moved first.
-const LATE_PAUSE_MAX: Duration = Duration::from_secs(300);
-/// How long to wait for the hypervisor to say why a guest is off: it may only be starting itself.
-const EXPLANATION_PATIENCE: Duration = Duration::from_secs(30);
+/// A shutdown within this time after a request counts as the response to it, even if the command has timed out.
+/// Installing updates can take this long.
+const LATE_SHUTDOWN_WINDOW: Duration = Duration::from_secs(30 * 60);
+/// Like [`LATE_SHUTDOWN_WINDOW`], on a node in standby. A later shutdown there is caused by an operator or by a reboot
+/// of the host. If the guest were restarted, it would be killed with its host.
+const LATE_SHUTDOWN_WINDOW_IN_STANDBY: Duration = Duration::from_secs(60);
+/// Delay before a guest that shut down late is restarted. The move that requested the shutdown can continue meanwhile,
+/// and anybody who wanted the guest off is using its disk by then.
+const RESTART_DELAY: Duration = Duration::from_secs(20);
+/// Upper limit of that delay, which is extended while other resources are moved first.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(300);
+/// How long to wait for the hypervisor to say why a guest is off. The hypervisor itself may still be starting.
+const EXIT_REASON_TIMEOUT: Duration = Duration::from_secs(30);
 /// A client that uses the volume for this long while the guest does not run is repairing or restoring it. A guest that
 /// ended, or could not be created, leaves a connection only for a moment.
-const HAND_PATIENCE: Duration = Duration::from_secs(3);
+const REPAIR_THRESHOLD: Duration = Duration::from_secs(3);
 
-/// A guest that ended after the order to shut down had given up.
+/// A guest that ended after the command that requested its shutdown had timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Late {
+enum LateShutdown {
     /// The hypervisor has not said yet how it ended.
-    Perhaps,
+    Unconfirmed,
     /// It shut down.
-    Until {
+    Confirmed {
         /// When it is started again.
         start: Instant,
-        /// Latest value of `start`, which is put off while other resources are moved.
+        /// Upper limit of `start`, which is postponed while other resources are moved.
         latest: Instant,
     },
 }
 
-impl Late {
-    /// Of a guest that shut down at `end`.
+impl LateShutdown {
+    /// The restart times of a guest that shut down at `end`.
     fn since(end: Instant) -> Self {
-        Self::Until {
-            start: end.plus(LATE_PAUSE),
-            latest: end.plus(LATE_PAUSE_MAX),
+        Self::Confirmed {
+            start: end.plus(RESTART_DELAY),
+            latest: end.plus(RESTART_DELAY_MAX),
         }
     }
 }
@@ -53,13 +65,15 @@ impl Late {
 /// How the guest's process has ended, as far as this node knows without the hypervisor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Exit {
-    /// An order waited for it.
+    /// A stop request was waiting for the exit.
     Ordered,
     /// twinblk has killed it.
     Killed,
+    /// Neither of the above.
     Unexpected {
         /// It stays off for as long as automation is frozen.
         stays_off: bool,
+        /// The hypervisor had last reported the guest as shutting down.
         was_shutting_down: bool,
     },
 }
@@ -67,72 +81,75 @@ pub(super) enum Exit {
 /// What is known about the time since the guest last ran.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Downtime {
-    /// When its last process was last asked to shut down: if it ends soon after that, nobody else wanted it off.
-    asked_to_go: Option<Instant>,
-    /// When its process ended by itself, as long as the hypervisor has not said why.
+    /// When the guest was last asked to shut down. An exit soon afterwards is attributed to that request.
+    shutdown_requested_at: Option<Instant>,
+    /// When the process exited unexpectedly; cleared once the hypervisor has said why.
     unexplained_since: Option<Instant>,
     /// Somebody switched it off.
-    by_hand: bool,
+    switched_off: bool,
     /// It ended by itself in this activation and was not created again since.
     ended: bool,
-    /// An order ended its last process.
-    ordered_off: bool,
-    /// It ended after the order that had asked it to shut down had given up. It is started here again only after a
-    /// pause.
-    late: Option<Late>,
-    /// The guest has not run here since its volume was on the other node, or was new, or since `start`. So how it once
-    /// ended here does not keep it off.
+    /// A stop request ended its last process.
+    stopped_on_request: bool,
+    /// Set after a late shutdown, which delays the restart.
+    late: Option<LateShutdown>,
+    /// The guest has not run here since the peer served its volume, the volume was created, or an operator ran `twinadm
+    /// start`. So the way it last ended here does not keep it off.
     was_away: bool,
-    /// Since when a tool that uses its volume keeps it from being started again.
+    /// Since when another client has been using the volume, which delays the restart.
     used_since: Option<Instant>,
-    /// Somebody used its volume for long enough to repair or restore it, so only people start it.
-    in_hand: bool,
+    /// Somebody used the volume for long enough to repair or restore it, so only an operator starts the guest.
+    under_repair: bool,
 }
 
 impl Downtime {
     pub(super) fn recall(&mut self, memo: &Memo) {
-        self.by_hand = memo.by_hand;
-        self.in_hand = memo.in_hand;
+        self.switched_off = memo.by_hand;
+        self.under_repair = memo.in_hand;
         self.was_away = memo.was_away;
-        self.asked_to_go = memo.asked_to_go;
+        self.shutdown_requested_at = memo.asked_to_go;
     }
 
-    /// Its part of a memo.
+    /// The fields that have to survive a restart of the daemon.
     pub(super) fn memo(&self) -> Memo {
         Memo {
-            by_hand: self.by_hand,
-            in_hand: self.in_hand,
+            by_hand: self.switched_off,
+            in_hand: self.under_repair,
             was_away: self.was_away,
-            asked_to_go: self.asked_to_go,
+            asked_to_go: self.shutdown_requested_at,
             ..Memo::default()
         }
     }
 
-    /// `still`: automation is frozen; `has_stop`: an order keeps the guest off; `was_given_up`: its starts were.
+    /// Notes that this node has become Primary. `has_stop` says that a stop request keeps the guest off, and
+    /// `was_given_up` that its start had been given up.
     pub(super) fn begin_activation(
         &mut self,
         change: PrimaryChange,
-        still: bool,
+        automation_frozen: bool,
         has_stop: bool,
         was_given_up: bool,
     ) {
-        // An order had stopped it: one that failed, or `secondary`. One that was given up before had not run.
-        let was_stopped = (has_stop || self.ordered_off) && !self.ended && !was_given_up;
+        // A command had stopped the guest: one that then failed, or `twinadm secondary`. A guest whose start had been
+        // given up was not running, so the command did not stop it.
+        let was_stopped = (has_stop || self.stopped_on_request) && !self.ended && !was_given_up;
         if change != PrimaryChange::None {
             self.late = None;
-            // Only then: why it has just ended may still turn out to be that somebody switched it off.
+            // Only if the Primary has changed. Otherwise the recent exit may still turn out to be a deliberate
+            // shutdown.
             self.unexplained_since = None;
         }
-        // Nobody ordered this activation, so with frozen automation a guest that is off now stays off. But if it was
-        // stopped by an order, it starts again.
-        self.ended = still && change == PrimaryChange::None && !was_stopped;
+        // If the Primary has not changed, no operator asked for this activation. With frozen automation, a guest that
+        // is off then stays off, unless a command had stopped it.
+        self.ended = automation_frozen && change == PrimaryChange::None && !was_stopped;
     }
 
-    /// Forgets that people wanted it off here: that ends when the other node has the volume. This daemon may be killed
-    /// after the next takeover, and its successor would not know that there was one.
-    pub(super) fn note_away(&mut self, has_process: bool) {
-        self.by_hand = false;
-        self.in_hand = false;
+    /// Notes that the peer serves the volume, or has served it, which ends an operator's wish to keep the guest off
+    /// here. The wish is dropped now, because this daemon may be killed after the next takeover, and the next daemon
+    /// process would not know of that takeover.
+    pub(super) fn note_peer_served(&mut self, has_process: bool) {
+        self.switched_off = false;
+        self.under_repair = false;
         self.was_away |= !has_process;
     }
 
@@ -150,40 +167,40 @@ impl Downtime {
     }
 
     /// Notes that a new process was found.
-    pub(super) fn note_process(&mut self, is_first_look: bool) {
+    pub(super) fn note_process(&mut self, is_first_probe: bool) {
         *self = Self {
             // The previous daemon process may have asked this very guest.
-            asked_to_go: self.asked_to_go.filter(|_| is_first_look),
+            shutdown_requested_at: self.shutdown_requested_at.filter(|_| is_first_probe),
             used_since: self.used_since,
             ..Self::default()
         };
     }
 
-    pub(super) fn note_asked_to_go(&mut self, now: Instant) {
-        self.asked_to_go = Some(now);
+    pub(super) fn note_shutdown_request(&mut self, now: Instant) {
+        self.shutdown_requested_at = Some(now);
     }
 
     /// Notes the end of the process; `standby`: this node is in standby.
     pub(super) fn note_exit(&mut self, now: Instant, exit: Exit, standby: bool) {
-        self.ordered_off = exit == Exit::Ordered;
-        // An activation that began while it ran may have taken it for one that is off.
-        self.ended &= !self.ordered_off;
+        self.stopped_on_request = exit == Exit::Ordered;
+        // An activation that began while the guest ran may have set `ended`, as if the guest were off.
+        self.ended &= !self.stopped_on_request;
         let Exit::Unexpected {
             stays_off,
             was_shutting_down,
         } = exit
         else {
-            // It was ended by twinblk, so it starts again wherever the volume stays.
+            // twinblk ended the guest, so it is restarted on whichever node serves the volume.
             return;
         };
         self.ended |= stays_off;
         if self.was_asked(now, standby) {
-            self.late = Some(Late::Perhaps);
+            self.late = Some(LateShutdown::Unconfirmed);
             self.unexplained_since = Some(now);
         } else if was_shutting_down {
             // The hypervisor had reported the shutdown, and may be gone with the guest: the whole host may be going
             // down.
-            self.by_hand = true;
+            self.switched_off = true;
         } else {
             self.unexplained_since = Some(now);
         }
@@ -192,15 +209,15 @@ impl Downtime {
     /// Whether it was asked to shut down so recently that this is why it ends now.
     fn was_asked(&self, now: Instant, standby: bool) -> bool {
         let within = match standby {
-            true => GOES_WITHIN_IN_STANDBY,
-            false => GOES_WITHIN,
+            true => LATE_SHUTDOWN_WINDOW_IN_STANDBY,
+            false => LATE_SHUTDOWN_WINDOW,
         };
-        let asked = self.asked_to_go;
+        let asked = self.shutdown_requested_at;
         asked.is_some_and(|at| now.since(at) < within)
     }
 
-    /// Notes how it ended before this daemon started, if that was not by an order that awaited its end. `stays`: the
-    /// volume has not come from the other node since.
+    /// Notes a deliberate end from before this daemon started, which no stop request was waiting for. `stays` says that
+    /// the volume has not moved here from the peer since.
     pub(super) fn note_earlier_end(
         &mut self,
         now: Instant,
@@ -211,15 +228,15 @@ impl Downtime {
         if self.was_away {
             return;
         }
-        // The previous daemon process would have known if this was by hand all the same.
-        if stays && how == Ended::ByHand && !self.by_hand && self.was_asked(now, standby) {
-            self.late = Some(Late::since(now));
+        // This is a late shutdown, unless the previous daemon process recorded it as deliberate.
+        if stays && how == Ended::ByHand && !self.switched_off && self.was_asked(now, standby) {
+            self.late = Some(LateShutdown::since(now));
         } else {
-            self.by_hand = stays;
+            self.switched_off = stays;
         }
     }
 
-    /// Takes what the hypervisor says about how a guest ended. Returns whether it has crashed.
+    /// Classifies an unexplained exit by the hypervisor's report. Returns whether the guest has crashed.
     pub(super) fn explain(
         &mut self,
         now: Instant,
@@ -230,17 +247,19 @@ impl Downtime {
         // A hypervisor that has not noticed yet is asked again, and so is one that does not answer.
         let is_noticed = |since: &mut Instant| match domain {
             Ok(state) => matches!(state, DomainState::Off(_)),
-            Err(_) => now.since(*since) >= EXPLANATION_PATIENCE,
+            Err(_) => now.since(*since) >= EXIT_REASON_TIMEOUT,
         };
         let Some(since) = self.unexplained_since.take_if(is_noticed) else {
             return false;
         };
         let was_asked = self.late.take().is_some();
         match domain {
-            Ok(DomainState::Off(how)) if migration.has_ended_it(*how) => self.ended = false,
-            Ok(DomainState::Off(Ended::ByHand)) if was_asked => self.late = Some(Late::since(now)),
-            Ok(DomainState::Off(how)) if how.is_meant() => self.by_hand = true,
-            _ if authority.was_outlived_at(since) => {}
+            Ok(DomainState::Off(how)) if migration.caused_exit(*how) => self.ended = false,
+            Ok(DomainState::Off(Ended::ByHand)) if was_asked => {
+                self.late = Some(LateShutdown::since(now))
+            }
+            Ok(DomainState::Off(how)) if how.is_meant() => self.switched_off = true,
+            _ if authority.may_have_been_fenced_at(since) => {}
             _ => {
                 self.ended = true;
                 return true;
@@ -249,29 +268,30 @@ impl Downtime {
         false
     }
 
-    /// Notes whether people are working on its volume while it does not run: only people start it from then on, even
-    /// between two steps of their work. That counts only while its starts are given up, or it shut down late.
+    /// Notes whether another client uses the volume while the guest is off. After sustained use only an operator starts
+    /// the guest, so that it does not boot between two steps of a repair. Use counts only while the start is given up,
+    /// or after a late shutdown.
     pub(super) fn note_use(&mut self, now: Instant, is_used: bool, is_given_up: bool) {
-        self.in_hand |= self
+        self.under_repair |= self
             .used_since
-            .is_some_and(|since| now.since(since) >= HAND_PATIENCE);
+            .is_some_and(|since| now.since(since) >= REPAIR_THRESHOLD);
         let waits = is_given_up || self.late.is_some();
         self.used_since = (waits && is_used).then_some(self.used_since.unwrap_or(now));
     }
 
-    /// Puts off the restart of a guest that shut down late while another resource is moved: that one may need a minute
-    /// to shut down, and this one has its turn after it.
-    pub(super) fn put_off_restart(&mut self, now: Instant) {
-        if let Some(Late::Until { start, latest }) = &mut self.late {
-            *start = now.plus(LATE_PAUSE).min(*latest);
+    /// Postpones the restart after a late shutdown while another resource is being moved. The other guest may need a
+    /// minute to shut down, and this one is moved after it.
+    pub(super) fn postpone_restart(&mut self, now: Instant) {
+        if let Some(LateShutdown::Confirmed { start, latest }) = &mut self.late {
+            *start = now.plus(RESTART_DELAY).min(*latest);
         }
     }
 
     /// When a guest that shut down late is started again.
-    pub(super) fn late_until(&self) -> Option<Instant> {
+    pub(super) fn late_restart_at(&self) -> Option<Instant> {
         match self.late {
-            Some(Late::Until { start, .. }) => Some(start),
-            Some(Late::Perhaps) | None => None,
+            Some(LateShutdown::Confirmed { start, .. }) => Some(start),
+            Some(LateShutdown::Unconfirmed) | None => None,
         }
     }
 
@@ -284,30 +304,32 @@ impl Downtime {
         self.used_since.is_some()
     }
 
-    pub(super) fn is_in_hand(&self) -> bool {
-        self.in_hand
+    pub(super) fn is_under_repair(&self) -> bool {
+        self.under_repair
     }
 
     /// Whether its start has to wait for now.
-    pub(super) fn holds_back(&self, now: Instant) -> bool {
-        self.is_unexplained() || self.is_used() || self.late_until().is_some_and(|at| now < at)
+    pub(super) fn delays_start(&self, now: Instant) -> bool {
+        self.is_unexplained() || self.is_used() || self.late_restart_at().is_some_and(|at| now < at)
     }
 
-    /// The state of a guest that only people start here; `None` if twinblk may. `still`: automation is frozen.
-    pub(super) fn left_off(&self, still: bool) -> Option<State> {
-        if self.by_hand {
+    /// The state to report if only an operator may start the guest here; `None` if twinblk may.
+    pub(super) fn manual_start_state(&self, automation_frozen: bool) -> Option<State> {
+        if self.switched_off {
             Some(State::OffByHand)
-        } else if self.in_hand {
+        } else if self.under_repair {
             Some(State::Blocked(Blocked::InHand))
         } else {
-            (still && self.ended).then_some(State::Ended)
+            (automation_frozen && self.ended).then_some(State::Ended)
         }
     }
 
     pub(super) fn check_invariants(&self, has_process: bool) {
-        assert!(self.late != Some(Late::Perhaps) || self.is_unexplained());
+        assert!(self.late != Some(LateShutdown::Unconfirmed) || self.is_unexplained());
         if has_process {
-            assert!(!self.by_hand && !self.was_away && !self.is_unexplained() && !self.is_used());
+            assert!(
+                !self.switched_off && !self.was_away && !self.is_unexplained() && !self.is_used()
+            );
             assert_eq!(self.late, None);
         }
     }

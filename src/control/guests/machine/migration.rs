@@ -1,30 +1,40 @@
-//! Live migration, as each of the two hosts sees it (docs/design.md#live-migration).
+//! Tracks the live migration of a guest (a virtual machine) on its source and on its target, so that the target never
+//! resumes a stale copy of the guest's memory (docs/design.md#live-migration).
 //!
 //! ```text
 //!  source:  runs ──── sends its memory ──── ends ── hands the volume over ── "release"
 //!  target:  awaits ── a process appears, paused ─────────── Primary ──────────────┴── guarded ── runs
 //! ```
 //!
-//! The target cannot see whether the memory of its process is the newest: after a failure in the last moment the source
-//! goes on, and the target has a complete, but older copy. Only the source knows.
+//! The *volume* is the guest's replicated disk, and the Primary is the node that serves it. "Guarded" means that a
+//! separate process is ready to kill the guest if this node is cut off.
 //!
-//! Invariant: a process that appeared while a guest was awaited never runs unless it was released. In every other case
-//! it is killed, also by the next daemon process.
+//! The target cannot tell whether its copy of the memory is current. If the migration fails at the last moment, the
+//! guest continues on the source, and the target holds a complete but stale copy. Only the source knows, so it sends a
+//! *release* once its own process has ended. A release is valid for one *activation*, a numbered term of the target as
+//! Primary.
+//!
+//! Invariant: a process that appeared while a migration was awaited never runs unless it was released. In every other
+//! case it is killed, even after a restart of the daemon.
+//!
+//! An *order* is a request to the hypervisor. Orders are numbered, and each ends with a probe of the guest, so
+//! comparing their numbers tells whether a probe is newer than an event.
 
 use super::Memo;
 use crate::guests::facts::{ActivationFacts, Arrival, Ended, OrderId};
 
-/// Whether a process that is found now is the target of a migration.
+/// The state of a migration to this node. Unless it is `None`, a process that is found now is the migration's target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Reception {
-    /// It is not.
+    /// No incoming migration: a process that appears is an ordinary guest.
     #[default]
     None,
-    /// It is, and has to wait.
+    /// A migration is awaited or in progress. Its process has to stay paused.
     Open,
-    /// It is, and may run in the activation with this number.
+    /// The source has released the process, which may run in the activation with this number.
     Released(u64),
-    /// It is, of one that was given up. That holds until a check has ended that was ordered after this order.
+    /// The migration was aborted, and its process has to be killed. This state lasts until an order later than this one
+    /// has probed the guest.
     Abandoned(OrderId),
 }
 
@@ -32,12 +42,13 @@ enum Reception {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Migration {
     reception: Reception,
-    /// twinblk has begun to migrate it away, and has not seen it run here since that ended.
+    /// twinblk has begun to migrate the guest away, and has not seen it run here since the migration ended.
     departs: bool,
 }
 
 impl Migration {
-    /// `last`: the number that all orders of this daemon process come after.
+    /// Restores the state that the previous daemon process saved; an incoming migration counts as aborted. All orders
+    /// of this daemon process have numbers above `last`.
     pub(super) fn recall(&mut self, memo: &Memo, last: OrderId) {
         self.departs = memo.departs;
         if memo.is_incoming {
@@ -45,7 +56,8 @@ impl Migration {
         }
     }
 
-    /// Takes how far a migration to this node has come, after the order `last`. Returns whether that is news.
+    /// Updates the progress of a migration to this node; `last` is the latest order so far. Returns whether the state
+    /// has changed.
     pub(super) fn set_arrival(&mut self, arrival: Arrival, last: OrderId) -> bool {
         let next = match (self.reception, arrival) {
             (_, Arrival::Awaited) => Reception::Open,
@@ -75,7 +87,8 @@ impl Migration {
         matches!(self.reception, Reception::Abandoned(_))
     }
 
-    /// Whether the target of a migration may run in this activation.
+    /// Whether the target of a migration may run in this activation. It may not if acknowledged writes may have been
+    /// lost (`lossy`).
     pub(super) fn is_released_for(&self, activation: ActivationFacts) -> bool {
         self.reception == Reception::Released(activation.number) && !activation.lossy
     }
@@ -96,8 +109,9 @@ impl Migration {
         self.departs
     }
 
-    /// Notes the end of an order, after which the guest was checked. `stays`: it runs here, after any migration away.
-    pub(super) fn note_look(&mut self, order: OrderId, stays: bool) {
+    /// Notes the probe that followed `order`. `stays` says that the guest runs here, and that any migration away is
+    /// over.
+    pub(super) fn note_probe(&mut self, order: OrderId, stays: bool) {
         if matches!(self.reception, Reception::Abandoned(last) if order > last) {
             self.reception = Reception::None;
         }
@@ -105,7 +119,7 @@ impl Migration {
     }
 
     /// Whether twinblk's own migration has ended the guest here. It then boots again if its volume stays.
-    pub(super) fn has_ended_it(&self, how: Ended) -> bool {
+    pub(super) fn caused_exit(&self, how: Ended) -> bool {
         self.departs && how == Ended::Migrated
     }
 }

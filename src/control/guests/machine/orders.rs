@@ -1,23 +1,31 @@
-//! Numbers a guest's orders, and lets the hypervisor have one at a time.
+//! Numbers the *orders* of one guest (a virtual machine), and keeps at most one in flight to the hypervisor. An order
+//! is an action, such as create or shut down, that the guest's state machine appends to `out` for the daemon to carry
+//! out.
+//!
+//! The hypervisor may answer late or never. If libvirt hangs in a `Create`, no further order is sent to it, but the
+//! guest must still be killed in time when the other host takes over. So freeze, thaw and kill are *signals*, which go
+//! straight to the process and have no answer. The numbers match each answer to its order, so that stale answers are
+//! ignored.
 
 use replicator::types::Instant;
 
 use crate::guests::facts::{Order, OrderId};
 
-/// The orders given for a guest.
+/// The order counter of one guest, and its order in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Orders {
     last: OrderId,
-    /// The one that the hypervisor is carrying out.
-    busy: Option<(OrderId, Order)>,
+    /// The order that the hypervisor is carrying out.
+    in_flight: Option<(OrderId, Order)>,
 }
 
 impl Orders {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            // Higher than the numbers of a guest that this one replaces: its driver may still answer.
+            // Starting from the clock keeps the numbers above those of a state machine that this one replaces, whose
+            // orders may still be answered.
             last: OrderId(now.0),
-            busy: None,
+            in_flight: None,
         }
     }
 
@@ -26,22 +34,26 @@ impl Orders {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.busy.is_none()
+        self.in_flight.is_none()
     }
 
     pub(super) fn is_creating(&self) -> bool {
-        matches!(self.busy, Some((_, Order::Create)))
+        matches!(self.in_flight, Some((_, Order::Create)))
     }
 
     pub(super) fn awaits(&self, order: OrderId) -> bool {
-        matches!(self.busy, Some((id, _)) if id == order)
+        matches!(self.in_flight, Some((id, _)) if id == order)
     }
 
     /// Gives an order to the hypervisor, which answers it.
-    pub(super) fn ask(&mut self, order: Order, out: &mut Vec<(OrderId, Order)>) {
-        debug_assert!(self.busy.is_none(), "{order:?} beside {:?}", self.busy);
+    pub(super) fn submit(&mut self, order: Order, out: &mut Vec<(OrderId, Order)>) {
+        debug_assert!(
+            self.in_flight.is_none(),
+            "{order:?} beside {:?}",
+            self.in_flight
+        );
         self.signal(order, out);
-        self.busy = Some((self.last, order));
+        self.in_flight = Some((self.last, order));
     }
 
     /// Gives an order that does not wait for the hypervisor, and has no answer.
@@ -50,15 +62,15 @@ impl Orders {
         out.push((self.last, order));
     }
 
-    /// Notes that an order was answered; `None` if it was not awaited.
+    /// Completes the order in flight and returns it; `None` if the answer is for another order.
     pub(super) fn finish(&mut self, order: OrderId) -> Option<Order> {
-        self.busy
+        self.in_flight
             .take_if(|(id, _)| *id == order)
-            .map(|(_, what)| what)
+            .map(|(_, finished)| finished)
     }
 
     pub(super) fn check_invariants(&self) {
-        if let Some((id, order)) = self.busy {
+        if let Some((id, order)) = self.in_flight {
             assert!(id <= self.last);
             assert!(
                 !matches!(order, Order::Freeze(_) | Order::Thaw(_) | Order::Kill(_)),

@@ -1,41 +1,50 @@
-//! What the hypervisor has said about the guest's domain, and when it is asked next.
+//! Records what the hypervisor last reported about a guest (a virtual machine), and schedules the next *probe*, or
+//! query of its state. The daemon makes the probes; this type only keeps their results and times.
+//!
+//! One failed probe proves little. For example, libvirt does not answer while it is restarted for an upgrade, and the
+//! guest should still count as startable on this host. So a *domain*, the hypervisor's record of the guest, that was
+//! found before counts as missing only after two failed probes in a row.
+//!
+//! This type also remembers whether a memory image that the hypervisor may have saved is stale. That is so once the
+//! other host has served the guest's *volume*, its replicated disk: restoring old memory over a newer disk would
+//! corrupt it.
 
 use replicator::types::Instant;
 
 use crate::guests::facts::{DomainState, Fault, Seen};
 
-/// Checks after a guest's disk has connected again. The first may come before the hypervisor knows that the guest has
-/// stopped.
-const LOOKS_AFTER_RECONNECT: u8 = 2;
+/// Number of extra probes after a guest's disk has reconnected. The first may come before the hypervisor knows that the
+/// guest has paused on an I/O error.
+const PROBES_AFTER_RECONNECT: u8 = 2;
 
-/// What the last checks have shown of the domain. A check misses it if the hypervisor does not answer, or does not know
+/// Whether the latest probes found the domain. A probe misses it if the hypervisor does not answer, or does not know
 /// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Domain {
     Unchecked,
     Found,
-    /// That may only mean that the hypervisor is restarting.
+    /// One miss may only mean that the hypervisor is restarting.
     MissedOnce {
         was_found: bool,
     },
     Missing,
 }
 
-/// The checks of one guest.
+/// The probe results and the probe schedule of one guest.
 #[derive(Clone, Debug)]
 pub(super) struct Probe {
     domain: Domain,
     /// The hypervisor has reported the guest's state at least once, or its process was seen.
     answered: bool,
-    /// The hypervisor did not answer the last check.
-    silent: bool,
-    /// Why its disk is not the resource.
-    astray: Option<Fault>,
+    /// The hypervisor did not answer the last probe.
+    unresponsive: bool,
+    /// Set if the guest's disk is not the replicated volume, for example because a snapshot overlay is in front of it.
+    disk_mismatch: Option<Fault>,
     /// Memory of the guest that the hypervisor may have saved is older than the volume.
     saved_is_stale: bool,
     next_at: Instant,
-    /// Checks that are due at once, after a reconnect or a start by hand.
-    doubts: u8,
+    /// Number of probes that are due at once, after a reconnect or a manual start.
+    extra_probes: u8,
 }
 
 impl Probe {
@@ -43,15 +52,15 @@ impl Probe {
         Self {
             domain: Domain::Unchecked,
             answered: false,
-            silent: false,
-            astray: None,
+            unresponsive: false,
+            disk_mismatch: None,
             saved_is_stale: false,
             next_at: now,
-            doubts: 0,
+            extra_probes: 0,
         }
     }
 
-    /// Takes the result of a check. Returns whether this is the hypervisor's first answer.
+    /// Records the result of a probe. Returns whether this is the hypervisor's first answer.
     pub(super) fn note_seen(&mut self, seen: &Seen) -> bool {
         self.domain = match (&seen.domain, self.domain) {
             (Ok(_), _) => Domain::Found,
@@ -60,21 +69,21 @@ impl Probe {
             (Err(_), Domain::MissedOnce { .. } | Domain::Missing) => Domain::Missing,
         };
         if seen.domain.is_err() {
-            // A second check at once would miss it, too.
-            self.doubts = 0;
+            // An immediate second probe would fail, too.
+            self.extra_probes = 0;
         }
-        self.astray.clone_from(&seen.astray);
+        self.disk_mismatch.clone_from(&seen.astray);
         // The guest runs, so what the hypervisor saves from now on is as new as the volume.
         self.saved_is_stale &= seen.process.is_none();
-        self.silent = matches!(&seen.domain, Err(fault) if *fault != Fault::NoDomain);
-        let is_first = !self.silent && !self.answered;
-        // Of a guest that has only just ended, the next answer says how, and counts as the first one.
+        self.unresponsive = matches!(&seen.domain, Err(fault) if *fault != Fault::NoDomain);
+        let is_first = !self.unresponsive && !self.answered;
+        // If the guest has only just ended, the next answer says how, and counts as the first one.
         let is_ending = seen.domain == Ok(DomainState::ShuttingDown);
-        self.answered |= seen.process.is_some() || !self.silent && !is_ending;
+        self.answered |= seen.process.is_some() || !self.unresponsive && !is_ending;
         is_first
     }
 
-    pub(super) fn has_looked(&self) -> bool {
+    pub(super) fn has_probed(&self) -> bool {
         self.domain != Domain::Unchecked
     }
 
@@ -82,7 +91,7 @@ impl Probe {
         self.answered
     }
 
-    /// Whether the last check has found the domain.
+    /// Whether the last probe found the domain.
     pub(super) fn has_seen_domain(&self) -> bool {
         self.domain == Domain::Found
     }
@@ -91,7 +100,7 @@ impl Probe {
         matches!(self.domain, Domain::MissedOnce { .. })
     }
 
-    /// Whether the hypervisor is taken to answer, and to know the domain.
+    /// Whether the hypervisor is assumed to answer and to know the domain. One miss is tolerated.
     pub(super) fn knows_domain(&self) -> bool {
         matches!(
             self.domain,
@@ -99,34 +108,34 @@ impl Probe {
         )
     }
 
-    pub(super) fn is_silent(&self) -> bool {
-        self.silent
+    pub(super) fn is_unresponsive(&self) -> bool {
+        self.unresponsive
     }
 
-    pub(super) fn astray(&self) -> Option<&Fault> {
-        self.astray.as_ref()
+    pub(super) fn disk_mismatch(&self) -> Option<&Fault> {
+        self.disk_mismatch.as_ref()
     }
 
     pub(super) fn note_saved_is_stale(&mut self) {
         self.saved_is_stale = true;
     }
 
-    /// Whether the hypervisor has to drop the memory that it may have saved, and can.
-    pub(super) fn must_forget(&self) -> bool {
+    /// Whether a stale memory image may exist, and the hypervisor is available to discard it.
+    pub(super) fn must_discard_saved_memory(&self) -> bool {
         self.saved_is_stale && self.knows_domain()
     }
 
-    pub(super) fn note_forgotten(&mut self) {
+    pub(super) fn note_saved_memory_discarded(&mut self) {
         self.saved_is_stale = false;
     }
 
-    /// Sets the time of the next check.
-    pub(super) fn look_at(&mut self, at: Instant) {
+    /// Sets the time of the next probe.
+    pub(super) fn schedule_at(&mut self, at: Instant) {
         self.next_at = at;
     }
 
-    /// Has the next check made at this time or earlier.
-    pub(super) fn look_by(&mut self, at: Instant) {
+    /// Brings the next probe forward to `at`, unless it is due earlier.
+    pub(super) fn schedule_by(&mut self, at: Instant) {
         self.next_at = self.next_at.min(at);
     }
 
@@ -135,31 +144,32 @@ impl Probe {
     }
 
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        !self.has_looked() || now >= self.next_at
+        !self.has_probed() || now >= self.next_at
     }
 
     pub(super) fn note_reconnect(&mut self) {
-        self.doubts = LOOKS_AFTER_RECONNECT;
+        self.extra_probes = PROBES_AFTER_RECONNECT;
     }
 
-    /// A check that is under way may have missed the new process, so another one follows it.
+    /// Notes that the hypervisor has started the guest. A probe in flight may have missed the new process, so another
+    /// one follows it.
     pub(super) fn note_started(&mut self) {
-        self.doubts = self.doubts.max(self.has_looked().into());
+        self.extra_probes = self.extra_probes.max(self.has_probed().into());
     }
 
-    /// Whether such a check is due; it then counts as made.
-    pub(super) fn take_doubt(&mut self) -> bool {
-        let is_due = self.doubts > 0;
-        self.doubts -= u8::from(is_due);
+    /// Returns whether an extra probe is due, and counts it as made.
+    pub(super) fn take_extra_probe(&mut self) -> bool {
+        let is_due = self.extra_probes > 0;
+        self.extra_probes -= u8::from(is_due);
         is_due
     }
 
-    pub(super) fn end_doubts(&mut self) {
-        self.doubts = 0;
+    pub(super) fn cancel_extra_probes(&mut self) {
+        self.extra_probes = 0;
     }
 
     pub(super) fn check_invariants(&self) {
-        assert!(self.has_looked() || !self.answered && self.doubts == 0);
-        assert!(!(self.silent && self.has_seen_domain()));
+        assert!(self.has_probed() || !self.answered && self.extra_probes == 0);
+        assert!(!(self.unresponsive && self.has_seen_domain()));
     }
 }

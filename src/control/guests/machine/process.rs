@@ -1,30 +1,41 @@
-//! The guest's process: whose it is, whether it runs, and which signals it has got.
+//! Tracks the process of a guest (a virtual machine): when it started, whether it runs, and which signals it was sent.
+//! From that it decides whether a paused guest is resumed, and avoids repeating signals. It does no I/O: an [`Order`]
+//! is an action for the daemon to carry out.
+//!
+//! The reason for a pause matters. A guest that twinblk created paused is resumed, and one that an operator paused is
+//! not. A guest that paused on an I/O error is resumed at once; if the error repeats, as with a bad sector, the retries
+//! back off to one a minute.
+//!
+//! The *resource* is the guest's set of replicated disks. An *activation* is one numbered term of this node as Primary,
+//! the node that serves the resource. A *guardian* is a separate process that kills the guest if this node is cut off,
+//! even if the daemon hangs. The target process of a live migration stays paused until the source has *released* it, by
+//! confirming that its own process has ended.
 
 use core::time::Duration;
 
 use replicator::types::Instant;
 
-use super::{LOOK_AGAIN, LOOK_EVERY};
+use super::{PROBE_INTERVAL, RECHECK_INTERVAL};
 use crate::guests::facts::{
     ActivationFacts, DomainState, Fault, KillReason, Order, PauseReason, ProcessId, State,
 };
 
 /// A process that still exists this long after it was killed is killed again, so that `status` stays current.
-const KILL_AGAIN: Duration = Duration::from_secs(1);
-/// A guest that stops again within this time after it was resumed from a disk error has met the same error. After
-/// `IO_TRIES` such tries, the pauses between them grow, up to `IO_PAUSE_MAX`.
-const GOES_ON_FOR: Duration = Duration::from_secs(10);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// A guest that pauses again within this time after it was resumed from an I/O error has hit the same error. After
+/// `IO_TRIES` such attempts, the delay between them doubles, up to `IO_PAUSE_MAX`.
+const IO_RECOVERY_TIME: Duration = Duration::from_secs(10);
 const IO_TRIES: u32 = 3;
 const IO_PAUSE_MAX: Duration = Duration::from_secs(60);
 
-/// Whether a process came by a migration.
+/// Whether a process arrived by live migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// It did not.
+    /// It was started on this host.
     Local,
-    /// It is the target of one, and was not released.
+    /// It is the target of a migration, and has not been released.
     Incoming,
-    /// It was released.
+    /// It arrived by migration, and has been released.
     Arrived,
 }
 
@@ -41,10 +52,10 @@ enum Guard {
 #[derive(Clone, Debug)]
 pub(super) struct Process {
     id: ProcessId,
-    /// Number of the activation in which it was started or found; 0: before this daemon started. `None`: somebody
-    /// started it while this node did not serve, so it is left alone.
-    born: Option<u64>,
-    run: DomainState,
+    /// Number of the activation in which the process was started or found; 0 if it predates this daemon. `None` marks a
+    /// *foreign* process: somebody started it while this node was not Primary, so it is left alone.
+    started_in: Option<u64>,
+    domain_state: DomainState,
     /// It was created paused, or arrived so, and has never run here: nobody has paused it on purpose.
     fresh: bool,
     origin: Origin,
@@ -61,33 +72,33 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// A process that was just found. `run`: what the hypervisor says, if it has answered.
+    /// A process that was just found. `domain_state`: what the hypervisor says, if it has answered.
     pub(super) fn new(
         now: Instant,
         id: ProcessId,
         origin: Origin,
-        born: Option<u64>,
+        started_in: Option<u64>,
         fresh: bool,
-        run: Option<DomainState>,
+        domain_state: Option<DomainState>,
     ) -> Self {
-        let (born, assumed) = match origin {
+        let (started_in, assumed) = match origin {
             Origin::Incoming => (None, DomainState::Paused(PauseReason::Other)),
-            Origin::Local | Origin::Arrived => (born, DomainState::Running),
+            Origin::Local | Origin::Arrived => (started_in, DomainState::Running),
         };
         let mut process = Self {
             id,
-            born,
-            run: assumed,
+            started_in,
+            domain_state: assumed,
             fresh,
             origin,
             guard: Guard::Missing,
-            frozen: (born != Some(0)).then_some(false),
+            frozen: (started_in != Some(0)).then_some(false),
             killed: None,
             pause_until: now,
             io_tries: (0, now),
             disk_error: None,
         };
-        process.note_run(run.unwrap_or(assumed));
+        process.set_domain_state(domain_state.unwrap_or(assumed));
         process
     }
 
@@ -95,12 +106,12 @@ impl Process {
         self.id
     }
 
-    pub(super) fn born(&self) -> Option<u64> {
-        self.born
+    pub(super) fn started_in(&self) -> Option<u64> {
+        self.started_in
     }
 
     pub(super) fn is_foreign(&self) -> bool {
-        self.born.is_none()
+        self.started_in.is_none()
     }
 
     pub(super) fn is_fresh(&self) -> bool {
@@ -123,12 +134,12 @@ impl Process {
         self.killed.map(|(why, _)| why)
     }
 
-    pub(super) fn run(&self) -> DomainState {
-        self.run
+    pub(super) fn domain_state(&self) -> DomainState {
+        self.domain_state
     }
 
     pub(super) fn runs(&self) -> bool {
-        self.run == DomainState::Running
+        self.domain_state == DomainState::Running
     }
 
     /// Whether the hypervisor may be given an order for it now.
@@ -136,34 +147,36 @@ impl Process {
         self.killed.is_none() && now >= self.pause_until
     }
 
-    /// Takes the result of a check that found this process again.
-    pub(super) fn note_same(
+    /// Records a probe that found this process again.
+    pub(super) fn note_probe(
         &mut self,
         now: Instant,
-        run: Option<DomainState>,
+        domain_state: Option<DomainState>,
         guarded: Option<bool>,
     ) {
         // Its guardian may have been killed or have run out of memory; then it needs another one.
         if guarded == Some(false) && self.is_guarded() {
             self.guard = Guard::Missing;
         }
-        let Some(run) = run else { return };
-        self.note_run(run);
+        let Some(domain_state) = domain_state else {
+            return;
+        };
+        self.set_domain_state(domain_state);
         let (tries, last) = &mut self.io_tries;
-        if run == DomainState::Running && now.since(*last) >= GOES_ON_FOR {
+        if domain_state == DomainState::Running && now.since(*last) >= IO_RECOVERY_TIME {
             *tries = 0;
         }
     }
 
-    fn note_run(&mut self, run: DomainState) {
-        self.fresh &= run != DomainState::Running;
-        self.run = match run {
+    fn set_domain_state(&mut self, domain_state: DomainState) {
+        self.fresh &= domain_state != DomainState::Running;
+        self.domain_state = match domain_state {
             DomainState::Paused(PauseReason::Other | PauseReason::Migration) if self.fresh => {
                 DomainState::Paused(PauseReason::Starting)
             }
             // An answer from before the process existed, or after it had ended.
             DomainState::Off(_) => return,
-            run => run,
+            domain_state => domain_state,
         };
     }
 
@@ -171,43 +184,45 @@ impl Process {
         self.disk_error = error;
     }
 
-    /// Takes the result of the order to guard it.
+    /// Records the result of starting its guardian.
     pub(super) fn note_guard(&mut self, now: Instant, result: Result<(), Fault>) {
         (self.guard, self.pause_until) = match result {
             // A guest that was created paused and is guarded now may run at once.
             Ok(()) => (Guard::Present, now),
-            Err(fault) => (Guard::Failed(fault), now.plus(LOOK_EVERY)),
+            Err(fault) => (Guard::Failed(fault), now.plus(PROBE_INTERVAL)),
         };
     }
 
+    /// Assigns a foreign process to the activation that begins.
     pub(super) fn begin_activation(&mut self, activation: ActivationFacts) {
-        // This guest has used the volume through the other node. After a loss of writes it counts as older than
-        // this activation, and is killed.
-        self.born
+        // A foreign guest has used its disks through the peer. If acknowledged writes were lost, it counts as older
+        // than this activation, and is therefore killed.
+        self.started_in
             .get_or_insert(activation.number - u64::from(activation.lossy));
     }
 
-    /// Makes the target of a migration the guest of this activation. Returns `false` if it is none, or was killed.
+    /// Makes the target of a migration the guest of this activation. Returns `false` if the process is no such target,
+    /// or was killed.
     pub(super) fn arrive(&mut self, activation: u64) -> bool {
         let is_waiting = self.is_incoming() && self.killed.is_none();
         if is_waiting {
-            self.born = Some(activation);
+            self.started_in = Some(activation);
             self.origin = Origin::Arrived;
             self.fresh = true;
-            self.note_run(self.run);
+            self.set_domain_state(self.domain_state);
         }
         is_waiting
     }
 
-    /// Whether it has to be resumed now; that then counts as a try. `starts`: twinblk starts this guest; `departs`: it
-    /// has begun to migrate it away.
+    /// Returns whether the guest has to be resumed now, and counts the attempt. `starts` says that twinblk starts this
+    /// guest, and `departs` that twinblk has begun to migrate it away.
     pub(super) fn begin_resume(&mut self, now: Instant, starts: bool, departs: bool) -> bool {
-        match self.run {
+        match self.domain_state {
             _ if self.frozen != Some(false) => false,
             DomainState::Paused(PauseReason::Starting) => starts || self.origin == Origin::Arrived,
             // The migration failed in its last moment. The hypervisor cannot know that the target never ran.
             DomainState::Paused(PauseReason::Migration) => departs,
-            // Its disk was away, and is back.
+            // The disk was unavailable, and is served again.
             DomainState::Paused(PauseReason::IoError) => {
                 let (tries, last) = self.io_tries;
                 let is_due = tries == 0 || now >= last.plus(self.io_pause());
@@ -222,10 +237,10 @@ impl Process {
 
     /// Notes that the order to resume it has ended.
     pub(super) fn note_resume(&mut self, now: Instant) {
-        self.pause_until = now.plus(LOOK_AGAIN);
+        self.pause_until = now.plus(RECHECK_INTERVAL);
     }
 
-    /// The signal that makes it frozen or not; `None` if none is needed.
+    /// Returns the signal that freezes or thaws the process; `None` if none is needed.
     pub(super) fn set_frozen(&mut self, frozen: bool) -> Option<Order> {
         if self.killed.is_some() || self.frozen.replace(frozen) == Some(frozen) {
             return None;
@@ -236,7 +251,7 @@ impl Process {
         })
     }
 
-    /// The signal that kills it; `None` if it has just got that.
+    /// Returns the signal that kills the process; `None` if it was sent only a moment ago.
     pub(super) fn kill(&mut self, now: Instant, why: KillReason) -> Option<Order> {
         if self.kill_again_at().is_some_and(|at| now < at) {
             return None;
@@ -246,20 +261,21 @@ impl Process {
     }
 
     fn kill_again_at(&self) -> Option<Instant> {
-        self.killed.map(|(_, at)| at.plus(KILL_AGAIN))
+        self.killed.map(|(_, at)| at.plus(KILL_RETRY_INTERVAL))
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
         [self.kill_again_at(), Some(self.pause_until)]
     }
 
-    /// The state to show while twinblk neither signals nor stops it. `astray`: why its disk is not the resource.
-    pub(super) fn state(&self, now: Instant, astray: Option<&Fault>) -> State {
+    /// The state to report while twinblk neither signals nor stops the guest. `disk_mismatch` is set if its disk is not
+    /// the resource.
+    pub(super) fn state(&self, now: Instant, disk_mismatch: Option<&Fault>) -> State {
         let unguarded = match &self.guard {
             Guard::Failed(fault) => Some(fault.clone()),
             Guard::Missing | Guard::Present => None,
         };
-        match (self.run, astray) {
+        match (self.domain_state, disk_mismatch) {
             (DomainState::Paused(PauseReason::Starting), _) => match unguarded {
                 None => State::Starting,
                 Some(fault) => State::WaitingToRetry {
@@ -268,11 +284,12 @@ impl Process {
                 },
             },
             _ if self.fails_again(now) => State::DiskFails {
-                astray: astray.cloned(),
+                astray: disk_mismatch.cloned(),
                 error: self.disk_error.clone(),
             },
             (DomainState::Paused(why), _) => State::Paused(why),
-            // The other node has to know it in any case: it would boot the guest from older data.
+            // Unreplicated writes take precedence over a missing guardian: the peer has to learn of them, or it would
+            // boot the guest from stale data.
             (_, Some(fault)) => State::Unmirrored(fault.clone()),
             (_, None) => State::Running { unguarded },
         }
@@ -281,18 +298,18 @@ impl Process {
     /// How long it is left paused after another disk error.
     fn io_pause(&self) -> Duration {
         let doublings = self.io_tries.0.saturating_sub(IO_TRIES);
-        IO_PAUSE_MAX.min(LOOK_AGAIN * 2_u32.saturating_pow(doublings))
+        IO_PAUSE_MAX.min(RECHECK_INTERVAL * 2_u32.saturating_pow(doublings))
     }
 
     /// Whether its disk keeps returning errors although the resource is served.
     fn fails_again(&self, now: Instant) -> bool {
         let (tries, last) = self.io_tries;
-        let has_stopped = self.run == DomainState::Paused(PauseReason::IoError);
-        tries >= IO_TRIES && (has_stopped || now.since(last) < GOES_ON_FOR)
+        let has_stopped = self.domain_state == DomainState::Paused(PauseReason::IoError);
+        tries >= IO_TRIES && (has_stopped || now.since(last) < IO_RECOVERY_TIME)
     }
 
     pub(super) fn check_invariants(&self) {
-        assert!(!matches!(self.run, DomainState::Off(_)));
-        assert!(self.origin != Origin::Arrived || self.born.is_some());
+        assert!(!matches!(self.domain_state, DomainState::Off(_)));
+        assert!(self.origin != Origin::Arrived || self.started_in.is_some());
     }
 }

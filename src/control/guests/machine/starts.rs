@@ -1,11 +1,19 @@
-//! The tries to start a guest in one activation, and when they are given up.
+//! The retry policy for starting a guest (a virtual machine): counts failed starts and crashes, backs off, and decides
+//! when the guest is *blocked*, that is, reported as needing attention.
+//!
+//! For example, a guest's ISO image is on an NFS server that is still booting. The start is retried after 1, 2, 4 and 8
+//! s. After the fifth failure the guest is blocked, but retries continue, at least every five minutes, so it starts
+//! once the server is up. A guest that keeps crashing, or that would boot from stale data, is not retried.
+//!
+//! Failed starts are counted for each *activation*, a numbered term of this node as Primary, the node that serves the
+//! guest's replicated disks.
 
 use core::time::Duration;
 use std::collections::VecDeque;
 
 use replicator::types::Instant;
 
-use super::LOOK_EVERY;
+use super::PROBE_INTERVAL;
 use crate::guests::facts::{Blocked, Fault};
 
 /// Failed starts after which a guest counts as blocked. The pauses between them add up to 15 s.
@@ -13,16 +21,17 @@ pub const STARTS_MAX: u32 = 5;
 /// After more crashes than this within [`CRASH_WINDOW`], a guest is not started again: one more crash of the same kind
 /// would tell nobody anything new.
 pub const CRASHES_MAX: usize = 3;
+/// The period over which crashes are counted.
 pub(in crate::guests) const CRASH_WINDOW: Duration = Duration::from_secs(600);
-/// Pause after the first failed start. It doubles after each, up to `RETRY_PAUSE_MAX`: what is missing may come a
-/// minute later, or only in the morning, with an administrator.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Delay after the first failed start. It doubles after each failure, up to `RETRY_DELAY_MAX`: the cause may clear in a
+/// minute, or only when an administrator fixes it the next morning.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// How the starts of a guest have gone.
+/// The start attempts and crashes of one guest.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Starts {
-    /// Tries since it last ran.
+    /// Start attempts since the guest last ran.
     tries: u32,
     /// When the next try is due, and why the last one failed.
     retry: Option<(Instant, Fault)>,
@@ -30,10 +39,10 @@ pub(super) struct Starts {
     blocked: Option<Blocked>,
     /// Number of the activation in which a guest was last created.
     created_in: Option<u64>,
-    /// Number of the activation in which a guest was created without an answer: it may still appear. 0: the previous
-    /// daemon process was creating it.
+    /// Number of the activation in which a request to create the guest timed out, so that its process may still appear.
+    /// 0 if the previous daemon process was creating it.
     late_create: Option<u64>,
-    /// Why the last process has ended before it ran.
+    /// Why the last process exited before it ever ran. Such an exit counts as a failed start, not as a crash.
     late_failure: Option<Fault>,
     /// An operator has commanded a start, and it has not run since.
     is_requested: bool,
@@ -66,20 +75,20 @@ impl Starts {
         self.is_requested
     }
 
-    /// Begins a try in this activation.
+    /// Counts a start attempt in this activation.
     pub(super) fn begin(&mut self, activation: u64) {
         self.retry = None;
         self.tries += 1;
         self.created_in = Some(activation);
     }
 
-    /// Notes that the hypervisor has not answered a try. A process that exists already cannot appear late.
+    /// Notes that the request to create the guest timed out. A process that exists already cannot appear late.
     pub(super) fn note_create_timeout(&mut self, has_process: bool) {
         self.late_create = self.created_in.filter(|_| !has_process);
     }
 
-    /// Notes that a new process was found; `after_create`: by the check after a try. Returns the number of the
-    /// activation in which twinblk has created it, if it has.
+    /// Notes that a new process was found; `after_create` says that this was directly after a start attempt. Returns
+    /// the number of the activation in which twinblk created the process, if it did.
     pub(super) fn note_process(&mut self, after_create: bool) -> Option<u64> {
         self.blocked = None;
         self.retry = None;
@@ -93,21 +102,21 @@ impl Starts {
         self.tries = 0;
     }
 
-    /// Notes that a try has failed; `is_silent`: the hypervisor does not answer at all.
-    pub(super) fn fail(&mut self, now: Instant, fault: Fault, is_silent: bool) {
-        if is_silent {
-            // It may be back in a minute, so this try does not count. A new activation may have reset the counter
-            // meanwhile.
+    /// Notes that a try has failed; `is_unresponsive`: the hypervisor does not answer at all.
+    pub(super) fn fail(&mut self, now: Instant, fault: Fault, is_unresponsive: bool) {
+        if is_unresponsive {
+            // The hypervisor may be back in a minute, so this attempt does not count. A new activation may have reset
+            // the counter meanwhile.
             self.tries = self.tries.saturating_sub(1);
-            self.retry = Some((now.plus(LOOK_EVERY), fault));
+            self.retry = Some((now.plus(PROBE_INTERVAL), fault));
             return;
         }
-        let pause = RETRY_PAUSE * 2_u32.saturating_pow(self.tries.saturating_sub(1));
-        let pause = pause.min(RETRY_PAUSE_MAX);
+        let pause = RETRY_DELAY * 2_u32.saturating_pow(self.tries.saturating_sub(1));
+        let pause = pause.min(RETRY_DELAY_MAX);
         self.retry = Some((now.plus(pause), fault.clone()));
-        let needs_people = is_of_another_time(&fault) || matches!(fault, Fault::NoRoom(_));
-        // A guest that has its room now, and fails for another reason, is shown with that reason.
-        if self.tries >= STARTS_MAX || needs_people || self.lacks_room() {
+        let needs_operator = risks_stale_data(&fault) || matches!(fault, Fault::NoRoom(_));
+        // A guest that was blocked for lack of memory, and now fails for another reason, is shown with the new reason.
+        if self.tries >= STARTS_MAX || needs_operator || self.lacks_room() {
             self.blocked = Some(Blocked::StartFailed(fault));
         }
     }
@@ -116,7 +125,7 @@ impl Starts {
         self.late_failure = fault;
     }
 
-    /// Notes that the process has ended, and that nobody wanted that.
+    /// Notes that the process has exited unexpectedly.
     pub(super) fn note_unexpected_end(&mut self, now: Instant) {
         match self.late_failure.take() {
             Some(fault) => self.fail(now, fault, false),
@@ -139,9 +148,9 @@ impl Starts {
         }
     }
 
-    /// Ends the pause before the next try, since there is memory for the guest now.
+    /// Ends the back-off, since the host now has enough memory for the guest.
     pub(super) fn note_room(&mut self) {
-        // The tries without room must not lengthen the pause after a failure for another reason.
+        // Attempts that failed for lack of memory must not lengthen the back-off after a different failure.
         self.tries = self.tries.min(1);
         self.retry = None;
     }
@@ -158,21 +167,22 @@ impl Starts {
         self.blocked.as_ref()
     }
 
-    /// Whether a guest that was created without an answer may still appear.
+    /// Whether a process may still appear from a create request that timed out.
     pub(super) fn may_appear_late(&self) -> bool {
         self.late_create.is_some()
     }
 
     /// Whether it is too early for the next try.
-    pub(super) fn pauses(&self, now: Instant) -> bool {
+    pub(super) fn is_backing_off(&self, now: Instant) -> bool {
         self.retry.as_ref().is_some_and(|(at, _)| now < *at)
     }
 
-    /// Whether the guest is blocked for a reason that may pass.
+    /// Whether the guest is blocked for a reason that may clear by itself.
     pub(super) fn may_recover(&self) -> bool {
-        matches!(&self.blocked, Some(Blocked::StartFailed(fault)) if !is_lasting(fault))
+        matches!(&self.blocked, Some(Blocked::StartFailed(fault)) if !is_permanent(fault))
     }
 
+    /// Whether the guest is blocked by the host's memory limit for guests.
     pub(super) fn lacks_room(&self) -> bool {
         matches!(self.blocked, Some(Blocked::StartFailed(Fault::NoRoom(_))))
     }
@@ -183,12 +193,13 @@ impl Starts {
     }
 }
 
-/// Whether trying again is useless, because somebody has to decide or to change the definition.
-fn is_lasting(fault: &Fault) -> bool {
-    is_of_another_time(fault) || *fault == Fault::NoDomain
+/// Whether a retry is useless, because an operator has to decide or to change the guest's definition.
+fn is_permanent(fault: &Fault) -> bool {
+    risks_stale_data(fault) || *fault == Fault::NoDomain
 }
 
-/// Whether the guest would start from data that are older than others. Only people know which ones it needs.
-fn is_of_another_time(fault: &Fault) -> bool {
+/// Whether the guest could boot from stale data, because some of its writes bypassed replication. Only an operator
+/// knows which copy is the right one.
+fn risks_stale_data(fault: &Fault) -> bool {
     matches!(fault, Fault::PastMirror { .. } | Fault::NewerThere(_))
 }

@@ -1,4 +1,19 @@
-//! The questions that a guest answers. None of them changes it.
+//! The read-only queries of [`Guest`], the state machine that runs a guest (a virtual machine, or a service) on the
+//! node that serves its replicated disks.
+//!
+//! The daemon uses them to report status, to set its timer, and to coordinate guests and moves. For example, after a
+//! failover [`Guest::state`] says "waiting for fence", and [`Guest::next_deadline`] says when that wait ends. Before a
+//! planned move, [`Guest::is_stopped`] says when the disks may be handed over.
+//!
+//! Terms:
+//!
+//! - The *resource* is the guest's set of replicated disks (*volumes*), and the Primary is the node that serves it. An
+//!   *activation* is one uninterrupted term of this node as Primary.
+//! - After a failover the guest waits for the *start delay*, within which the old Primary kills its copy, and possibly
+//!   for a fence agent to power that host off.
+//! - An *order* is an action that the state machine gives the daemon, and a *probe* is a query of the guest's state.
+//! - A *foreign* process was started by somebody else while this node was not Primary, and is left alone.
+//! - A guest is *blocked* when its start has been given up, although some failures are still retried.
 
 use core::time::Duration;
 
@@ -11,13 +26,13 @@ use crate::guests::facts::{Blocked, Fault, Hold, OrderId, PauseReason, ProcessId
 /// A guest that should run and has not for this long is reported as a problem: the pause for a backup, or a slow
 /// start, is over by then.
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// Longest time that a guest waits for those that go first, once it may run. They get the host's memory first, but no
-/// failover should take long for that.
-const TURN_PATIENCE: Duration = Duration::from_secs(10);
+/// Longest time that a guest waits for guests with a higher priority, once it may run. They get the host's memory
+/// first, but must not delay a failover for long.
+const PRIORITY_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Whether a guest needs memory of its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::guests) enum Need {
+pub(in crate::guests) enum MemoryNeed {
     /// It is off, and stays so.
     None,
     /// It is about to be started, or started again.
@@ -33,8 +48,8 @@ impl Guest {
         let own = [
             self.orders.is_idle().then(|| self.probe.next_at()),
             self.starts.retry().map(|(at, _)| *at),
-            self.downtime.late_until(),
-            self.conditions.waits.then(|| self.turn_at()),
+            self.downtime.late_restart_at(),
+            self.conditions.waits_for_priority.then(|| self.turn_at()),
         ];
         own.into_iter()
             .chain(self.authority.deadlines())
@@ -51,7 +66,7 @@ impl Guest {
         if let Some(process) = &self.process {
             return self.state_alive(process);
         }
-        if !self.probe.has_looked() {
+        if !self.probe.has_probed() {
             return State::Unknown;
         }
         if !self.authority.is_primary() || self.stopping.stop() != Stop::No {
@@ -65,32 +80,37 @@ impl Guest {
         if let Some(blocked) = self.starts.blocked() {
             return State::Blocked(blocked.clone());
         }
-        if let Some(state) = self.downtime.left_off(self.conditions.still) {
+        if let Some(state) = self
+            .downtime
+            .manual_start_state(self.conditions.automation_frozen)
+        {
             return state;
         }
-        let until = self.authority.fence_until();
+        let until = self.authority.start_delay_end();
         match (self.starts.retry(), self.is_started_here()) {
-            // People start it in any case, and should know first that this gives data up.
-            (_, false) => match self.probe.astray() {
+            // Only an operator starts this guest, and should first learn that doing so loses the newer data on the
+            // other host.
+            (_, false) => match self.probe.disk_mismatch() {
                 Some(newer @ Fault::NewerThere(_)) => {
                     State::Blocked(Blocked::StartFailed(newer.clone()))
                 }
                 _ => State::Left,
             },
-            // Before a retry, which would wait for it unseen.
-            _ if self.authority.is_fence_owed() => self.authority.state_unfenced(),
+            // This takes precedence over a retry, which would hide that the start waits for fencing.
+            _ if self.authority.awaits_fence_agent() => self.authority.fence_agent_state(),
             (Some((until, fault)), _) => State::WaitingToRetry {
                 until: *until,
                 fault: fault.clone(),
             },
             _ if self.now < until => State::WaitingForFence { until },
-            _ if !self.authority.gate_is_open(self.now) => State::WaitingForDisk,
+            _ if !self.authority.is_serving(self.now) => State::WaitingForDisk,
             _ => State::Starting,
         }
     }
 
+    /// The state to report while the guest has a process.
     fn state_alive(&self, process: &Process) -> State {
-        let until = self.authority.fence_until();
+        let until = self.authority.start_delay_end();
         match (process.killed(), self.stopping.stop()) {
             (Some(why), _) => State::Killing(why),
             _ if process.is_incoming() => State::Incoming,
@@ -105,11 +125,11 @@ impl Guest {
                 }
             }
             _ if self.is_created_early() && self.now < until => State::WaitingForFence { until },
-            _ => process.state(self.now, self.probe.astray()),
+            _ => process.state(self.now, self.probe.disk_mismatch()),
         }
     }
 
-    /// What the next daemon process has to know.
+    /// The state that has to survive a restart of the daemon.
     #[must_use]
     pub fn memo(&self) -> Memo {
         let is_fresh = self.process.as_ref().is_some_and(Process::is_fresh);
@@ -121,36 +141,39 @@ impl Guest {
         }
     }
 
-    /// Whether the result of this order is still to come. If not, the order was given for a guest that this one
-    /// replaces, and what was seen is that guest.
+    /// Whether the result of this order is outstanding. If not, the order came from a state machine that this one
+    /// replaces, and its result describes that guest.
     #[must_use]
     pub fn awaits(&self, order: OrderId) -> bool {
         self.orders.awaits(order)
     }
 
-    /// Whether it does not run here, and twinblk is not about to start it.
+    /// Whether the guest is confirmed not to run here, and is not being created.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        let ours = self.process.as_ref().is_some_and(|it| !it.is_foreign());
-        // A check made before the order to stop does not count: somebody may have started the guest since.
-        let looked = self.probe.has_looked() && !self.stopping.awaits_look();
-        looked && !self.is_made() && !ours
+        let ours = self
+            .process
+            .as_ref()
+            .is_some_and(|process| !process.is_foreign());
+        // A probe from before the stop request does not count: somebody may have started the guest since.
+        let probed = self.probe.has_probed() && !self.stopping.awaits_probe();
+        probed && !self.is_made() && !ours
     }
 
-    /// Whether it could be started here, according to the last check: it is configured to be started, the hypervisor
-    /// answers and knows the domain, and its disk is the resource. A disk that is not on this host does not count,
-    /// since a hook of the hypervisor may bring it.
+    /// Whether the guest could be started here, according to the last probe: it is configured to start, the hypervisor
+    /// answers and knows it, and its disk is the resource. A disk that is missing on this host is no obstacle, since a
+    /// hook of the hypervisor may provide it.
     #[must_use]
     pub fn can_start(&self) -> bool {
-        let astray = self.probe.astray();
-        let is_its_own = astray.is_none_or(|it| matches!(it, Fault::NotHere { .. }));
-        self.settings.starts && self.probe.knows_domain() && is_its_own
+        let disk_mismatch = self.probe.disk_mismatch();
+        let disk_matches = disk_mismatch.is_none_or(|fault| matches!(fault, Fault::NotHere { .. }));
+        self.settings.starts && self.probe.knows_domain() && disk_matches
     }
 
-    /// Why its disk is not the resource, or would not be.
+    /// Why the guest's disk is not the resource, or would not be if the guest were started.
     #[must_use]
     pub fn astray(&self) -> Option<&Fault> {
-        self.probe.astray()
+        self.probe.disk_mismatch()
     }
 
     /// Its process, if it is watched.
@@ -159,7 +182,8 @@ impl Guest {
         self.process.as_ref().map(Process::id)
     }
 
-    /// Why it is not started any more in [`Self::activation`]; also while orders keep it off.
+    /// Why its start has been given up in [`Self::activation`]. Unlike [`Self::state`], this also answers while a stop
+    /// request keeps the guest off.
     #[must_use]
     pub fn given_up(&self) -> Option<&Blocked> {
         self.starts.blocked()
@@ -168,7 +192,7 @@ impl Guest {
     /// Number of the newest known activation; 0 before the first.
     #[must_use]
     pub fn activation(&self) -> u64 {
-        self.authority.newest()
+        self.authority.newest_activation()
     }
 
     /// Whether it should run, and has not for minutes.
@@ -181,41 +205,41 @@ impl Guest {
     /// Whether it would be started if the other host were known to be off.
     #[must_use]
     pub fn awaits_fence(&self) -> bool {
-        self.authority.is_fence_owed() && self.state() == self.authority.state_unfenced()
+        self.authority.awaits_fence_agent() && self.state() == self.authority.fence_agent_state()
     }
 
-    /// Whether a migration to this node may begin: its process will be taken for what it is.
+    /// Whether a live migration to this node may begin: the process that appears will be recognised as its target.
     #[must_use]
     pub fn awaits_incoming(&self) -> bool {
         self.migration.is_open()
     }
 
-    /// Whether a process that was not released is here, or may be.
+    /// Whether the target process of an unfinished live migration is here, or may be.
     pub(super) fn may_have_incoming(&self) -> bool {
         self.migration.is_receiving() || self.process.as_ref().is_some_and(Process::is_incoming)
     }
 
-    /// Whether it shut down as requested, but later than the order waited, and is about to be started again. Until
-    /// then, the other node can have it.
+    /// Whether the guest shut down as requested, but after the command had timed out, and is about to be restarted.
+    /// Until then, the resource can still move to the peer.
     #[must_use]
     pub fn went_late(&self) -> bool {
         let is_off = self.process.is_none() && self.settings.starts;
         // Somebody who uses its volume wants it here.
-        let is_free = !self.downtime.is_used() && !self.is_left_off();
-        is_off && is_free && self.downtime.late_until().is_some()
+        let is_free = !self.downtime.is_used() && !self.needs_manual_start();
+        is_off && is_free && self.downtime.late_restart_at().is_some()
     }
 
-    pub(in crate::guests) fn need(&self) -> Need {
+    pub(in crate::guests) fn need(&self) -> MemoryNeed {
         if self.process.is_some() || self.may_have_incoming() {
-            return Need::Now;
+            return MemoryNeed::Now;
         }
         let is_ours = self.authority.is_primary();
-        let is_wanted = is_ours && self.is_started_here() && !self.is_left_off();
-        let is_due =
-            self.starts.blocked().is_none() || self.is_tried_on() && !self.starts.pauses(self.now);
+        let is_wanted = is_ours && self.is_started_here() && !self.needs_manual_start();
+        let is_due = self.starts.blocked().is_none()
+            || self.is_tried_on() && !self.starts.is_backing_off(self.now);
         match self.is_made() || is_wanted && is_due {
-            true => Need::Soon,
-            false => Need::None,
+            true => MemoryNeed::Soon,
+            false => MemoryNeed::None,
         }
     }
 
@@ -230,33 +254,36 @@ impl Guest {
         let is_ours = self.authority.is_primary() && self.stopping.stop() == Stop::No;
         // After any other failure, such as a hypervisor that does not answer, the pause has to be kept.
         let was_refused = matches!(self.starts.retry(), Some((_, Fault::NoRoom(_))));
-        is_ours && was_refused && self.is_tried_on() && self.starts.pauses(self.now)
+        is_ours && was_refused && self.is_tried_on() && self.starts.is_backing_off(self.now)
     }
 
-    /// Whether its first start in this activation is due or under way, so that others may have to wait for it.
+    /// Whether its first start in this activation is due or in progress, so that guests with a lower priority may have
+    /// to wait.
     #[must_use]
     pub fn goes_first(&self) -> bool {
         let is_made = self.is_made();
         let is_ours = self.authority.is_primary();
         let is_wanted =
-            self.settings.starts && !self.is_left_off() && self.stopping.stop() == Stop::No;
+            self.settings.starts && !self.needs_manual_start() && self.stopping.stop() == Stop::No;
         let is_due = is_ours && is_wanted && self.process.is_none() && self.starts.tries() == 0;
-        is_due && !self.conditions.held && self.now < self.turn_at()
+        is_due && !self.conditions.waits_for_dependencies && self.now < self.turn_at()
             || (is_made || self.is_created_early()) && self.starts.tries() == 1
     }
 
-    /// Whether it is a service that was created in this activation, and waits for κ or for its turn.
+    /// Whether it is a service that was created paused in this activation, and waits for the start delay or for guests
+    /// with a higher priority.
     pub(super) fn is_created_early(&self) -> bool {
-        let is_ready = |it: &Process| {
-            it.born() == Some(self.authority.newest())
-                && it.state(self.now, None) == State::Starting
+        let is_ready = |process: &Process| {
+            process.started_in() == Some(self.authority.newest_activation())
+                && process.state(self.now, None) == State::Starting
         };
-        let waits = self.now < self.authority.fence_until() || !self.is_its_turn();
+        let waits = self.now < self.authority.start_delay_end() || !self.is_its_turn();
         self.conditions.is_service && waits && self.process.as_ref().is_some_and(is_ready)
     }
 
+    /// Whether the guest need not wait for guests with a higher priority any longer.
     pub(super) fn is_its_turn(&self) -> bool {
-        !self.conditions.waits || self.now >= self.turn_at()
+        !self.conditions.waits_for_priority || self.now >= self.turn_at()
     }
 
     /// Whether libvirt is creating it. QEMU has its disks open then, even if the start fails later.
@@ -265,29 +292,34 @@ impl Guest {
         self.orders.is_creating()
     }
 
-    /// When it stops waiting for guests that go first.
+    /// When the guest stops waiting for guests with a higher priority.
     pub(super) fn turn_at(&self) -> Instant {
-        self.authority.fence_until().plus(TURN_PATIENCE)
+        self.authority.start_delay_end().plus(PRIORITY_WAIT_MAX)
     }
 
-    /// Whether it is shown as blocked, but still tried again from time to time.
+    /// Whether the guest is blocked, but its start is still retried periodically.
     #[must_use]
     pub fn is_tried_on(&self) -> bool {
-        self.starts.may_recover() && !self.conditions.still && !self.downtime.is_in_hand()
+        self.starts.may_recover()
+            && !self.conditions.automation_frozen
+            && !self.downtime.is_under_repair()
     }
 
-    /// Whether it is left to people to start it here.
-    pub(super) fn is_left_off(&self) -> bool {
+    /// Whether only an operator may start the guest here.
+    pub(super) fn needs_manual_start(&self) -> bool {
         self.conditions.hold != Hold::None
-            || self.downtime.left_off(self.conditions.still).is_some()
+            || self
+                .downtime
+                .manual_start_state(self.conditions.automation_frozen)
+                .is_some()
     }
 
-    /// Whether twinblk starts it, by its table or by a command.
+    /// Whether twinblk starts the guest, by its configuration or on an operator's command.
     pub(super) fn is_started_here(&self) -> bool {
         self.settings.starts || self.starts.is_requested()
     }
 
-    /// Whether no change is expected, and nothing waits for the next check.
+    /// Whether no change is expected, and no decision waits for the next probe.
     pub(super) fn is_settled(&self) -> bool {
         let lasts = matches!(
             self.state(),

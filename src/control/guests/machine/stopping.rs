@@ -1,4 +1,13 @@
-//! How a guest is stopped by order, step by step of `on-demote`.
+//! Stops a guest (a virtual machine) on request, usually before its replicated disks are handed to the other host, by
+//! going through the steps that the `on-demote` setting lists.
+//!
+//! With the default steps, `twinadm move` first checks that the guest really writes to the replicated disks, since the
+//! other host would otherwise lack data. It then asks the guest to shut down, and repeats that every 15 s. After 60 s
+//! the hypervisor destroys the guest, and if that takes over 20 s, the process is killed. An automatic move
+//! (`Stop::Wished`) fails instead of using force, and `Stop::KeptOff` fails as soon as it finds the guest running.
+//!
+//! This type only chooses the next [`Action`]. The caller turns it into a numbered *order* to the hypervisor. Each
+//! order ends with a *probe* of the guest's state, so order numbers tell whether a probe is newer than the request.
 
 use core::time::Duration;
 
@@ -7,29 +16,33 @@ use replicator::types::Instant;
 use crate::guests::facts::{OrderId, Stop, StopStep};
 
 /// How long the hypervisor may take to end a guest before its process is killed.
-const DESTROY_PATIENCE: Duration = Duration::from_secs(20);
+const DESTROY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a hypervisor that did not pass on the request is asked again: it may only be starting.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause before a guest is asked again to shut down: in its boot loader it does not notice a request.
-const REMIND: Duration = Duration::from_secs(15);
+const SHUTDOWN_REPEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What has to be done next to stop a guest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
+    /// Check which storage backs the guest's disk.
     Inspect,
+    /// Ask the guest to shut down.
     Shutdown,
+    /// Have the hypervisor end the guest by force.
     Destroy,
+    /// Kill the process, bypassing the hypervisor.
     Kill,
 }
 
-/// How far the request to shut down has come.
+/// The progress of the shutdown request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Request {
-    /// What is behind the guest's disk has to be checked first.
+    /// The storage behind the guest's disk has to be checked first.
     Unchecked,
-    /// That was done since the last request that did not reach the guest.
+    /// The storage was checked after the last request that failed to reach the guest.
     Inspected,
-    /// It has reached the guest.
+    /// The request has reached the guest.
     Delivered,
 }
 
@@ -39,13 +52,13 @@ pub(super) struct Stopping {
     stop: Stop,
     step: usize,
     /// When the current step ends.
-    until: Option<Instant>,
+    step_deadline: Option<Instant>,
     /// When the guest is asked again within this step.
-    again: Option<Instant>,
+    repeat_at: Option<Instant>,
     request: Request,
     failed: bool,
-    /// Until a later order has checked the guest: the last order before the request to stop. What was seen after it, or
-    /// after earlier ones, may be outdated.
+    /// The last order before the stop request, until a later order has probed the guest. The probes of this order and
+    /// of earlier ones may be stale.
     unchecked_since: Option<OrderId>,
 }
 
@@ -60,16 +73,16 @@ impl Stopping {
         Self {
             stop: Stop::No,
             step: 0,
-            until: None,
-            again: None,
+            step_deadline: None,
+            repeat_at: None,
             request: Request::Unchecked,
             failed: false,
             unchecked_since: Some(last),
         }
     }
 
-    /// Takes a request that comes after the order `last`. Returns whether the guest has to be checked anew: somebody
-    /// may have started it since the last check, and the end of a migration may have left it paused.
+    /// Sets the stop request; `last` is the latest order so far. Returns whether the guest has to be probed again:
+    /// somebody may have started it since the last probe, and the end of a migration may have left it paused.
     pub(super) fn set(&mut self, stop: Stop, last: OrderId) -> bool {
         let before = self.stop;
         let begins = before == Stop::No || before == Stop::Migrates && stop != Stop::Migrates;
@@ -95,14 +108,14 @@ impl Stopping {
         self.failed
     }
 
-    /// Whether the guest was checked since the last request began.
-    pub(super) fn has_looked(&self) -> bool {
+    /// Whether the guest was probed since the last request began.
+    pub(super) fn has_probed(&self) -> bool {
         self.unchecked_since.is_none()
     }
 
-    /// Whether a request waits for a check that is made after it.
-    pub(super) fn awaits_look(&self) -> bool {
-        self.stop != Stop::No && !self.has_looked()
+    /// Whether a request still needs a probe that is newer than itself.
+    pub(super) fn awaits_probe(&self) -> bool {
+        self.stop != Stop::No && !self.has_probed()
     }
 
     /// Whether a request waits for the guest's end. During a migration it may also be switched off, or crash: the
@@ -111,18 +124,22 @@ impl Stopping {
         !matches!(self.stop, Stop::No | Stop::Migrates) && !self.failed
     }
 
-    /// Notes the end of an order, after which the guest was checked.
-    pub(super) fn note_look(&mut self, order: OrderId) {
+    /// Notes the probe that followed `order`.
+    pub(super) fn note_probe(&mut self, order: OrderId) {
         self.unchecked_since.take_if(|since| order > *since);
     }
 
-    /// Notes that the guest was asked to shut down (`told`), or could not be.
-    pub(super) fn note_asked(&mut self, now: Instant, told: bool) {
-        self.request = match told || self.request == Request::Delivered {
+    /// Notes an attempt to ask the guest to shut down, and whether the hypervisor delivered it.
+    pub(super) fn note_asked(&mut self, now: Instant, delivered: bool) {
+        self.request = match delivered || self.request == Request::Delivered {
             true => Request::Delivered,
             false => Request::Unchecked,
         };
-        self.again = Some(now.plus(if told { REMIND } else { ASK_AGAIN }));
+        self.repeat_at = Some(now.plus(if delivered {
+            SHUTDOWN_REPEAT_INTERVAL
+        } else {
+            SHUTDOWN_RETRY_INTERVAL
+        }));
     }
 
     pub(super) fn fail(&mut self) {
@@ -130,58 +147,67 @@ impl Stopping {
     }
 
     pub(super) fn end_step(&mut self, now: Instant) {
-        self.until = Some(now);
+        self.step_deadline = Some(now);
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
-        [self.until, self.again]
+        [self.step_deadline, self.repeat_at]
     }
 
-    /// What to do now about a guest that is still there. `is_astray`: its disk is not the resource.
+    /// The next action for a guest that still has a process; `None` to wait, or if the stop has failed.
+    /// `has_disk_mismatch` says that the guest's disk is not the replicated one.
     pub(super) fn next_action(
         &mut self,
         now: Instant,
         steps: &[StopStep],
-        is_astray: bool,
+        has_disk_mismatch: bool,
     ) -> Option<Action> {
         if self.stop == Stop::KeptOff {
             self.failed = true;
             return None;
         }
-        // The other host lacks what was written past the mirror, and a backup may have begun since the last check.
+        // The other host lacks any writes that bypassed replication, and a backup may have put a snapshot overlay in
+        // front of the disk since the last probe.
         if matches!(self.stop, Stop::Wished | Stop::Asked) && self.request != Request::Delivered {
             if core::mem::replace(&mut self.request, Request::Inspected) == Request::Unchecked {
                 return Some(Action::Inspect);
             }
-            self.failed |= is_astray;
+            self.failed |= has_disk_mismatch;
             if self.failed {
                 return None;
             }
         }
-        let over = self.until.is_some_and(|until| now >= until);
-        // Not right before the end of the step: a hypervisor that hangs would delay the next one.
-        let left = self.until.map_or(Duration::ZERO, |until| until.since(now));
-        let again = self.again.is_some_and(|again| now >= again) && left >= REMIND;
-        match (steps.get(self.step), self.until) {
-            // A guest that needs longer may run on. It may still shut down later: see `downtime`.
+        let over = self.step_deadline.is_some_and(|until| now >= until);
+        // The request is not repeated just before the step ends: a hypervisor that hangs on it would delay the next
+        // step.
+        let left = self
+            .step_deadline
+            .map_or(Duration::ZERO, |until| until.since(now));
+        let must_repeat =
+            self.repeat_at.is_some_and(|at| now >= at) && left >= SHUTDOWN_REPEAT_INTERVAL;
+        match (steps.get(self.step), self.step_deadline) {
+            // Without an operator's command, a slow guest keeps running. `downtime.rs` handles a shutdown that comes
+            // later.
             (Some(StopStep::Destroy), _) if self.stop == Stop::Wished => {
                 self.failed = true;
                 None
             }
-            (Some(StopStep::Shutdown(_)), Some(_)) if !over && again => self.ask_to_go(),
+            (Some(StopStep::Shutdown(_)), Some(_)) if !over && must_repeat => {
+                self.request_shutdown()
+            }
             (Some(_), Some(_)) if !over => None,
             (Some(StopStep::Shutdown(_)), Some(_)) => {
                 self.step += 1;
-                self.until = None;
-                self.next_action(now, steps, is_astray)
+                self.step_deadline = None;
+                self.next_action(now, steps, has_disk_mismatch)
             }
             (Some(StopStep::Destroy), Some(_)) => Some(Action::Kill),
             (Some(StopStep::Shutdown(timeout)), None) => {
-                self.until = Some(now.plus(*timeout));
-                self.ask_to_go()
+                self.step_deadline = Some(now.plus(*timeout));
+                self.request_shutdown()
             }
             (Some(StopStep::Destroy), None) => {
-                self.until = Some(now.plus(DESTROY_PATIENCE));
+                self.step_deadline = Some(now.plus(DESTROY_TIMEOUT));
                 Some(Action::Destroy)
             }
             (None, _) => {
@@ -191,8 +217,8 @@ impl Stopping {
         }
     }
 
-    fn ask_to_go(&mut self) -> Option<Action> {
-        self.again = None;
+    fn request_shutdown(&mut self) -> Option<Action> {
+        self.repeat_at = None;
         Some(Action::Shutdown)
     }
 }

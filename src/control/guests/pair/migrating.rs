@@ -1,11 +1,17 @@
-//! Live migrations between the two machines, which may fail at each step.
+//! Adds live migrations to the randomised two-host model of the parent module, to test that a migrated guest (a virtual
+//! machine) runs only with its newest memory.
 //!
-//! The hypervisor here is more dangerous than libvirt: it says of the target's process what it says of one that was
-//! just created, so a state machine that takes it for that resumes it.
+//! After each random event, [`World::migrate`] begins a migration, advances it by one [`Stage`], or aborts it. The
+//! target's process may run only after the source has ended, handed the disks over, and sent a *release*. The model's
+//! oracle fails if a guest runs whose memory (`knows`) has missed a write. Each `Mutant` removes one rule, to show that
+//! the oracle notices.
+//!
+//! The fake hypervisor is more dangerous than libvirt: it reports the target's process like a newly created one, so a
+//! state machine that confuses the two resumes it.
 
 use super::*;
 
-/// A migration, as the order on its source knows it.
+/// A migration, as the move command on its source sees it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Migration {
     source: usize,
@@ -29,7 +35,7 @@ enum Stage {
 
 impl World {
     /// Begins a migration, takes it a step further, or gives it up.
-    pub(super) fn migrate(&mut self, dice: &mut Dice) {
+    pub(super) fn migrate(&mut self, rng: &mut Rng) {
         let Some(migration) = self.migration else {
             return self.begin_migration();
         };
@@ -45,8 +51,9 @@ impl World {
         if is_taken && self.mutant == Mutant::ReleasesItself {
             return self.release(target);
         }
-        // The order on the source may go on without the target, which then has forgotten it.
-        if !is_same(source) || dice.one_in(12) {
+        // The command on the source may continue although the target's daemon has restarted and forgotten the
+        // migration.
+        if !is_same(source) || rng.one_in(12) {
             return self.end_migration(source);
         }
         if !self.runs(source) || !self.linked {
@@ -56,7 +63,7 @@ impl World {
             Stage::Awaited if is_same(target) && self.hosts[target].vm.is_none() => {
                 self.vms += 1;
                 self.hosts[target].vm = Some(Vm {
-                    // A part of a guest's memory fits no disk.
+                    // A partial copy of the memory matches no state of the disk.
                     knows: Some(u64::MAX),
                     is_target: true,
                     ..Vm::new(self.vms)

@@ -1,4 +1,12 @@
-//! What a guest waits for after its volume came from the other host.
+//! Tests what a guest (a virtual machine) or service waits for after a failover, so that it never runs on both hosts.
+//! By default it waits for the *start delay* of 1 s, within which the old host kills its copy. `Fence::Proved` skips
+//! the delay, and `Fence::Owed` also waits for a fence agent to power the old host off. A service may be created,
+//! paused, during the delay; its *keeper* is the process that runs it, and its *guardian* the one that kills it if the
+//! host is cut off.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state.
 
 use super::*;
 
@@ -46,7 +54,7 @@ fn a_guest_is_not_started_while_the_fence_agent_fails() {
 
 /// The agent may have switched off the wrong outlet.
 #[test]
-fn the_success_of_an_agent_does_not_end_the_wait_for_kappa() {
+fn the_success_of_an_agent_does_not_end_the_wait_for_the_start_delay() {
     let mut host = taken_over(&OWED);
     learns(&mut host, &Fence::Bound);
     assert_eq!(host.asked, None);
@@ -79,7 +87,7 @@ fn service_taken_over(fence: &Fence) -> Host {
     host
 }
 
-/// A service that has its keeper and its guardian, and all of κ before it.
+/// A service that has its keeper and its guardian, with the whole start delay still ahead.
 fn created_service() -> Host {
     let mut host = service_taken_over(&Fence::Bound);
     host.answers(Order::Create);
@@ -88,7 +96,7 @@ fn created_service() -> Host {
 }
 
 #[test]
-fn a_service_is_created_during_kappa_and_runs_after_it() {
+fn a_service_is_created_during_the_start_delay_and_runs_after_it() {
     let mut host = created_service();
     host.wait(SECOND);
     host.answers(Order::Look);
@@ -101,7 +109,7 @@ fn a_service_is_created_during_kappa_and_runs_after_it() {
     assert_eq!(host.guest.state(), State::Running { unguarded: None });
 }
 
-/// Once it is there, nothing but κ would keep it from running.
+/// Once the service is created, only the start delay would keep it from running.
 #[test]
 fn a_service_is_not_created_while_a_fence_is_owed() {
     let mut host = service_taken_over(&OWED);
@@ -111,7 +119,7 @@ fn a_service_is_not_created_while_a_fence_is_owed() {
 }
 
 #[test]
-fn a_service_that_waits_for_kappa_is_killed_when_its_volume_is_taken() {
+fn a_service_that_waits_for_the_start_delay_is_killed_when_its_volume_is_taken() {
     let mut host = created_service();
     host.becomes(SUPERSEDED);
     assert!(host.took_signals().contains(&Order::Kill(host.vm.unwrap())));

@@ -1,4 +1,12 @@
-//! Live migration, on its source and on its target.
+//! Tests the state machine of a guest (a virtual machine) during a live migration, on the source and on the target. The
+//! target's process may run only after the source has *released* it, by confirming that its own process has ended, and
+//! only in the *activation* (term as Primary) that the release names. After a failed migration, the guest has to
+//! continue or reboot on the node that serves its disks.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
 
@@ -32,7 +40,7 @@ impl Host {
         while self.now < until || self.asked.is_some() {
             match self.asked {
                 Some((_, order)) => {
-                    orders.extend(Some(order).filter(|it| *it != Order::Look));
+                    orders.extend(Some(order).filter(|order| *order != Order::Look));
                     self.answers(order);
                 }
                 None => self.wait(SECOND / 10),
@@ -62,7 +70,7 @@ fn a_guest_that_arrives_runs_as_soon_as_it_is_released() {
     }
 }
 
-/// Story: the source dies, and this node takes over before it has seen the process. That has a part of the guest's
+/// Scenario: the source dies, and this node takes over before it has seen the process. That has a part of the guest's
 /// memory at best, and must make way for a new one.
 #[test]
 fn a_guest_that_was_not_released_is_killed_and_boots() {
@@ -111,7 +119,8 @@ fn source() -> Host {
     host
 }
 
-/// Story: the target dies when it has all of the guest. libvirt cannot know whether it runs there, and leaves it paused.
+/// Scenario: the target dies when it has all of the guest. libvirt cannot know whether it runs there, and leaves it
+/// paused.
 #[test]
 fn a_guest_that_a_failed_migration_left_paused_goes_on() {
     let mut host = source();
@@ -138,7 +147,7 @@ fn a_guest_that_somebody_paused_during_a_migration_stays_paused() {
     assert_eq!(host.goes_on_for(10 * SECOND), []);
 }
 
-/// Its process may also end only after the order has given up, or after the daemon has.
+/// Its process may also end only after the command has given up, or after the daemon has.
 #[test]
 fn a_guest_that_has_left_boots_again_if_its_volume_stays() {
     for story in ["in time", "late", "without a daemon"] {

@@ -1,8 +1,14 @@
-//! Stories of guests whose process exists but does not run.
+//! Tests how the state machine of a guest (a virtual machine) treats a paused guest: it resumes one that paused on an
+//! I/O error, backs off if the error repeats, leaves a manual pause alone, and reports a long pause as overdue.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
 
-/// Story: the peer is away, and a guest reads a sector that the only disk cannot read. QEMU keeps the request, and
+/// Scenario: the peer is away, and a guest reads a sector that the only disk cannot read. QEMU keeps the request, and
 /// repeats it whenever it is resumed.
 #[test]
 fn a_guest_whose_disk_fails_each_time_is_tried_less_and_less() {
@@ -63,8 +69,8 @@ fn a_guest_paused_by_an_io_error_goes_on_and_one_paused_by_hand_does_not() {
     assert_eq!(host.guest.state(), State::Paused(PauseReason::Other));
 }
 
-/// Story: libvirt 9.0 gives QEMU no `reconnect-delay`. Its volume was moved to its host within a moment, and the guest
-/// stood still for five seconds, until the next check.
+/// Scenario: libvirt 9.0 gives QEMU no `reconnect-delay`. Its volume was moved to its host within a moment, and the
+/// guest stood still for five seconds, until the next check.
 #[test]
 fn a_guest_whose_disk_connects_again_is_checked_at_once() {
     let mut host = Host::running();
@@ -78,7 +84,7 @@ fn a_guest_whose_disk_connects_again_is_checked_at_once() {
     assert_eq!(host.asked, None);
 }
 
-/// Story: a backup script paused the guest and died, and nobody noticed.
+/// Scenario: a backup script paused the guest and died, and nobody noticed.
 #[test]
 fn what_should_run_and_does_not_is_overdue_after_minutes() {
     let mut host = Host::running();

@@ -1,13 +1,21 @@
-//! Stories of guests whose daemon is restarted, and knows what the hypervisor does not.
+//! Tests that the state machine of a guest (a virtual machine) keeps its decisions across a restart of the daemon: for
+//! example, a guest that was switched off on purpose stays off. `Host::restarted` builds a new state machine from the
+//! `Memo` that the old one saved. An *activation* is one term of the node as Primary, which serves the guest's
+//! *volume*, its replicated disk.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! situation, and often the wrong outcome that the test rules out.
 
 use super::starting::fails;
 use super::stopping::{asked_in_vain, seconds_until_made};
 use super::*;
 
-/// Story: an old server was switched off for good. An upgrade restarted libvirt, which forgot that, and then the
+/// Scenario: an old server was switched off for good. An upgrade restarted libvirt, which forgot that, and then the
 /// daemon, which booted the server.
 #[test]
-fn who_was_switched_off_stays_off_though_the_hypervisor_has_forgotten_it() {
+fn a_guest_that_was_switched_off_stays_off_though_the_hypervisor_has_forgotten_it() {
     let mut host = Host::running();
     host.ends(Ended::ByOthers);
     host.answers(Order::Look);
@@ -25,10 +33,10 @@ fn who_was_switched_off_stays_off_though_the_hypervisor_has_forgotten_it() {
     assert_eq!(host.guest.memo(), Memo::default());
 }
 
-/// Story: a guest was switched off while the daemon was upgraded. At the first check its process had just ended, and
+/// Scenario: a guest was switched off while the daemon was upgraded. At the first check its process had just ended, and
 /// libvirt still had it shutting down. Then the guest booted.
 #[test]
-fn who_has_just_shut_down_when_the_daemon_starts_stays_off() {
+fn a_guest_that_has_just_shut_down_when_the_daemon_starts_stays_off() {
     let mut host = Host::running().restarted();
     (host.vm, host.domain) = (None, DomainState::ShuttingDown);
     host.answers(Order::Look);
@@ -39,8 +47,8 @@ fn who_has_just_shut_down_when_the_daemon_starts_stays_off() {
     assert_eq!((host.guest.state(), host.asked), (State::OffByHand, None));
 }
 
-/// Story: a guest was switched off by hand, and its volume moved away. Weeks later the other host died, and this daemon
-/// was killed right after the takeover. The guest stayed off, as if people still wanted that.
+/// Scenario: a guest was switched off by hand, and its volume moved away. Weeks later the other host died, and this
+/// daemon was killed right after the takeover. The guest stayed off, as if people still wanted that.
 #[test]
 fn how_a_guest_ended_before_its_volume_was_elsewhere_does_not_keep_it_off() {
     for is_noted in [false, true] {
@@ -63,10 +71,10 @@ fn how_a_guest_ended_before_its_volume_was_elsewhere_does_not_keep_it_off() {
     }
 }
 
-/// Story: a guest was given up, and somebody repairs its filesystem. It booted in the middle of that, because the
+/// Scenario: a guest was given up, and somebody repairs its filesystem. It booted in the middle of that, because the
 /// daemon had been upgraded.
 #[test]
-fn who_is_being_repaired_stays_off_when_the_daemon_starts_again() {
+fn a_guest_that_is_being_repaired_stays_off_when_the_daemon_starts_again() {
     let mut host = Host::primary(PrimaryChange::Planned);
     fails(&mut host, &Fault::Said("no such file".to_owned()));
     host.guest.set_used(true);
@@ -82,10 +90,10 @@ fn who_is_being_repaired_stays_off_when_the_daemon_starts_again() {
     assert_eq!((host.guest.state(), host.asked), (blocked, None));
 }
 
-/// Story: the daemon was upgraded while libvirt started a guest. The guest stayed paused until the morning, as if
+/// Scenario: the daemon was upgraded while libvirt started a guest. The guest stayed paused until the morning, as if
 /// somebody had paused it.
 #[test]
-fn who_is_being_made_when_the_daemon_starts_again_is_let_run() {
+fn a_guest_that_is_being_made_when_the_daemon_starts_again_is_let_run() {
     for appears_late in [false, true] {
         let host = Host::primary(PrimaryChange::Planned);
         assert!(matches!(host.asked, Some((_, Order::Create))));
@@ -111,10 +119,10 @@ fn who_is_being_made_when_the_daemon_starts_again_is_let_run() {
     }
 }
 
-/// Story: a guest installed updates, so a failback gave up. The daemon was upgraded, the guest shut down as it had been
-/// asked to, and stayed off: somebody seemed to have switched it off.
+/// Scenario: a guest installed updates, so a failback gave up. The daemon was upgraded, the guest shut down as it had
+/// been asked to, and stayed off: somebody seemed to have switched it off.
 #[test]
-fn who_was_asked_to_go_by_the_previous_daemon_starts_again() {
+fn a_guest_that_was_asked_to_go_by_the_previous_daemon_starts_again() {
     for (ended_before, starts) in [
         (None, true),
         (Some(Ended::ByHand), true),
@@ -136,7 +144,7 @@ fn who_was_asked_to_go_by_the_previous_daemon_starts_again() {
         let waited = seconds_until_made(&mut host, 60);
         assert_eq!(waited.is_some(), starts, "{ended_before:?}");
         assert!(
-            waited.is_none_or(|it| it >= 15),
+            waited.is_none_or(|seconds| seconds >= 15),
             "a tool has time to connect"
         );
     }

@@ -1,4 +1,10 @@
-//! Stories of a host that has memory for only some of its guests.
+//! Tests the memory limit of a host that can run only some of its guests (virtual machines). `Room` reserves memory in
+//! order of priority, and a guest that does not fit is blocked until memory is free. `Crowd` has three guests and
+//! memory for one; each guest has its own `Host` harness, although all share one `Room`.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state.
 
 use replicator::types::ResourceId;
 
@@ -40,7 +46,8 @@ impl Crowd {
         crowd
     }
 
-    /// Does what the daemon does, without letting time pass, until nothing is asked. Returns the states.
+    /// Shares out memory and answers orders as the daemon does, without advancing time, until no order is pending.
+    /// Returns the guests' states.
     fn settle(&mut self) -> Vec<&'static str> {
         for _ in 0..10 {
             self.room.share_out(&mut tenants(&mut self.hosts));
@@ -56,8 +63,8 @@ impl Crowd {
                 host.answers_with(order, result);
             }
         }
-        assert!(self.hosts.iter().all(|it| it.asked.is_none()));
-        let states = self.hosts.iter().map(|it| it.guest.state().word());
+        assert!(self.hosts.iter().all(|host| host.asked.is_none()));
+        let states = self.hosts.iter().map(|host| host.guest.state().word());
         states.collect()
     }
 }
@@ -90,7 +97,7 @@ fn a_frozen_node_gives_free_room_to_nobody() {
     assert_eq!(crowd.settle(), ["off", "blocked", "blocked"]);
 }
 
-/// Otherwise it would be tried without a pause for as long as there is room.
+/// If the guest kept the memory, it would be retried without back-off for as long as it fits.
 #[test]
 fn a_guest_that_gets_room_and_fails_for_another_reason_leaves_it_to_the_next() {
     let mut crowd = Crowd::new();

@@ -1,4 +1,11 @@
-//! Stories of guests that do not start, or not when they should.
+//! Tests how the state machine of a guest (a virtual machine) handles starts that fail, time out or have to wait:
+//! retries and back-off, priorities, a hypervisor that does not answer, and a *volume* (replicated disk) that somebody
+//! is repairing. An *activation* is one term of the node as Primary, which serves the volume.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
 
@@ -39,8 +46,8 @@ fn tries(host: &mut Host, seconds: u32, fault: &Fault) -> u32 {
     tries
 }
 
-/// Story: two hosts boot after a power cut. The ISO of one guest is on an NFS server, which is itself a guest and needs
-/// a minute; the administrator finds the other guest off in the morning.
+/// Scenario: two hosts boot after a power cut. The ISO of one guest is on an NFS server, which is itself a guest and
+/// needs a minute; the administrator finds the other guest off in the morning.
 #[test]
 fn a_guest_that_does_not_start_is_told_of_and_tried_on() {
     let fault = Fault::Said("Cannot access storage file".to_owned());
@@ -68,7 +75,7 @@ fn a_guest_that_does_not_start_is_told_of_and_tried_on() {
     host.starts();
 }
 
-/// Story: forty guests start at once on the remaining host, which has room for thirty. The shop's database was not
+/// Scenario: forty guests start at once on the remaining host, which has room for thirty. The shop's database was not
 /// among them.
 #[test]
 fn a_guest_waits_a_while_for_those_that_go_first() {
@@ -101,7 +108,7 @@ fn a_guest_waits_a_while_for_those_that_go_first() {
     assert!((10 * SECOND..12 * SECOND).contains(&waited), "{waited:?}");
 }
 
-/// Story: the guest's filesystem is broken, and somebody repairs it or restores a backup, in several steps.
+/// Scenario: the guest's filesystem is broken, and somebody repairs it or restores a backup, in several steps.
 #[test]
 fn a_guest_is_not_tried_on_once_somebody_has_its_volume_in_hand() {
     let fault = Fault::Said("Cannot access storage file".to_owned());
@@ -160,7 +167,7 @@ fn a_hypervisor_that_answers_nothing_is_not_given_up() {
     assert!(matches!(host.guest.state(), State::WaitingToRetry { .. }));
 }
 
-/// Story: libvirt hangs with the first start after a takeover. The node steps down and returns, which resets the
+/// Scenario: libvirt hangs with the first start after a takeover. The node steps down and returns, which resets the
 /// number of tries, and then the answer comes.
 #[test]
 fn a_try_of_an_earlier_activation_may_fail_in_the_next_one() {
@@ -178,7 +185,7 @@ fn a_try_of_an_earlier_activation_may_fail_in_the_next_one() {
     host.starts();
 }
 
-/// Story: of forty starts at once, one `virsh` times out although its guest comes up. Weeks later the resource was
+/// Scenario: of forty starts at once, one `virsh` times out although its guest comes up. Weeks later the resource was
 /// away and is back, and somebody starts the guest by hand.
 #[test]
 fn a_start_that_took_too_long_is_not_held_against_a_later_one() {
@@ -201,9 +208,9 @@ fn a_start_that_took_too_long_is_not_held_against_a_later_one() {
     host.answers(Order::Guard(vm));
 }
 
-/// Story: a guest is off, with a backup half restored to its volume, when the daemon is upgraded.
+/// Scenario: a guest is off, with a backup half restored to its volume, when the daemon is upgraded.
 #[test]
-fn who_was_switched_off_by_hand_stays_off_when_the_daemon_starts_again() {
+fn a_guest_that_was_switched_off_by_hand_stays_off_when_the_daemon_starts_again() {
     let mut host = Host::new(true);
     host.domain = DomainState::Off(Ended::ByHand);
     host.answers(Order::Look);
@@ -235,8 +242,8 @@ fn who_was_switched_off_by_hand_stays_off_when_the_daemon_starts_again() {
     awaits_try(&mut host);
 }
 
-/// Story: the file of a resource named the wrong domain, and was corrected while libvirt hung. The late answer was that
-/// somebody had switched that domain off, and so the right guest was not started.
+/// Scenario: the file of a resource named the wrong domain, and was corrected while libvirt hung. The late answer was
+/// that somebody had switched that domain off, and so the right guest was not started.
 #[test]
 fn what_is_said_of_a_guest_does_not_count_for_the_one_that_replaces_it() {
     let wrong = Host::new(true);

@@ -1,4 +1,12 @@
-//! Stories of guests that have to be stopped, some of them by a hypervisor that is restarting.
+//! Tests how the state machine of a guest (a virtual machine) stops it before its *volume* (replicated disk) moves to
+//! the other host, and whether the guest is restarted if the move fails or the shutdown comes late. `Stop::Asked` is an
+//! operator's command and may use force; `Stop::Wished` is an automatic move and may not. On a *frozen* node
+//! (`set_still`), an operator has turned automatic restarts off.
+//!
+//! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
+//! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
+//! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
+//! situation, and often the wrong outcome that the test rules out.
 
 use super::*;
 
@@ -19,7 +27,7 @@ fn answered(host: &mut Host, asked: &Orders, result: Result<(), Fault>, seen: Se
     })
 }
 
-/// The hypervisor answers, but not what is behind the guest's disk: the order is refused, and the guest is not asked
+/// The hypervisor answers, but not what is behind the guest's disk: the command is refused, and the guest is not asked
 /// to shut down.
 #[test]
 fn a_guest_that_stays_is_not_told_to_go() {
@@ -62,9 +70,10 @@ fn a_wish_that_was_not_passed_on_is_preceded_by_another_look() {
     assert_eq!(host.guest.state(), State::StopFailed);
 }
 
-/// A Primary with a guest that an order has asked to shut down for a minute, in vain.
+/// A Primary with a guest that a command has asked to shut down for a minute, in vain.
 pub(super) fn asked_in_vain() -> Host {
-    let mut host = Host::with(|it| it.on_demote = vec![StopStep::Shutdown(60 * SECOND)]);
+    let mut host =
+        Host::with(|settings| settings.on_demote = vec![StopStep::Shutdown(60 * SECOND)]);
     host.answers(Order::Look);
     host.becomes(activation(1, PrimaryChange::Planned, None));
     host.starts();
@@ -78,7 +87,7 @@ pub(super) fn asked_in_vain() -> Host {
     host
 }
 
-/// The order gave up, and the guest shut down all the same, so nobody switched it off. It stays off if it shuts down
+/// The command gave up, and the guest shut down all the same, so nobody switched it off. It stays off if it shuts down
 /// only an hour later, or if somebody destroyed it. While automation is frozen it stays off in any case: its disk may
 /// be about to be restored.
 #[test]
@@ -110,7 +119,7 @@ fn a_guest_that_shuts_down_too_late_for_an_order_starts_again() {
     }
 }
 
-/// Story: after the order was refused, the administrator shut the guest down himself, and restores its disk.
+/// Scenario: after the command was refused, the administrator shut the guest down himself, and restores its disk.
 #[test]
 fn a_guest_that_went_late_is_not_started_under_whoever_has_its_volume() {
     let mut host = asked_in_vain();
@@ -143,7 +152,7 @@ pub(super) fn seconds_until_made(host: &mut Host, at_most: u32) -> Option<u32> {
     })
 }
 
-/// Story: two guests need 90 s to shut down, and their preferred host is back. While the second one was asked, the
+/// Scenario: two guests need 90 s to shut down, and their preferred host is back. While the second one was asked, the
 /// first one shut down, and was started again before its turn had come: three times in a night, and neither got home.
 #[test]
 fn a_guest_that_went_late_waits_for_its_turn() {
@@ -166,10 +175,10 @@ fn a_guest_that_went_late_waits_for_its_turn() {
     assert!((295..=301).contains(&waited), "{waited}");
 }
 
-/// Story: `node drain` was refused because a guest needed longer. Ten minutes later its host was rebooted all the
+/// Scenario: `node drain` was refused because a guest needed longer. Ten minutes later its host was rebooted all the
 /// same, which shut the guest down. It was started again, and killed with its host.
 #[test]
-fn who_goes_down_with_a_node_in_standby_is_not_started_again() {
+fn a_guest_that_goes_down_with_a_node_in_standby_is_not_started_again() {
     for (seconds, starts) in [(5, true), (600, false)] {
         let mut host = asked_in_vain();
         host.guest.set_standby(true);
@@ -183,10 +192,10 @@ fn who_goes_down_with_a_node_in_standby_is_not_started_again() {
     }
 }
 
-/// Story: at three in the morning a guest installs updates, and its preferred host is back. It could have run on
+/// Scenario: at three in the morning a guest installs updates, and its preferred host is back. It could have run on
 /// without harm, but was ended by force after a minute, only to go home.
 #[test]
-fn who_was_not_ordered_away_is_asked_and_never_ended() {
+fn a_guest_that_was_not_ordered_away_is_asked_and_never_ended() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Wished, out));
     host.answers(Order::Shutdown);
@@ -219,10 +228,10 @@ fn who_was_not_ordered_away_is_asked_and_never_ended() {
     assert!(host.guest.is_stopped());
 }
 
-/// Story: a guest was given up here, and its volume is about to go back to the other host. At that moment somebody has
-/// repaired its bridge, and starts it.
+/// Scenario: a guest was given up here, and its volume is about to go back to the other host. At that moment somebody
+/// has repaired its bridge, and starts it.
 #[test]
-fn who_is_only_to_be_kept_off_runs_on_if_it_runs() {
+fn a_guest_that_is_only_to_be_kept_off_runs_on_if_it_runs() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::KeptOff, out));
     assert_eq!(host.guest.state(), State::StopFailed);
@@ -238,10 +247,10 @@ fn who_is_only_to_be_kept_off_runs_on_if_it_runs() {
     assert!(host.guest.is_stopped());
 }
 
-/// Story: a `move` was refused after the guest had shut down, and repeated at once. In between the guest was created
+/// Scenario: a `move` was refused after the guest had shut down, and repeated at once. In between the guest was created
 /// again, and did not react to the second request for a minute, since it had never run.
 #[test]
-fn who_is_stopped_twice_in_a_row_is_not_created_in_between() {
+fn a_guest_that_is_stopped_twice_in_a_row_is_not_created_in_between() {
     let mut host = Host::running();
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
     host.answers(Order::Shutdown);
@@ -255,10 +264,10 @@ fn who_is_stopped_twice_in_a_row_is_not_created_in_between() {
     host.starts();
 }
 
-/// Story: automation was frozen, and a guest was shut down to be moved. The other host did not take its volume over, so
-/// this one served it again, but left the guest off. One that had ended before the order does stay off.
+/// Scenario: automation was frozen, and a guest was shut down to be moved. The other host did not take its volume over,
+/// so this one served it again, but left the guest off. One that had ended before the command does stay off.
 #[test]
-fn who_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
+fn a_guest_that_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
     for ended_before in [false, true] {
         let mut host = Host::running();
         host.guest.set_still(true);
@@ -281,9 +290,9 @@ fn who_was_stopped_for_a_failed_move_starts_on_a_frozen_node_too() {
     }
 }
 
-/// Story: automation was frozen, `secondary` shut the guest down, and `primary` on the same node left it off.
+/// Scenario: automation was frozen, `secondary` shut the guest down, and `primary` on the same node left it off.
 #[test]
-fn who_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_too() {
+fn a_guest_that_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_too() {
     let mut host = Host::running();
     host.guest.set_still(true);
     host.tell(|guest, now, out| guest.handle_stop(now, Stop::Asked, out));
@@ -296,10 +305,10 @@ fn who_was_stopped_by_secondary_starts_with_primary_on_a_frozen_node_too() {
     assert!(seconds_until_made(&mut host, 60).is_some());
 }
 
-/// Story: a guest was switched off while no daemon ran. The next one found its process still ending, and served again
-/// before the hypervisor had said why it ended. Then it started the guest.
+/// Scenario: a guest was switched off while no daemon ran. The next one found its process still ending, and served
+/// again before the hypervisor had said why it ended. Then it started the guest.
 #[test]
-fn who_is_switched_off_just_before_its_node_serves_again_stays_off() {
+fn a_guest_that_is_switched_off_just_before_its_node_serves_again_stays_off() {
     let mut host = Host::running().restarted();
     host.domain = DomainState::Off(Ended::ByHand);
     host.answers(Order::Look);
@@ -309,10 +318,10 @@ fn who_is_switched_off_just_before_its_node_serves_again_stays_off() {
     assert_eq!(host.guest.state(), State::OffByHand);
 }
 
-/// Story: automation was frozen, and the lease lapsed for a moment while the guest ran. Later the guest was shut down
-/// for a move that was refused, and stayed off.
+/// Scenario: automation was frozen, and the lease lapsed for a moment while the guest ran. Later the guest was shut
+/// down for a move that was refused, and stayed off.
 #[test]
-fn who_ran_through_a_new_activation_starts_again_after_a_refused_move() {
+fn a_guest_that_ran_through_a_new_activation_starts_again_after_a_refused_move() {
     let mut host = Host::running();
     host.guest.set_still(true);
     host.becomes(INACTIVE);
@@ -326,10 +335,10 @@ fn who_ran_through_a_new_activation_starts_again_after_a_refused_move() {
     assert!(seconds_until_made(&mut host, 60).is_some());
 }
 
-/// Story: a guest could not be started, and automation was frozen to repair its disk. Its volume was to be moved, but
-/// the other host did not take it over. Then the guest started, in the middle of the repair.
+/// Scenario: a guest could not be started, and automation was frozen to repair its disk. Its volume was to be moved,
+/// but the other host did not take it over. Then the guest started, in the middle of the repair.
 #[test]
-fn who_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() {
+fn a_guest_that_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() {
     let mut host = Host::primary(PrimaryChange::Planned);
     let fault = Fault::NewerThere("kvm-b".to_owned());
     host.answers_with(Order::Create, Err(fault));
@@ -345,10 +354,11 @@ fn who_was_given_up_is_not_started_by_a_failed_move_of_a_frozen_node() {
     assert_eq!(host.guest.state(), State::Ended);
 }
 
-/// Story: a disk hangs, and libvirt with it. `--force` was refused after a minute, with the advice to use `--force`.
+/// Scenario: a disk hangs, and libvirt with it. `--force` was refused after a minute, with the advice to use `--force`.
 #[test]
 fn force_kills_at_once_whatever_hangs() {
-    let mut host = Host::with(|it| it.on_demote = vec![StopStep::Shutdown(600 * SECOND)]);
+    let mut host =
+        Host::with(|settings| settings.on_demote = vec![StopStep::Shutdown(600 * SECOND)]);
     host.answers(Order::Look);
     host.becomes(activation(1, PrimaryChange::Planned, None));
     host.starts();

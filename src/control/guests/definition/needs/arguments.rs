@@ -1,4 +1,10 @@
-//! The paths in `<qemu:commandline>`.
+//! Finds the host paths in the raw QEMU arguments (`<qemu:commandline>`) of a guest's libvirt XML, so that twinblk can
+//! check whether the guest could fail over to the other host.
+//!
+//! Each path is added to the guest's [`Footprint`], either as a *need*, which every host must provide, or as a *store*,
+//! which the guest writes to and which is lost in a failover unless it is replicated. For example, `-drive
+//! file=/srv/data.img` is a store, `-bios /srv/bios.bin` needs that file, and `-chardev file,path=/var/log/vm/out`
+//! needs the directory `/var/log/vm`.
 
 use roxmltree::Node;
 
@@ -33,12 +39,16 @@ const UNCHANGED: [&str; 5] = [
     "snapshot=on",
 ];
 
+/// Adds the paths in each `-option value` pair of `commandline` to `footprint`. The kernel command line (`-append`) is
+/// ignored, since its paths are inside the guest.
 pub(super) fn add(footprint: &mut Footprint, commandline: Node<'_, '_>) {
     let arguments = commandline
         .children()
-        .filter(|it| it.tag_name().name() == "arg");
-    let words: Vec<_> = arguments.filter_map(|it| it.attribute("value")).collect();
-    for pair in words.windows(2).filter(|it| it[0].starts_with('-')) {
+        .filter(|child| child.tag_name().name() == "arg");
+    let words: Vec<_> = arguments
+        .filter_map(|argument| argument.attribute("value"))
+        .collect();
+    for pair in words.windows(2).filter(|pair| pair[0].starts_with('-')) {
         let (option, value) = (pair[0].trim_start_matches('-'), pair[1]);
         let is_drive = DRIVES.contains(&option);
         for (key, path) in paths(value) {
@@ -47,7 +57,7 @@ pub(super) fn add(footprint: &mut Footprint, commandline: Node<'_, '_>) {
                 && is_file
                 && !UNCHANGED
                     .iter()
-                    .any(|it| value.replace(' ', "").contains(it))
+                    .any(|setting| value.replace(' ', "").contains(setting))
             {
                 footprint.store(StoreKind::Device, pair[0], &path);
             } else if is_drive || INPUTS.contains(&option) {
@@ -65,14 +75,14 @@ fn paths(value: &str) -> Vec<(String, String)> {
         let strings: Vec<_> = value.split('"').skip(1).step_by(2).collect();
         strings
             .windows(2)
-            .map(|it| (it[0].to_owned(), it[1].to_owned()))
+            .map(|pair| (pair[0].to_owned(), pair[1].to_owned()))
             .collect()
     } else {
         // QEMU doubles a comma within a value, and XML cannot contain NUL.
         let escaped = value.replace(",,", "\0");
         let parts = escaped
             .split(',')
-            .map(|it| it.split_once('=').unwrap_or(("", it)));
+            .map(|part| part.split_once('=').unwrap_or(("", part)));
         let plain = |path: &str| {
             path.trim_start_matches("file:")
                 .trim_start_matches("unix:")

@@ -1,45 +1,67 @@
-//! The places in libvirt's domain schema that name something of the host. A test holds them against the schema.
+//! The table of the places in libvirt's domain XML that refer to something on the host. twinblk uses it to check in
+//! advance that the other host could start a guest (a virtual machine) after a failover.
+//!
+//! For example, the rule `("os", "kernel initrd dtb shim", "", Kind::Input)` says that the text of `<kernel>` inside
+//! `<os>` is a file that the guest reads, so both hosts need it. The parent module walks the XML, looks up each element
+//! with [`rules_of`], and interprets the value by its [`Kind`]. A test in the daemon compares the table with libvirt's
+//! schema.
 
-/// How a value is to be read.
+/// What a value in the XML refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A file that is only read.
     Input,
     /// An input that usually comes with a package.
     Firmware,
-    /// A path that has to exist, and that no copy replaces.
+    /// A path that has to exist and cannot be copied from the other host, such as a device or socket.
     Existing,
     /// A file or socket that is created at the start.
     Output,
     /// The host's end of a character device: an output, or an existing path.
     Endpoint,
+    /// A host directory that is shared with the guest.
     Share,
+    /// The file or device behind persistent memory.
     PersistentMemory,
+    /// A libvirt storage pool; the same element names a volume in it.
     PoolVolume,
+    /// A libvirt secret, by UUID or usage.
     Secret,
+    /// A set of host processors.
     Cpus,
+    /// A set of the host's NUMA nodes.
     NumaNodes,
+    /// The element describes the huge pages behind the guest's memory.
     HugePages,
     /// The size of the pages behind one memory module.
     ModulePages,
+    /// A libvirt network.
     Network,
+    /// A network interface of the host.
     Interface,
-    /// An interface, if libvirt does not create it.
+    /// A tap device, which has to exist if libvirt does not create it.
     OwnTap,
+    /// A local IP address to listen on.
     Address,
+    /// A TCP port to listen on.
     Port,
     /// A word that may select a program or a driver of the host.
     Backend,
-    /// The element itself needs this path.
+    /// The mere presence of the element requires this path.
     Facility(&'static str),
+    /// The element identifies a host device that is passed through.
     Hardware,
+    /// The element holds raw arguments for QEMU.
     Arguments,
 }
 
+/// The elements that describe a character device.
 const CHARDEVS: &str = "serial parallel console channel redirdev smartcard backend";
+/// The elements that describe a disk image.
 const IMAGES: &str = "disk backingStore dataStore";
 
-/// Parents, elements, attributes (none: the element and its text), and what they name.
+/// Each rule has parent names, element names, attribute names, and the kind of the value. Names are separated by
+/// spaces. An empty attribute stands for the element and its text, and `top` is the parent of the root element.
 #[rustfmt::skip]
 const RULES: &[(&str, &str, &str, Kind)] = &[
     ("top", "domain", "type", Kind::Backend),
@@ -106,9 +128,13 @@ const RULES: &[(&str, &str, &str, Kind)] = &[
 
 /// The rules of an element: each with its attribute, or `""` for the element itself.
 pub fn rules_of(parent: &str, element: &str) -> impl Iterator<Item = (&'static str, Kind)> {
-    let has = |list: &str, name: &str| list.split(' ').any(|it| it == name);
+    let has = |list: &str, name: &str| list.split(' ').any(|listed| listed == name);
     let rules = RULES
         .iter()
-        .filter(move |it| has(it.1, element) && has(it.0, parent));
-    rules.flat_map(|&(_, _, attributes, kind)| attributes.split(' ').map(move |it| (it, kind)))
+        .filter(move |(parents, elements, _, _)| has(elements, element) && has(parents, parent));
+    rules.flat_map(|&(_, _, attributes, kind)| {
+        attributes
+            .split(' ')
+            .map(move |attribute| (attribute, kind))
+    })
 }

@@ -1,3 +1,9 @@
+//! Tests that [`Footprint::of`] finds, in a guest's libvirt XML, what the guest needs of its host (files, devices,
+//! processors, networks) and the storage that it writes to. twinblk uses both to check that the guest could fail over.
+//!
+//! `footprint` wraps XML fragments in a minimal domain, and drops the machine and memory needs that every guest has.
+//! Most tests are tables of a fragment and the expected needs.
+
 use super::*;
 
 fn footprint(head: &str, devices: &str) -> Footprint {
@@ -7,7 +13,7 @@ fn footprint(head: &str, devices: &str) -> Footprint {
     let mut footprint = Footprint::of(&text).unwrap();
     footprint
         .needs
-        .retain(|it| !matches!(it, Need::Machine(_) | Need::Memory { .. }));
+        .retain(|need| !matches!(need, Need::Machine(_) | Need::Memory { .. }));
     footprint
 }
 
@@ -34,7 +40,7 @@ fn arguments(words: &[&str]) -> String {
 #[test]
 fn the_machine_needs_files_processors_and_pages() {
     let pages = |kib: Option<u64>, bytes| Need::HugePages {
-        page_bytes: kib.map(|it| it << 10),
+        page_bytes: kib.map(|kib| kib << 10),
         bytes,
     };
     for (head, needs) in [
@@ -184,10 +190,14 @@ fn whatever_the_guest_writes_to_is_a_store_and_no_file_to_copy() {
         found.needs,
         [Need::Secret("u".into()), file("/floppy"), path("/share")]
     );
-    let stores = found
-        .stores
-        .iter()
-        .map(|it| (&it.place[..], it.kind, it.export.is_some(), it.is_shared));
+    let stores = found.stores.iter().map(|store| {
+        (
+            &store.place[..],
+            store.kind,
+            store.export.is_some(),
+            store.is_shared,
+        )
+    });
     let expected = [
         ("/raw", StoreKind::Device, false, false),
         ("r", StoreKind::Disk, true, false),
