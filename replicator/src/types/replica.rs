@@ -1,78 +1,91 @@
-//! What an engine reports about its replica, in the terms that the controller decides by.
+//! Two descriptions of a replica (one node's copy of a resource) that keep a stale copy from being promoted to Primary.
+//!
+//! The replication engine owns the disks, but the *controller* decides about promotions. So the engine sends it
+//! [`ReplicaFacts`]. For example, after a power cut the engine reports `lost_volatile`, and the controller first waits
+//! for a peer that may still have the lost writes.
+//!
+//! A disk cannot be relied on to record its own failure. So the engine also writes each [`ReplicaMark`] to the *voter
+//! store*, a file on the host's root disk.
+//!
+//! A *view* is the cluster's numbered, majority-agreed record of which node is Primary and which replicas are in sync.
+//! The *superblock* is the header of a replica's metadata. R10 and similar numbers refer to docs/rules.md.
 
 use super::{DataGeneration, ReplicaId, ViewNumber};
 
-/// What the controller knows of an attached replica.
+/// The state of an attached replica, as the engine reports it to the controller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaFacts {
     /// Identity of the replica.
     pub replica: ReplicaId,
-    /// The lineage that it was last served or copied in; `None` if there was none.
+    /// Random id of the history of its data, as of when it was last served or resynced; `None` if it never was. A
+    /// forced promotion starts a new generation.
     pub data_generation: Option<DataGeneration>,
     /// Usable size in blocks; 0 if not known yet.
     pub size_blocks: u64,
-    /// Its own superblock does not forbid promoting it (R10): it is whole, not outdated and not failed.
+    /// Its own superblock allows its promotion (R10): the replica is not partly resynced, outdated or failed.
     pub eligible: bool,
-    /// It was never part of a view.
+    /// It is freshly created, and was never part of a view.
     pub blank: bool,
-    /// It was never part of a view when its disk failed, so it holds nothing of the resource.
+    /// Its disk failed while it was still blank, so it holds no data of the resource.
     pub failed_new: bool,
-    /// It was never part of a view, and its disk holds data that nobody has given up: the first view must not be
-    /// shorter than them.
+    /// It was never part of a view, and its disk holds existing data that no operator has agreed to discard. The size
+    /// in the first view must not truncate them.
     pub protected: bool,
-    /// It is left over from another resource of the same name: it has another data generation, and the newest
-    /// view of this resource never named it.
+    /// It is a foreign replica, left over from another resource of the same name: it has another data generation, and
+    /// the newest view of this resource never named it.
     pub stranger: bool,
-    /// Its host restarted while acknowledged writes were not yet durable (R16).
+    /// It may have lost its write cache: its host restarted while acknowledged writes were not yet durable (R16).
     pub lost_volatile: bool,
-    /// Blocks are marked in its bitmap, and may differ from the peer's. After a crash these include the extents
-    /// of its activity log.
+    /// Its bitmap has dirty blocks, which may differ from the peer's. After a crash these include the recently written
+    /// extents of its activity log.
     pub unclean: bool,
-    /// Its metadata were written for another disk, or it was restored to an older state, so nobody knows what
-    /// it holds.
+    /// Its content is unknown: the metadata were written for another disk, or the disk was restored to an older state.
     pub other_device: bool,
-    /// Others wrote to its disk while it was not attached, so both replicas may hold something that the other lacks.
+    /// Another program wrote to its disk while it was detached, so each replica may hold data that the other lacks.
     pub outside_writes: bool,
-    /// Its disk has not answered for a while, so the peer may have to serve soon.
+    /// Its disk is stalled: it has not answered for a while, so the peer may have to take over soon.
     pub doubtful: bool,
-    /// It took writes under protocol A, so acknowledged writes may be missing here, even if another
-    /// protocol is configured now.
+    /// It may lack acknowledged writes, because it was Secondary under the asynchronous protocol A. This holds even if
+    /// another protocol is configured now.
     pub behind: bool,
-    /// It was Primary under protocol A, so acknowledged writes may exist only here, even if another
-    /// protocol is configured now.
+    /// It may have acknowledged writes that the peer lacks, because it was Primary under protocol A. This holds even if
+    /// another protocol is configured now.
     pub ahead: bool,
-    /// It says that it is whole, but its marks are relative to no other replica. If the view counts on the peer, too,
-    /// its node's voter store was lost, so the disk may have been restored from a backup together with its metadata.
-    /// The number is that of the view in which it was served last, if it was closed in order afterwards; else
-    /// [`ViewNumber::NONE`]. `None`: its marks are relative to another replica, or it is not whole.
+    /// `Some` if nothing confirms that the replica is current: its superblock says "in sync", but its dirty bitmap is
+    /// not relative to any other replica. If the view lists the peer as in sync too, this node's voter store was lost,
+    /// so the disk may have been restored from a backup together with its metadata.
+    ///
+    /// The value is the view in which the replica was last served if it was closed cleanly afterwards, and otherwise
+    /// [`ViewNumber::NONE`]. It is `None` if the bitmap is relative to another replica, or the superblock does not say
+    /// "in sync".
     pub unvouched: Option<ViewNumber>,
 }
 
 impl ReplicaFacts {
-    /// Whether a resource can begin with it: it holds nothing that was ever served or copied. A failure of its disk
-    /// changes nothing about that, but nobody knows what is on a disk that its metadata do not know.
+    /// Whether the replica was never served or resynced, so that a new resource can start from it. A disk failure does
+    /// not change that, unless the disk is also not the one that the metadata name: then its content is unknown.
     #[must_use]
     pub fn is_new(&self) -> bool {
         self.blank || (self.failed_new && !self.other_device)
     }
 }
 
-/// What the voter store remembers about a replica: it must survive the death of the data device (R23).
+/// An entry about a replica in the voter store, where it survives a failure of the data device (R23).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaMark {
-    /// Its disk failed: not eligible for anything until replaced or fully resynced.
+    /// Its disk failed. The replica is not eligible until it is replaced or fully resynced.
     Failed,
-    /// The replica is whole again.
+    /// The replica no longer counts as failed.
     Clean,
-    /// This replica was attached.
+    /// The replica with this id was attached.
     Attached(ReplicaId),
     /// The superblock was written at least this many times. Metadata with a smaller count were restored from a backup.
     Written(u64),
-    /// Like [`Self::Written`], after an attach and at the beginning of a resync. From now on the disk takes writes, and
-    /// may lose those in its cache if the host loses power.
+    /// Like [`Self::Written`], but recorded after an attach and at the start of a resync. From now on the disk takes
+    /// writes, and may lose the cached ones in a power cut.
     Opened(u64),
     /// The disk of the only copy failed, and may have lost its cache. The metadata may be unable to record that.
     LostCache,
-    /// The replica is about to be flushed and closed. Once that is done, a power cut loses nothing of it.
+    /// The replica is about to be flushed and closed. Once that is done, a power cut loses none of its writes.
     Closing,
 }

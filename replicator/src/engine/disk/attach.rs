@@ -329,7 +329,11 @@ impl Engine {
             // The peer's disk failed, and this node died before it heard that its own is the only one left.
             crate::rare!("a doubted replica hears that no other one counts");
             // An attach that knew no view has also doubted the disks of volumes that turn out not to have joined.
-            let judged = self.disk.replica.as_ref().map_or(0, |it| it.reaches.0);
+            let judged = self
+                .disk
+                .replica
+                .as_ref()
+                .map_or(0, |replica| replica.view_size_at_attach.0);
             let error = self
                 .disk
                 .device_unknown_up_to(&self.config, BlockCount(judged.max(view.size_blocks)))

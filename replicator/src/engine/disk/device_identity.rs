@@ -242,7 +242,8 @@ impl LocalDisk {
             return;
         };
         replica.devices.truncate(count);
-        if known > replica.heard_of && replica.superblock.current().devices.len() > count {
+        if known > replica.last_view_at_attach && replica.superblock.current().devices.len() > count
+        {
             let change = |superblock: &mut Superblock| {
                 superblock.devices.truncate(count);
                 trim_devices(&mut superblock.devices);

@@ -182,8 +182,8 @@ impl Engine {
             device: BlockCount::whole_blocks_in(request.device_len),
             devices: judged.devices.clone(),
             doubted,
-            reaches: judged.reaches,
-            heard_of,
+            view_size_at_attach: judged.reaches,
+            last_view_at_attach: heard_of,
             meta_failures: self.disk.ops.meta_failures(),
         });
         let unusual = [

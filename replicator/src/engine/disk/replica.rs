@@ -1,6 +1,18 @@
-//! The attached replica: what its metadata say, and how that is changed.
+//! Reads and updates the persistent state of this node's replica (its copy of a resource), so that a stale or failed
+//! replica is never taken for an up-to-date one.
 //!
-//! A change is recorded in the superblock, and one that a failed disk might not take in the voter store, too (R23).
+//! Example: the data disk fails, the host reboots, and the disk answers again, but without its last writes. The
+//! *superblock*, the header of the replica's metadata, may be on the same disk and may have missed the failure. So a
+//! failure is recorded twice: in the superblock, and in the *voter store*, a file on the host's root disk (R23 in
+//! docs/rules.md).
+//!
+//! The first half of this file answers questions: may the replica be promoted, and what does the handshake tell the
+//! peer about it? The second half records changes. It does no I/O itself, but queues the writes in an [`Outbox`].
+//!
+//! A *view* is the cluster's numbered, majority-agreed record of which node is Primary and which replicas are in sync.
+//! The *controller* negotiates views, and *activates* the engine when this node may serve in one. A view is *lossy* if
+//! acknowledged writes may be missing in it. A *mark* in the bitmap is a dirty bit; a [`ReplicaMark`] is an entry in
+//! the voter store.
 
 use super::LocalDisk;
 use super::ops::MetaThen;
@@ -22,23 +34,24 @@ pub(crate) struct Replica {
     pub(super) writeback: Writeback,
     /// The replica was last open in another boot and was not closed: writes that completed without a flush may be lost.
     pub(crate) lost_volatile: bool,
-    /// It was closed in order before a new voter store attached it for the first time. So its disk has everything that
-    /// was written to it up to the superblock's `last_view`.
+    /// The replica was closed cleanly before a new voter store attached it for the first time. So its disk has every
+    /// write up to the superblock's `last_view`.
     pub(crate) was_closed: bool,
     /// Size of all data devices in blocks, as last measured.
     pub(super) device: BlockCount,
     /// Identities of the data devices, including those of volumes that wait to join.
     pub(super) devices: Vec<DeviceIdentity>,
-    /// A device is not the one that the metadata know, or was put back to older data (`device_identity.rs`).
+    /// The replica's content is not trusted: a device is not the one that the metadata name, or was restored to older
+    /// data (`device_identity.rs`).
     pub(crate) doubted: bool,
-    /// Size in blocks of the newest view that this node had recorded when it attached the replica; that of the
+    /// Size in blocks according to the newest view that this node had recorded at the attach, or according to the
     /// metadata if it had recorded none.
-    pub(crate) reaches: BlockCount,
-    /// The newest view that the metadata had heard of when the replica was attached. The next one may include a volume
-    /// whose join they record.
-    pub(super) heard_of: ViewNumber,
-    /// Value of `PendingOps::meta_failures` when it was attached. Unless that has grown since, it is known which pages
-    /// of the bitmap are on disk.
+    pub(crate) view_size_at_attach: BlockCount,
+    /// The newest view that the metadata mentioned at the attach. If they record that a volume is being added, the next
+    /// view may include that volume.
+    pub(super) last_view_at_attach: ViewNumber,
+    /// Value of `PendingOps::meta_failures` at the attach. As long as that count is unchanged, no metadata write has
+    /// failed, so it is known which pages of the bitmap are on disk.
     pub(super) meta_failures: u64,
 }
 
@@ -60,27 +73,31 @@ impl LocalDisk {
         Some(self.replica.as_ref()?.superblock.current().state)
     }
 
-    /// Whether a replica is there, and has lost no write that completed without a flush.
+    /// Whether there is a replica, and it has lost no completed but unflushed write.
     pub(crate) fn kept_volatile(&self) -> bool {
-        self.replica().is_some_and(|it| !it.lost_volatile)
+        self.replica().is_some_and(|replica| !replica.lost_volatile)
     }
 
-    /// Whether marked blocks may be equal, so that a resync compares digests first.
+    /// Whether dirty blocks may in fact equal the peer's, so that a resync compares digests before it copies.
     pub(crate) fn marks_are_coarse(&self) -> bool {
         self.coarse
     }
 
-    pub(crate) fn says_ahead(&self) -> bool {
-        self.superblock().is_some_and(|it| it.may_be_ahead)
+    /// Whether the replica may hold acknowledged writes that the peer never got, from serving under the asynchronous
+    /// protocol A.
+    pub(crate) fn may_be_ahead(&self) -> bool {
+        self.superblock()
+            .is_some_and(|superblock| superblock.may_be_ahead)
     }
 
     /// Whether both replicas were declared equal and no comparison has proven it yet.
     pub(crate) fn is_assumed_equal(&self) -> bool {
-        self.superblock().is_some_and(|it| it.assumed_equal)
+        self.superblock()
+            .is_some_and(|superblock| superblock.assumed_equal)
     }
 
-    /// Whether this replica may be promoted as far as its own record goes (R10). The register
-    /// decides whether a view names it.
+    /// Whether the replica's own metadata allow its promotion (R10). The voters decide separately whether the view
+    /// lists it as in sync.
     pub(crate) fn eligible(&self) -> bool {
         let Some(replica) = &self.replica else {
             return false;
@@ -91,25 +108,29 @@ impl LocalDisk {
         self.is_attached() && whole && !replica.doubted
     }
 
-    /// Whether the attached replica is the one that `view` names for this node. Its disk may have been replaced while
-    /// the voters decided, and the controller hears of that later. Also true if the view names none, as in tests: the
+    /// Whether the attached replica is the one that `view` names for this node. The disk may have been replaced during
+    /// the vote, which the controller learns only later. Also true if the view names no replica, as in tests: the
     /// controller refuses such a view itself.
     pub(crate) fn is_named_in(&self, config: &EngineConfig, view: &View) -> bool {
         let attached = self.replica.as_ref();
         let named = view.replicas[config.node.index()];
-        named.is_none() || named == attached.map(|it| it.superblock.current().replica)
+        named.is_none() || named == attached.map(|replica| replica.superblock.current().replica)
     }
 
-    /// Whether the replica has what `view` says that it has. The controller has checked that, but by facts that may be
-    /// older than a lost cache or the beginning of a resync, and an activation would erase the record of these.
-    pub(crate) fn is_whole_for(&self, view: &View) -> bool {
+    /// Whether the replica has the data that `view` assumes, so that the node may be activated in it. A new replica and
+    /// a forced promotion are exempt.
+    ///
+    /// The controller has checked this too, but its facts may predate the loss of the disk's cache or the start of a
+    /// resync, and an activation would erase the record of either.
+    pub(crate) fn is_current_for(&self, view: &View) -> bool {
         self.replica.as_ref().is_some_and(|replica| {
             let kept = self.eligible() && (view.lossy || !replica.lost_volatile);
             kept || replica.superblock.current().is_new() || view.cause == ViewCause::Forced
         })
     }
 
-    /// What a hello says about the attached replica, if it is to report this `size`.
+    /// Describes the attached replica for the handshake with the peer, which derives the direction and extent of a
+    /// resync from it. `size` is the size to report.
     pub(crate) fn claim(&self, size: BlockCount) -> Option<ReplicaClaim> {
         if !self.is_attached() {
             return None;
@@ -117,14 +138,15 @@ impl LocalDisk {
         let replica = self.replica()?;
         let superblock = replica.superblock.current();
         let failed = superblock.state == ReplicaState::Failed || replica.doubted;
-        // A failure of the disk does not mean that somebody has given up what `create-md` found on it, or was told.
+        // A new replica keeps its `bitmap_base` even after a disk failure. That field protects the data that
+        // `create-md` found on the disk, or records what it was told about them, and a failure revokes neither.
         let is_new = superblock.is_new() && !replica.doubted;
         Some(ReplicaClaim {
             replica: superblock.replica,
             data_generation: superblock.data_generation,
             size_blocks: size.0,
-            // Metadata put back to before the first resync must not claim to be new: the source's marks cover only
-            // what this replica has missed since that resync.
+            // Metadata that were restored to a state before the first resync must not claim to be blank: the source's
+            // dirty bitmap covers only the writes that this replica has missed since that resync.
             blank: superblock.state == ReplicaState::Blank && !replica.doubted,
             zero_proven: superblock.zero_proven && !failed,
             bitmap_base: superblock.bitmap_base.filter(|_| !failed || is_new),
@@ -161,12 +183,13 @@ impl LocalDisk {
         self.meta_write(now, vec![page], then, out);
     }
 
-    /// Has the voter store record a fact about the replica.
+    /// Asks the voter store to record `mark`, and updates the engine's copy of what the store holds.
     pub(crate) fn record_in_store(&mut self, mark: ReplicaMark, out: &mut Outbox) {
         match mark {
             ReplicaMark::LostCache => self.lost_cache = self.replica_id(),
             ReplicaMark::Attached(_) => {
-                // Now the metadata say what is missing. If it counts as failed, that mark follows.
+                // From now on the metadata record the lost cache. If the replica counts as failed, a `Failed` mark
+                // follows.
                 self.lost_cache = None;
                 self.note_whether_failed(false);
             }
@@ -181,26 +204,28 @@ impl LocalDisk {
         });
     }
 
+    /// Remembers, in memory only, whether the voter store lists this replica as failed.
     pub(crate) fn note_whether_failed(&mut self, failed: bool) {
         self.marked_failed = self.replica_id().map(|replica| (replica, failed));
     }
 
-    /// The caller records the same in the superblock's `boot_id`.
+    /// Sets [`Replica::lost_volatile`] in memory. The caller persists it through the superblock's `boot_id`.
     pub(crate) fn set_lost_volatile(&mut self, lost: bool) {
         if let Some(replica) = &mut self.replica {
             replica.lost_volatile = lost;
         }
     }
 
-    /// The next change of the superblock records this, too.
+    /// Sets [`Self::marks_are_coarse`] in memory. The next superblock write persists it.
     pub(crate) fn set_coarse(&mut self, coarse: bool) {
         self.coarse = coarse;
     }
 
-    /// What the voter store records of a failure that an attach finds, if there was one.
+    /// The entry for the voter store if an attach finds the superblock in the state `Failed`.
     ///
-    /// Of a new replica only the metadata remember it. The resource may begin with that replica, and if the voter store
-    /// still called it failed after the next crash, the only copy could not serve.
+    /// For a new replica the entry is `Clean`, so that only the metadata remember the failure. The resource may be
+    /// first served from that replica, and if the voter store still listed it as failed after the next crash, the only
+    /// copy could not serve.
     pub(super) fn mark_of_old_failure(&self) -> Option<ReplicaMark> {
         let replica = self.replica.as_ref()?;
         let superblock = replica.superblock.current();
@@ -213,17 +238,18 @@ impl LocalDisk {
         }
     }
 
-    /// Records in two places that this replica failed (R23).
+    /// Records the failure of this replica in both the voter store and the superblock (R23).
     pub(crate) fn record_failed(&mut self, now: Instant, out: &mut Outbox) {
         crate::rare!("a failed replica is recorded in two places (R23)");
         self.record_in_store(ReplicaMark::Failed, out);
         self.record(now, Superblock::note_failed, MetaThen::Nothing, out);
     }
 
-    /// Records a replica that had failed before a Remove or Leave, then on its way, made it the only one. It is
-    /// recorded as `fail_local_disk` does with an only replica; otherwise no node could ever serve again.
-    pub(crate) fn record_only(&mut self, now: Instant, view: ViewNumber, out: &mut Outbox) {
-        // In this order: whoever dies in between must not come back with a replica that seems whole.
+    /// Records a failed replica as in sync, but with a lost cache, because it has become the only copy: it failed while
+    /// a view change (a Remove or Leave) was in flight that made it so. `fail_local_disk` treats an only copy in the
+    /// same way; otherwise no node could ever serve again.
+    pub(crate) fn record_only_copy(&mut self, now: Instant, view: ViewNumber, out: &mut Outbox) {
+        // The order matters: after a crash between the two entries, the replica must not appear intact.
         self.record_in_store(ReplicaMark::LostCache, out);
         self.record_in_store(ReplicaMark::Clean, out);
         self.record(
@@ -237,26 +263,26 @@ impl LocalDisk {
         );
     }
 
-    /// Records that both replicas were compared and nothing is assumed any more.
+    /// Clears `assumed_equal`, after both replicas were compared.
     pub(crate) fn record_equal(&mut self, now: Instant, out: &mut Outbox) {
         if self.is_assumed_equal() {
-            let change = |it: &mut Superblock| it.assumed_equal = false;
+            let change = |superblock: &mut Superblock| superblock.assumed_equal = false;
             self.record(now, change, MetaThen::Nothing, out);
         }
     }
 
-    /// The peer is about to become the first Primary, and the operator has heard what is on this disk: everything may
-    /// be copied over it.
+    /// Drops the protection of the data that `create-md` found on this disk, so that a resync may overwrite them. The
+    /// peer is about to become the first Primary, and the operator was told what this disk holds.
     pub(crate) fn give_way(&mut self, now: Instant, out: &mut Outbox) {
         let replica = self.replica.as_ref();
-        if replica.is_some_and(|it| it.superblock.current().is_protected()) {
+        if replica.is_some_and(|replica| replica.superblock.current().is_protected()) {
             self.record(now, Superblock::give_way, MetaThen::Nothing, out);
         }
     }
 
-    /// Records that the loss in a lossy view has become visible, since guests are served. Nothing waits for this
-    /// record: if it is lost, the next activation is only lossy once more.
-    pub(crate) fn note_loss_shown(
+    /// Clears the record of a lost cache once guests are served in a lossy view, since the loss is then visible to
+    /// them. Nothing waits for this write: if it is lost, the next activation is merely lossy again.
+    pub(crate) fn record_loss_visible(
         &mut self,
         now: Instant,
         config: &EngineConfig,

@@ -139,7 +139,7 @@ impl Engine {
             return;
         };
         let (wanted, agreed) = (wanted_protocol(&self.config, session), session.agreed);
-        let ahead = self.disk.says_ahead();
+        let ahead = self.disk.may_be_ahead();
         if wanted == ReplicationProtocol::A && !ahead {
             self.record_ahead(true, out);
         }
@@ -173,7 +173,7 @@ impl Engine {
             return;
         };
         let (wanted, agreed) = (wanted_protocol(&self.config, session), session.agreed);
-        if self.disk.says_ahead() && wanted != ReplicationProtocol::A {
+        if self.disk.may_be_ahead() && wanted != ReplicationProtocol::A {
             self.record_ahead(false, out);
         }
         if wanted != agreed {
@@ -195,7 +195,7 @@ impl Engine {
     /// Clears the record that only this disk may have some writes, once the view does without the peer.
     fn forget_tail(&mut self, out: &mut Outbox) {
         let alone = !self.strict();
-        if alone && self.config.protocol != ReplicationProtocol::A && self.disk.says_ahead() {
+        if alone && self.config.protocol != ReplicationProtocol::A && self.disk.may_be_ahead() {
             self.record_ahead(false, out);
         }
     }

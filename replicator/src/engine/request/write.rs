@@ -708,7 +708,7 @@ impl Engine {
         let node = self.config.node;
         let is_last = |view: &View| view.primary == node && view.in_sync == InSync::BOTH;
         let is_whole = matches!(self.disk.replica_state(), Some(ReplicaState::InSync { .. }));
-        let has_more = self.disk.says_ahead() && self.disk.dirty_blocks() > 0;
+        let has_more = self.disk.may_be_ahead() && self.disk.dirty_blocks() > 0;
         self.authority.view().is_some_and(is_last) && is_whole && has_more
     }
 

@@ -63,7 +63,7 @@ pub(crate) fn resource_id_for_peer(
         (Some(view), _) if view.size_blocks > 0 => {
             row.up_to(BlockCount(view.size_blocks)).identity(resource)
         }
-        (_, Some(replica)) => row.up_to(replica.reaches).identity(resource),
+        (_, Some(replica)) => row.up_to(replica.view_size_at_attach).identity(resource),
         _ => row.identity(resource),
     }
 }

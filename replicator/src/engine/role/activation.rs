@@ -18,7 +18,7 @@ impl Engine {
         let fit = self.disk.unfit_for(&self.config, &view).is_none()
             && known
             && self.disk.is_named_in(&self.config, &view);
-        if !self.disk.is_attached() || !fit || !self.disk.is_whole_for(&view) {
+        if !self.disk.is_attached() || !fit || !self.disk.is_current_for(&view) {
             crate::rare!("an activation finds no fit replica");
             out.push(Action::Event(Event::NotActivated { view: view.number }));
             return;
@@ -43,7 +43,7 @@ impl Engine {
         );
         self.reports.forget_peer();
         self.authority.activate(view, is_first);
-        // Guests see the loss when they are served (`note_loss_shown`). If this process dies before that, the next
+        // Guests see the loss once they are served (`record_loss_visible`). If this process dies before that, the next
         // activation must be lossy, too (R17): no boot id is recorded until then.
         self.disk.set_lost_volatile(view.lossy);
         // If it was promoted by force, or is new, its earlier failure does not count any more.
@@ -101,7 +101,7 @@ impl Engine {
             out.push(Action::Event(Event::Changed));
             if lossy && self.disk.is_attached() {
                 crate::rare!("guests are served over a loss (R17)");
-                self.disk.note_loss_shown(self.now, &self.config, out);
+                self.disk.record_loss_visible(self.now, &self.config, out);
             }
         }
     }
@@ -156,7 +156,7 @@ impl Engine {
             self.end_session(CloseReason::Removed, out);
         }
         if self.authority.is_primary_alone_in_sync() && self.disk.state() == AttachState::Failed {
-            self.disk.record_only(self.now, view.number, out);
+            self.disk.record_only_copy(self.now, view.number, out);
         }
         if added && self.leaving() && !self.peer.is_equal() {
             // This disk has failed since. In the next session the peer serves for it, or says that it lacks something.
@@ -266,7 +266,7 @@ impl Engine {
                     && self.authority.is_only_in_sync() =>
             {
                 crate::rare!("a failed replica hears that it is the last");
-                self.disk.record_only(self.now, view.number, out);
+                self.disk.record_only_copy(self.now, view.number, out);
             }
             _ => {}
         }

@@ -53,7 +53,7 @@ impl Engine {
     pub(crate) fn begin_leave(&mut self, out: &mut Outbox) {
         if !self.has_spare_disk() {
             self.leave.give_up = None;
-        } else if self.disk.says_ahead() {
+        } else if self.disk.may_be_ahead() {
             // Not only if `flush-sync` is off now: it may have been a moment ago, and so may protocol A.
             self.leave.give_up = Some(GiveUp::PeerFlush(self.rounds.open_epoch()));
             self.want_round(out);

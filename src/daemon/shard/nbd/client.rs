@@ -12,7 +12,7 @@ use replicator::types::{Instant, Payload};
 use super::delivery::Delivery;
 use super::exports::Choice;
 use super::memory_waiters::Arrival;
-use super::successors::{Entry, TURNS_TO_LOOK};
+use super::successors::{Entry, TURNS_TO_POLL};
 use crate::daemon::shard::buffers::{Account, Allowance, Buffers, RECEIVE_LEN, room_of};
 use crate::daemon::shard::frontend::{Identity, Stage, Volume};
 use crate::daemon::shard::net::Tls;
@@ -328,7 +328,7 @@ impl Client {
         if !self.is_by_tcp {
             return self.unread;
         }
-        let finds_nothing = |since: u64| turn >= since + u64::from(TURNS_TO_LOOK) - 1;
+        let finds_nothing = |since: u64| turn >= since + u64::from(TURNS_TO_POLL) - 1;
         // A receive into a payload stays in flight until that is complete, or has come a long way.
         let is_any = matches!(self.incoming, Incoming::Receiving);
         !(is_any && self.receives_since.is_some_and(finds_nothing))

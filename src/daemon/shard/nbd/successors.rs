@@ -1,26 +1,26 @@
-//! Serves a new client only when all that earlier clients sent before they left has reached the engine.
+//! Keeps the late writes of a disconnected NBD client from overwriting the data of the next client, its successor.
 //!
-//! A client may say goodbye and close without waiting for a single answer; the server still has to handle every
-//! request before its DISC. So everything that a client sent is read, even if nobody receives the answers. But none
-//! of it may land on newer data of a client that came after it had left. Both hold because the newcomer waits;
-//! nothing is dropped for it.
+//! Example: a copy tool sends many writes and the disconnect command (DISC), and exits without waiting for the replies.
+//! The writes are still in the socket buffer, and the server has to carry out every request before a DISC. Then QEMU
+//! connects and writes the same blocks. If both sockets were read side by side, an old write could land on QEMU's data.
 //!
-//! ```text
-//! newcomer chose ──▶ a look at all sockets ──▶ who of the others left with something unread? ──nobody──▶ served
-//!                                                    │                                                     ▲
-//!                                                    └──▶ each is read to its DISC or the end of its stream┘
-//!                                             (cut off: held by `suspend-io`, stood still, or 10 s in all)
-//! ```
+//! So the new client, the *newcomer*, gets no reply to its choice of a volume until the requests of all disconnected
+//! clients of that resource (a group of volumes) have reached the replication engine. The engine runs overlapping
+//! requests in the order in which it gets them, so the newcomer need not wait for the disks as well.
 //!
-//! An engine carries out conflicting requests in the order in which it gets them, so only that order has to be
-//! kept: a newcomer waits until the session of the earlier client takes no more requests, not until the disks are
-//! done with them.
+//! 1. The newcomer waits a few iterations (*turns*) of the event loop, so that every socket is polled.
+//! 2. The other clients that may have unread data are listed. If there are none, the newcomer is served.
+//! 3. Each of them gets a [`Verdict`], again and again, until none is awaited. A disconnected client is read up to its
+//! DISC or EOF. It is *cut off* (dropped, with its unread requests) only if `suspend-io` blocks it, if it makes no
+//! progress for 1 s, or after 10 s in all.
 //!
-//! Invariant: if a client had left when another one chose its volume, none of its requests reaches the engine after
-//! the first one of the other. By TCP, some clients cannot be distinguished from ones that have left: the newcomer
-//! overtakes them after a while, and they are held back until they prove that they are still there (see `delivery`).
-//! Not covered: what a client sent blindly behind its choice while it waited here itself.
-//! docs/design.md#departing-clients says what "had left" can mean, and why nothing less than this was enough.
+//! Over TCP a busy client can look like a disconnected one, since an EOF may be queued behind data that were not
+//! received yet. After a timeout the newcomer *overtakes* such a client, which is not read again until it proves to be
+//! alive by a TCP acknowledgement (see `delivery`).
+//!
+//! Invariant: if a client had disconnected when another one chose its volume, none of its requests reaches the engine
+//! after the first request of the other. This does not cover requests that a client pipelined behind its choice of a
+//! volume while it was waiting here itself. See also docs/design.md#departing-clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,131 +35,141 @@ use crate::daemon::shard::frontend::{Context, Volume};
 use crate::daemon::shard::reactor::{KeyMap, NbdTimer};
 use crate::daemon::shard::resources::Resource;
 
-/// Turns of the event loop before the check for clients that have left: this one, which may have completions left, and
-/// two more, since one may pass without a look at the sockets. By then, everything that had arrived before the
-/// newcomer chose was received, as far as one receive goes.
-pub(super) const TURNS_TO_LOOK: u8 = 3;
-/// A client that has left is cut off when no request of it was taken for this long: it waits for an engine that
-/// waits itself, for its peer or a disk, and the newcomer could already read.
-const STAND_STILL_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for clients that have left, even if they make progress: a few bytes in a socket may ask for
-/// gigabytes of zeroes.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// Turns of the event loop before the check for disconnected clients: the current one, which may have completions left,
+/// and two more, since one turn may pass without polling the sockets. By then, all data that had arrived before the
+/// newcomer chose its volume were received, up to the size of one receive.
+pub(super) const TURNS_TO_POLL: u8 = 3;
+/// A disconnected client is cut off if none of its requests was submitted for this long. The engine is then blocked on
+/// its peer or on a disk, while the newcomer could already read.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for disconnected clients, even if they make progress: a few bytes in a socket may ask for gigabytes of
+/// zeroes.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The wait of a client that chose a volume after others that may have left.
+/// The state of a waiting newcomer. It is stored in its [`Client`].
 pub(super) struct Entry {
     resource: Key,
-    /// What its session has asked for since the client chose, beginning with the answer to that.
+    /// The deferred outputs of the newcomer's NBD session, beginning with the reply to its choice of a volume.
     outputs: Vec<SessionOutput>,
-    /// Turns before the check for clients that have left.
+    /// Turns that remain before the first check for disconnected clients.
     turns: u8,
-    left: Vec<Leaver>,
-    /// When clients that make no progress are cut off.
-    look_at: Instant,
-    /// When all that are left are cut off.
-    until: Instant,
+    /// The clients that the newcomer still waits for.
+    awaited: Vec<EarlierClient>,
+    /// When the awaited clients are next checked for progress.
+    stall_deadline: Instant,
+    /// When the wait ends, regardless of progress.
+    total_deadline: Instant,
 }
 
-/// A client that may have left, as of the last check.
-struct Leaver {
+/// A client that was attached before the newcomer, and may have disconnected with unread requests.
+struct EarlierClient {
     client: Key,
+    /// How many requests it had submitted to the engine at the last check for progress.
     submitted: u64,
-    /// [`Delivery::begun`](super::delivery::Delivery::begun) at the first check.
+    /// Position in its reply stream at the first check ([`Delivery::begun`](super::delivery::Delivery::begun)). A TCP
+    /// acknowledgement beyond this position proves that it was alive after the newcomer arrived.
     begun: u64,
 }
 
-/// What is known about a client that may have left.
+/// A snapshot of an [`EarlierClient`], from which its [`Verdict`] follows.
 #[derive(Clone, Copy, Debug)]
-struct Sight {
-    /// Its session takes requests.
+struct ClientProgress {
+    /// Its NBD session still accepts requests.
     is_served: bool,
+    /// The state of its socket: open (`Here`), half-closed TCP (`Silent`), or closed (`Gone`).
     presence: Presence,
-    /// It uses TCP and may have sent more than was received: the end of its stream may be behind that.
-    may_hide_its_end: bool,
+    /// It uses TCP and may have sent more than was received, so an EOF may be queued behind those data.
+    may_have_unread_eof: bool,
     /// Its requests wait for the end of `suspend-io`, which may take hours.
-    is_held: bool,
-    answers: Answers,
-    /// Some of its requests were taken since the previous check.
-    gets_on: bool,
+    is_suspended: bool,
+    replies: Replies,
+    /// Some of its requests were submitted since the previous check for progress.
+    makes_progress: bool,
 }
 
-/// What is known about answers to a TCP client.
+/// What the replies to a TCP client reveal about whether it is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answers {
-    Nothing,
-    /// Some are under way; its host may refuse them.
-    UnderWay,
-    /// Its host has acknowledged one that was sent after the newcomer came.
-    Heard,
+enum Replies {
+    /// Nothing, or the client does not use TCP.
+    Unknown,
+    /// Some replies are not acknowledged yet. Its host may still reset the connection.
+    InFlight,
+    /// Its host has acknowledged a reply that was sent after the newcomer arrived.
+    Acknowledged,
 }
 
 /// How long the newcomer has waited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Waited {
-    Little,
-    /// For [`STAND_STILL_MAX`] since the last check for progress.
-    Long,
-    /// For [`WAIT_MAX`].
-    TooLong,
+    /// No timeout has expired.
+    Briefly,
+    /// [`STALL_TIMEOUT`] has passed since the last check for progress.
+    StallTimeout,
+    /// [`TOTAL_TIMEOUT`] has passed.
+    TotalTimeout,
 }
 
+/// What to do about one earlier client. Only `Await` keeps the newcomer waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     /// The newcomer waits for it.
     Await,
-    /// Nothing of it can come late, or it is still there and may write beside the newcomer.
-    LetBe,
-    /// The newcomer is served, and this client is read again when it has proved that it is still there.
-    Pass,
+    /// Leave the client alone: it submits no more requests, or it is alive and may write concurrently with the
+    /// newcomer.
+    Keep,
+    /// Serve the newcomer, and stop reading from this client until it has proved to be alive.
+    Overtake,
+    /// Drop the client with its unread requests.
     CutOff,
 }
 
-impl Sight {
+impl ClientProgress {
     fn verdict(self, waited: Waited) -> Verdict {
         match self.presence {
-            _ if !self.is_served => Verdict::LetBe,
-            Presence::Here if !self.may_hide_its_end => Verdict::LetBe,
-            Presence::Here | Presence::Silent if self.has_proved_itself(waited) => Verdict::LetBe,
-            Presence::Here if waited == Waited::Little => Verdict::Await,
-            Presence::Here => Verdict::Pass,
-            Presence::Silent | Presence::Gone if self.is_held => Verdict::CutOff,
+            _ if !self.is_served => Verdict::Keep,
+            Presence::Here if !self.may_have_unread_eof => Verdict::Keep,
+            Presence::Here | Presence::Silent if self.is_proven_alive(waited) => Verdict::Keep,
+            Presence::Here if waited == Waited::Briefly => Verdict::Await,
+            Presence::Here => Verdict::Overtake,
+            Presence::Silent | Presence::Gone if self.is_suspended => Verdict::CutOff,
             Presence::Silent | Presence::Gone if self.is_worth_waiting(waited) => Verdict::Await,
-            // It may read late, or its host may be dead.
-            Presence::Silent if self.answers == Answers::UnderWay => Verdict::Pass,
+            // The client may only be slow to read its replies, or its host may be dead.
+            Presence::Silent if self.replies == Replies::InFlight => Verdict::Overtake,
             Presence::Silent | Presence::Gone => Verdict::CutOff,
         }
     }
 
-    /// Whether the client is known to be there. One that sends nothing more is first read to its end, if that is
-    /// quick.
-    fn has_proved_itself(self, waited: Waited) -> bool {
-        let is_time = self.presence == Presence::Here || !self.is_worth_waiting(waited);
-        self.answers == Answers::Heard && is_time
+    /// Whether the client is known to be alive. A half-closed one is still read to its EOF first, as long as that is
+    /// worth waiting for.
+    fn is_proven_alive(self, waited: Waited) -> bool {
+        let is_done_waiting = self.presence == Presence::Here || !self.is_worth_waiting(waited);
+        self.replies == Replies::Acknowledged && is_done_waiting
     }
 
     fn is_worth_waiting(self, waited: Waited) -> bool {
         match waited {
-            Waited::Little => true,
-            Waited::Long => self.gets_on,
-            Waited::TooLong => false,
+            Waited::Briefly => true,
+            Waited::StallTimeout => self.makes_progress,
+            Waited::TotalTimeout => false,
         }
     }
 }
 
-/// What has become of a waiting newcomer.
-pub(super) struct Progress {
-    /// Earlier clients that have to be cut off for it.
+/// The result of [`Successors::poll`] for one newcomer.
+pub(super) struct PollOutcome {
+    /// Earlier clients that the caller has to drop.
     pub(super) cut_off: Vec<Key>,
-    /// Once it waits for nobody: what its session has asked for meanwhile.
+    /// `Some` once the wait is over: the deferred outputs of the newcomer's session, for the caller to carry out.
     pub(super) outputs: Option<Vec<SessionOutput>>,
 }
 
 /// The newcomers that wait, and the clients that they may have to wait for.
 #[derive(Default)]
 pub(super) struct Successors {
-    /// In order of arrival.
-    entering: Vec<Key>,
-    /// By resource: all attached clients that may have sent more than was received, and others until that is noticed.
+    /// The newcomers, in order of arrival.
+    waiting: Vec<Key>,
+    /// By resource: every attached client that may have sent more than was received. Clients that have become idle are
+    /// removed lazily.
     unread: BTreeMap<Key, BTreeSet<Key>>,
 }
 
@@ -180,7 +190,8 @@ impl Successors {
         self.unread.remove(&resource);
     }
 
-    /// Makes a client wait that has chosen `resource`. `outputs`: what its session has asked for since.
+    /// Starts the wait of a client that has chosen a volume of `resource`. `outputs` are the outputs of its session
+    /// since that choice; they are deferred until the wait ends.
     pub(super) fn push(
         &mut self,
         now: Instant,
@@ -192,40 +203,41 @@ impl Successors {
         client.entry = Some(Box::new(Entry {
             resource,
             outputs,
-            turns: TURNS_TO_LOOK,
-            left: Vec::new(),
-            look_at: now,
-            until: now.plus(WAIT_MAX),
+            turns: TURNS_TO_POLL,
+            awaited: Vec::new(),
+            stall_deadline: now,
+            total_deadline: now.plus(TOTAL_TIMEOUT),
         }));
-        self.entering.push(key);
+        self.waiting.push(key);
     }
 
-    /// Takes all newcomers, each for [`Self::poll`].
+    /// Empties the queue of newcomers. The caller passes each one to [`Self::poll`].
     pub(super) fn take(&mut self) -> Vec<Key> {
-        std::mem::take(&mut self.entering)
+        std::mem::take(&mut self.waiting)
     }
 
-    /// Checks whom a newcomer still waits for, and queues it again if there is anybody. `None` if it was dropped
-    /// meanwhile.
+    /// Checks whether the newcomer `key` still has to wait, and queues it again if so. Returns `None` if it was dropped
+    /// in the meantime.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         clients: &mut KeyMap<Client>,
         key: Key,
-    ) -> Option<Progress> {
+    ) -> Option<PollOutcome> {
         let mut entry = clients.get_mut(key)?.entry.take()?;
         let mut cut_off = Vec::new();
-        let outputs = if self.is_behind_others(cx, clients, key, &mut entry, &mut cut_off) {
+        let outputs = if self.must_wait(cx, clients, key, &mut entry, &mut cut_off) {
             clients.get_mut(key)?.entry = Some(entry);
-            self.entering.push(key);
+            self.waiting.push(key);
             None
         } else {
             Some(entry.outputs)
         };
-        Some(Progress { cut_off, outputs })
+        Some(PollOutcome { cut_off, outputs })
     }
 
-    fn is_behind_others(
+    /// Applies the verdict on each awaited client, and returns whether any is left. If so, it schedules the next check.
+    fn must_wait(
         &mut self,
         cx: &mut Context<'_>,
         clients: &mut KeyMap<Client>,
@@ -233,82 +245,88 @@ impl Successors {
         entry: &mut Entry,
         cut_off: &mut Vec<Key>,
     ) -> bool {
-        let is_first_look = entry.turns > 0;
-        if is_first_look {
+        let is_first_check = entry.turns > 0;
+        if is_first_check {
             entry.turns -= 1;
             if entry.turns > 0 {
                 cx.io.wake();
                 return true;
             }
-            entry.left = self.who_may_have_left(cx.io.turns(), clients, entry.resource);
+            entry.awaited = self.clients_with_unread_data(cx.io.turns(), clients, entry.resource);
         }
-        let waited = if is_first_look || cx.io.now() < entry.look_at.min(entry.until) {
-            Waited::Little
-        } else if cx.io.now() < entry.until {
-            Waited::Long
-        } else {
-            Waited::TooLong
-        };
+        let waited =
+            if is_first_check || cx.io.now() < entry.stall_deadline.min(entry.total_deadline) {
+                Waited::Briefly
+            } else if cx.io.now() < entry.total_deadline {
+                Waited::StallTimeout
+            } else {
+                Waited::TotalTimeout
+            };
         let (resource, turn) = (cx.resources.get(entry.resource), cx.io.turns());
-        entry.left.retain_mut(|leaver| {
-            let Some(client) = clients.get_mut(leaver.client) else {
+        entry.awaited.retain_mut(|earlier| {
+            let Some(client) = clients.get_mut(earlier.client) else {
                 return false;
             };
-            let verdict = leaver.look(client, resource, turn, waited).verdict(waited);
+            let verdict = earlier
+                .observe(client, resource, turn, waited)
+                .verdict(waited);
             match verdict {
-                Verdict::Await | Verdict::LetBe => {}
-                Verdict::Pass => client.delivery.note_passed(leaver.begun),
-                Verdict::CutOff => cut_off.push(leaver.client),
+                Verdict::Await | Verdict::Keep => {}
+                Verdict::Overtake => client.delivery.note_passed(earlier.begun),
+                Verdict::CutOff => cut_off.push(earlier.client),
             }
             verdict == Verdict::Await
         });
-        if entry.left.is_empty() {
+        if entry.awaited.is_empty() {
             return false;
         }
-        if is_first_look || waited == Waited::Long {
-            entry.look_at = cx.io.now().plus(STAND_STILL_MAX);
+        if is_first_check || waited == Waited::StallTimeout {
+            entry.stall_deadline = cx.io.now().plus(STALL_TIMEOUT);
         }
         let next = cx.io.now().plus(LOOK_INTERVAL).rounded_up(LOOK_INTERVAL);
         cx.io.set_timer(next, NbdTimer::Client(newcomer));
         true
     }
 
-    /// The clients that may have left, but for those with nothing unread, of which nothing can come late.
-    fn who_may_have_left(
+    /// The clients of `resource` that may have unread data. Only these can still submit an old request.
+    fn clients_with_unread_data(
         &mut self,
         turn: u64,
         clients: &KeyMap<Client>,
         resource: Key,
-    ) -> Vec<Leaver> {
+    ) -> Vec<EarlierClient> {
         let Some(unread) = self.unread.get_mut(&resource) else {
             return Vec::new();
         };
-        // Idle clients are left out until `note_unread`, so that a newcomer does not pay for thousands of them. By TCP
-        // it depends on the turn, so those are looked at each time.
-        let may_have = |it: &Client| it.is_by_tcp || it.has_unread(turn);
-        unread.retain(|key| clients.get(*key).is_some_and(may_have));
+        // Idle clients are removed until the next `note_unread`, so that a newcomer does not scan thousands of them.
+        // TCP clients stay in the set, because `has_unread` depends on the turn for them.
+        let may_have_unread = |client: &Client| client.is_by_tcp || client.has_unread(turn);
+        unread.retain(|key| clients.get(*key).is_some_and(may_have_unread));
         let others = unread
             .iter()
             .filter_map(|key| Some((*key, clients.get(*key)?)));
         others
-            .filter(|(_, it)| it.has_unread(turn))
-            .map(|(client, it)| Leaver {
+            .filter(|(_, client)| client.has_unread(turn))
+            .map(|(client, earlier)| EarlierClient {
                 client,
-                submitted: it.submitted_count(),
-                begun: it.delivery.begun(),
+                submitted: earlier.submitted_count(),
+                begun: earlier.delivery.begun(),
             })
             .collect()
     }
 
     pub(super) fn check_invariants(&self, clients: &KeyMap<Client>) {
-        let queued = self.entering.iter().filter_map(|key| clients.get(*key));
+        let queued = self.waiting.iter().filter_map(|key| clients.get(*key));
         assert_eq!(
             queued.count(),
-            clients.iter().filter(|(_, it)| it.entry.is_some()).count()
+            clients
+                .iter()
+                .filter(|(_, client)| client.entry.is_some())
+                .count()
         );
         for (resource, unread) in &self.unread {
-            let is_attached = |it: &Client| {
-                it.is_attached() && it.volume.map(Volume::resource) == Some(*resource)
+            let is_attached = |client: &Client| {
+                client.is_attached() && client.volume.map(Volume::resource) == Some(*resource)
             };
             assert!(
                 unread
@@ -319,33 +337,35 @@ impl Successors {
     }
 }
 
-impl Leaver {
-    fn look(
+impl EarlierClient {
+    /// Takes a snapshot of the client. After a stall timeout it also starts the next interval for measuring progress.
+    fn observe(
         &mut self,
         client: &mut Client,
         resource: Option<&Resource>,
         turn: u64,
         waited: Waited,
-    ) -> Sight {
-        let is_suspended = || resource.is_some_and(|it| it.snapshot().suspension.is_some());
+    ) -> ClientProgress {
+        let is_resource_suspended =
+            || resource.is_some_and(|resource| resource.snapshot().suspension.is_some());
         let submitted = client.submitted_count();
-        let sight = Sight {
+        let progress = ClientProgress {
             is_served: client.is_attached(),
             presence: client.presence_in(turn),
-            may_hide_its_end: client.is_by_tcp && client.has_unread(turn),
-            is_held: client.session.pause().is_some() && is_suspended(),
-            answers: match client.is_by_tcp {
-                true if client.has_heard_beyond(self.begun) => Answers::Heard,
-                // Not needed before.
-                true if waited != Waited::Little && client.is_answered() => Answers::UnderWay,
-                _ => Answers::Nothing,
+            may_have_unread_eof: client.is_by_tcp && client.has_unread(turn),
+            is_suspended: client.session.pause().is_some() && is_resource_suspended(),
+            replies: match client.is_by_tcp {
+                true if client.has_heard_beyond(self.begun) => Replies::Acknowledged,
+                // No verdict depends on this before the first timeout.
+                true if waited != Waited::Briefly && client.is_answered() => Replies::InFlight,
+                _ => Replies::Unknown,
             },
-            gets_on: submitted != self.submitted,
+            makes_progress: submitted != self.submitted,
         };
-        if waited == Waited::Long {
+        if waited == Waited::StallTimeout {
             self.submitted = submitted;
         }
-        sight
+        progress
     }
 }
 
@@ -353,89 +373,99 @@ impl Leaver {
 mod tests {
     use super::*;
 
-    const GONE: Sight = Sight {
+    const GONE: ClientProgress = ClientProgress {
         is_served: true,
         presence: Presence::Gone,
-        may_hide_its_end: true,
-        is_held: false,
-        answers: Answers::Nothing,
-        gets_on: false,
+        may_have_unread_eof: true,
+        is_suspended: false,
+        replies: Replies::Unknown,
+        makes_progress: false,
     };
 
     #[test]
     fn who_left_is_read_to_the_end_unless_it_gets_nowhere() {
         for presence in [Presence::Gone, Presence::Silent] {
-            let left = Sight { presence, ..GONE };
-            assert_eq!(left.verdict(Waited::Little), Verdict::Await);
-            assert_eq!(left.verdict(Waited::Long), Verdict::CutOff);
-            let gets_on = Sight {
-                gets_on: true,
+            let left = ClientProgress { presence, ..GONE };
+            assert_eq!(left.verdict(Waited::Briefly), Verdict::Await);
+            assert_eq!(left.verdict(Waited::StallTimeout), Verdict::CutOff);
+            let makes_progress = ClientProgress {
+                makes_progress: true,
                 ..left
             };
-            assert_eq!(gets_on.verdict(Waited::Long), Verdict::Await);
-            assert_eq!(gets_on.verdict(Waited::TooLong), Verdict::CutOff);
-            let is_held = Sight {
-                is_held: true,
-                ..gets_on
+            assert_eq!(makes_progress.verdict(Waited::StallTimeout), Verdict::Await);
+            assert_eq!(
+                makes_progress.verdict(Waited::TotalTimeout),
+                Verdict::CutOff
+            );
+            let is_suspended = ClientProgress {
+                is_suspended: true,
+                ..makes_progress
             };
-            assert_eq!(is_held.verdict(Waited::Little), Verdict::CutOff);
-            let at_its_end = Sight {
+            assert_eq!(is_suspended.verdict(Waited::Briefly), Verdict::CutOff);
+            let at_its_end = ClientProgress {
                 is_served: false,
-                ..is_held
+                ..is_suspended
             };
-            assert_eq!(at_its_end.verdict(Waited::Long), Verdict::LetBe);
+            assert_eq!(at_its_end.verdict(Waited::StallTimeout), Verdict::Keep);
         }
     }
 
-    /// By TCP, a client ended its sending direction behind a DISC, and does not read the gigabyte that it asked for
-    /// yet.
+    /// A TCP client has half-closed its connection after a DISC, and has not yet read the gigabyte that it requested.
     #[test]
     fn who_reads_late_is_not_cut_off_for_a_newcomer() {
-        let reads_late = Sight {
+        let reads_late = ClientProgress {
             presence: Presence::Silent,
-            answers: Answers::UnderWay,
+            replies: Replies::InFlight,
             ..GONE
         };
-        assert_eq!(reads_late.verdict(Waited::Long), Verdict::Pass);
-        let reads = Sight {
-            answers: Answers::Heard,
+        assert_eq!(reads_late.verdict(Waited::StallTimeout), Verdict::Overtake);
+        let reads = ClientProgress {
+            replies: Replies::Acknowledged,
             ..reads_late
         };
-        assert_eq!(reads.verdict(Waited::Little), Verdict::Await);
-        assert_eq!(reads.verdict(Waited::Long), Verdict::LetBe);
-        let gone = Sight {
-            answers: Answers::UnderWay,
+        assert_eq!(reads.verdict(Waited::Briefly), Verdict::Await);
+        assert_eq!(reads.verdict(Waited::StallTimeout), Verdict::Keep);
+        let gone = ClientProgress {
+            replies: Replies::InFlight,
             ..GONE
         };
-        assert_eq!(gone.verdict(Waited::Long), Verdict::CutOff, "refused");
+        assert_eq!(
+            gone.verdict(Waited::StallTimeout),
+            Verdict::CutOff,
+            "refused"
+        );
     }
 
-    /// Its TCP window is closed, so the end of its stream would come behind data that nobody has received.
+    /// The TCP receive window is full, so an EOF would be queued behind data that were not received yet.
     #[test]
     fn who_cannot_be_told_from_one_that_left_is_awaited_until_it_can() {
-        let busy = Sight {
+        let busy = ClientProgress {
             presence: Presence::Here,
             ..GONE
         };
-        let is_answered = Sight {
-            answers: Answers::UnderWay,
+        let is_answered = ClientProgress {
+            replies: Replies::InFlight,
             ..busy
         };
         for unknown in [busy, is_answered] {
-            assert_eq!(unknown.verdict(Waited::Little), Verdict::Await);
-            assert_eq!(unknown.verdict(Waited::Long), Verdict::Pass, "not cut off");
+            assert_eq!(unknown.verdict(Waited::Briefly), Verdict::Await);
+            assert_eq!(
+                unknown.verdict(Waited::StallTimeout),
+                Verdict::Overtake,
+                "not cut off"
+            );
         }
         for known in [
-            Sight {
-                answers: Answers::Heard,
+            ClientProgress {
+                replies: Replies::Acknowledged,
                 ..busy
             },
-            Sight {
-                may_hide_its_end: false,
+            ClientProgress {
+                may_have_unread_eof: false,
                 ..busy
             },
         ] {
-            assert_eq!(known.verdict(Waited::Little), Verdict::LetBe);
+            assert_eq!(known.verdict(Waited::Briefly), Verdict::Keep);
         }
     }
 }
