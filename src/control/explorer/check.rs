@@ -1,4 +1,11 @@
-//! The promises, as properties of one state.
+//! The safety invariants that the explorer, the model checker of the failover protocol, checks in every state.
+//!
+//! For example, if B has taken over while A's lease still runs, both could answer guests: [`Violation::TwoServers`].
+//!
+//! A *view* is the voters' numbered record of who is Primary and which replicas are in sync. A node's *gate* is open
+//! while it may answer guests. A Primary is *strict* while its peer may be in sync, and then needs a lease and the
+//! peer's acknowledgements. A forced promotion begins a new *lineage*, a separate history of the data. Sets of writes
+//! are bit masks. The numbers of rules and promises refer to docs/rules.md.
 
 use replicator::types::View;
 use thiserror::Error;
@@ -6,7 +13,7 @@ use thiserror::Error;
 use super::machine::{Machine, node_id};
 use super::state::State;
 
-/// A promise that a state breaks.
+/// A violated safety invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Violation {
     /// Two nodes could serve guests.
@@ -15,10 +22,10 @@ pub enum Violation {
     /// A node could serve without a write that was acknowledged.
     #[error("a node serves without an acknowledged write")]
     LostWrite,
-    /// A node could serve in a view that leaves it out.
+    /// A node could serve from a replica that its view does not list as in sync.
     #[error("a stale replica serves")]
     StaleServes,
-    /// A node could serve without its peer although a view that counts on the peer may still be chosen.
+    /// A node could serve without its peer, although a view that lists the peer as in sync may still be chosen.
     #[error("a Primary does without a peer that may still be in sync")]
     LooseTooSoon,
     /// Two different views with the same number are committed.
@@ -30,30 +37,32 @@ pub enum Violation {
     /// A write of an earlier session reached the disk of a Primary.
     #[error("a write of an old session landed on a Primary's disk")]
     LateWrite,
-    /// A write that this disk lacks was acknowledged although a view that counts on this disk may still be chosen.
+    /// A write that the Primary's failed disk lacks was acknowledged, although a view that lists this disk as in sync
+    /// may still be chosen.
     #[error("a write is acknowledged while a disk that failed may still be in sync")]
     AnsweredTooSoon,
-    /// Under protocol B or C, a lossy view lacks an acknowledged write after a single fault.
+    /// Under protocol B or C, an acknowledged write is lost after a single fault, in a view that is marked lossy.
     #[error("an acknowledged write is given up without need")]
     NeedlessLoss,
     /// A node could serve without a write that a guest has read.
     #[error("a node serves without a write that a guest has read")]
     LostRead,
-    /// No broken promise, but a mistake in the explorer: see [`compare`](super::compare()).
+    /// A bug in the explorer itself, not in the protocol: see [`compare`](super::compare()).
     #[error("the search with shortcuts does not come to this situation")]
     Skipped,
 }
 
 impl Machine {
+    /// The first invariant that `state` violates.
     pub(super) fn check(&self, state: &State) -> Option<Violation> {
         let open = [self.is_open(state, 0), self.is_open(state, 1)];
         if open == [true, true] {
-            // After a forced promotion both may serve if the other node needs no lease: it may not have heard of the
-            // forced view yet. A node that needs a lease may not: the end of its lease was waited for, and none is
-            // granted after the seal.
+            // After a forced promotion, the old Primary may serve too if it needs no lease: it may not have learned of
+            // the forced view yet. If it needs a lease it must not serve: the new Primary has waited for that lease to
+            // expire, and grants no new one for the old view.
             let old = (0..2).find(|node| !state.nodes[*node].forced);
-            let apart = state.nodes[0].forced != state.nodes[1].forced;
-            if !apart || old.is_some_and(|node| self.is_strict(state, node)) {
+            let has_diverged = state.nodes[0].forced != state.nodes[1].forced;
+            if !has_diverged || old.is_some_and(|node| self.is_strict(state, node)) {
                 return Some(Violation::TwoServers);
             }
         }
@@ -61,6 +70,7 @@ impl Machine {
         serving.find_map(|node| self.check_server(state, node))
     }
 
+    /// Checks a node whose gate is open.
     fn check_server(&self, state: &State, node: usize) -> Option<Violation> {
         let me = &state.nodes[node];
         let acked = if me.forced {
@@ -80,11 +90,12 @@ impl Machine {
         if !view.in_sync.contains(node_id(holder)) {
             return Some(Violation::StaleServes);
         }
-        let loose = !self.is_strict(state, node);
-        (loose && self.may_be_in_sync(state, 1 - node, &view)).then_some(Violation::LooseTooSoon)
+        let is_solo = !self.is_strict(state, node);
+        (is_solo && self.may_be_in_sync(state, 1 - node, &view)).then_some(Violation::LooseTooSoon)
     }
 
-    /// Promise 5, when `node` acknowledges `write`.
+    /// Checks promise 5 when `node` acknowledges `write`: a failed disk that lacks the write must be out of the view
+    /// first.
     pub(super) fn check_answer(&self, state: &State, node: usize, write: u8) -> Option<Violation> {
         let me = &state.nodes[node];
         let lacks = me.failed && me.data & write == 0;
@@ -92,8 +103,8 @@ impl Machine {
             .then_some(Violation::AnsweredTooSoon)
     }
 
-    /// Whether any two voters would now report to a proposer that `node` is in sync, in the lineage of `own`. A view
-    /// of another lineage is about other data.
+    /// Whether some majority of voters would now report a view in which `node` is in sync. Only views in the lineage of
+    /// `own` count, since the others describe other data.
     fn may_be_in_sync(&self, state: &State, node: usize, own: &View) -> bool {
         let mut pairs = [(0, 1), (0, 2), (1, 2)].into_iter();
         pairs.any(|(first, second)| {

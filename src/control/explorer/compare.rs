@@ -1,4 +1,9 @@
-//! Checks `shortcuts.rs` against the search without them, in a scope that is small enough for both.
+//! Checks that the model checker's optional state-space reductions (`shortcuts.rs`) hide no behaviour.
+//!
+//! A wrong reduction could, for example, drop all states after a crash, and the search would still report success. So a
+//! small scope is searched twice, with and without shortcuts, and the first search must reach every *situation* that
+//! the second one reaches. A situation is a state without the fields that shortcuts may change, such as leases and the
+//! details of votes.
 
 use super::check::Violation;
 use super::machine::Machine;
@@ -8,16 +13,16 @@ use super::state::{Node, Stage, State, ViewIndex};
 use super::visited::{Fingerprint, Visited};
 use super::{Rules, Scope};
 
-/// Searches `scope` with shortcuts and then without, and returns the report of the second search, or that of the first
-/// one if it found a violation. A situation that only the second one comes to is [`Violation::Skipped`].
+/// Searches `scope` with shortcuts and then without. Returns the report of the second search, or that of the first if
+/// it found a violation. A situation that only the second search reaches is reported as [`Violation::Skipped`].
 #[must_use]
 pub fn compare(scope: Scope) -> Report {
     compare_with(scope, scope)
 }
 
-fn compare_with(short: Scope, plain: Scope) -> Report {
+fn compare_with(reduced: Scope, plain: Scope) -> Report {
     // One machine for both, so that a view has the same index.
-    let mut machine = Machine::new(short, Rules::ALL);
+    let mut machine = Machine::new(reduced, Rules::ALL);
     let mut seen = Visited::new();
     let report = search(&mut machine, usize::MAX, |machine, state| {
         for situation in machine.situations(state) {
@@ -33,16 +38,18 @@ fn compare_with(short: Scope, plain: Scope) -> Report {
         let is_skipped = machine
             .situations(state)
             .iter()
-            .any(|it| !seen.contains(*it));
+            .any(|situation| !seen.contains(*situation));
         is_skipped.then_some(Violation::Skipped)
     })
 }
 
 impl Machine {
-    /// Fingerprints of what the state has [`in_common`] with those that stand for it. Such a one may also have a gate
-    /// open, or a round that is not given up yet. So there is a fingerprint with and without each of these.
+    /// Fingerprints of the situations that `state` covers, based on its [`comparable_part`].
+    ///
+    /// A reduced state may also have an open gate (a node may answer guests), or a voting round that is not abandoned
+    /// yet, where the state that it represents has none. So there is a fingerprint with and without each of these.
     fn situations(&self, state: &State) -> Vec<u64> {
-        let common = Fingerprint::of(&in_common(state));
+        let common = Fingerprint::of(&comparable_part(state));
         let mut all = vec![common];
         for (node, me) in state.nodes.iter().enumerate() {
             let round = (me.stage, me.kind, me.proposed, me.accepted_by);
@@ -61,9 +68,9 @@ impl Machine {
     }
 }
 
-/// The state without rounds and without what the shortcuts may change. In place of the voters it has the view that each
-/// majority of them would report.
-fn in_common(state: &State) -> (State, [ViewIndex; 3]) {
+/// The state without its voting rounds and without the fields that shortcuts may change. The voters are replaced by the
+/// view (the record of Primary and in-sync replicas) that each majority of them would report.
+fn comparable_part(state: &State) -> (State, [ViewIndex; 3]) {
     let reported = [(0, 1), (0, 2), (1, 2)].map(|(one, other)| {
         let [one, other] = [one, other].map(|voter: usize| state.voters[voter].accepted);
         core::cmp::max_by_key(one, other, |accepted| accepted.ballot).view
@@ -103,10 +110,11 @@ mod tests {
     use super::super::Start;
     use super::*;
 
-    /// A search without crashes, as a shortcut for one with a crash, would be wrong.
+    /// A search without crashes plays the part of a wrong shortcut for a search with one crash.
     #[test]
     fn a_search_that_leaves_something_out_is_noticed() {
-        let [without, with] = [0, 1].map(|it| Scope::of(Start::Both, [1, 0, it, 0, 0, 0]));
+        let [without, with] =
+            [0, 1].map(|crashes| Scope::of(Start::Both, [1, 0, crashes, 0, 0, 0]));
         assert_eq!(compare_with(with, with).found, None);
         let found = compare_with(without, with).found.expect("noticed");
         assert_eq!(found.violation, Violation::Skipped);

@@ -1,10 +1,19 @@
-//! Model of the engines, reduced to which writes are on which disk. What the real engine does is tested by the
-//! simulator; here the model only gives the promises of the register a meaning.
+//! The model checker's abstraction of the replication engines: it tracks only which write is on which disk, one bit
+//! each.
+//!
+//! That suffices to tell whether a failover loses data. For example, a guest writes on A (`write`), the write reaches B
+//! (`replicate`) and its disk (`land`), and A acknowledges it (`complete`); from then on every node that serves must
+//! have it. Each such function adds its possible next states to `out`. The real engine is tested by the simulator.
+//!
+//! A *view* is the voters' numbered record of who is Primary and which replicas are in sync; a node is *active* while
+//! it is Primary in one. A *session* is the replication connection. A node that takes over *seals* the old view, that
+//! is, refuses it for good. An *Add* is the view change that lists a resynced peer as in sync again. R4 and similar
+//! numbers refer to docs/rules.md.
 
 use replicator::types::ReplicationProtocol;
 
 use super::Scope;
-use super::machine::{Action, Machine, Successor, end_session, lapse, node_id};
+use super::machine::{Action, Machine, Successor, end_session, expire_grant, node_id};
 use super::state::{State, ViewIndex};
 
 impl Machine {
@@ -18,7 +27,7 @@ impl Machine {
         in_sync || me.strict_add
     }
 
-    /// Whether the node may answer guests (R2).
+    /// Whether the node's *gate* is open, so that it may answer guests (R2).
     pub(super) fn is_open(&self, state: &State, node: usize) -> bool {
         let me = &state.nodes[node];
         !me.active.is_none()
@@ -30,6 +39,7 @@ impl Machine {
         u8::try_from(self.table.number(view)).expect("view numbers of a scope are small")
     }
 
+    /// Adds all steps that the engine of `node` can take.
     pub(super) fn engine(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         self.connect(state, node, out);
         self.cut(state, node, out);
@@ -48,8 +58,9 @@ impl Machine {
         }
     }
 
-    /// Begins a session if the other node is not active, has not sealed the view (R6) and has the same lineage, and
-    /// if nothing of an earlier session can still reach its disk (R14). In-sync replicas are made equal first.
+    /// The state after `node` has begun a session, if it can. The peer must be inactive, must not have sealed the view
+    /// (R6), and must not have diverged by a forced promotion. No write of an earlier session may still reach its disk
+    /// (R14). In-sync replicas are made equal first.
     pub(super) fn after_connect(&self, state: &State, node: usize) -> Option<State> {
         let (me, other) = (&state.nodes[node], &state.nodes[1 - node]);
         let view = self.table.view(me.active).filter(|_| !me.session)?;
@@ -67,7 +78,7 @@ impl Machine {
         if me.failed {
             next.nodes[node].peer_has = other.data;
         } else if view.in_sync.contains(node_id(1 - node)) {
-            self.note_whole(&mut next.nodes[1 - node]);
+            self.note_in_sync(&mut next.nodes[1 - node]);
             next.nodes[1 - node].data = me.data;
             next.nodes[node].peer_has = me.inflight;
         }
@@ -91,8 +102,8 @@ impl Machine {
             if !state.nodes[node].failed {
                 next.nodes[node].data |= write;
             }
-            if self.answers_ahead() {
-                // At once: that promises the most.
+            if self.acks_locally() {
+                // Protocol A acknowledges without the peer. Doing so at once is the worst case for the invariants.
                 next.acked |= write;
             } else {
                 next.nodes[node].inflight |= write;
@@ -104,7 +115,7 @@ impl Machine {
     /// A write reaches the peer. One that arrives after the end of its session is ignored (R21).
     fn replicate(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let (me, other) = (&state.nodes[node], &state.nodes[1 - node]);
-        let ahead = self.answers_ahead() && self.is_strict(state, node);
+        let ahead = self.acks_locally() && self.is_strict(state, node);
         let unsent = me.inflight | if ahead { me.data } else { 0 };
         for write in bits(unsent & !other.data & !other.queue) {
             if me.session || !self.rules.session_ends {
@@ -136,6 +147,7 @@ impl Machine {
         }
     }
 
+    /// The Primary acknowledges a write to its guest.
     fn complete(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if !self.is_open(state, node) {
@@ -157,6 +169,7 @@ impl Machine {
         }
     }
 
+    /// The Primary copies its data to an outdated peer, in one step.
     fn resync(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let (me, other) = (&state.nodes[node], &state.nodes[1 - node]);
         let target = self
@@ -181,23 +194,23 @@ impl Machine {
         let equal = !me.failed && other.data == me.data && other.queue == 0;
         if me.session && target && !me.add_ready && (equal || !self.rules.add_when_equal) {
             let mut next = *state;
-            self.note_whole(&mut next.nodes[1 - node]);
+            self.note_in_sync(&mut next.nodes[1 - node]);
             next.nodes[node].add_ready = true;
             next.nodes[node].strict_add |= self.rules.strict_add;
             out.push((Action::BeginAdd { node }, next, None));
         }
     }
 
-    /// Gives an Add up, as `controller/resource/prepared.rs` does: the peer is needed no more. This can happen at any
-    /// time before the Accept is sent. After that only a view that this node commits itself ends the Add. What others
-    /// say of it does not, since the engine does not go by that.
+    /// Cancels an Add, as `controller/resource/prepared.rs` does, so that writes no longer need the peer. This is
+    /// possible at any time until the proposal (the Accept message) is sent. After that, only a view that this node
+    /// commits itself ends the Add. Reports of other nodes do not, since the engine ignores them.
     ///
-    /// Here lease and grant end with it, which they may do at any time. That keeps the states few.
+    /// The lease and the peer's grant of it expire in the same step, which they may do at any time. That saves states.
     fn cancel_add(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if me.strict_add && me.add_sent == 0 {
             let mut next = *state;
-            lapse(&mut next, 1 - node);
+            expire_grant(&mut next, 1 - node);
             next.nodes[node].strict_add = false;
             next.nodes[node].add_ready = false;
             out.push((Action::CancelAdd { node }, next, None));
@@ -219,7 +232,7 @@ mod tests {
     use super::super::{Rules, Start};
     use super::*;
 
-    /// A Primary once forgot that it had sent an Add when it heard from others that this was decided.
+    /// A Primary must remember that it has sent an Add, even if other nodes report that the vote is decided.
     #[test]
     fn a_primary_that_forgets_a_sent_add_is_noticed() {
         let scope = Scope::of(Start::Solo, [1, 0, 0, 0, 0, 0]);
@@ -237,9 +250,9 @@ mod tests {
                     waiting.push(*next);
                 }
             }
-            let mut forgetful = state;
-            forgetful.nodes[0].add_sent = 0;
-            machine.successors(&forgetful, &mut successors);
+            let mut without_add_sent = state;
+            without_add_sent.nodes[0].add_sent = 0;
+            machine.successors(&without_add_sent, &mut successors);
             noticed |= successors.iter().any(|(action, _, violation)| {
                 *action == Action::CancelAdd { node: 0 }
                     && *violation == Some(Violation::LooseTooSoon)

@@ -1,4 +1,14 @@
-//! All steps that are no rounds: news of views, beacons, crashes, lost stores, orders.
+//! The model checker's steps outside voting rounds: learning of views, beacons, crashes, lost voter stores, demotions
+//! and handovers.
+//!
+//! These are the events that race with a failover. For example, B grants A a lease, crashes and restarts; it must then
+//! still not take over before that lease has expired. Each step function adds its possible next states to `out`.
+//!
+//! A *view* is the voters' numbered record of who is Primary and which replicas are in sync; it is *held* if an
+//! operator has stopped the resource. A *beacon* is a heartbeat. The peer's answer gives the Primary a *lease*, which
+//! the peer tracks as a *grant*. A node that takes over *seals* the old view, that is, refuses it for good. A Primary
+//! is *strict* while its peer may be in sync. Protocol C is synchronous; under A and B the peer's disk may lag. R16 and
+//! similar numbers refer to docs/rules.md.
 
 use replicator::types::{ReplicationProtocol, ViewNumber};
 
@@ -10,8 +20,9 @@ use crate::controller::consensus::decision::{News, answer_beacon};
 use crate::controller::lease::{Grant, GrantAnswer};
 
 impl Machine {
+    /// `node` learns of any view that a majority has chosen.
     pub(super) fn learn(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
-        if self.hears_when_needed(&state.nodes[node]) {
+        if self.learns_lazily(&state.nodes[node]) {
             return;
         }
         for number in 1..NUMBERS_MAX {
@@ -77,15 +88,17 @@ impl Machine {
         }
         let old = &state.nodes[node];
         for lands in [true, false] {
-            // Under protocols A and B, `lands` is an orderly end, and any other one counts as a loss (R16).
-            if !lands || old.queue != 0 || old.record.took {
+            // Under protocols A and B, `lands` models a clean shutdown. Any other exit counts as a loss of writes
+            // (R16).
+            if !lands || old.queue != 0 || old.record.may_lag {
                 let next = self.after_crash(state, node, lands);
                 out.push((Action::Crash { node, lands }, next, None));
             }
         }
     }
 
-    /// The state after a crash and a restart of `node`. `lands`: the writes of the peer that it had reach its disk.
+    /// The state after a crash and a restart of `node`. With `lands`, the replicated writes in its queue still reach
+    /// its disk.
     pub(super) fn after_crash(&self, state: &State, node: usize, lands: bool) -> State {
         let mut next = *state;
         let old = &state.nodes[node];
@@ -105,7 +118,7 @@ impl Machine {
             forced: old.forced,
             last_view: old.last_view,
             record: Record {
-                lost: old.record.lost || (old.record.took && !lands),
+                lost: old.record.lost || (old.record.may_lag && !lands),
                 ..old.record
             },
             ..Node::default()
@@ -167,14 +180,16 @@ impl Machine {
         out.push((Action::Wipe { voter }, next, None));
     }
 
-    /// Demotes a node by hand (`secondary`), once every write is acknowledged and on both disks. Under protocol A it
-    /// matters that the order may also find a node that does not serve. The demotion may be given up again.
+    /// An operator demotes `node` (`secondary`), once every write is acknowledged and on both disks. Under protocol A
+    /// it matters that the command may also reach a node that does not serve. A demotion may be cancelled again.
     pub(super) fn stop(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         let serves = !me.active.is_none();
         let may_stop = match serves {
             true => self.is_quiet(state, node),
-            false => self.answers_ahead() && !me.stopped && self.is_of_record(state, node),
+            false => {
+                self.acks_locally() && !me.stopped && self.may_be_recorded_primary(state, node)
+            }
         };
         if usize::from(state.orders) < self.scope.orders && may_stop {
             let mut next = *state;
@@ -183,7 +198,7 @@ impl Machine {
                 self.step_down(&mut next, node);
             }
             next.nodes[node].stopped = true;
-            next.nodes[node].quiesced = serves && self.answers_ahead();
+            next.nodes[node].quiesced = serves && self.acks_locally();
             out.push((Action::Stop { node }, next, None));
         }
         if me.stopped {
@@ -193,8 +208,8 @@ impl Machine {
         }
     }
 
-    /// Whether `node` may take itself for the Primary of a view that is not held.
-    fn is_of_record(&self, state: &State, node: usize) -> bool {
+    /// Whether `node` knows, or its voter has accepted, a view that names it as Primary and is not held.
+    fn may_be_recorded_primary(&self, state: &State, node: usize) -> bool {
         let known = [
             state.nodes[node].committed,
             state.voters[node].accepted.view,
@@ -203,7 +218,7 @@ impl Machine {
         views.any(|view| view.primary == node_id(node) && !view.held)
     }
 
-    /// Whether nothing is in flight, and a peer that counts has every acknowledged write on its disk (R20).
+    /// Whether no write is in flight, and an in-sync peer has every acknowledged write on its disk (R20).
     fn is_quiet(&self, state: &State, node: usize) -> bool {
         let (me, other) = (&state.nodes[node], &state.nodes[1 - node]);
         let may_lag = self.scope.protocol != ReplicationProtocol::C && self.is_strict(state, node);
@@ -211,16 +226,16 @@ impl Machine {
         me.inflight == 0 && (!me.session || other.queue == 0) && !lags
     }
 
-    /// A Primary steps down for its peer and says so, as `controller/resource/orders/handover.rs` does. It may want to
-    /// serve again at any time, as after a move that failed.
+    /// A Primary steps down in favour of its peer and announces that, as `controller/resource/orders/handover.rs` does.
+    /// It may try to serve again at any time, as after a failed move.
     pub(super) fn hand_over(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if usize::from(state.moves) >= self.scope.moves || !me.undecided.is_none() {
             return;
         }
         let view = self.table.view(me.active);
-        let is_followed = view.is_some_and(|view| view.in_sync.contains(node_id(1 - node)));
-        if is_followed && (self.is_quiet(state, node) || !self.rules.quiesce) {
+        let has_peer_in_sync = view.is_some_and(|view| view.in_sync.contains(node_id(1 - node)));
+        if has_peer_in_sync && (self.is_quiet(state, node) || !self.rules.quiesce) {
             let mut next = *state;
             next.moves += 1;
             next.left[node] = self.number(me.active);
@@ -231,7 +246,7 @@ impl Machine {
         }
     }
 
-    /// A beacon arrives in which the peer says that it has left a view. It may be old.
+    /// `node` receives a beacon in which the peer announces that it has handed a view over. The beacon may be stale.
     pub(super) fn hear_left(state: &State, node: usize, out: &mut Vec<Successor>) {
         if state.nodes[node].peer_left < state.left[1 - node] {
             let mut next = *state;

@@ -1,13 +1,19 @@
-//! Reads of guests (R15), and a disk write that outlives its process (R14): only in a scope with [`super::Scope::io`].
+//! The model checker's steps for guest reads, and for disk writes that outlive their process. They exist only in a
+//! scope with [`super::Scope::io`], and test two rules of docs/rules.md:
 //!
-//! The worst is assumed of such a write: when it lands, it undoes everything that was written to that disk since.
+//! - R15: a guest reads only data that an in-sync peer has too. Otherwise a failover could undo a write that was read.
+//! - R14: a restarted node waits for the disk writes of its previous process. The model assumes the worst of such a
+//!   hung write: when it lands, it undoes every write to that disk since.
+//!
+//! Each function adds its possible next states to `out`. Sets of writes are bit masks. A node is *open* while it may
+//! answer guests, and *strict* while its peer may be in sync.
 
 use super::engines::bits;
 use super::machine::{Action, Machine, Successor};
 use super::state::State;
 
 impl Machine {
-    /// A guest reads what a write has put on this disk, acknowledged or not. From then on it must never be missing.
+    /// A guest reads a write that is on this disk, acknowledged or not. From then on that write must never be lost.
     pub(super) fn read(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         if !self.scope.io || !self.is_open(state, node) {
             return;
@@ -23,7 +29,8 @@ impl Machine {
         }
     }
 
-    /// `node` crashes while its disk has writes of the peer that neither land nor are dropped yet.
+    /// `node` crashes while replicated writes are queued for its disk. They hang: they neither land nor are dropped
+    /// yet.
     pub(super) fn hang(&self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if self.scope.io && me.queue != 0 && usize::from(state.crashes) < self.scope.crashes {
@@ -33,6 +40,7 @@ impl Machine {
         }
     }
 
+    /// The hung writes land, and overwrite all newer ones.
     pub(super) fn land_late(state: &State, node: usize, out: &mut Vec<Successor>) {
         if state.nodes[node].hung != 0 {
             let mut next = *state;

@@ -1,8 +1,15 @@
-//! All steps that can happen next to voters and proposers, computed with the production functions.
+//! The transition system of the explorer, the model checker of the failover protocol: the initial state, and all
+//! successors of a state.
 //!
-//! An Accept that was sent may arrive at any time, twice, after its sender died, or never. Which change a node wants is
-//! left to chance; whether it is *allowed* is decided by the production functions. Steps that could only take choices
-//! away are left out: see `reduce.rs`.
+//! Two data nodes (0 and 1, or A and B) and an arbitrator vote on *views*, the numbered records of who is Primary and
+//! which replicas are in sync. A Paxos-like *round* has the steps Begin, Prepare, Decide, Accept and Commit. In a
+//! takeover, for example, B first *seals* (refuses) A's view once its *grant* of A's lease has expired, and *drains*
+//! its write queue; [`TAKEOVER`] lists these steps.
+//!
+//! An Accept message may arrive at any time, twice, after its sender died, or never. A node may attempt any view
+//! change; the production code of the controller decides whether it is *allowed*. To call that code, the second half of
+//! this file converts between the packed [`State`] and the production types. The steps themselves are in the sibling
+//! modules. Steps that could only disable other steps are omitted: see `reduce.rs`.
 
 use replicator::types::{
     DataGeneration, InSync, Instant, NodeId, ReplicaId, ReplicationProtocol, View, ViewCause,
@@ -57,7 +64,7 @@ pub(super) enum Action {
     LandLate { node: usize },
 }
 
-/// A step and the state after it, and the promise that the step itself broke, if any.
+/// A step, the state after it, and the invariant that the step violated, if any.
 pub(super) type Successor = (Action, State, Option<Violation>);
 
 /// The rules and the scope of an exploration, and all views met so far.
@@ -65,7 +72,7 @@ pub(super) struct Machine {
     pub(super) rules: Rules,
     pub(super) scope: Scope,
     pub(super) table: Table,
-    /// Whether it takes those of `shortcuts.rs`.
+    /// Whether the reductions of `shortcuts.rs` are applied.
     pub(super) shortcuts: bool,
 }
 
@@ -150,14 +157,14 @@ impl Machine {
         state.nodes[0].lease = both;
         state.nodes[1].granted = both;
         if both {
-            self.note_whole(&mut state.nodes[1]);
+            self.note_in_sync(&mut state.nodes[1]);
         }
         state.chosen[1] = index;
-        state.excused = self.answers_ahead();
+        state.loss_allowed = self.acks_locally();
         state
     }
 
-    /// Everything that can happen in `state`.
+    /// Fills `out` with every step that is possible in `state`. Each resulting state is reduced and checked.
     pub(super) fn successors(&mut self, state: &State, out: &mut Vec<Successor>) {
         out.clear();
         for node in 0..2 {
@@ -166,15 +173,21 @@ impl Machine {
             match state.nodes[node].stage {
                 Stage::None => {}
                 Stage::Preparing => {
-                    self.with_any_news(state, node, |it, state| it.decide(state, node, out));
+                    self.for_each_known_view(state, node, |machine, state| {
+                        machine.decide(state, node, out)
+                    });
                 }
                 Stage::Draining => self.drained(state, node, out),
                 Stage::Accepting => {
-                    self.with_any_news(state, node, |it, state| it.commit(state, node, out));
+                    self.for_each_known_view(state, node, |machine, state| {
+                        machine.commit(state, node, out)
+                    });
                 }
             }
             self.learn(state, node, out);
-            self.with_any_news(state, 1 - node, |it, state| it.beacon(state, node, out));
+            self.for_each_known_view(state, 1 - node, |machine, state| {
+                machine.beacon(state, node, out)
+            });
             self.crash(state, node, out);
             self.hang(state, node, out);
             Self::land_late(state, node, out);
@@ -202,7 +215,7 @@ impl Machine {
         }
     }
 
-    // ---- packing ----
+    // ---- Conversions between the packed state and the production types ----
 
     pub(super) fn acceptor(&self, voter: &Voter) -> Acceptor {
         Acceptor {
@@ -216,6 +229,7 @@ impl Machine {
         Some((accepted.ballot.ballot(), view))
     }
 
+    /// Stores the state of `acceptor` in the packed `voter`.
     pub(super) fn keep(&mut self, voter: &mut Voter, acceptor: &Acceptor) {
         voter.promised = Rank::of(acceptor.promised);
         if let Some((ballot, view)) = &acceptor.accepted {
@@ -273,6 +287,7 @@ impl Machine {
         }
     }
 
+    /// The production [`Change`] that `kind` stands for when `node` proposes it.
     pub(super) fn change(&self, state: &State, node: usize, kind: Kind) -> Option<Change> {
         let active = self.table.view(state.nodes[node].active);
         let number = active.map_or(ViewNumber::NONE, |view| view.number.next());
@@ -313,7 +328,7 @@ impl Machine {
             },
             Kind::Leave => Change::Leave { number },
             Kind::Hold => Change::Hold {
-                lossy: self.answers_ahead() && !state.nodes[node].quiesced,
+                lossy: self.acks_locally() && !state.nodes[node].quiesced,
             },
             Kind::Claim => Change::Claim {
                 replica: replica(node),
@@ -329,7 +344,7 @@ const SEND: Action = Action::Replicate { node: 0, write: 1 };
 const LAND: Action = Action::Land { node: 1, write: 1 };
 const ANSWER: Action = Action::Complete { node: 0, write: 1 };
 
-/// The steps from the founding to [`Start::TookOver`].
+/// The steps from the first view to [`Start::TookOver`].
 const TAKEOVER: [Action; 9] = [
     WRITE,
     Action::Begin { node: 1 },
@@ -345,10 +360,11 @@ const TAKEOVER: [Action; 9] = [
     Action::Commit { node: 1 },
 ];
 
+/// The data generation of the first view. A forced promotion changes it to [`FORCED_LINEAGE`].
 pub(super) const LINEAGE: DataGeneration = DataGeneration(1);
 pub(super) const FORCED_LINEAGE: DataGeneration = DataGeneration(2);
 
-/// A grant so short that one given at time zero is over at [`NOW`], and one given then is not.
+/// A timing in which a grant from time zero has expired at [`NOW`], and a grant from `NOW` has not.
 const MODEL_GRANT: Timing = Timing {
     grant: core::time::Duration::from_nanos(5),
     ..TIMING
@@ -362,6 +378,7 @@ pub(super) fn replica(node: usize) -> ReplicaId {
     [ReplicaId(1), ReplicaId(2)][node]
 }
 
+/// The id of a voter's original store or, with `replaced`, of the store that replaced it.
 pub(super) fn voter_id(voter: usize, replaced: bool) -> VoterId {
     let original = [VoterId(1), VoterId(2), VoterId(3)][voter];
     VoterId(original.0 + if replaced { 100 } else { 0 })
@@ -373,7 +390,7 @@ impl VoterIdentity {
     }
 }
 
-pub(super) fn small(number: u64) -> u8 {
+pub(super) fn to_u8(number: u64) -> u8 {
     u8::try_from(number).expect("view numbers of a scope are small")
 }
 
@@ -384,8 +401,8 @@ pub(super) fn end_session(node: &mut Node) {
     node.peer_has = 0;
 }
 
-/// Lets the grant of `node` end, and before it the lease that rests on it.
-pub(super) fn lapse(state: &mut State, node: usize) {
+/// Expires the grant of `node`, and before it the peer's lease that rests on it.
+pub(super) fn expire_grant(state: &mut State, node: usize) {
     state.nodes[1 - node].lease = false;
     state.nodes[node].granted = false;
 }

@@ -1,31 +1,38 @@
-//! Explores every order in which messages, crashes and ends of leases can occur for the view register, with the
-//! production functions of `crate::controller`, in a world small enough to be searched completely.
+//! The explorer: a model checker for the failover protocol. It tries every order of messages, crashes and lease
+//! expiries within small bounds (a [`Scope`]), and so finds races that tests would hardly hit. An example: node B
+//! grants the Primary A a lease, restarts, forgets the grant, and takes over while A still serves.
 //!
-//! There are two data nodes and an arbitrator. Voters, rounds, proposals, decisions, grants and seals are production
-//! code (`register`, `view`, `decision`, `lease`). Time is reduced to "the lease has ended, so the grant may end",
-//! and the engines to which write is on which disk. After every step these must hold: at most one gate is open. The
-//! node behind it has every acknowledged write, is in sync in its view, and does without its peer only if no view
-//! that counts on the peer can be chosen any more. A view number names one view. Nothing of an old session reaches a
-//! Primary's disk. A promotion by force begins another lineage; then all this holds within each lineage, and two
-//! nodes may serve only separately, and never connect.
+//! Two data nodes and an arbitrator vote on *views*, the numbered records of who is Primary and which replicas are in
+//! sync. They do so in Paxos-like *rounds* on the view *register*. Voters, rounds, proposals, decisions and leases are
+//! the production code of `crate::controller` (`register`, `view`, `decision`, `lease`). Time is reduced to one rule:
+//! the peer's *grant* expires only after the lease that rests on it. The replication engines are reduced to which write
+//! is on which disk.
 //!
-//! Some scopes have protocol A or B, a Primary whose disk fails (`disks.rs`), or a handover. There the controller's
-//! preconditions decide who may be promoted, and whether the view is lossy (`promotion.rs`). An acknowledged write may
-//! be missing only from a lossy view on, and under protocols B and C only after two faults.
+//! A node's *gate* is open while it may answer guests. These invariants are checked after every step:
+//! - At most one gate is open.
+//! - The node with the open gate has every acknowledged write, and is in sync in its view. It serves without its peer
+//!   only if no view that lists the peer as in sync can be chosen any more.
+//! - A view number identifies one view.
+//! - No write of an old replication session reaches a Primary's disk.
 //!
-//! Others have guests that read, and disk writes that outlive their process (`io.rs`).
+//! A forced promotion begins another *lineage*, a separate history of the data. The invariants then hold within each
+//! lineage; the two nodes may both serve, but never connect.
 //!
-//! One state stands for many (`reduce.rs`, `shortcuts.rs`). The shortcuts are checked against the search without them
-//! ([`compare()`]).
+//! Some scopes use the asynchronous protocols A or B, fail the Primary's disk (`disks.rs`), or include a handover, a
+//! planned change of Primary. There the controller's preconditions decide who may be promoted, and whether the view is
+//! *lossy* (`promotion.rs`). An acknowledged write may be missing only from a lossy view on, and under protocols B and
+//! C only after two faults. Other scopes have guest reads, and disk writes that outlive their process (`io.rs`).
 //!
-//! A checker that finds nothing proves little about itself. So each safety rule can be taken away ([`Rules`]), and
-//! then a violation must be found ([`mutants`]).
+//! `reduce.rs` and `shortcuts.rs` merge equivalent states. [`compare()`] checks the shortcuts against a search without
+//! them. To test the checker itself, each safety rule can be disabled ([`Rules`]), and a violation must then be found
+//! ([`mutants`]).
 //!
-//! Not in the model are clock arithmetic (proven by a test in `lease.rs`), founding, a force without a majority
-//! (`controller/tests/scenarios/force.rs`), flushes and power loss of disk caches, a change of the protocol, and a disk
-//! that fails on a Secondary or under protocols A and B. The simulator tests these. When an active Primary may give an
-//! Add up, leave, remove its peer or hand over is repeated here, since the controller decides that while it acts: a
-//! mistake in `controller/resource` itself would not show.
+//! The model omits clock arithmetic (proven by a test in `lease.rs`), the creation of the first view, a forced
+//! promotion without a majority (`controller/tests/scenarios/force.rs`), flushes and power loss of disk caches, a
+//! change of the protocol, and a disk that fails on a Secondary or under protocols A and B. The simulator tests these.
+//! The model has its own copy of the conditions under which an active Primary may cancel adding its peer, take its own
+//! replica out of the view, remove its peer or hand over. The controller decides these while it acts, so a bug in
+//! `controller/resource` itself would not be found.
 
 mod check;
 mod compare;
@@ -41,8 +48,8 @@ mod rounds;
 mod search;
 mod shortcuts;
 mod state;
+mod trace;
 mod visited;
-mod words;
 
 use ReplicationProtocol::{A, B};
 
@@ -60,17 +67,17 @@ pub use crate::controller::rules::Rules;
 pub struct Scope {
     /// Initial state.
     pub start: Start,
-    /// Rounds of the register that may be begun after the founding one.
+    /// Voting rounds that may begin after the one that created the first view.
     pub rounds: usize,
     /// Guest writes.
     pub writes: usize,
     /// Crashes of data nodes, each followed by a restart; or [`Self::ANY`].
     pub crashes: usize,
-    /// Cuts of the session between the data nodes; or [`Self::ANY`].
+    /// Disconnects of the replication session between the data nodes; or [`Self::ANY`].
     pub cuts: usize,
-    /// Losses and returns of one voter's store.
+    /// Times that one voter's store (its durable votes) is lost, or comes back.
     pub wipes: usize,
-    /// Demotions by hand.
+    /// Demotions by an operator's command.
     pub orders: usize,
     /// Promotions by force: 0 or 1, since a state distinguishes only two lineages.
     pub forces: usize,
@@ -103,10 +110,10 @@ impl Scope {
     /// Searched completely by a test, in seconds even without optimisation.
     pub const TINY: Self = Self::of(Start::Both, [1, 1, 1, 0, 0, 0]);
 
-    /// Searched completely by `cargo xtask test`, in seconds: two rounds with any crashes and cuts, from both
-    /// beginnings; three rounds, and what follows a takeover; voters that lose their stores, are replaced and come back;
-    /// a demotion by hand and a claim; a promotion by force; protocols A and B, a failed disk and a handover;
-    /// reads and writes that hang.
+    /// Searched exhaustively by `cargo xtask test`, in seconds. They cover two rounds with any crashes and disconnects,
+    /// from both initial states; three rounds, and the steps after a takeover; voters that lose their stores, are
+    /// replaced and come back; a demotion by an operator, followed by a promotion of the peer; a forced promotion;
+    /// protocols A and B, a failed disk and a handover; reads, and writes that hang.
     pub const SMALL: [Self; 14] = [
         Self::of(Start::Both, [3, 1, 0, 0, 0, 0]),
         Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0]),
@@ -132,13 +139,13 @@ impl Scope {
         Self::of(Start::Both, [1, 2, Self::ANY, Self::ANY, 0, 0]).with_io(),
     ];
 
-    /// Searched with and without shortcuts by `cargo xtask test`: a small scope in which each of them is taken.
+    /// A small scope in which every shortcut applies. `cargo xtask test` searches it with and without shortcuts;
     /// `cargo xtask explore` does that with all of [`Self::SMALL`].
     pub const COMPARED: Self = Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0]);
 
-    /// Searched completely by `cargo xtask explore`, in a few minutes: first four rounds with any crashes and cuts, from
-    /// both beginnings. All that can happen in the small ones can happen in these, with a round more, but for some
-    /// mixtures of a demotion and a handover.
+    /// Searched exhaustively by `cargo xtask explore`, in a few minutes. The first two have four rounds with any
+    /// crashes and disconnects. These scopes include all behaviour of the small ones, with one more round, except for
+    /// some combinations of a demotion and a handover.
     pub const LARGE: [Self; 16] = [
         Self::of(Start::Both, [4, 1, Self::ANY, Self::ANY, 0, 0]),
         Self::of(Start::Solo, [4, 1, Self::ANY, Self::ANY, 0, 0]),
@@ -168,7 +175,7 @@ impl Scope {
     pub const ROUNDS_MAX: usize = state::ROUNDS_MAX - 1;
     /// Most writes a state can hold.
     pub const WRITES_MAX: usize = 8;
-    /// As a limit for crashes or cuts: there is none. They are not counted then, which saves states.
+    /// "Unlimited", as a bound for crashes or cuts. They are then not counted, which saves states.
     pub const ANY: usize = 255;
 
     /// A scope with these limits for rounds, writes, crashes, cuts, wipes and orders, in this order.
@@ -224,15 +231,15 @@ impl Scope {
         Self { protocol, ..self }
     }
 
-    /// Whether it matters what a node knows about its replica and its peer (`promotion.rs`). Otherwise a node may
-    /// want any promotion at any time, and only the register decides.
+    /// Whether promotions depend on a node's facts about its replica and its peer (`promotion.rs`). Otherwise a node
+    /// may attempt any promotion at any time, and only the vote decides.
     #[must_use]
     pub fn has_facts(&self) -> bool {
         self.protocol != ReplicationProtocol::C || self.failures > 0 || self.moves > 0
     }
 
-    /// Whether the model covers this mixture: a failed disk only under protocol C, and neither a force nor a lost voter
-    /// store together with [`Self::has_facts`]; [`Self::io`] with none of these.
+    /// Whether the model supports this combination. A failed disk needs protocol C. [`Self::has_facts`] excludes forced
+    /// promotions and lost voter stores, and [`Self::io`] excludes all three.
     #[must_use]
     pub fn is_modelled(&self) -> bool {
         (self.failures == 0 || self.protocol == ReplicationProtocol::C)

@@ -1,35 +1,38 @@
-//! The mutants: each takes one safety rule away. `src/control/tests/explorer.rs` says which rule each one stands for.
+//! Mutation tests for the explorer, the model checker of the failover protocol.
+//!
+//! A checker that finds no violation may simply be blind. So each *mutant* disables one safety rule, and names a small
+//! scope in which the search must then find a violation. For example, "no boot wait" lets a restarted node take over at
+//! once, although a lease that it granted earlier may still run. One crash then suffices for two Primaries.
+//!
+//! The six numbers of a scope bound the voting rounds, guest writes, crashes, disconnects, lost voter stores and
+//! demotions. [`Rules`] documents each flag, and `src/control/tests/explorer.rs` maps each mutant to its rule in
+//! docs/rules.md.
 
 use replicator::types::ReplicationProtocol::{A, B};
 
 use super::{Rules, Scope, Start};
 
-/// A name, the rules that are left, and a scope.
+/// A name, the rules that remain enabled, and a scope.
 type Mutant = (&'static str, Rules, Scope);
 
-/// Each rule taken away alone, with a scope in which the search must notice that.
+/// One mutant for each rule: its name, the remaining rules, and a scope in which the search must find a violation.
 #[must_use]
 pub fn mutants() -> Vec<(&'static str, Rules, Scope)> {
-    [of_the_register(), of_replicas(), of_guests()].concat()
+    [register_mutants(), replica_mutants(), guest_io_mutants()].concat()
 }
 
-fn without(name: &'static str, take_away: fn(&mut Rules), scope: Scope) -> Mutant {
+fn without(name: &'static str, disable: fn(&mut Rules), scope: Scope) -> Mutant {
     let mut rules = Rules::ALL;
-    take_away(&mut rules);
+    disable(&mut rules);
     (name, rules, scope)
 }
 
-fn mutant(
-    name: &'static str,
-    take_away: fn(&mut Rules),
-    start: Start,
-    bounds: [usize; 6],
-) -> Mutant {
-    without(name, take_away, Scope::of(start, bounds))
+fn mutant(name: &'static str, disable: fn(&mut Rules), start: Start, bounds: [usize; 6]) -> Mutant {
+    without(name, disable, Scope::of(start, bounds))
 }
 
-/// The rules of views, leases and voters.
-fn of_the_register() -> Vec<Mutant> {
+/// Disables the rules of consensus, leases and voter identity. A "stranger" is a voter with a replaced store.
+fn register_mutants() -> Vec<Mutant> {
     let forced = |(name, rules, scope): (_, _, Scope)| (name, rules, scope.with_force());
     let (both, solo) = (Start::Both, Start::Solo);
     vec![
@@ -144,8 +147,8 @@ fn of_the_register() -> Vec<Mutant> {
     ]
 }
 
-/// The rules of protocols A and B, of a failed disk and of a handover.
-fn of_replicas() -> Vec<Mutant> {
+/// Disables the rules for the asynchronous protocols A and B, for a failed disk and for a planned handover.
+fn replica_mutants() -> Vec<Mutant> {
     let both = |bounds| Scope::of(Start::Both, bounds);
     let answered = |bounds| Scope::of(Start::Answered, bounds);
     vec![
@@ -212,8 +215,8 @@ fn of_replicas() -> Vec<Mutant> {
     ]
 }
 
-/// The rules of when a guest is answered, and of what may still reach a disk.
-fn of_guests() -> Vec<Mutant> {
+/// Disables the rules on when a guest is answered, and on which old writes may still reach a disk.
+fn guest_io_mutants() -> Vec<Mutant> {
     let both = |bounds| Scope::of(Start::Both, bounds);
     vec![
         without(

@@ -1,9 +1,17 @@
-//! Which promotion a node proposes, by what it knows about its replica and its peer, and what a lossy view may lack.
+//! Connects the model checker to the controller's rules on who may be promoted to Primary, in scopes where a replica
+//! can lack acknowledged writes.
 //!
-//! The model gives the facts. The preconditions and [`Candidate::promotion`] of the controller decide by them.
+//! Example: under protocol B a write is acknowledged once it is in the Secondary's memory. If the Secondary crashes, it
+//! may lose that write, so it must wait for a peer that still has it instead of taking over. This file builds the
+//! inputs of that decision from the model's state. The production [`Precondition`]s and [`Candidate::promotion`] then
+//! decide.
 //!
-//! Invariant: an acknowledged write is missing only from a lossy view on (R17). Under protocols B and C even that takes
-//! two faults.
+//! A *view* is the voters' numbered record of who is Primary and which replicas are in sync. It is marked *lossy* if
+//! acknowledged writes may be missing. To take over, a node *seals* (refuses) the old view, normally after its *grant*
+//! of the peer's lease has expired.
+//!
+//! Invariant: an acknowledged write is missing only from a lossy view on (R17 in docs/rules.md). Under protocols B and
+//! C even that takes two faults.
 
 use replicator::types::{
     Failover, Instant, ReplicationProtocol, ResourceId, View, ViewNumber, VoterSet,
@@ -20,50 +28,54 @@ use crate::controller::promotion::precondition::{Precondition, Situation};
 use crate::controller::wire::message::BeaconEntry;
 
 impl Machine {
-    /// Whether a Primary acknowledges writes that only its own disk has.
-    pub(super) fn answers_ahead(&self) -> bool {
+    /// Whether a Primary acknowledges writes that only its own disk has (protocol A).
+    pub(super) fn acks_locally(&self) -> bool {
         self.scope.protocol == ReplicationProtocol::A
     }
 
-    /// A Secondary was made equal, and records under which protocol it takes writes from now on.
-    pub(super) fn note_whole(&self, secondary: &mut Node) {
+    /// Resets the record of a Secondary that was just made equal to the Primary, and notes whether its protocol lets it
+    /// lag.
+    pub(super) fn note_in_sync(&self, secondary: &mut Node) {
         secondary.record = Record {
-            took: self.scope.protocol != ReplicationProtocol::C,
+            may_lag: self.scope.protocol != ReplicationProtocol::C,
             ..Record::default()
         };
     }
 
-    /// Whether `me` need not wait for its grant before it seals `view` (R12).
+    /// Whether the peer has announced a handover of `view`, so that `me` may seal it before its grant has expired
+    /// (R12).
     pub(super) fn peer_has_left(&self, me: &Node, view: ViewNumber) -> bool {
         has_left(peer_left(me), view, &self.rules)
     }
 
-    /// A node that lost writes hears nothing of its peer for longer than it waits. Until then it is always heard.
+    /// A node that lost writes times out while it waits for its peer. That is a second fault, so a loss is allowed from
+    /// then on. Until this step the peer's beacons always arrive.
     pub(super) fn silence(state: &State, out: &mut Vec<Successor>) {
-        let waits = |node: &Node| node.record.lost && node.record.took;
-        if !state.excused && state.nodes.iter().any(waits) {
+        let waits = |node: &Node| node.record.lost && node.record.may_lag;
+        if !state.loss_allowed && state.nodes.iter().any(waits) {
             let next = State {
-                excused: true,
+                loss_allowed: true,
                 ..*state
             };
             out.push((Action::Silence, next, None));
         }
     }
 
-    /// `node` was activated in `view`. If that is lossy, its guests are new, and count only on what its disk has.
-    pub(super) fn show_loss(
+    /// Called when `node` begins to serve in `view`. In a lossy view its guests are restarted, so writes that its disk
+    /// lacks no longer count as acknowledged. That is a violation unless a loss is allowed.
+    pub(super) fn accept_loss(
         &self,
         next: &mut State,
         node: usize,
         view: &View,
     ) -> Option<Violation> {
         let missing = next.acked & !next.nodes[node].data;
-        // What a force gives up is not lost in the other lineage.
+        // The writes that a forced promotion discards still exist in the old Primary's data generation.
         if !view.lossy || missing == 0 || !self.scope.has_facts() {
             return None;
         }
         next.acked &= !missing;
-        (!next.excused).then_some(Violation::NeedlessLoss)
+        (!next.loss_allowed).then_some(Violation::NeedlessLoss)
     }
 
     /// The change of this kind, if `node` may propose it when the register holds `current`.
@@ -83,7 +95,7 @@ impl Machine {
         let candidate = Candidate {
             node: node_id(node),
             facts: self.facts(me, node),
-            answers_ahead: self.answers_ahead(),
+            answers_ahead: self.acks_locally(),
             ends_hold: matches!(kind, Kind::Resume | Kind::Claim),
             peer_left: peer_left(me),
         };
@@ -93,7 +105,8 @@ impl Machine {
         };
         let situation = |view| self.situation_of(state, node, view, &checked, candidate.ends_hold);
         let kept = Precondition::KeptEverything.check(&situation(current));
-        // A node goes by the newest view that its own voter holds, decided or not, until it has corrected that vote.
+        // A node acts on the newest view that its own voter has accepted, chosen or not, until it has corrected that
+        // vote.
         let own = self.table.view(state.voters[node].accepted.view);
         let newer = own.as_ref().filter(|view| view.number > current.number);
         let views = newer.into_iter().chain([current]);
@@ -110,8 +123,8 @@ impl Machine {
             size_blocks: 1,
             eligible: !(me.record.failed && self.rules.own_record),
             lost_volatile: me.record.lost,
-            behind: me.record.took && self.answers_ahead(),
-            ahead: !me.record.took && self.answers_ahead(),
+            behind: me.record.may_lag && self.acks_locally(),
+            ahead: !me.record.may_lag && self.acks_locally(),
             blank: false,
             failed_new: false,
             protected: false,
@@ -124,7 +137,7 @@ impl Machine {
         }
     }
 
-    /// What the beacon of `node` says.
+    /// The content of the beacon (heartbeat) of `node`.
     fn entry(&self, state: &State, node: usize) -> BeaconEntry {
         let me = &state.nodes[node];
         let facts = self.facts(me, node);
@@ -143,7 +156,8 @@ impl Machine {
         }
     }
 
-    /// Only the replicas stand in the way here: a takeover is allowed, and the grant ends when the seal needs that.
+    /// The input of the preconditions. Only the state of the replicas can block a promotion here: failover is enabled,
+    /// and the grant expires whenever the seal needs that.
     fn situation_of<'a>(
         &self,
         state: &State,
@@ -153,7 +167,7 @@ impl Machine {
         ordered: bool,
     ) -> Situation<'a> {
         let me = &state.nodes[node];
-        let heard = !state.excused;
+        let heard = !state.loss_allowed;
         Situation {
             now: NOW,
             node: node_id(node),

@@ -1,33 +1,40 @@
-//! Makes states equal that differ only in what cannot matter, so that a search gets further.
+//! The state-space reductions that the model checker of the failover protocol always applies: states that differ only
+//! in irrelevant details become equal, so that a search gets further.
 //!
-//! A state may stand for another one if everything that can follow the other can follow it, too. It may allow more
-//! than real nodes do: that could only show a violation that is none, and never hide one. The model relies on this
-//! here and in the steps that it leaves out:
+//! For example, the Paxos-like protocol only compares *ballots*, the numbers of its voting rounds. So a state with the
+//! ballots 3 and 7 behaves like one with 2 and 4, and both are renumbered to the same state.
 //!
-//! | left out | stands for it |
+//! A state may represent another one if it simulates it: every sequence of steps from the other is also possible from
+//! it. It may allow more than real nodes do, which could cause a false alarm, but never hides a violation. The model
+//! relies on this here, and where it omits steps. (In a round, Prepare messages collect the voters' promises, and
+//! Accept messages their votes. A *beacon* renews the Primary's lease, which the peer tracks as a *grant*.)
+//!
+//! | omitted | represented by |
 //! |---|---|
-//! | numbers of ballots | their order and their nodes; a new one may be anywhere above the promise of the node's own voter |
-//! | a Prepare whose answer is lost; a promise to a round that has left no trace | no promise: the voter may still lose what it would have refused |
-//! | refusals, timeouts, giving way | a round may be given up whenever the next one begins |
-//! | lost answers to an Accept or a beacon | the answer: the proposer need never commit, and the lease may end at once |
-//! | the end of a lease or a grant | it ends when a step needs that; no promise breaks because a gate is shut |
-//! | under protocol A, a write that is not acknowledged yet | one that is acknowledged at once |
-//! | under protocol A, the wait for a peer that kept more | its end: a lossy view may lack writes anyway |
+//! | ballot numbers | their order and nodes; a new one may be anywhere above the promise of the node's own voter |
+//! | a Prepare whose answer is lost | no promise: a message that the voter would have refused may be lost instead |
+//! | a promise to a round that has left no trace | no promise, for the same reason |
+//! | refusals, timeouts, yielding to another round | a round may be abandoned whenever the next one begins |
+//! | lost answers to an Accept or a beacon | delivered ones: the proposer need not commit; a lease may expire at once |
+//! | the expiry of a lease or a grant | expiry when a step needs it: ceasing to serve violates no invariant |
+//! | under the asynchronous protocol A, a write that is not acknowledged yet | a write that is acknowledged at once |
+//! | under protocol A, the wait for a peer that lost fewer writes | its timeout: a takeover may lose writes anyway |
 //!
-//! No test proves this table. But a reduction that hides much lets a removed rule go unnoticed. Those of
-//! `shortcuts.rs` come on top of it, and are tested.
+//! No test proves this table. But a reduction that hid much would let a mutant (a disabled safety rule) go unnoticed.
+//! The reductions of `shortcuts.rs` are applied in addition, and are tested.
 
 use super::machine::Machine;
 use super::state::{Kind, Node, Rank, Sent, Stage, State, ViewIndex, Voter};
 
 impl Machine {
+    /// Rewrites `state` into its canonical form.
     pub(super) fn reduce(&self, state: &mut State) {
-        // Otherwise a voter may still take what it has refused or accepted already.
+        // Unless this holds, a voter may still accept a message that it has already refused or accepted.
         let voters_remember = usize::from(state.wipes) >= self.scope.wipes
             && self.rules.ballots
             && self.rules.durable_votes;
         for node in 0..2 {
-            if voters_remember && is_hopeless(state, node) {
+            if voters_remember && is_outvoted(state, node) {
                 state.nodes[node].stage = Stage::None;
             }
             state.nodes[node].granted &= state.nodes[1 - node].lease;
@@ -52,7 +59,7 @@ impl Machine {
 }
 
 /// Whether two voters have refused the round of `node`, or will.
-fn is_hopeless(state: &State, node: usize) -> bool {
+fn is_outvoted(state: &State, node: usize) -> bool {
     let me = &state.nodes[node];
     let has_agreed = |voter: usize| match me.stage {
         Stage::Preparing => me.promises[voter].given,
@@ -101,17 +108,18 @@ fn forget_settled(state: &mut State) {
     }
 }
 
-/// Gives the ballots that matter the lowest even places. A promise goes down to the next of them.
+/// Gives the ballots in use the lowest even places in their order, which leaves a gap for a new ballot between any two.
+/// A voter's promise is rounded down to the nearest ballot in use.
 fn renumber(state: &mut State) {
     let [of_a, of_b] = used_places(state);
     let renumber = |rank: &mut Rank| {
         if *rank == Rank::NONE {
             return; // Most are, and counting bits takes time.
         }
-        let up_to_it = |places: u64| places & (u64::MAX >> (63 - rank.place()));
-        let (of_a, of_b) = (up_to_it(of_a), up_to_it(of_b));
+        let up_to_rank = |places: u64| places & (u64::MAX >> (63 - rank.place()));
+        let (of_a, of_b) = (up_to_rank(of_a), up_to_rank(of_b));
         let count = u8::try_from((of_a | of_b).count_ones()).expect("at most 64");
-        // The highest place among them decides whose it is.
+        // The node with the highest of these places owns the ballot.
         *rank = Rank::new(2 * count, usize::from(of_b > of_a));
     };
     each_ballot(state, renumber);
@@ -120,21 +128,21 @@ fn renumber(state: &mut State) {
     }
 }
 
-/// Place of the highest ballot that matters.
+/// Place of the highest ballot in use.
 pub(super) fn highest_place(state: &State) -> u8 {
     let (mut copy, mut highest) = (*state, 0);
     each_ballot(&mut copy, |rank| highest = highest.max(rank.place()));
     highest
 }
 
-/// The places of each node's ballots that matter, as bits.
+/// For each node, the places of its ballots in use, as a bit mask.
 fn used_places(state: &mut State) -> [u64; 2] {
     let mut used = [0; 2];
     each_ballot(state, |rank| used[rank.node()] |= 1 << rank.place());
     used.map(|places| places & !1)
 }
 
-/// Visits every ballot of a round under way, of an Accept that may still arrive, and of an accepted view.
+/// Visits every ballot in use: those of running rounds, of Accepts that may still arrive, and of accepted views.
 fn each_ballot(state: &mut State, mut visit: impl FnMut(&mut Rank)) {
     for voter in state.voters.iter_mut().chain([&mut state.absent.store]) {
         visit(&mut voter.accepted.ballot);

@@ -1,11 +1,28 @@
-//! Steps of voters and proposers, from the wanted change to the commit.
+//! The model checker's steps for one voting round, in which a node changes the *view*: the numbered record of who is
+//! Primary and which replicas are in sync.
+//!
+//! The protocol is like Paxos, with three voters, and the decisions are made by the controller's production code. Each
+//! step adds its possible next states to `out`. For example, B takes over from A like this:
+//!
+//! 1. `begin`: B picks a *ballot*, the number of its round.
+//! 2. `prepare`: voters promise to refuse lower ballots, and report the view that they accepted last.
+//! 3. `decide`: B reads the current view from a majority of promises. It finishes an undecided proposal if it finds
+//! one, and otherwise tries a change of its own.
+//! 4. `drained`, only when it succeeds the peer: B has waited until its *grant* of A's lease expired, has *sealed*
+//! (refused for good) the old view, and has written its queued writes.
+//! 5. `accept`: voters accept the new view. With a majority it is *chosen*.
+//! 6. `commit`: B learns that, and is *activated*: it may serve.
+//!
+//! [`Kind`] lists the changes; an *Add* or *Remove* puts the peer into the in-sync set or takes it out. A *mutant* is a
+//! run with one of the `rules` disabled, to test the checker. R9 and similar numbers refer to docs/rules.md.
 
 use replicator::types::{CommittedView, NodeId, View, ViewNumber, VoterSet};
 
 use super::check::Violation;
 use super::disks::note_only_copy;
 use super::machine::{
-    Action, FORCED_LINEAGE, Machine, NOW, Successor, end_session, lapse, node_id, small, voter_id,
+    Action, FORCED_LINEAGE, Machine, NOW, Successor, end_session, expire_grant, node_id, to_u8,
+    voter_id,
 };
 use super::reduce::highest_place;
 use super::state::{
@@ -17,9 +34,11 @@ use crate::controller::consensus::register::VoteResult;
 use crate::controller::consensus::view::{Change, Proposal};
 
 impl Machine {
-    /// Begins a round, with any ballot that the node's own voter takes. A round that is under way is given up.
+    /// Begins a round, with any ballot above the promise of the node's own voter. A running round is abandoned.
     pub(super) fn begin(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
-        if usize::from(state.rounds) >= self.scope.rounds || self.wishes(state, node).is_empty() {
+        if usize::from(state.rounds) >= self.scope.rounds
+            || self.candidate_changes(state, node).is_empty()
+        {
             return;
         }
         if state.nodes[node].hung != 0 && self.rules.activation_waits {
@@ -45,7 +64,7 @@ impl Machine {
             return;
         }
         for voter in (0..3).filter(|voter| *voter != node) {
-            if self.is_needless_promise(state, node, voter) {
+            if self.is_redundant_promise(state, node, voter) {
                 continue;
             }
             let mut next = *state;
@@ -70,6 +89,7 @@ impl Machine {
         }
     }
 
+    /// With a majority of promises, `node` reads the current view and chooses what to propose.
     pub(super) fn decide(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         let Some(read) = self.round(me).read(&self.rules) else {
@@ -110,25 +130,26 @@ impl Machine {
                 }
                 let mut violation = None;
                 if let Some(view) = current {
-                    // The promises may prove it although no two voters ever held it at the same time.
+                    // The promises may prove that the view is chosen, although no two voters ever held it at the same
+                    // time.
                     let index = self.table.index(&view);
                     violation = self.choose(&mut next, index);
                     next.nodes[node].committed = index;
                 }
-                for kind in self.wishes(&next, node) {
+                for kind in self.candidate_changes(&next, node) {
                     action = Action::Decide {
                         node,
                         kind: Some(kind),
                     };
-                    let decided = self.wish(&next, node, kind, current.as_ref());
+                    let decided = self.try_change(&next, node, kind, current.as_ref());
                     out.push((action, decided, violation));
                 }
             }
         }
     }
 
-    /// The changes that the node may want; `begin` asks for them, so that no round begins for nothing.
-    fn wishes(&self, state: &State, node: usize) -> Vec<Kind> {
+    /// The changes that `node` may attempt. `begin` starts no round if there are none.
+    fn candidate_changes(&self, state: &State, node: usize) -> Vec<Kind> {
         let me = &state.nodes[node];
         let other = &state.nodes[1 - node];
         let Some(active) = self.table.view(me.active) else {
@@ -149,14 +170,14 @@ impl Machine {
             match retried {
                 Some(Change::Remove { ends_add: true }) => return vec![Kind::EndAdd],
                 Some(_) => return vec![me.undecided_kind],
-                None => {} // The mutant: taken for dead; see `wish`.
+                None => {} // A mutant assumes that the proposal has failed; see `try_change`.
             }
         }
         if me.add_sent != 0 && self.rules.end_undecided_add {
             return vec![Kind::EndAdd];
         }
         if me.failed {
-            return self.wishes_without_disk(me, &active);
+            return self.diskless_changes(me, &active);
         }
         let mut kinds = self.voter_changes(state, node, &active);
         if active.in_sync.contains(node_id(1 - node)) {
@@ -171,8 +192,8 @@ impl Machine {
         kinds
     }
 
-    /// The changes of votes to try: an operator may call any voter lost at any moment, rightly or not, and a vote
-    /// that has ended passes to the voter that is there.
+    /// The changes of the voter set to try. An operator may declare any voter lost at any moment, rightly or not, and a
+    /// vacant seat goes to the voter's current store.
     fn voter_changes(&self, state: &State, node: usize, active: &View) -> Vec<Kind> {
         if self.scope.wipes == 0 {
             return Vec::new();
@@ -182,28 +203,36 @@ impl Machine {
             replaced,
         };
         let all = (0..3).filter_map(|voter| {
-            let there = state.voters[voter].replaced;
+            let is_replaced = state.voters[voter].replaced;
             match active.voters.0[voter] {
-                None => Some(Kind::AddVoter(identity(voter, there))),
+                None => Some(Kind::AddVoter(identity(voter, is_replaced))),
                 Some(_) if self.has_vote(state, voter, active) => {
                     // The voter was silent for a while, and is taken for lost.
-                    (voter != node).then(|| Kind::DismissVoter(identity(voter, there)))
+                    (voter != node).then(|| Kind::DismissVoter(identity(voter, is_replaced)))
                 }
                 Some(_) if self.rules.dismissed_first => {
-                    Some(Kind::DismissVoter(identity(voter, !there)))
+                    Some(Kind::DismissVoter(identity(voter, !is_replaced)))
                 }
-                Some(_) => Some(Kind::AddVoter(identity(voter, there))),
+                Some(_) => Some(Kind::AddVoter(identity(voter, is_replaced))),
             }
         });
         all.collect()
     }
 
-    fn wish(&mut self, state: &State, node: usize, kind: Kind, current: Option<&View>) -> State {
+    /// The state after `node` has attempted a change of this `kind` to the view `current`. If the change is not
+    /// allowed, the round ends.
+    fn try_change(
+        &mut self,
+        state: &State,
+        node: usize,
+        kind: Kind,
+        current: Option<&View>,
+    ) -> State {
         let mut next = *state;
         let me = &mut next.nodes[node];
         if !me.active.is_none() && !me.undecided.is_none() && !self.rules.end_undecided_add {
-            // The mutant: the round did not see the Add, so it is taken for dead, and the engine needs the peer no
-            // more.
+            // A mutant: the round did not see the Add, so the node assumes that it has failed, and stops waiting for
+            // the peer's acknowledgements.
             me.undecided = ViewIndex::NONE;
             me.strict_add = false;
         }
@@ -229,6 +258,8 @@ impl Machine {
         next
     }
 
+    /// Seals the predecessor of `view`, and ends the peer's replication session. Unless the peer is known to have
+    /// stopped, the grant expires first.
     fn begin_drain(&mut self, next: &mut State, node: usize, view: &View, kind: Kind) {
         let seal = ViewNumber(view.number.0 - 1);
         let mut grant = self.grant(&next.nodes[node]);
@@ -237,22 +268,23 @@ impl Machine {
             _ => self.rules,
         };
         if kind == Kind::Claim || self.peer_has_left(&next.nodes[node], seal) {
-            // A view is held only once its Primary serves no more.
+            // No wait is needed: a Primary stops serving before it hands over, or marks its view as held (stopped).
             grant.seal_handed_over(seal, &rules);
         } else if !grant.seal_if_over(NOW, seal, &rules) {
-            lapse(next, node);
+            expire_grant(next, node);
             grant = self.grant(&next.nodes[node]);
             assert!(grant.seal_if_over(NOW, seal, &rules), "it has ended");
         }
         let proposed = self.table.index(view);
         let me = &mut next.nodes[node];
-        me.seal = small(grant.seal().0);
+        me.seal = to_u8(grant.seal().0);
         me.stage = Stage::Draining;
         me.kind = kind;
         me.proposed = proposed;
         end_session(&mut next.nodes[1 - node]);
     }
 
+    /// Once its queued writes are on disk, `node` makes its seal durable and sends its proposal.
     pub(super) fn drained(&mut self, state: &State, node: usize, out: &mut Vec<Successor>) {
         let me = &state.nodes[node];
         if me.queue != 0 && self.rules.drain {
@@ -267,6 +299,7 @@ impl Machine {
         out.push((Action::Drained { node }, next, None));
     }
 
+    /// Sends the Accept message for `view`.
     fn propose(&mut self, next: &mut State, node: usize, view: &View, kind: Kind) {
         let index = self.table.index(view);
         let me = &mut next.nodes[node];
@@ -278,7 +311,7 @@ impl Machine {
             me.undecided_kind = kind;
         }
         if kind == Kind::Add {
-            me.add_sent = small(view.number.0);
+            me.add_sent = to_u8(view.number.0);
         }
         let ballot = me.ballot;
         let free = next.sent.iter_mut().find(|sent| sent.ballot == Rank::NONE);
@@ -306,8 +339,10 @@ impl Machine {
         self.keep(&mut next.voters[voter], &acceptor);
         let violation = self.note_chosen(&mut next, sent);
         let counts = self.has_vote(state, voter, &view);
-        let waits = |it: &&mut Node| it.ballot == sent.ballot && it.stage == Stage::Accepting;
-        // Of the answers of both stores of a voter, the one that does not count may be lost.
+        let waits = |proposer: &&mut Node| {
+            proposer.ballot == sent.ballot && proposer.stage == Stage::Accepting
+        };
+        // If both the old and the new store of a voter answer, the answer that does not count may be lost.
         if let Some(proposer) = next.nodes.iter_mut().find(waits)
             && (counts || proposer.accepted_by >> voter & 1 == 0)
         {
@@ -348,7 +383,7 @@ impl Machine {
             let id = voter_id(voter, store.replaced);
             store.accepted == accepted && view.voters.recognises(NodeId::ALL[voter], id)
         };
-        // A store that is lost has voted all the same, and may come back.
+        // The vote of a lost store still counts, and the store may come back.
         let held = |voter: usize| {
             usize::from(next.absent.voter) == voter + 1 && holds(voter, &next.absent.store)
         };
@@ -359,8 +394,9 @@ impl Machine {
         self.choose(next, sent.view)
     }
 
+    /// Records `view` as chosen. Another chosen view with the same number is a violation.
     fn choose(&mut self, next: &mut State, view: ViewIndex) -> Option<Violation> {
-        let number = usize::from(small(self.table.get(view).number.0));
+        let number = usize::from(to_u8(self.table.get(view).number.0));
         let known = &mut next.chosen[number];
         if !known.is_none() && *known != view {
             return Some(Violation::TwoViews);
@@ -369,6 +405,8 @@ impl Machine {
         None
     }
 
+    /// Applies a view that the round of `node` has committed: the node is activated, continues, steps down or only
+    /// learns it.
     fn committed(
         &mut self,
         next: &mut State,
@@ -422,9 +460,9 @@ impl Machine {
     pub(super) fn activate(&self, next: &mut State, node: usize, view: ViewIndex) {
         let me = &mut next.nodes[node];
         me.active = view;
-        // While no store is lost the seal says the same, and this would only keep states apart.
+        // Unless a store can be lost, the seal carries the same information, and this field would only multiply states.
         if self.scope.wipes > 0 {
-            me.last_view = small(self.table.get(view).number.0);
+            me.last_view = to_u8(self.table.get(view).number.0);
         }
         me.record = Record::default();
         me.forced = self.table.get(view).data_generation == FORCED_LINEAGE;

@@ -1,4 +1,12 @@
-//! Searches all states, or some of them by random walks.
+//! The search loops of the explorer, the model checker of the failover protocol: an exhaustive breadth-first search,
+//! and random walks for scopes that are too large for it.
+//!
+//! [`Machine`] supplies the successors of a state and checks the invariants. If a step violates one, for example by
+//! letting two nodes serve at once, the search returns the steps that lead there as text. To save memory, a visited
+//! state is kept only as a fingerprint and a link to its parent, and the trace is rebuilt by replaying the steps.
+//!
+//! A [`Scope`] bounds the search, above all by the number of voting *rounds*. [`Rules`] can disable safety rules, to
+//! test that the search then finds a violation.
 
 use std::collections::VecDeque;
 
@@ -15,18 +23,18 @@ pub struct Report {
     pub states: usize,
     /// Steps examined.
     pub steps: usize,
-    /// Steps on the longest way by which a state was first reached.
+    /// Length of the longest path by which a state was first reached.
     pub depth: usize,
     /// Whether all states were examined.
     pub exhausted: bool,
-    /// The first broken promise.
+    /// The first violation.
     pub found: Option<Found>,
 }
 
-/// A broken promise, and the steps that lead to it.
+/// A violated invariant, and the steps that lead to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The broken promise.
+    /// The violated invariant.
     pub violation: Violation,
     /// The steps as lines of text.
     pub trace: Vec<String>,
@@ -40,25 +48,25 @@ pub fn run(scope: Scope) -> Report {
 
 /// Searches with `rules` until all states were seen, a violation is found, or more than `states_max` states were seen.
 ///
-/// States that take fewer rounds come first, and among them the nearer ones. So a state is first seen with the most
-/// rounds left, and is not searched again with fewer.
+/// States are visited in the order of the rounds that they need, and then of their depth. So a state is first seen with
+/// the largest remaining budget of rounds, and need not be searched again with a smaller one.
 #[must_use]
 pub fn run_with(scope: Scope, rules: Rules, states_max: usize) -> Report {
     search(&mut Machine::new(scope, rules), states_max, |_, _| None)
 }
 
-/// Like [`run_with`], without the shortcuts that let fewer states stand for all. It takes much longer, and its trace has
-/// every step.
+/// Like [`run_with`], but without the optional state-space reductions. It takes much longer, and its trace has every
+/// step.
 #[must_use]
 pub fn run_plain(scope: Scope, rules: Rules, states_max: usize) -> Report {
     search(&mut Machine::plain(scope, rules), states_max, |_, _| None)
 }
 
-/// The search of [`run_with`]. `look` sees each state once, and may object to it.
+/// The search behind [`run_with`]. `inspect` is called once for each state, and may report a violation of its own.
 pub(super) fn search(
     machine: &mut Machine,
     states_max: usize,
-    mut look: impl FnMut(&Machine, &State) -> Option<Violation>,
+    mut inspect: impl FnMut(&Machine, &State) -> Option<Violation>,
 ) -> Report {
     let mut search = Search::new(machine);
     let mut found = None;
@@ -66,9 +74,10 @@ pub(super) fn search(
     while found.is_none() && !exhausted && search.visited.len() <= states_max {
         match search.next_state() {
             Some(reached) => {
-                let broken = look(search.machine, &reached.state).map(|it| (reached.origin, it));
-                let broken = broken.or_else(|| search.expand(&reached));
-                found = broken.map(|(origin, violation)| search.retrace(origin, violation));
+                let violated = inspect(search.machine, &reached.state)
+                    .map(|violation| (reached.origin, violation));
+                let violated = violated.or_else(|| search.expand(&reached));
+                found = violated.map(|(origin, violation)| search.retrace(origin, violation));
             }
             None => exhausted = true,
         }
@@ -88,8 +97,9 @@ struct Search<'a> {
     visited: Visited,
     /// States whose successors are not searched yet.
     waiting: VecDeque<Reached>,
-    /// States after the beginning of another round. They may still be reached without it, so they are not visited yet.
-    later: Vec<Reached>,
+    /// States that were reached by beginning another round. They may still be reached with fewer rounds, so they are
+    /// not marked as visited yet.
+    next_round: Vec<Reached>,
     /// For each state that was expanded, in that order: how it was reached.
     origins: Vec<Origin>,
     successors: Vec<Successor>,
@@ -123,7 +133,7 @@ impl<'a> Search<'a> {
             machine,
             visited: Visited::new(),
             waiting: VecDeque::new(),
-            later: vec![initial],
+            next_round: vec![initial],
             origins: Vec::new(),
             successors: Vec::new(),
             steps: 0,
@@ -133,14 +143,15 @@ impl<'a> Search<'a> {
 
     fn next_state(&mut self) -> Option<Reached> {
         if self.waiting.is_empty() {
-            let later = self.later.drain(..);
-            self.waiting
-                .extend(later.filter(|it| self.visited.insert(fingerprint(&it.state))));
+            let next_round = self.next_round.drain(..);
+            self.waiting.extend(
+                next_round.filter(|reached| self.visited.insert(fingerprint(&reached.state))),
+            );
         }
         self.waiting.pop_front()
     }
 
-    /// Examines all steps from a state. Returns the first one that breaks a promise.
+    /// Queues all successors of a state. Returns the first step that violates an invariant.
     fn expand(&mut self, reached: &Reached) -> Option<(Origin, Violation)> {
         let parent = u32::try_from(self.origins.len()).expect("fewer states than 2^32");
         self.origins.push(reached.origin);
@@ -159,7 +170,7 @@ impl<'a> Search<'a> {
             }
             if state.rounds > reached.state.rounds {
                 if !self.visited.contains(fingerprint(&state)) {
-                    self.later.push(Reached { state, origin });
+                    self.next_round.push(Reached { state, origin });
                 }
             } else if self.visited.insert(fingerprint(&state)) {
                 self.waiting.push_back(Reached { state, origin });
@@ -172,17 +183,17 @@ impl<'a> Search<'a> {
     fn retrace(&mut self, last: Origin, violation: Violation) -> Found {
         let mut state = self.machine.initial();
         let mut trace = Vec::new();
-        for choice in way_to(&self.origins, last) {
+        for choice in path_to(&self.origins, last) {
             self.machine.successors(&state, &mut self.successors);
             let (action, next, _) = self.successors[usize::from(choice)];
-            trace.push(self.machine.tell(&state, &action, &next));
+            trace.push(self.machine.describe(&state, &action, &next));
             state = next;
         }
         Found { violation, trace }
     }
 }
 
-/// The same for states that differ only in how many rounds it took to reach them.
+/// A hash of the state that ignores how many rounds it took to reach it.
 fn fingerprint(state: &State) -> u64 {
     Fingerprint::of(&State {
         rounds: 0,
@@ -190,7 +201,7 @@ fn fingerprint(state: &State) -> u64 {
     })
 }
 
-fn way_to(origins: &[Origin], mut origin: Origin) -> Vec<u8> {
+fn path_to(origins: &[Origin], mut origin: Origin) -> Vec<u8> {
     let mut choices = Vec::new();
     while origin.depth > 0 {
         choices.push(origin.choice);
@@ -221,10 +232,10 @@ pub fn walk(scope: Scope, rules: Rules, seed: u64, walks: usize, length: usize) 
             steps += 1;
             depth = depth.max(taken.len());
             if let Some(violation) = violation {
-                let tell = |(state, action, next): &(State, Action, State)| {
-                    machine.tell(state, action, next)
+                let describe = |(state, action, next): &(State, Action, State)| {
+                    machine.describe(state, action, next)
                 };
-                let trace = taken.iter().map(tell).collect();
+                let trace = taken.iter().map(describe).collect();
                 return Report {
                     states: steps,
                     steps,

@@ -1,10 +1,24 @@
-//! More states that stand for others, beyond `reduce.rs`. They make a search with crashes many times smaller.
+//! Optional state-space reductions for the explorer, the model checker of the failover protocol. They make a search
+//! with crashes many times smaller.
 //!
-//! The same holds as there: a state may stand for another one if everything that can follow the other can follow it,
-//! too. Each function says why that is so. Unlike those of `reduce.rs` these can be switched off, so `compare.rs` can
-//! check them: the search with shortcuts must come to every situation that the plain one comes to.
+//! Each reduction rewrites a state into a representative that *simulates* it: every sequence of steps from the original
+//! is also possible from the representative, so no violation is hidden. For example, a Primary that could get a lease
+//! is given one at once. The states with and without the lease then merge, and nothing is lost, because a lease may
+//! expire at any time. Each function gives its own argument. Unlike the reductions of `reduce.rs` these can be switched
+//! off, so `compare.rs` can check that the search with them reaches every situation that the plain search reaches.
 //!
-//! A trace does not show the steps that are taken here: a lease and a session may be there without a line that says so.
+//! The protocol is like Paxos, with three voters: the data nodes 0 and 1, and an arbitrator.
+//! - A *view* is a numbered record of who is Primary and which replicas are in sync. It is *chosen* once a majority has
+//!   accepted it.
+//! - In a *round*, a node collects *promises* for its *ballot*. Each promise reports the voter's last *acceptance*, and
+//!   the highest of these is the view that the round *reads*. The node then proposes the next view in an Accept
+//!   message.
+//! - A node is *activated* when it commits a view that makes it Primary. Its *gate* is open, so that it may answer
+//!   guests, while it also holds any *lease* that it needs. The peer's side of a lease is the *grant*.
+//! - A *seal* is the highest view number that a node refuses, after it has begun a takeover.
+//! - A *session* is the replication connection between the data nodes.
+//!
+//! A trace omits the steps that are taken here, so a lease or a session may appear in it without a line of its own.
 
 use super::Scope;
 use super::machine::{Machine, end_session};
@@ -14,17 +28,18 @@ use super::state::{Accepted, Node, PromiseNote, Rank, Sent, Stage, State, ViewIn
 const ARBITRATOR: usize = 2;
 
 impl Machine {
+    /// Rewrites `state` into its representative.
     pub(super) fn take_shortcuts(&self, state: &mut State) {
         self.forget_dead_writes(state);
         for node in 0..2 {
-            if self.hears_when_needed(&state.nodes[node]) {
+            if self.learns_lazily(&state.nodes[node]) {
                 state.nodes[node].committed = ViewIndex::NONE;
             }
-            if self.has_plain_register() {
-                self.keep_only_the_read(&mut state.nodes[node], node);
+            if self.has_reliable_register() {
+                self.normalize_promises(&mut state.nodes[node], node);
             }
         }
-        if self.has_plain_register() {
+        if self.has_reliable_register() {
             self.forget_dead_seals(state);
             self.forget_stale_votes(state);
         }
@@ -34,24 +49,25 @@ impl Machine {
         }
     }
 
-    /// Whether the state leaves open which committed view the node knows.
+    /// Whether the state omits which committed view the node knows, and leaves that choice to the steps that read it.
     ///
-    /// A node that does not serve may hear of any chosen view at any time, and that changes nothing but what it knows.
-    /// So each step that depends on this is tried with each view, and with none ([`Self::with_any_news`]). That allows
-    /// more than real nodes do: these forget only in a crash. Not under protocol A, where a demotion depends on it, too.
-    pub(super) fn hears_when_needed(&self, node: &Node) -> bool {
-        self.shortcuts && self.rules.own_commit && !self.answers_ahead() && node.active.is_none()
+    /// An inactive node may learn any chosen view at any time, which changes nothing but its knowledge. So each step
+    /// that depends on this knowledge is tried with every chosen view, and with none ([`Self::for_each_known_view`]).
+    /// This over-approximates real nodes, which forget a view only in a crash. It does not apply under the asynchronous
+    /// protocol A, where a demotion depends on the known view, too.
+    pub(super) fn learns_lazily(&self, node: &Node) -> bool {
+        self.shortcuts && self.rules.own_commit && !self.acks_locally() && node.active.is_none()
     }
 
-    /// Calls `step` with `state`, and with each state in which `node` knows another view that it may know.
-    pub(super) fn with_any_news(
+    /// Calls `step` with `state` and, if `node` learns lazily, once more for each chosen view that the node might know.
+    pub(super) fn for_each_known_view(
         &mut self,
         state: &State,
         node: usize,
         mut step: impl FnMut(&mut Self, &State),
     ) {
         step(self, state);
-        if self.hears_when_needed(&state.nodes[node]) {
+        if self.learns_lazily(&state.nodes[node]) {
             let mut informed = *state;
             for view in state.chosen.into_iter().filter(|view| !view.is_none()) {
                 informed.nodes[node].committed = view;
@@ -60,10 +76,10 @@ impl Machine {
         }
     }
 
-    /// The view that a round which begins now is checked against: a read of an older one is a violation.
+    /// The view against which a round that begins now is checked: reading an older one is a violation.
     ///
-    /// The newest chosen one stands for any that the node knows. It asks the most of the voters. And a force is about
-    /// this view, and applies only if the round reads it: then it was the newest one.
+    /// The newest chosen view represents any view that the node may know, since it gives the strictest check. A forced
+    /// promotion also refers to this view. It applies only if the round reads that view, which then was the newest one.
     pub(super) fn known_at_begin(&self, state: &State, node: usize) -> ViewIndex {
         match self.shortcuts {
             true => newest_chosen(state),
@@ -71,52 +87,60 @@ impl Machine {
         }
     }
 
-    /// Whether a promise of `voter` could show nothing new.
+    /// Whether a promise of `voter` to the round of `node` can be skipped, because it leads to no new behaviour.
     ///
-    /// With a third promise a round reads what it would with its own voter's and one of the others, and the remaining
-    /// one need never have promised. That is not so only if the two others agree on a view that its own voter lacks.
-    pub(super) fn is_needless_promise(&self, state: &State, node: usize, voter: usize) -> bool {
+    /// A repeated promise can. With a third promise, a round reads the same as with those of its own voter and one
+    /// other voter, and the remaining voter need never have promised. The exception is that both other voters report
+    /// the same acceptance, which the node's own voter lacks.
+    pub(super) fn is_redundant_promise(&self, state: &State, node: usize, voter: usize) -> bool {
         let notes = &state.nodes[node].promises;
         let (own, second) = (notes[node], notes[3 - node - voter]);
         let confirms = second.accepted.ballot > own.accepted.ballot
             && second.accepted == state.voters[voter].accepted;
-        self.has_plain_register() && (notes[voter].given || (second.given && !confirms))
+        self.has_reliable_register() && (notes[voter].given || (second.given && !confirms))
     }
 
-    /// Whether all voters count and keep their word, and only its own round activates a node. The shortcuts for votes
-    /// and seals rely on that.
-    fn has_plain_register(&self) -> bool {
+    /// Whether shortcuts are on, no voter loses its store or breaks a promise, and a node is activated only by its own
+    /// round. The reductions of votes and seals rely on all of that.
+    fn has_reliable_register(&self) -> bool {
         let rules = &self.rules;
-        let keep_their_word = rules.ballots && rules.durable_votes && self.scope.wipes == 0;
-        self.shortcuts && keep_their_word && rules.own_commit
+        let votes_are_binding = rules.ballots && rules.durable_votes && self.scope.wipes == 0;
+        self.shortcuts && votes_are_binding && rules.own_commit
     }
 
-    /// Of a majority of promises only the highest acceptance counts, and whether two of them have it. Who gave them
-    /// matters only while a third one may follow ([`Self::is_needless_promise`]).
-    fn keep_only_the_read(&self, me: &mut Node, node: usize) {
+    /// Reduces a majority of promises to the facts that matter: the highest acceptance, and whether two voters report
+    /// it, which proves it chosen. Who gave the promises matters only while a third one may follow
+    /// ([`Self::is_redundant_promise`]).
+    fn normalize_promises(&self, me: &mut Node, node: usize) {
         if me.promises.iter().filter(|note| note.given).count() < 2 {
             return;
         }
-        let highest = highest_noted(me);
-        let has_it = me.promises.map(|note| note.accepted == highest);
-        let is_proven = has_it.iter().filter(|it| **it).count() >= 2;
+        let highest = highest_promised_acceptance(me);
+        let has_highest = me.promises.map(|note| note.accepted == highest);
+        let is_proven = has_highest.iter().filter(|has| **has).count() >= 2;
         for (voter, note) in me.promises.iter_mut().enumerate() {
-            let tells_it = is_proven || has_it[voter];
+            let reports_highest = is_proven || has_highest[voter];
             *note = PromiseNote {
-                given: note.given || is_proven || has_it[node],
+                given: note.given || is_proven || has_highest[node],
                 replaced: false,
-                accepted: if tells_it { highest } else { Accepted::NONE },
+                accepted: if reports_highest {
+                    highest
+                } else {
+                    Accepted::NONE
+                },
             };
         }
-        // The read has passed the check against this view, and passes it against itself. Only a force asks again.
+        // The view that was read has passed the check against `committed_at_begin`, and passes it against itself too.
+        // Only a forced promotion uses that field again.
         if self.scope.forces == 0 && self.number(highest.view) >= self.number(me.committed_at_begin)
         {
             me.committed_at_begin = highest.view;
         }
     }
 
-    /// The lowest number of a view in which `node` may still be activated: one that it has proposed, or the successor
-    /// of one that it will read. A round that reads an older view than was chosen at its beginning is a violation.
+    /// A lower bound for the number of any view in which `node` may still be activated: a view that it has proposed, or
+    /// the successor of one that it will read. A round cannot read an older view than was chosen at its beginning; that
+    /// would be reported as a violation.
     fn next_activation(&self, state: &State, node: usize) -> u8 {
         let me = &state.nodes[node];
         let read = match me.stage {
@@ -131,7 +155,8 @@ impl Machine {
         numbers.fold(self.number(read).min(newest) + 1, u8::min)
     }
 
-    /// A seal is only compared with the view in which the peer is active. It is dead once all such views are newer.
+    /// Clears seals that can no longer have an effect. A seal is only compared with the view in which the peer is
+    /// active, so it is dead once the peer's current view and all its possible later ones are newer.
     fn forget_dead_seals(&self, state: &mut State) {
         for node in 0..2 {
             if state.nodes[node].seal == 0 {
@@ -151,31 +176,31 @@ impl Machine {
         }
     }
 
-    /// Forgets an acceptance below [`stale_below`]: no round will read it, and it helps to choose nothing. And forgets an
-    /// Accept that could only put such an acceptance in place of a forgotten one; its promise would only take choices
-    /// away.
+    /// Clears each acceptance whose ballot is below [`stale_below`]: no round will read it, and it cannot help to
+    /// choose a view. Also drops each Accept message that could only replace a cleared acceptance with another stale
+    /// one. The promise that such a message implies would only disable steps.
     ///
-    /// A data node also looks at what its own voter has accepted, to see whether it was replaced before it is
-    /// activated, and in [`Scope::has_facts`] to decide about a promotion. So there only views are forgotten that are
-    /// too old for the first, and none in the second case.
+    /// A data node also reads its own voter's acceptance: before an activation, to see whether it was superseded, and
+    /// with [`Scope::has_facts`] to decide about a promotion. So on a data node only views are cleared that are too old
+    /// to supersede it, and none at all with `has_facts`.
     fn forget_stale_votes(&self, state: &mut State) {
         let limit = stale_below(state);
         let before = *state;
-        let is_unseen = |voter: usize, view: ViewIndex| {
+        let is_unobserved = |voter: usize, view: ViewIndex| {
             voter == ARBITRATOR
                 || (!self.scope.has_facts()
                     && self.number(view) <= self.next_activation(&before, voter))
         };
         let is_stale = |ballot: Rank| ballot != Rank::NONE && ballot < limit;
         for (index, voter) in state.voters.iter_mut().enumerate() {
-            if is_stale(voter.accepted.ballot) && is_unseen(index, voter.accepted.view) {
+            if is_stale(voter.accepted.ballot) && is_unobserved(index, voter.accepted.view) {
                 voter.accepted = Accepted::NONE;
             }
         }
         for sent in state.sent.iter_mut().filter(|sent| is_stale(sent.ballot)) {
             let changes_nothing = |(index, voter): (usize, &Voter)| {
                 voter.promised > sent.ballot
-                    || (voter.accepted == Accepted::NONE && is_unseen(index, sent.view))
+                    || (voter.accepted == Accepted::NONE && is_unobserved(index, sent.view))
             };
             if state.voters.iter().enumerate().all(changes_nothing) {
                 *sent = Sent::default();
@@ -183,11 +208,12 @@ impl Machine {
         }
     }
 
-    /// If no write was acknowledged, and none can be any more or is on its way, the disks differ only in what nobody
-    /// asks for. That can only keep an Add waiting. The state before the first write stands for this one.
+    /// Resets the disks to their state before the first write, if all writes of the scope were issued and none is
+    /// acknowledged or in flight. No invariant depends on such writes. A difference between the disks could only delay
+    /// an Add, the view change that lists the peer as in sync again.
     fn forget_dead_writes(&self, state: &mut State) {
-        let is_asked_for = self.scope.has_facts() || self.scope.io;
-        if is_asked_for || usize::from(state.writes) < self.scope.writes {
+        let is_data_observed = self.scope.has_facts() || self.scope.io;
+        if is_data_observed || usize::from(state.writes) < self.scope.writes {
             return;
         }
         let [one, other] = state.nodes.map(|node| node.inflight | node.queue);
@@ -199,8 +225,8 @@ impl Machine {
         }
     }
 
-    /// A node that can get a lease has it at once. No step needs a gate to be shut, an open one has more promises to
-    /// keep, and lease and grant end when a step needs that.
+    /// Gives `node` a lease at once if it can get one. No step requires a closed gate, an open gate is subject to more
+    /// invariants, and lease and grant expire whenever a step needs that.
     fn renew_lease(&self, state: &mut State, node: usize) {
         if !state.nodes[node].lease
             && let Some(next) = self.after_beacon(state, node)
@@ -210,8 +236,8 @@ impl Machine {
         }
     }
 
-    /// A session that changes nothing else begins at once, if it may be cut again at any time. It prevents no step, so
-    /// each step without it is that step and then a cut.
+    /// Starts a session at once, if that changes nothing else and the scope allows any number of disconnects. A session
+    /// disables no step, so a step without it equals the same step followed by a disconnect.
     fn reconnect(&self, state: &mut State, node: usize) {
         if self.scope.cuts == Scope::ANY
             && let Some(next) = self.after_connect(state, node)
@@ -225,8 +251,9 @@ impl Machine {
     }
 }
 
-/// Two voters have accepted this ballot or a higher one, so every majority reports one of these. And no round under way
-/// has a lower ballot, or may still compare a lower acceptance with another one.
+/// The ballot below which acceptances are stale. Two voters have accepted this ballot or a higher one, so every
+/// majority reports one of those. And no running round has a lower ballot, or may still compare a lower acceptance with
+/// another one.
 fn stale_below(state: &State) -> Rank {
     let mut accepted = state.voters.map(|voter| voter.accepted.ballot);
     accepted.sort_unstable();
@@ -234,7 +261,7 @@ fn stale_below(state: &State) -> Rank {
         Stage::None => None,
         Stage::Accepting if me.accepted_by == 0b111 => None,
         Stage::Preparing if me.promises.iter().any(|note| !note.given) => {
-            Some(highest_noted(me).ballot)
+            Some(highest_promised_acceptance(me).ballot)
         }
         Stage::Preparing | Stage::Draining | Stage::Accepting => Some(me.ballot),
     };
@@ -242,8 +269,8 @@ fn stale_below(state: &State) -> Rank {
     rounds.fold(accepted[1], Rank::min)
 }
 
-/// The highest acceptance that the promises to a round tell of.
-fn highest_noted(me: &Node) -> Accepted {
+/// The highest acceptance that the promises to the node's round report.
+fn highest_promised_acceptance(me: &Node) -> Accepted {
     let all = me.promises.iter().map(|note| note.accepted);
     all.max_by_key(|accepted| accepted.ballot)
         .expect("there are three")

@@ -1,5 +1,14 @@
-//! One state of the model, packed: views and ballots are indices and codes, so that millions of states fit into
-//! memory and are hashed fast. For each call of a production function the production types are built from it.
+//! One state of the explorer, the model checker of the failover protocol: three voters, two data nodes, and the
+//! messages in flight.
+//!
+//! A search visits millions of states, so they must be small and fast to hash. For example, a [`View`] is stored as a
+//! one-byte index into a [`Table`], and a set of guest writes as a bit mask. The production types are rebuilt from this
+//! form for each call of production code.
+//!
+//! A *view* is the numbered record of who is Primary and which replicas are in sync. A node changes it in a Paxos-like
+//! *round* with a unique *ballot*: it collects the voters' promises, and then sends an Accept message. A voter keeps
+//! its votes in a *store*. Protocol C replicates synchronously; under A and B the peer's disk may lag. R4 and similar
+//! numbers refer to docs/rules.md.
 
 use replicator::types::{Ballot, View};
 
@@ -15,8 +24,8 @@ impl ViewIndex {
     }
 }
 
-/// A ballot, by its place among those that matter, and its node: voters and proposers look at nothing else. Places are
-/// even between steps, so that a new ballot fits between any two; 0 is "none".
+/// A ballot, reduced to its place in the order of the ballots in use, and its node: voters and proposers compare
+/// nothing else. Places are even between steps, so that a new ballot fits between any two; 0 is "none".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Rank(u8);
 
@@ -78,8 +87,11 @@ impl Accepted {
 pub(super) enum Stage {
     #[default]
     None,
+    /// It collects promises.
     Preparing,
+    /// Before a takeover, it writes out the queued writes of the old Primary.
     Draining,
+    /// It has sent its Accept, and collects the answers.
     Accepting,
 }
 
@@ -89,19 +101,27 @@ pub(super) enum Kind {
     /// No change: another node's view is being finished.
     #[default]
     Finish,
+    /// The last Primary resumes.
     Recover,
+    /// The Secondary replaces the Primary.
     Takeover,
+    /// The peer leaves the in-sync set.
     Remove,
+    /// A Remove that settles an Add whose outcome is unknown.
     EndAdd,
+    /// The peer joins the in-sync set.
     Add,
+    /// The Primary's own failed replica leaves the in-sync set.
     Leave,
+    /// An operator stops the resource.
     Hold,
+    /// The other node becomes Primary of a held resource.
     Claim,
-    /// A Recover that ends a hold, by order.
+    /// A Recover that ends a hold, on an operator's command.
     Resume,
     /// A promotion by force.
     Force,
-    /// The vote of this id ends, by order.
+    /// This id loses its vote, on an operator's command.
     DismissVoter(VoterIdentity),
     /// This id gets a vote.
     AddVoter(VoterIdentity),
@@ -136,11 +156,15 @@ pub(super) struct PromiseNote {
 /// The state of a data node without its voter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Node {
+    /// The newest committed view that it knows.
     pub(super) committed: ViewIndex,
+    /// The view in which it serves as Primary.
     pub(super) active: ViewIndex,
+    /// A view that it has proposed, and whose outcome it does not know.
     pub(super) undecided: ViewIndex,
     pub(super) undecided_kind: Kind,
 
+    /// The ballot of its current round.
     pub(super) ballot: Rank,
     /// The newest committed view known when that round began.
     pub(super) committed_at_begin: ViewIndex,
@@ -148,17 +172,22 @@ pub(super) struct Node {
     pub(super) kind: Kind,
     pub(super) proposed: ViewIndex,
     pub(super) promises: [PromiseNote; 3],
-    /// Bit n is set if voter n accepted, with its present id or the other one. All are set if any majority will do.
+    /// Bit n is set if voter n has accepted, with either of its ids. All bits are set once there is a majority, if it
+    /// does not matter which.
     pub(super) accepted_by: u8,
     /// Of these, the voters that accepted with their second id.
     pub(super) accepted_by_replaced: u8,
 
+    /// It holds a lease: the peer's promise not to take over yet.
     pub(super) lease: bool,
+    /// It may have granted the peer a lease that still runs.
     pub(super) granted: bool,
+    /// The highest view number that it refuses, because it has begun a takeover.
     pub(super) seal: u8,
     pub(super) seal_on_disk: u8,
 
-    /// R4: an Add was begun, and neither given up nor ended by a view.
+    /// Writes need the peer's acknowledgement, because an Add was begun, and neither cancelled nor ended by a view
+    /// (R4).
     pub(super) strict_add: bool,
     /// View number of an Add whose Accept was sent, until this node commits that view or a newer one; 0 is none.
     pub(super) add_sent: u8,
@@ -174,7 +203,7 @@ pub(super) struct Node {
     pub(super) data: u8,
     /// Writes that the other node sent and that are not on this disk yet.
     pub(super) queue: u8,
-    /// View number of the session in which they came.
+    /// View number of the replication session in which the queued writes arrived.
     pub(super) queue_view: u8,
     /// What is on the disk once the writes of an earlier process have landed; 0 if there are none.
     pub(super) hung: u8,
@@ -182,23 +211,23 @@ pub(super) struct Node {
     pub(super) inflight: u8,
     /// Of these, the ones that are on the other node's disk; under protocol B, that it has received.
     pub(super) peer_has: u8,
-    /// Whether its data belong to the lineage that a forced promotion began.
+    /// Whether its data belong to the lineage (the separate history) that a forced promotion began.
     pub(super) forced: bool,
 
     pub(super) record: Record,
     /// Its disk has failed since this process began.
     pub(super) failed: bool,
-    /// It is `stopped`, and everything was on both disks then.
+    /// It is `stopped`, and all writes were on both disks when it stopped.
     pub(super) quiesced: bool,
-    /// Number of the newest view of which it has heard that the peer left it; 0 is none.
+    /// Number of the newest view that it knows the peer to have handed over; 0 is none.
     pub(super) peer_left: u8,
 }
 
 /// What a node has recorded about its replica. This survives a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
-    /// It was a Secondary under protocol A or B, and was not activated since.
-    pub(super) took: bool,
+    /// It was a Secondary under protocol A or B, and has not been Primary since.
+    pub(super) may_lag: bool,
     /// It may have lost acknowledged writes (R16).
     pub(super) lost: bool,
     /// Its disk failed (R23).
@@ -208,8 +237,12 @@ pub(super) struct Record {
 impl core::hash::Hash for Record {
     /// As one byte: hashing takes much of the time of a search.
     fn hash<H: core::hash::Hasher>(&self, hasher: &mut H) {
-        let Self { took, lost, failed } = *self;
-        hasher.write_u8(u8::from(took) | u8::from(lost) << 1 | u8::from(failed) << 2);
+        let Self {
+            may_lag,
+            lost,
+            failed,
+        } = *self;
+        hasher.write_u8(u8::from(may_lag) | u8::from(lost) << 1 | u8::from(failed) << 2);
     }
 }
 
@@ -232,6 +265,7 @@ pub(super) struct State {
     pub(super) absent: AbsentStore,
     pub(super) nodes: [Node; 2],
     pub(super) sent: [Sent; ROUNDS_MAX],
+    /// This and the following counters say how much of each bound of the scope is used.
     pub(super) rounds: u8,
     pub(super) crashes: u8,
     pub(super) wipes: u8,
@@ -240,10 +274,11 @@ pub(super) struct State {
     pub(super) forces: u8,
     pub(super) failures: u8,
     pub(super) moves: u8,
-    /// For each node, the number of the newest view of which it said that it left it. That may be heard at any time.
+    /// For each node, the number of the newest view that it has handed over. The announcement may arrive at any time.
     pub(super) left: [u8; 2],
-    /// A lossy view may lack acknowledged writes: always under protocol A, and otherwise once two faults have met.
-    pub(super) excused: bool,
+    /// A view that is marked lossy may lack acknowledged writes: always under protocol A, and otherwise after two
+    /// faults.
+    pub(super) loss_allowed: bool,
     pub(super) writes: u8,
     /// Acknowledged writes, as bits.
     pub(super) acked: u8,
@@ -255,7 +290,7 @@ pub(super) struct State {
     pub(super) chosen: [ViewIndex; NUMBERS_MAX],
 }
 
-/// The views met so far, each once.
+/// Interns the views that the search has met.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Table {
     views: Vec<View>,

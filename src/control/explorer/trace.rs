@@ -1,4 +1,8 @@
-//! Describes steps in words, for the trace of a violation.
+//! Formats the trace that the model checker of the failover protocol prints when it finds a violation.
+//!
+//! Each step becomes one line that also says who serves afterwards, for example "B crashes and restarts; A in view 1,
+//! gate open". A and B are the data nodes, and T is the arbitrator. A *view* is the voters' numbered record of who is
+//! Primary and in sync, and a node's *gate* is open while it may answer guests.
 
 use super::machine::{Action, Machine};
 use super::state::State;
@@ -7,7 +11,7 @@ const NAMES: [&str; 3] = ["A", "B", "T"];
 
 impl Machine {
     /// One step and the situation after it, as a line of text.
-    pub(super) fn tell(&self, before: &State, action: &Action, after: &State) -> String {
+    pub(super) fn describe(&self, before: &State, action: &Action, after: &State) -> String {
         let text = match *action {
             Action::Begin { node } => format!("{} begins a round", NAMES[node]),
             Action::Prepare { node, voter } => {

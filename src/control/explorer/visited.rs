@@ -1,5 +1,8 @@
-//! The states seen so far: 64-bit fingerprints in one open-addressing table. If two states had the same fingerprint,
-//! one of them would be skipped; with a hundred million states the chance of that is below 1 in 3,000.
+//! The set of states that the model checker has visited, so that none is searched twice.
+//!
+//! A hundred million whole states would not fit into memory, so only a 64-bit fingerprint of each is kept, in one
+//! open-addressing hash table. If two states had the same fingerprint, one of them would be skipped; with a hundred
+//! million states the chance of that is below 1 in 3,000.
 
 /// A set of non-zero fingerprints.
 #[derive(Debug)]
@@ -60,13 +63,13 @@ fn slot_of(slots: &[u64], fingerprint: u64) -> usize {
 
 /// Fingerprint of anything hashable: two independent multiply-rotate lanes, mixed at the end.
 ///
-/// A state has more than a hundred fields of one byte, so seven of these make a word. Numbers that say what follows
-/// (lengths, variants of enums) are words of their own.
+/// A state has more than a hundred one-byte fields, so seven of them are packed into each word before it is mixed in.
+/// Lengths and enum discriminants are mixed in as words of their own.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fingerprint {
     one: u64,
     two: u64,
-    /// The bytes that are no word yet, with a one before them, which says how many they are.
+    /// The bytes that do not fill a word yet, behind a leading 1 that marks how many they are.
     bytes: u64,
 }
 
@@ -82,7 +85,7 @@ impl Fingerprint {
     }
 
     fn word(&mut self, word: u64) {
-        // A product depends on its factors' high bits only in its own high bits, so these go into the low ones, too.
+        // The high bits of a factor affect only the high bits of a product, so they are folded into the low ones first.
         let word = word ^ (word >> 32);
         self.one = (self.one ^ word)
             .wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -137,7 +140,7 @@ mod tests {
     #[test]
     fn each_fingerprint_is_new_once() {
         let mut visited = Visited::new();
-        // More than the table begins with, so that it grows; each thirty collide in the low bits too.
+        // More than the initial capacity, so that the table grows. Groups of about thirty collide in the low bits.
         let fingerprints = (1..60_000_u64).map(|n| n << 32 | (n % 2048 * 32));
         for fingerprint in fingerprints.clone() {
             assert!(visited.insert(fingerprint));

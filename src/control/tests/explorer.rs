@@ -1,5 +1,12 @@
-//! The quick part of the explorer: what unoptimised code can check in seconds. `cargo xtask explore` exhausts the large
-//! scopes, `cargo xtask test` the small ones, and both must notice every mutant; these are optimised.
+//! Quick tests of the explorer, the model checker of the failover protocol.
+//!
+//! They search tiny scopes exhaustively and larger ones by random walks, and expect no violation. The six numbers of a
+//! scope bound the voting rounds, guest writes, crashes, disconnects, lost voter stores and demotions. They also run
+//! the *mutants*, each of which disables one safety rule, and expect a violation. The last test checks that every rule
+//! of docs/rules.md has a mutant.
+//!
+//! Only searches that take seconds without optimisation are here. Optimised builds do the rest: `cargo xtask test`
+//! exhausts the small scopes, `cargo xtask explore` the large ones, and both must detect every mutant.
 
 use std::path::Path;
 
@@ -10,7 +17,7 @@ use twinblk_control::explorer::{
 /// Most states of a search: unoptimised code takes too long for more.
 const QUICK_STATES_MAX: usize = 5_000;
 
-/// With shortcuts and without, and the shortcuts skip nothing.
+/// Searches with and without the optional state-space reductions, and checks that these skip nothing.
 #[test]
 fn the_tiny_scope_is_exhausted_and_clean() {
     let report = compare(Scope::TINY);
@@ -47,7 +54,8 @@ fn random_walks_with_other_protocols_failed_disks_and_handovers_are_clean() {
         moves: 2,
         ..Scope::of(Start::Both, [7, 3, 2, 2, 0, 1])
     };
-    let others = [ReplicationProtocol::A, ReplicationProtocol::B].map(|it| scope.under(it));
+    let others =
+        [ReplicationProtocol::A, ReplicationProtocol::B].map(|protocol| scope.under(protocol));
     for scope in others.into_iter().chain([scope.with_failure()]) {
         let report = walk(scope, Rules::ALL, 20_261_226, 100, 120);
         assert!(report.found.is_none(), "{scope:?}: {report:#?}");
@@ -70,7 +78,7 @@ fn a_rule_taken_away_is_noticed() {
     assert!(noticed >= 16, "only {noticed} are quick");
 }
 
-/// After a force two lineages may be served side by side, but not before the other node's lease is over.
+/// After a forced promotion both nodes may serve diverging data, but not before the old Primary's lease has expired.
 #[test]
 fn a_force_that_is_too_early_is_noticed() {
     let (_, rules, scope) = mutants()
@@ -145,7 +153,8 @@ const BROKEN_BY: &[(&str, &[&str], &[&str])] = &[
     ("R23", &["a failure is recorded only on the failed disk"], &["failure-recorded-once"]),
 ];
 
-/// That each interleaving has a planted bug is checked with the zoo's catalogue.
+/// Checks [`BROKEN_BY`] against docs/rules.md, the mutants and `tests/zoo`. The zoo's own catalogue checks that each
+/// interleaving of that page has a planted bug.
 #[test]
 fn each_rule_is_broken_on_purpose() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -165,24 +174,26 @@ fn each_rule_is_broken_on_purpose() {
     let first_cells = page.lines().filter_map(|line| line.split('|').nth(1));
     let rules: Vec<&str> = first_cells
         .map(str::trim)
-        .filter(|it| it.starts_with('R'))
+        .filter(|cell| cell.starts_with('R'))
         .collect();
     let covered = BROKEN_BY.iter().map(|(rule, ..)| *rule);
     assert_eq!(
-        Vec::from_iter(covered.filter(|it| it.starts_with('R'))),
+        Vec::from_iter(covered.filter(|rule| rule.starts_with('R'))),
         rules
     );
-    for (rule, its_mutants, its_bugs) in BROKEN_BY {
-        assert!(!its_mutants.is_empty(), "{rule} has no mutant");
-        for name in *its_mutants {
+    for (rule, rule_mutants, rule_bugs) in BROKEN_BY {
+        assert!(!rule_mutants.is_empty(), "{rule} has no mutant");
+        for name in *rule_mutants {
             assert!(known.contains(name), "there is no mutant `{name}`");
         }
-        for name in *its_bugs {
+        for name in *rule_bugs {
             assert!(bugs.contains(name), "there is no planted bug `{name}`");
         }
     }
     for name in known {
-        let is_named = BROKEN_BY.iter().any(|(_, its, _)| its.contains(&name));
+        let is_named = BROKEN_BY
+            .iter()
+            .any(|(_, rule_mutants, _)| rule_mutants.contains(&name));
         assert!(is_named, "`{name}` stands for no rule");
     }
 }
