@@ -1,23 +1,27 @@
-//! Translates between NBD and the engine. Nothing else knows both, and the only table of error codes is here. The
-//! daemon and the simulator both use it.
+//! Translates NBD requests into requests of the replication engine, and the engine's results into NBD replies.
+//!
+//! The two sides do not know each other's types, and address data differently. An NBD client sees one volume, while the
+//! engine sees all volumes of a resource as one address space, the *row*. So a read at offset 5 of a volume that starts
+//! at 1 MiB becomes a read at 1 MiB + 5. The only mapping of engine errors to NBD error codes is here, too. The daemon
+//! and the simulator both use this module.
 
 use nbd_frontend::{Completion, Contexts, NbdError, RequestKind};
 use replicator::engine::{GuestError, GuestKind, GuestReply};
 use replicator::types::{ByteLen, ByteOffset, ByteRange, DiskError, Payload};
 
-/// What to do for an NBD request.
+/// How the caller has to handle an NBD request.
 #[derive(Debug)]
 pub enum Order {
     /// Pass this to the engine.
     Engine(GuestKind),
-    /// Pass this to the engine if it is faster than writing as many bytes; otherwise refuse it.
+    /// Pass this to the engine only if zeroing is faster than writing as many bytes; otherwise refuse it.
     FastZeroes {
-        /// The zeroes.
+        /// The request to write zeroes.
         kind: GuestKind,
         /// The range may become a hole.
         may_unmap: bool,
     },
-    /// Answer with what is known about the blocks.
+    /// Reply with the status of the blocks, such as which of them are holes.
     Status(StatusQuestion),
 }
 
@@ -26,7 +30,7 @@ pub enum Order {
 pub struct StatusQuestion {
     /// The bytes that are asked about, in the resource's row.
     pub range: ByteRange,
-    /// What is asked about them.
+    /// The NBD metadata contexts to report.
     pub contexts: Contexts,
     /// Answer with only the first extent of each context.
     pub one: bool,
@@ -96,7 +100,8 @@ pub fn order<B>(
     Order::Engine(kind)
 }
 
-/// The request with the same result for readers, but zeroes need no space. See `config::sparse_marker`.
+/// Rewrites a request so that zeroes take no disk space: a long write of only zeroes becomes a `WriteZeroes`, and every
+/// `WriteZeroes` may punch a hole. Readers see the same data. See `config::sparse_marker` for when this is used.
 pub fn sparse<B: AsRef<[u8]>>(mut kind: RequestKind<B>) -> RequestKind<B> {
     /// QEMU copies in units of this size. Smaller holes would only fragment the disk.
     static HOLE: [u8; 64 << 10] = [0; 64 << 10];
@@ -104,7 +109,9 @@ pub fn sparse<B: AsRef<[u8]>>(mut kind: RequestKind<B>) -> RequestKind<B> {
         RequestKind::WriteZeroes { no_hole, .. } => *no_hole = false,
         RequestKind::Write { offset, data, fua } => {
             let data: &[u8] = data.as_ref();
-            if data.len() >= HOLE.len() && data.chunks(HOLE.len()).all(|it| HOLE.starts_with(it)) {
+            if data.len() >= HOLE.len()
+                && data.chunks(HOLE.len()).all(|chunk| HOLE.starts_with(chunk))
+            {
                 return RequestKind::WriteZeroes {
                     offset: *offset,
                     len: data.len() as u64,

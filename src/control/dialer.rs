@@ -1,13 +1,17 @@
-//! Chooses when to dial the peer, and by which path.
+//! Chooses when to connect to the peer for replication, and over which network path.
 //!
-//! Data use the first path that works, in the order of the configuration: the backplane, then the LAN. Only the
-//! dialling node chooses; the listening node keeps the same record, to say why a path is not used.
+//! Replication uses the first path that works, in the order of the configuration: the backplane (the direct link
+//! between the hosts), then the LAN. For example, if the backplane starts to drop large packets, the session stalls and
+//! moves to the LAN. The backplane is then probed with exponential backoff, and the session fails back once a probe
+//! succeeds.
 //!
-//! A failure is held against a path only if another path then works at once. Otherwise the peer was away or slow, and
-//! no path is to blame. Before the data return to a path, a probe must show that it carries a large packet: a change of
-//! path is a new session, which guests feel as a short stall, and as a long one if the path does not work.
+//! A path is blamed for a failure only if another path then works at once. Otherwise the peer was down or slow. A probe
+//! must show that the path carries a large packet, because each change of path starts a new session: guests see a short
+//! stall, or a long one if the path does not work.
 //!
-//! Paths are known only by their number. The daemon and the simulator both run this.
+//! Only the dialling node chooses. The listening node keeps the same state, to report why a path is unused. *Beacons*
+//! are the heartbeats that the nodes send on every path. This module does no I/O, and knows paths only by their index;
+//! the daemon and the simulator both run it.
 
 use core::time::Duration;
 
@@ -16,28 +20,28 @@ use replicator::types::{Instant, PathFault};
 /// First and longest pause after all paths have failed.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Time for a TCP connection. The kernel answers, so this does not depend on how busy the peer is.
+/// Timeout for a TCP connect. The peer's kernel answers, so this does not depend on the load of its daemon.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Like [`CONNECT_TIMEOUT`], while guests may be waiting and there is another path to try. Shorter than the controller
-/// waits for a session before it goes on without the peer.
-const HURRIED_CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
+/// Replaces [`CONNECT_TIMEOUT`] while guests may be waiting and there is another path to try. It is shorter than the
+/// time after which the controller continues without the peer.
+const SHORT_CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
 /// A path is blamed for a failed session if another path is up within this time.
-const BLAME_WITHIN: Duration = Duration::from_millis(1500);
+const BLAME_WINDOW: Duration = Duration::from_millis(1500);
 /// Shortest time after which a path is probed again. It doubles with each session that fails there.
 const BACKOFF_MIN: Duration = Duration::from_millis(2500);
-/// Longest such time. A session that lasts this long resets it.
+/// Longest backoff. A session that lasts this long resets the backoff of its path.
 const BACKOFF_MAX: Duration = Duration::from_secs(640);
-/// After this time a detour is reported even if its cause is not known here.
+/// After this time the use of a fallback path is reported, even if this node does not know the cause.
 const DETOUR_REPORTED_AFTER: Duration = Duration::from_secs(30);
 /// Most paths that are tracked; a node has two.
 const PATHS_MAX: usize = 8;
 
-/// What to do by a path.
+/// The next action, with the index of its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Attempt {
     /// Make a connection for a session.
     Connect(usize),
-    /// Find out whether a large packet arrives, and leave the present session alone.
+    /// Test whether a large packet gets through, without disturbing the current session.
     Probe(usize),
 }
 
@@ -56,8 +60,9 @@ pub struct Dialer {
     paths: Vec<Path>,
     /// Path and start of the present connection.
     connected: Option<(usize, Instant)>,
-    /// The last connection, if it ended by what may be the fault of its path.
+    /// The last connection, if its path may have caused its end.
     suspect: Option<Suspect>,
+    /// The next pause before a reconnect. It doubles each time.
     pause: Duration,
     not_before: Instant,
 }
@@ -117,13 +122,13 @@ impl Dialer {
         let paths = self.paths.iter().enumerate();
         let Some(current) = self.path() else {
             let (best, _) =
-                paths.min_by_key(|(_, it)| (it.tried, it.silent, it.fault.is_some()))?;
+                paths.min_by_key(|(_, path)| (path.tried, path.silent, path.fault.is_some()))?;
             return Some((self.not_before, Attempt::Connect(best)));
         };
-        let better = paths.take(current).filter(|(_, it)| !it.silent);
-        let attempts = better.map(|(nr, it)| match it.probed {
-            true => (it.since, Attempt::Connect(nr)),
-            false => (it.since.plus(it.backoff), Attempt::Probe(nr)),
+        let better = paths.take(current).filter(|(_, path)| !path.silent);
+        let attempts = better.map(|(index, path)| match path.probed {
+            true => (path.since, Attempt::Connect(index)),
+            false => (path.since.plus(path.backoff), Attempt::Probe(index)),
         });
         attempts.min_by_key(|(at, _)| *at)
     }
@@ -133,24 +138,24 @@ impl Dialer {
     pub fn connect_timeout(&self) -> Duration {
         let untried = self.paths.iter().filter(|path| !path.tried).count();
         match self.connected.is_none() && untried > 1 {
-            true => HURRIED_CONNECT_TIMEOUT,
+            true => SHORT_CONNECT_TIMEOUT,
             false => CONNECT_TIMEOUT,
         }
     }
 
     /// Why the data do not use path `nr`, if it is preferred to the present one.
     #[must_use]
-    pub fn fault(&self, nr: usize, now: Instant) -> Option<PathFault> {
-        let (_, since) = self.connected.filter(|(current, _)| nr < *current)?;
-        let path = self.paths.get(nr).filter(|it| !it.silent)?;
+    pub fn fault(&self, index: usize, now: Instant) -> Option<PathFault> {
+        let (_, since) = self.connected.filter(|(current, _)| index < *current)?;
+        let path = self.paths.get(index).filter(|path| !path.silent)?;
         let lasts = now.since(path.since.max(since)) >= DETOUR_REPORTED_AFTER;
         path.fault.or(lasts.then_some(PathFault::Unused))
     }
 
     /// An attempt by path `nr` has failed. Without a connection the next path is tried at once, and after all have
     /// failed there is a pause.
-    pub fn note_failure(&mut self, nr: usize, fault: PathFault, now: Instant) {
-        let Some(path) = self.paths.get_mut(nr) else {
+    pub fn note_failure(&mut self, index: usize, fault: PathFault, now: Instant) {
+        let Some(path) = self.paths.get_mut(index) else {
             return;
         };
         (path.probed, path.since) = (false, now);
@@ -168,8 +173,8 @@ impl Dialer {
     }
 
     /// The peer has answered by path `nr` that it takes no connection now. Another path would get the same answer.
-    pub fn note_refusal(&mut self, nr: usize, now: Instant) {
-        if let Some(path) = self.paths.get_mut(nr) {
+    pub fn note_refusal(&mut self, index: usize, now: Instant) {
+        if let Some(path) = self.paths.get_mut(index) {
             path.since = now;
         }
         self.begin_round();
@@ -177,31 +182,33 @@ impl Dialer {
     }
 
     /// A probe has got through by path `nr`.
-    pub fn note_probed(&mut self, nr: usize) {
-        if let Some(path) = self.paths.get_mut(nr) {
+    pub fn note_probed(&mut self, index: usize) {
+        if let Some(path) = self.paths.get_mut(index) {
             path.probed = true;
         }
     }
 
     /// A connection is established by path `nr`; it replaces any other.
-    pub fn note_up(&mut self, nr: usize, now: Instant) {
-        let suspect = self.suspect.filter(|it| now.since(it.at) <= BLAME_WITHIN);
-        if let Some(suspect) = suspect.filter(|it| it.path != nr)
+    pub fn note_up(&mut self, index: usize, now: Instant) {
+        let suspect = self
+            .suspect
+            .filter(|suspect| now.since(suspect.at) <= BLAME_WINDOW);
+        if let Some(suspect) = suspect.filter(|suspect| suspect.path != index)
             && let Some(path) = self.paths.get_mut(suspect.path)
         {
             path.fault = Some(suspect.fault);
             path.backoff = (path.backoff * 2).min(BACKOFF_MAX);
         }
-        if let Some(path) = self.paths.get_mut(nr) {
+        if let Some(path) = self.paths.get_mut(index) {
             path.fault = None;
         }
-        self.connected = Some((nr, now));
+        self.connected = Some((index, now));
         self.begin_round();
     }
 
     /// The connection has ended; with a `fault`, its path may be the cause, and another one is tried first.
     pub fn note_lost(&mut self, fault: Option<PathFault>, now: Instant) {
-        let Some((nr, since)) = self.connected.take() else {
+        let Some((index, since)) = self.connected.take() else {
             return;
         };
         let lasted = now.since(since);
@@ -210,7 +217,7 @@ impl Dialer {
         }
         self.pause_from(now);
         let has_other = self.paths.len() > 1;
-        let Some(path) = self.paths.get_mut(nr) else {
+        let Some(path) = self.paths.get_mut(index) else {
             return;
         };
         path.since = now;
@@ -219,23 +226,25 @@ impl Dialer {
         }
         path.tried = fault.is_some() && has_other;
         self.suspect = fault.map(|fault| Suspect {
-            path: nr,
+            path: index,
             fault,
             at: now,
         });
     }
 
-    /// There is a new view. Each side may end the connection for it, even repeatedly, and that is no failure: the peer
-    /// is dialled again soon, also one that the view leaves out.
+    /// Notes a new view, the voters' record of who is Primary and in sync. Either side may close the connection because
+    /// of it, even repeatedly, and that is no failure. So the peer is dialled again soon, even if the view lists it as
+    /// outdated.
     pub fn note_view(&mut self, now: Instant) {
         self.pause = PAUSE_MIN;
         self.not_before = self.not_before.min(now.plus(PAUSE_MIN));
     }
 
-    /// Bit n of `silent`: no beacons arrive by path n, but they do by another one.
+    /// Notes on which paths beacons arrive. Bit n of `silent` is set if none arrive on path n, while some do on
+    /// another.
     pub fn note_heard(&mut self, silent: u8, now: Instant) {
-        for (nr, path) in self.paths.iter_mut().enumerate() {
-            let is_silent = silent >> nr & 1 == 1;
+        for (index, path) in self.paths.iter_mut().enumerate() {
+            let is_silent = silent >> index & 1 == 1;
             if path.silent && !is_silent {
                 (path.fault, path.probed, path.since) = (None, false, now);
             }
@@ -284,11 +293,11 @@ mod tests {
     fn all_paths_are_tried_in_their_order_and_after_a_pause_again() {
         let mut dialer = Dialer::new(3, at(0));
         for now in [at(1), at(2)] {
-            for nr in 0..3 {
-                assert_eq!(next(&dialer), Connect(nr));
-                assert_eq!(dialer.connect_timeout() == CONNECT_TIMEOUT, nr == 2);
-                dialer.note_failure(nr, NoConnection, now);
-                assert_eq!(dialer.next_attempt().unwrap().0 > now, nr == 2);
+            for index in 0..3 {
+                assert_eq!(next(&dialer), Connect(index));
+                assert_eq!(dialer.connect_timeout() == CONNECT_TIMEOUT, index == 2);
+                dialer.note_failure(index, NoConnection, now);
+                assert_eq!(dialer.next_attempt().unwrap().0 > now, index == 2);
             }
         }
     }

@@ -1,9 +1,12 @@
-//! The seam between a resource's engine and its controller, which do not know each other's types: it turns what the
-//! engine reports into inputs of the controller, and the controller's commands into inputs of the engine. The daemon
-//! and the simulator both use it.
+//! Translates between a resource's *engine*, which replicates its writes, and the *controller*, which decides by
+//! majority vote which node may serve it. Neither knows the other's types.
 //!
-//! Invariant: nothing is decided here, and every variant is named, so that a new one on either side cannot be
-//! forgotten.
+//! For example, the engine's `Event::PeerLost` becomes `EngineReport::PeerLost`. The controller then has the voters
+//! record a new *view* (who is Primary, and which replicas are in sync), and its `EngineCommand::Committed` becomes the
+//! engine's `Input::Committed`. The daemon and the simulator both use this module.
+//!
+//! Invariant: nothing is decided here, and the translations name every variant, so that a new one on either side cannot
+//! be forgotten.
 
 use replicator::engine::{AdminRequest, Event, Input};
 use replicator::types::{Instant, StoreError};
@@ -63,8 +66,10 @@ pub fn report_of(event: &Event) -> Option<EngineReport> {
     })
 }
 
-/// The new end of the engine's lease, if `command` changes it. The lease travels beside the other commands, since
-/// only its newest value counts, and may overtake them. So an engine that is activated is given it once more.
+/// The new expiry time of the engine's lease, its permission to answer guests, if `command` changes it.
+///
+/// Only the newest value counts, so the lease bypasses the queue of the other commands and may overtake them. An engine
+/// is therefore given its lease again when it is activated (made Primary).
 #[must_use]
 pub fn lease_of(command: &EngineCommand) -> Option<Instant> {
     match command {
