@@ -434,7 +434,7 @@ impl Machine {
             Outcome::Activate(_) if me.stopped => {}
             Outcome::Activate(_) => {
                 self.activate(next, node, index);
-                violation = violation.or(self.show_loss(next, node, &view));
+                violation = violation.or(self.accept_loss(next, node, &view));
             }
             Outcome::Continue => {
                 me.active = index;

@@ -1,20 +1,28 @@
-//! When a host joins and leaves a cluster stop, and when each workload has its turn.
+//! One host's state in a *cluster stop*: an orderly shutdown of all workloads (guests and services) on both hosts,
+//! within a deadline.
 //!
-//! There is no coordinator: each host merges the other's report, so the stop may be commanded on both at once. Nothing is
-//! stored, so a daemon starts without a stop. It joins one that is under way, and ends one that is complete.
+//! For example, a UPS reports a power failure and both hosts must be off in two minutes. If one host simply stopped,
+//! the other would take its guests over. So the hosts first agree that a stop is under way, then shut the workloads
+//! down in reverse start order, kill those that remain shortly before the deadline, and only then *park* their
+//! resources, that is, stop serving them. A host that stays on resumes after `resume_after`.
+//!
+//! There is no coordinator. Each host merges the other's [`StopReport`], so the command may be given on both at once;
+//! an *epoch* number tells one stop from the next. Nothing is stored, so a daemon starts without a stop. It joins one
+//! that is under way on its peer, and ends one that is complete.
 
 use core::time::Duration;
 
 use replicator::admin::{StopPhase, StopReport};
 use replicator::types::Instant;
 
-/// Bounds of the time that is kept for killing workloads and for the last flushes.
+/// Bounds of the time before the deadline that is reserved for killing workloads and for the last flushes.
 const RESERVE_MIN: Duration = Duration::from_secs(2);
 const RESERVE_MAX: Duration = Duration::from_secs(15);
 
 /// One host's part in the newest cluster stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStop {
+    /// Identifies the stop. A later stop has a higher epoch.
     epoch: u64,
     phase: StopPhase,
     began: Instant,
@@ -22,31 +30,37 @@ pub struct ClusterStop {
     phase_since: Instant,
     resume_after: Duration,
     /// The host shuts down, so only an operator ends the stop.
-    is_final: bool,
+    is_host_shutting_down: bool,
 }
 
 impl ClusterStop {
+    /// How far this host has got.
     pub fn phase(&self) -> StopPhase {
         self.phase
     }
 
+    /// Whether a stop is in effect, under way or complete.
     pub fn is_on(&self) -> bool {
         self.phase != StopPhase::Running
     }
 
+    /// Whether a stop has begun, and is not complete on this host yet.
     pub fn is_under_way(&self) -> bool {
         is_under_way(self.phase)
     }
 
+    /// When the stop has to be complete.
     pub fn deadline(&self) -> Instant {
         self.deadline
     }
 
+    /// How long a host that stays on remains stopped.
     pub fn resume_after(&self) -> Duration {
         self.resume_after
     }
 
-    /// Takes an operator's command. Of several at once, the earliest deadline counts.
+    /// Starts a stop on an operator's command, to be complete `within` this time. Of concurrent commands, the earliest
+    /// deadline counts.
     pub fn begin(
         &mut self,
         now: Instant,
@@ -70,43 +84,48 @@ impl ClusterStop {
         }
     }
 
+    /// Ends the stop, so that the host resumes normal operation.
     pub fn end(&mut self) {
-        (self.phase, self.is_final) = (StopPhase::Running, false);
+        (self.phase, self.is_host_shutting_down) = (StopPhase::Running, false);
     }
 
+    /// Notes that the operating system is shutting down. A stop in effect then no longer ends by itself.
     pub fn note_host_shutdown(&mut self) {
-        self.is_final = self.is_on();
+        self.is_host_shutting_down = self.is_on();
     }
 
-    /// Takes the phase that was reached in the state `seen`, and ends a stop that has lasted its time.
+    /// Moves on to `phase`, which the caller has derived from the snapshot `seen`, unless another stop has begun since.
+    /// Also ends a complete stop after `resume_after`.
     pub fn advance(&mut self, now: Instant, seen: &Self, phase: StopPhase) {
         if self.is_on() && self.began == seen.began && phase > self.phase {
             (self.phase, self.phase_since) = (phase, now);
         } else if self.phase == StopPhase::Stopped
-            && !self.is_final
+            && !self.is_host_shutting_down
             && now.since(self.phase_since) >= self.resume_after
         {
             self.end();
         }
     }
 
+    /// Merges the peer's report: joins a stop that is under way there, or ends this one if the peer has ended it.
     pub fn merge(&mut self, now: Instant, theirs: &StopReport) {
         let is_new = theirs.epoch > self.epoch;
         if is_under_way(theirs.phase) && (is_new || self.is_under_way()) {
             let [within, resume_after] =
                 [theirs.within_ms, theirs.resume_after_ms].map(Duration::from_millis);
             self.join(now, within, resume_after);
-        } else if self.phase_of(theirs) == Some(StopPhase::Running) && !self.is_final {
+        } else if self.phase_of(theirs) == Some(StopPhase::Running) && !self.is_host_shutting_down {
             self.end();
         }
         self.epoch = self.epoch.max(theirs.epoch);
     }
 
-    /// How far the peer is; `None` if it does not know of this stop.
+    /// The peer's phase; `None` if it does not know of this stop.
     pub fn phase_of(&self, theirs: &StopReport) -> Option<StopPhase> {
         (theirs.epoch >= self.epoch).then_some(theirs.phase)
     }
 
+    /// This host's state, for the peer to [merge](Self::merge).
     pub fn report(&self, now: Instant) -> StopReport {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let mut report = StopReport::default();
@@ -117,8 +136,9 @@ impl ClusterStop {
         report
     }
 
-    /// Whether this host may stop serving. A peer that is there must be unable to take over, and should have no workload
-    /// left, which might use a volume through this host.
+    /// Whether this host may stop serving its resources. A reachable peer must know of the stop, so that it does not
+    /// take over. Until [`Self::kill_at`] it must also have stopped its workloads, which might use a volume through
+    /// this host.
     pub fn may_park(&self, now: Instant, is_peer_seen: bool, theirs: &StopReport) -> bool {
         match self.phase_of(theirs) {
             _ if !is_peer_seen => true,
@@ -135,19 +155,26 @@ impl ClusterStop {
         self.began.plus(whole.saturating_sub(reserve))
     }
 
-    /// The lowest rank that is asked to shut down by now. `workloads` has each one's rank in the start order, and whether
-    /// it runs on either host. A rank waits for the higher ones, but each is left at least half of the time.
+    /// The lowest rank that is due to shut down by now; `None` if no workload runs. `workloads` has each one's rank in
+    /// the start order, and whether it runs on either host.
+    ///
+    /// A rank waits for the higher ones to stop, but with a timeout: every rank gets at least half of the time until
+    /// [`Self::kill_at`].
     pub fn due_rank<R: Ord + Copy>(&self, now: Instant, workloads: &[(R, bool)]) -> Option<R> {
-        let mut ranks: Vec<R> = workloads.iter().map(|it| it.0).collect();
+        let mut ranks: Vec<R> = workloads.iter().map(|workload| workload.0).collect();
         ranks.sort_unstable();
         ranks.dedup();
-        let turns = u32::try_from(ranks.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let turn = self.kill_at().since(self.began) / 2 / turns.max(1);
+        let intervals = u32::try_from(ranks.len().saturating_sub(1)).unwrap_or(u32::MAX);
+        let interval = self.kill_at().since(self.began) / 2 / intervals.max(1);
         let timed = ranks.into_iter().rev().zip(0_u32..);
         let (by_time, _) = timed
-            .take_while(|(_, place)| now.since(self.began) >= turn * *place)
+            .take_while(|(_, place)| now.since(self.began) >= interval * *place)
             .last()?;
-        let highest = workloads.iter().filter(|it| it.1).map(|it| it.0).max()?;
+        let highest = workloads
+            .iter()
+            .filter(|workload| workload.1)
+            .map(|workload| workload.0)
+            .max()?;
         Some(by_time.min(highest))
     }
 }
@@ -210,7 +237,7 @@ mod tests {
             (shuts_down, [true, false]),
         ] {
             assert_eq!(
-                exchanged(stop, ClusterStop::default()).map(|it| it.is_on()),
+                exchanged(stop, ClusterStop::default()).map(|host| host.is_on()),
                 wanted
             );
         }
@@ -221,11 +248,11 @@ mod tests {
         let mut ended = begun(7, 60);
         ended.end();
         assert_eq!(
-            exchanged(begun(7, 60), ended).map(|it| it.is_on()),
+            exchanged(begun(7, 60), ended).map(|host| host.is_on()),
             [false; 2]
         );
         assert_eq!(
-            exchanged(begun(8, 60), ended).map(|it| it.is_on()),
+            exchanged(begun(8, 60), ended).map(|host| host.is_on()),
             [true; 2]
         );
     }

@@ -1,11 +1,20 @@
-//! Whether a guest waits until the other host is known to be off, and how that is found out
+//! Decides whether a guest may start only after the other host was fenced, and when to run the fence agent
 //! (docs/design.md#fence-agents).
+//!
+//! Example: host A falls silent and B takes its resource over. Normally A kills its own guest when its lease expires,
+//! and B starts the guest after a fixed delay ([`Fence::Bound`]). A site that does not rely on this configures the hook
+//! `fence`, which might power A off by IPMI. The guest then *owes* a fence ([`Fence::Owed`]), and waits until the hook
+//! has succeeded. If A answers again, it is asked about the guest instead. [`Fence::Proved`] means that the old guest
+//! is known to have ended, so not even the delay applies.
+//!
+//! An *activation* is the moment at which this node begins to serve a resource as Primary. The *arbitrator* is the
+//! third voter, and *beacons* are the nodes' heartbeats.
 //!
 //! Invariants:
 //! - A guest that owes a fence is released only for one of these reasons: the hook `fence` has succeeded, an operator
-//!   has confirmed the fence, the other node has said that the guest is not there, the guest runs here, or the hook is
-//!   gone.
-//! - The hook runs once at a time, and is never started while the peer answers or the arbitrator may hear it.
+//!   has confirmed the fence, the other node has said that the guest is not there, the guest runs here, or the hook was
+//!   removed.
+//! - At most one call of the hook runs at a time. None is started while the peer answers or the arbitrator may hear it.
 
 use core::time::Duration;
 
@@ -15,11 +24,11 @@ use super::succession::Predecessor;
 use crate::controller::Header;
 use crate::guests::Fence;
 
-/// For how long a report of the peer's death also counts for further takeovers: those of one failure follow each other
-/// within moments. Later the peer may have booted behind a cut link, and run guests again.
+/// For how long a report that the peer is dead also covers further takeovers. The takeovers after one failure follow
+/// each other within moments. Later, the peer may have booted behind a broken link, and run guests again.
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
 
-/// By then the arbitrator has missed a dead peer, too, and was asked about it.
+/// Time within which the arbitrator has noticed a dead peer too, and has been asked about it.
 const ARBITRATOR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause after an attempt. It doubles after each failure, up to `PAUSE_MAX`.
@@ -35,12 +44,12 @@ pub enum Method {
     Query,
 }
 
-/// What to do for guests that wait.
+/// The next action for the guests that owe a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Nothing for now.
     Wait,
-    /// Tell them that the peer is not fenced, because the arbitrator may still hear it.
+    /// Do not fence, because the arbitrator may still hear the peer. The waiting guests report that reason.
     Spare,
     /// Make an attempt.
     Attempt(Method),
@@ -51,7 +60,7 @@ pub enum Step {
 pub enum Witness {
     /// An operator, by `confirm-fenced`.
     Operator,
-    /// The hook `fence`. Agents lie, so its report shortens no other wait.
+    /// The hook `fence`. A fence agent may report success wrongly, so its report does not shorten the start delay.
     Hook,
 }
 
@@ -86,7 +95,7 @@ pub struct PeerProcess {
     incarnation: u32,
 }
 
-/// Attempts that are repeated until one succeeds, one at a time.
+/// The retry state of one [`Method`]: one attempt at a time, with exponential backoff.
 #[derive(Clone, Copy, Debug, Default)]
 struct Attempts {
     is_running: bool,
@@ -98,9 +107,11 @@ struct Attempts {
 /// The fencing of one daemon process, for all its guests.
 #[derive(Debug, Default)]
 pub struct Fencing {
+    /// Calls of the hook.
     calls: Attempts,
+    /// Queries to the peer.
     queries: Attempts,
-    /// Who has reported the peer's death, and when; until anything comes from it again.
+    /// Who has reported the peer dead, and when. A later datagram from the peer clears this.
     dead: Option<(Witness, Instant)>,
     /// Until when that report counts for further takeovers.
     valid_until: Instant,
@@ -109,8 +120,8 @@ pub struct Fencing {
 }
 
 impl Contact {
-    /// Whether the success of a call of the hook counts that has taken this `time`. A peer that was back meanwhile may
-    /// have started guests again.
+    /// Whether the peer was silent for the whole `time` that a call of the hook took. Otherwise the call's success does
+    /// not count, since the peer may have started guests again in between.
     #[must_use]
     pub fn was_silent_for(self, time: Duration) -> bool {
         self.silent_for.is_none_or(|ago| ago >= time)
@@ -129,7 +140,7 @@ impl PeerProcess {
 }
 
 impl Witness {
-    /// Ends those waits of a guest that this report ends.
+    /// Updates a guest's `fence` for this report: an operator ends every wait, the hook only the wait for a fence.
     pub fn release(self, fence: &mut Fence) {
         match self {
             Self::Operator => *fence = Fence::Proved,
@@ -157,8 +168,8 @@ impl Attempts {
 }
 
 impl Fencing {
-    /// What a guest waits for in an activation that begins now. `earlier`: what it waited for in the last activation
-    /// of this process, if there was one.
+    /// The fence state of a guest whose resource is activated now. `earlier` is its state in the previous activation by
+    /// this process, if there was one.
     pub fn on_activation(
         &mut self,
         predecessor: Predecessor,
@@ -166,21 +177,21 @@ impl Fencing {
         has_hook: bool,
         now: Instant,
     ) -> Fence {
-        let may_run_there = match predecessor {
+        let may_run_on_peer = match predecessor {
             Predecessor::Ended => return Fence::Proved,
             Predecessor::None => earlier.is_some_and(Fence::is_owed),
-            // What the previous daemon process knew is lost, so the safe side is taken.
+            // After a restart of the daemon the earlier state is unknown, so a fence is assumed to be owed.
             Predecessor::LeftOut => earlier.is_none_or(Fence::is_owed),
             Predecessor::Silent => true,
         };
         match self.witness(now) {
             Some(Witness::Operator) => Fence::Proved,
-            None if may_run_there && has_hook => {
+            None if may_run_on_peer && has_hook => {
                 // The pause after failures of an earlier takeover does not count for this one.
                 (self.calls.failures, self.calls.not_before) = (0, Instant::ZERO);
                 Fence::Owed { failure: None }
             }
-            Some(Witness::Hook) if may_run_there => {
+            Some(Witness::Hook) if may_run_on_peer => {
                 // However long a series of takeovers lasts, the host is not reset again while it boots.
                 self.valid_until = now.plus(REPORT_VALID_FOR);
                 Fence::Bound
@@ -196,8 +207,10 @@ impl Fencing {
             true => (Method::Query, self.queries),
             false => (Method::Hook, self.calls),
         };
-        // That wait is part of each takeover, and no problem.
-        let is_early = contact.silent_for.is_some_and(|it| it < ARBITRATOR_TIMEOUT);
+        // Every takeover waits briefly for the arbitrator's report, so that wait is not reported as a problem.
+        let is_early = contact
+            .silent_for
+            .is_some_and(|silence| silence < ARBITRATOR_TIMEOUT);
         match contact.arbitrator {
             _ if !attempts.is_due(now) => Step::Wait,
             _ if method == Method::Query => Step::Attempt(method),
@@ -232,12 +245,12 @@ impl Fencing {
         }
     }
 
-    /// Notes the newest datagram of the peer, which came `at` that time. Returns who has called the peer dead before, if
-    /// it is still the same process.
+    /// Notes the peer's newest datagram, received `at` that time. If it refutes a report that the peer is dead, because
+    /// it comes from the same process as before, returns who made that report.
     pub fn note_heard(&mut self, process: PeerProcess, at: Instant) -> Option<Witness> {
-        let has_lived = self.peer.replace(process) == Some(process);
+        let is_same_process = self.peer.replace(process) == Some(process);
         let (witness, _) = self.dead.take_if(|(_, since)| at > *since)?;
-        has_lived.then_some(witness)
+        is_same_process.then_some(witness)
     }
 
     fn witness(&self, now: Instant) -> Option<Witness> {
@@ -356,7 +369,8 @@ mod tests {
 
     #[test]
     fn a_peer_that_answers_is_asked_and_a_silent_one_is_fenced_once_at_a_time() {
-        let [back, silent] = [0, 9].map(|it| silent_for(it, ArbitratorReport::NoArbitrator));
+        let [back, silent] =
+            [0, 9].map(|seconds| silent_for(seconds, ArbitratorReport::NoArbitrator));
         let mut fencing = Fencing::default();
         assert_eq!(fencing.next(silent, at(100)), HOOK);
         fencing.begin(Method::Hook);

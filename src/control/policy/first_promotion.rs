@@ -1,21 +1,28 @@
-//! Whether a node may become the first Primary of a resource, whose data are then copied over those of the peer
+//! Decides whether this node may become the first Primary of a new resource. Its disk is then copied over the peer's
 //! (docs/design.md#disk-ownership).
 //!
-//! It is refused only where data could be lost. They cannot if both disks are empty or seem to hold the same, or if only
-//! this node's disk has data. A peer that is away is left out of account: data that `create-md` found on its disk are
-//! protected by its metadata, until the command is given with the peer there, or its metadata are made anew. A peer that
-//! is alive but does not say what it has is not away: somebody there can find out why.
+//! Example: an operator wants to mirror an existing guest image on host B, but runs the first promotion on host A,
+//! whose disk is empty. That would erase the image, so it is refused unless forced.
+//!
+//! A promotion is refused only if data could be lost. It is safe if both disks are empty or seem to hold the same data,
+//! or if only this node's disk has data. An unreachable peer does not block it: if `create-md` found data on the peer's
+//! disk, its metadata protect them until the command is repeated with the peer connected, or the metadata are
+//! recreated. A peer that is alive but does not report on its disks does block it, since an operator can find out why.
+//!
+//! In this file `here` is this node, and `there` is the peer. A *view* is the voters' record of the Primary, the
+//! in-sync replicas and the size.
 
 pub use replicator::admin::NewDisk;
 
 /// What the peer says about its disks of a new resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerDisks {
-    /// What is on them. Nothing is listed if its replica is not new, was declared equal, or has no metadata yet.
+    /// The content of each disk. The list is empty if the peer's replica is not new, was declared equal, or has no
+    /// metadata yet.
     Listed(Vec<NewDisk>),
-    /// It examines them, but one does not answer in time.
+    /// One of its disks timed out while it was examined.
     TimedOut,
-    /// It has no disks to speak for: it is away, or has no such resource yet. `create-md` protects what it finds there.
+    /// The peer is unreachable, or does not have the resource yet. `create-md` protects any data that it finds there.
     Absent,
     /// It is alive, but what is on its disks is not known, for this reason.
     Unknown(String),
@@ -35,14 +42,15 @@ pub enum Approval {
 pub enum Refusal<'d> {
     /// A disk does not answer in time.
     TimedOut {
-        /// It is one of this node.
+        /// Whether the disk is on this node.
         here: bool,
     },
     /// The peer is alive, but does not say what its disks hold, for this reason.
     PeerUnknown(&'d str),
-    /// All disks count as zeroed, so nothing would be copied, but one was written to since.
+    /// The metadata of all disks say that they are zeroed, so nothing would be copied, but one disk was written to
+    /// since.
     Written {
-        /// It is one of this node.
+        /// Whether the disk is on this node.
         here: bool,
         /// Its path.
         disk: &'d str,
@@ -66,10 +74,11 @@ pub enum Refusal<'d> {
     },
 }
 
-/// Decides. `here`: this node's disks; empty if its replica is not new, `None` if one does not answer in time.
+/// Decides about the promotion. `here` lists this node's disks; it is empty if its replica is not new, and `None` if a
+/// disk timed out.
 ///
 /// # Errors
-/// If data could be lost that the operator has not given up by `force`.
+/// If data could be lost that the operator has not agreed to discard with `force`.
 pub fn decide<'d>(
     here: Option<&'d [NewDisk]>,
     there: &'d PeerDisks,
@@ -88,14 +97,14 @@ pub fn decide<'d>(
     if let Some(refusal) = compare(here, there, force) {
         return Err(refusal);
     }
-    let has_data = |it: &NewDisk| it.content.is_some();
+    let has_data = |disk: &NewDisk| disk.content.is_some();
     match !here.is_empty() && there.is_some_and(|there| there.iter().any(has_data)) {
         true => Ok(Approval::OverwritesPeer),
         false => Ok(Approval::Plain),
     }
 }
 
-/// Decides by what is on the disks of both nodes. `there`: `None` if that is not known of the peer.
+/// Compares the content of both nodes' disks. `there` is `None` if the peer's is unknown.
 fn compare<'d>(
     here: &'d [NewDisk],
     there: Option<&'d [NewDisk]>,
@@ -107,20 +116,21 @@ fn compare<'d>(
     }
     let there = there.unwrap_or_default();
     let mut all = here.iter().chain(there);
-    if all.all(|it| it.still_zeroes.is_some()) {
-        let written = |disks: &'d [NewDisk]| disks.iter().find(|it| it.still_zeroes == Some(false));
-        let of = |here| {
-            move |it: &'d NewDisk| Refusal::Written {
+    if all.all(|disk| disk.still_zeroes.is_some()) {
+        let written =
+            |disks: &'d [NewDisk]| disks.iter().find(|disk| disk.still_zeroes == Some(false));
+        let refusal = |here| {
+            move |new: &'d NewDisk| Refusal::Written {
                 here,
-                disk: &it.disk,
+                disk: &new.disk,
             }
         };
-        let found = written(here).map(of(true));
+        let found = written(here).map(refusal(true));
         // `force` does not help here: it decides whose data are copied, and these would not be copied at all.
-        return found.or_else(|| written(there).map(of(false)));
+        return found.or_else(|| written(there).map(refusal(false)));
     }
-    let with_data = |disks: &'d [NewDisk]| disks.iter().find(|it| it.content.is_some());
-    let whose = match (with_data(here), with_data(there)) {
+    let with_data = |disks: &'d [NewDisk]| disks.iter().find(|disk| disk.content.is_some());
+    let conflict = match (with_data(here), with_data(there)) {
         _ if force => None,
         (_, None) => None,
         (None, Some(there)) => Some(Refusal::There(there)),
@@ -128,15 +138,16 @@ fn compare<'d>(
         _ if are_alike(here, there) => None,
         (Some(here), Some(there)) => Some(Refusal::Both { here, there }),
     };
-    // `force` decides whose data count, not how much of them.
-    whose.or_else(|| shorter(here, there))
+    // `force` chooses the source of the copy, but does not allow truncating its data.
+    conflict.or_else(|| shorter(here, there))
 }
 
+/// Finds a disk with data whose counterpart on the peer is smaller. A size of 0 means "unknown".
 fn shorter<'d>(here: &'d [NewDisk], there: &'d [NewDisk]) -> Option<Refusal<'d>> {
-    let is_cut = |(here, there): &(&NewDisk, &NewDisk)| {
+    let is_truncated = |(here, there): &(&NewDisk, &NewDisk)| {
         here.content.is_some() && (1..here.volume_bytes).contains(&there.volume_bytes)
     };
-    let (here, there) = here.iter().zip(there).find(is_cut)?;
+    let (here, there) = here.iter().zip(there).find(is_truncated)?;
     Some(Refusal::Shorter { here, there })
 }
 
@@ -162,16 +173,20 @@ mod tests {
     #[test]
     fn only_what_could_be_lost_or_left_out_is_asked_about() {
         let (empty, table) = (disk(None, None), disk(Some("a partition table"), None));
-        let said = |here: &[_], there: &[_], force| compare(here, Some(there), force).is_some();
-        assert!(!said(&empty, &empty, false));
-        assert!(!said(&table, &empty, false), "`adopt`, and disks by hand");
-        assert!(said(&empty, &table, false) && said(&table, &table, false));
-        assert!(!said(&empty, &table, true) && !said(&table, &table, true));
+        let is_refused =
+            |here: &[_], there: &[_], force| compare(here, Some(there), force).is_some();
+        assert!(!is_refused(&empty, &empty, false));
+        assert!(
+            !is_refused(&table, &empty, false),
+            "`adopt`, and disks by hand"
+        );
+        assert!(is_refused(&empty, &table, false) && is_refused(&table, &table, false));
+        assert!(!is_refused(&empty, &table, true) && !is_refused(&table, &table, true));
         let mut alike = table.clone();
         alike[0].likeness = Some(7);
-        assert!(!said(&alike, &alike, false) && said(&alike, &table, false));
+        assert!(!is_refused(&alike, &alike, false) && is_refused(&alike, &table, false));
         // An empty list stands for a replica that is not new. Right after a start, the view may not say so yet.
-        assert!(!said(&empty, &[], false) && !said(&[], &table, false));
+        assert!(!is_refused(&empty, &[], false) && !is_refused(&[], &table, false));
         // The peer is away or slow.
         for here in [&empty, &table] {
             assert_eq!(compare(here, None, false), None);

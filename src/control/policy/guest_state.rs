@@ -1,7 +1,13 @@
-//! Decides when a guest's definition, UEFI variables and TPM state replace those on the other host.
+//! Decides when a guest's libvirt definition, UEFI variables and TPM state are copied to the other host, and whether
+//! they replace the local ones.
 //!
-//! They belong with the disk, so they flow as its data do: from the Primary of the newest view. What is replaced is
-//! kept, unless it is a mere copy.
+//! These files are not on the replicated disk, but must match it. For example, a guest that unlocks its disk with a TPM
+//! cannot boot after a failover if the other host has a stale TPM state. So the files flow like the disk's data: only
+//! from the Primary of the newest *view*, the voters' numbered record of who is Primary. A local version is backed up
+//! before it is replaced, unless it is an unchanged copy of an earlier transfer.
+//!
+//! [`Schedule`] says when a transfer is due, [`may_install`] whether its sender is still the right source, and [`Plan`]
+//! what to do with each part.
 
 use core::time::Duration;
 
@@ -15,12 +21,16 @@ const RETRY_MAX: Duration = Duration::from_secs(16);
 /// The parts of a guest's state: their contents or their digests. A missing part is `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parts {
+    /// The libvirt domain XML.
     pub definition: Option<String>,
+    /// The UEFI variables.
     pub nvram: Option<String>,
+    /// The state of the emulated TPM.
     pub tpm: Option<String>,
 }
 
 impl Parts {
+    /// Whether the UEFI variables and the TPM state equal those of `other`. The definition is ignored.
     pub fn has_files_of(&self, other: &Self) -> bool {
         self.nvram == other.nvram && self.tpm == other.tpm
     }
@@ -30,18 +40,20 @@ impl Parts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receiver {
     /// Number and Primary of its newest view.
-    pub(crate) view: Option<(ViewNumber, NodeId)>,
-    /// How often it has been activated.
-    pub(crate) activations: u64,
+    pub view: Option<(ViewNumber, NodeId)>,
+    /// How often it has begun to serve the resource as Primary.
+    pub activations: u64,
     /// The guest is being migrated to it, which brings newer files.
-    pub(crate) awaits_guest: bool,
+    pub awaits_guest: bool,
 }
 
-/// Whether state that `sender` has read in `view` may be installed. `before`: when it was asked for.
+/// Whether state that `sender` has read in `view` may be installed. `before` describes the receiver when it requested
+/// the state, and `now` when the state has arrived.
 pub fn may_install(sender: NodeId, view: ViewNumber, before: Receiver, now: Receiver) -> bool {
-    let is_primary = |it: Receiver| it.view.is_some_and(|(_, primary)| primary == sender);
+    let is_primary =
+        |receiver: Receiver| receiver.view.is_some_and(|(_, primary)| primary == sender);
     let is_recent = before.view.is_some_and(|(number, _)| number <= view);
-    // The resource may have come here and gone back while the answer was under way.
+    // The resource may have moved here and back while the reply was in flight.
     let has_served = now.activations != before.activations;
     is_primary(before) && is_primary(now) && is_recent && !has_served && !now.awaits_guest
 }
@@ -49,64 +61,77 @@ pub fn may_install(sender: NodeId, view: ViewNumber, before: Receiver, now: Rece
 /// What to do with received state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
+    /// For the libvirt definition.
     pub definition: Step,
+    /// For the UEFI variables.
     pub nvram: Step,
+    /// For the TPM state.
     pub tpm: Step,
 }
 
 /// What to do with one part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Step {
+    /// Keep the local version.
     #[default]
     Keep,
+    /// Install the incoming version. The local one is missing, or is an unchanged copy.
     Install,
-    /// The part here was changed since it was received, or never was received.
+    /// Back the local version up first: it was changed since it was received, or never was received.
     BackUpAndInstall,
 }
 
 /// Digests of the states that an installation concerns.
 #[derive(Clone, Copy, Debug)]
 pub struct Versions<'a> {
-    pub(crate) local: &'a Parts,
-    pub(crate) incoming: &'a Parts,
-    /// What came last time, and what this host had right after that. Its libvirt may print a definition differently.
-    pub(crate) received: &'a Parts,
-    pub(crate) installed: &'a Parts,
-    /// The sender's files are still those that it got from here. After a failover to a host where the guest does not
-    /// start, the ones here are newer.
-    pub(crate) is_unused: bool,
+    /// The state that this host has now.
+    pub local: &'a Parts,
+    /// The state that has just arrived.
+    pub incoming: &'a Parts,
+    /// The state that arrived in the previous transfer.
+    pub received: &'a Parts,
+    /// The state that this host had right after the previous transfer. It may differ from `received`, since this host's
+    /// libvirt may format a definition differently.
+    pub installed: &'a Parts,
+    /// The sender's files are still those that it received from this host. After a failover to a host where the guest
+    /// has not started, the local files are the newer ones.
+    pub is_unused: bool,
 }
 
 impl Plan {
+    /// Compares the versions of each part.
     pub fn of(versions: Versions<'_>) -> Self {
-        let step = |part: fn(&Parts) -> &Option<String>, yields: bool| {
+        let step = |part: fn(&Parts) -> &Option<String>, is_local_newer: bool| {
             let (local, incoming) = (part(versions.local), part(versions.incoming));
             let is_copy = local == part(versions.installed);
             match local {
                 // A sender that lacks a part deletes nothing.
                 _ if incoming.is_none() || incoming == local => Step::Keep,
                 None => Step::Install,
-                Some(_) if yields || is_copy && incoming == part(versions.received) => Step::Keep,
+                Some(_) if is_local_newer || is_copy && incoming == part(versions.received) => {
+                    Step::Keep
+                }
                 Some(_) if is_copy => Step::Install,
                 Some(_) => Step::BackUpAndInstall,
             }
         };
         Self {
-            definition: step(|it| &it.definition, false),
-            nvram: step(|it| &it.nvram, versions.is_unused),
-            tpm: step(|it| &it.tpm, versions.is_unused),
+            definition: step(|parts| &parts.definition, false),
+            nvram: step(|parts| &parts.nvram, versions.is_unused),
+            tpm: step(|parts| &parts.tpm, versions.is_unused),
         }
     }
 
+    /// Whether any part needs a backup.
     pub fn backs_up(self) -> bool {
         [self.definition, self.nvram, self.tpm].contains(&Step::BackUpAndInstall)
     }
 }
 
-/// When to transfer the state of one guest. `T` changes whenever the files may have.
+/// When to transfer the state of one guest. `T` is a fingerprint of the files that changes whenever they may have.
 #[derive(Clone, Debug, Default)]
 pub struct Schedule<T> {
-    /// The view of the last attempt: a host that returns, or changes its role, comes with a new one.
+    /// The view of the last attempt. A host that returns or changes its role causes a new view, and so a new transfer.
     view: Option<ViewNumber>,
     /// The files before the last attempt, if that succeeded.
     done: Option<T>,
@@ -115,16 +140,18 @@ pub struct Schedule<T> {
 }
 
 impl<T: PartialEq> Schedule<T> {
+    /// Whether to transfer now: the view is new, or `files` are not transferred yet and any backoff has passed.
     pub fn is_due(&self, now: Instant, view: ViewNumber, files: &T) -> bool {
         let may_retry = self.retry.is_none_or(|(at, _)| now >= at);
         self.view != Some(view) || may_retry && self.done.as_ref() != Some(files)
     }
 
-    /// `files`: `None` if a later change might not show in them.
+    /// Records a successful transfer. `files` is `None` if a later change might not alter the fingerprint.
     pub fn succeeded(&mut self, view: ViewNumber, files: Option<T>) {
         (self.view, self.done, self.retry) = (Some(view), files, None);
     }
 
+    /// Records a failed transfer, and schedules a retry with exponential backoff.
     pub fn failed(&mut self, now: Instant, view: ViewNumber) {
         let last = self.retry.filter(|_| self.view == Some(view));
         let pause = last.map_or(RETRY_MIN, |(_, pause)| RETRY_MAX.min(pause * 2));

@@ -1,7 +1,12 @@
-//! What libvirt may do with a managed guest.
+//! Decides how twinblk's libvirt hook answers when libvirt is about to start, restore or receive a guest that uses a
+//! replicated resource.
 //!
-//! Only the hook keeps saved memory from a newer disk, so a restore is refused even without the daemon. A start or a
-//! migration in the wrong place gets no disk in any case: refusing it only says why, and is left out when in doubt.
+//! Example: a guest's memory is saved on host A, the guest then runs on B, and later libvirt restores the saved memory
+//! on A. Its stale page cache would corrupt the newer disk. Only this hook can prevent that, so a restore is always
+//! refused, even if the daemon is down.
+//!
+//! A start or an incoming migration on a host that cannot serve the disk fails in any case. Refusing it here only gives
+//! a better error message, so in doubt it is allowed.
 
 use replicator::admin::LibvirtOperation;
 
@@ -10,6 +15,7 @@ use replicator::admin::LibvirtOperation;
 pub enum Served {
     /// This node is Primary, or is about to be again after a restart.
     Here,
+    /// The other node is Primary.
     OnPeer,
     /// It is up, and has no Primary.
     Nowhere,
@@ -19,36 +25,45 @@ pub enum Served {
     Unknown,
 }
 
-/// How a domain relates to one resource with a `[guest]` table.
+/// How a libvirt domain relates to one resource whose configuration has a `[guest]` table.
 #[derive(Clone, Copy, Debug)]
 pub struct Facts {
-    /// The table has its name.
+    /// The table names this domain.
     pub is_named: bool,
     /// A volume of the resource is among its disks.
     pub has_volume: bool,
+    /// Where the resource is served.
     pub served: Served,
-    /// `forward`.
-    pub(crate) forwards: bool,
-    /// `move` is migrating the guest to this node.
-    pub(crate) is_awaited: bool,
+    /// The setting `forward`: as Secondary, this node passes a guest's I/O on to the Primary.
+    pub forwards: bool,
+    /// `twinadm move` is migrating the guest to this node.
+    pub is_awaited: bool,
 }
 
+/// The hook's answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
+    /// Let libvirt proceed.
     Allow,
-    /// Find its process now, and give it a guardian.
+    /// Let libvirt proceed. Also find the guest's process now and give it a guardian, the process that fences it if
+    /// this node's lease expires.
     Guard,
+    /// Make the operation fail.
     Refuse(Refusal),
 }
 
+/// Why an operation is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// libvirt does not tell its hook when the memory was saved.
+    /// The saved memory may be older than the disk: libvirt does not tell its hook when it was saved.
     SavedMemory,
+    /// The migration was not started by `twinadm move`, and this node does not forward I/O.
     UnawaitedMigration,
+    /// This node neither serves the resource nor forwards to a Primary.
     NotPrimary,
 }
 
+/// The answer to `operation` with regard to one resource.
 pub fn decide(operation: LibvirtOperation, facts: Facts) -> Verdict {
     let is_guest = facts.is_named && facts.has_volume;
     match operation {
@@ -105,7 +120,7 @@ mod tests {
 
     #[test]
     fn other_guests_are_left_alone() {
-        for facts in all_facts().filter(|it| !it.is_named && !it.has_volume) {
+        for facts in all_facts().filter(|facts| !facts.is_named && !facts.has_volume) {
             for operation in [Prepare, Started, Restore, Migrate] {
                 assert_eq!(decide(operation, facts), Verdict::Allow, "{facts:?}");
             }
@@ -114,7 +129,7 @@ mod tests {
 
     #[test]
     fn the_guest_starts_and_arrives_only_where_it_can_have_its_disk() {
-        for facts in all_facts().filter(|it| it.is_named && it.has_volume) {
+        for facts in all_facts().filter(|facts| facts.is_named && facts.has_volume) {
             let refused = match (facts.served, facts.forwards) {
                 _ if facts.is_awaited => [false, false],
                 (Unknown, _) | (Here | OnPeer, true) => [false, false],
@@ -122,7 +137,7 @@ mod tests {
                 (Nowhere | Down, true) => [true, false],
                 (OnPeer | Nowhere | Down, false) => [true, true],
             };
-            let found = [Prepare, Migrate].map(|it| is_refused(it, facts));
+            let found = [Prepare, Migrate].map(|operation| is_refused(operation, facts));
             assert_eq!(found, refused, "{facts:?}");
         }
     }

@@ -1,17 +1,24 @@
-//! Decides what a mapped volume's block device needs. [`ownership`](super::ownership) says whether it may keep the volume.
+//! Decides how to keep a *mapped* volume's block device (a kernel NBD device on this host) in step with the volume.
+//!
+//! For example, when the daemon restarts, the device loses its socket, but a filesystem may still be mounted on it. If
+//! the device still has its *claim*, the exclusive right to write to the volume, it is reconnected. If not, another
+//! writer may have changed the data under its page cache, so it must fail for good. [`ownership`](super::ownership)
+//! decides whether a claim survives.
 
 /// What this node knows of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Volume {
-    /// Its resource is on its way up, or the daemon on its way to a restart.
+    /// Its resource is coming up, or the daemon is about to restart.
     Unknown,
     /// Its resource is down, or no device has a claim on it: somebody else may have written to it.
     Unclaimed,
     /// A device has a claim on it.
     Claimed {
+        /// Whether the device has a connection to the daemon.
         is_connected: bool,
+        /// Whether this node answers its requests.
         service: Service,
-        /// In bytes.
+        /// Size of the volume in bytes.
         size: u64,
     },
 }
@@ -19,9 +26,11 @@ pub enum Volume {
 /// Whether this node answers requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Service {
+    /// Another node is Primary, or none.
     NotPrimary,
     /// Requests wait, for a quorum or for an operator.
     Suspended,
+    /// Requests are answered.
     Serving,
 }
 
@@ -30,11 +39,13 @@ pub enum Service {
 pub enum Step {
     /// Give up the claim, and make the device fail for good.
     Revoke,
+    /// Give the device a new connection.
     Reconnect,
+    /// Enlarge the device to the size of the volume.
     Grow,
 }
 
-/// `device`: the size in bytes of the volume's live device, if it has one.
+/// The step that is due, if any. `device` is the size in bytes of the volume's live device, if it has one.
 pub fn next_step(device: Option<u64>, volume: Volume) -> Option<Step> {
     match (device, volume) {
         (_, Volume::Unknown) | (None, Volume::Unclaimed) => None,
@@ -48,7 +59,8 @@ pub fn next_step(device: Option<u64>, volume: Volume) -> Option<Step> {
             },
         ) => match (is_connected, service) {
             (false, Service::Suspended | Service::Serving) => Some(Step::Reconnect),
-            // The kernel waits for the requests in flight first, and takes no new socket meanwhile.
+            // To resize, the kernel waits for the requests in flight, and accepts no new socket meanwhile. So a resize
+            // needs a volume that answers.
             (true, Service::Serving) if size > device_size => Some(Step::Grow),
             _ => None,
         },

@@ -1,4 +1,9 @@
-//! Decisions about safety that lie outside the engine and the controller. Pure: the daemon and the simulator both run them.
+//! Self-contained decisions of a node that belong neither to the replication engine nor to the controller, which elects
+//! the Primary.
+//!
+//! An example is [`fencing`]: after a takeover, may a guest start before the other host is known to be off? Each module
+//! answers one such question from facts that its caller supplies. None does I/O or reads a clock, so the daemon, the
+//! simulator and unit tests run the same code.
 
 pub mod cluster_stop;
 pub mod fencing;

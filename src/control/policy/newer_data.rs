@@ -1,20 +1,23 @@
-//! Whether a guest may start from this node's copy of its volume.
+//! Keeps a guest from starting on a replicated volume while newer data of it exist only on the other host.
 //!
-//! After an external snapshot, a guest writes to a file on its host, and the volume is older than that file, or half
-//! merged with it. The other node notes that while it can still ask, and does not start the guest.
+//! Example: an administrator takes an external libvirt snapshot on host A. The guest now writes to an overlay file on
+//! A, so the volume is stale, or half merged with that file. If A fails, B must not boot the guest from the volume. So
+//! B follows A's reports while A is alive, and keeps a note of where the newest data are. [`locate`] says how one
+//! report changes that note.
 //!
-//! Invariant: a note ends only when the guest runs, on the other host from the volume, or here because an
-//! administrator started it. Any other news may be wrong: while a host shuts down, a guest that is off there may seem
-//! to be in order.
+//! Invariant: the note is cleared only when the guest runs: on the other host from the volume, or here because an
+//! administrator started it. Any other report may be wrong: while a host shuts down, a guest that is off there may
+//! wrongly appear to be mirrored.
 
 use replicator::types::GuestPhase;
 
 /// What the node that serves a resource reports of its guest.
 #[derive(Clone, Copy, Debug)]
 pub struct GuestReport {
-    /// What the guest does there.
+    /// The state of the guest on that node.
     pub phase: GuestPhase,
-    /// `Some(false)` also while the hypervisor does not answer there, so that the guest's disk is not known.
+    /// Whether that node could start the guest. It is also `Some(false)` while its hypervisor does not answer, so that
+    /// the guest's disk is unknown.
     pub can_start: Option<bool>,
 }
 
@@ -27,7 +30,7 @@ pub enum NewestData {
     OnPeer,
 }
 
-/// What the note about the guest becomes; `None`: it stays as it is.
+/// Where the newest data are according to `report`; `None` if it proves nothing, and the note stays unchanged.
 #[must_use]
 pub fn locate(report: GuestReport) -> Option<NewestData> {
     let is_on_volume = matches!(report.phase, GuestPhase::Running | GuestPhase::Unguarded);

@@ -1,26 +1,31 @@
 //! Decides which processes of a host may write to a resource's volumes.
 //!
-//! Two guests that mount the same filesystem destroy it, on both nodes at once, and so does a guest whose page cache
-//! is older than the data. A process claims a volume with its first connection, and keeps the claim until it says
-//! goodbye or ends, even if its connections break or the daemon restarts.
+//! Two guests that mount the same filesystem destroy it, on both replicas at once. So does a guest whose page cache is
+//! older than the data. For example, QEMU on host A loses its connection, the resource fails over to B where another
+//! QEMU writes, and later it moves back. The first QEMU reconnects by itself, and must be refused: it is *stale*.
+//!
+//! A process *claims* a volume with its first connection. It keeps the claim until it disconnects cleanly or exits,
+//! even if its connections break or the daemon restarts. A *mapped* block device of the host claims a volume too. It
+//! excludes every other writer, and where a process would become stale, a device loses its claim.
 //!
 //! [`Ownership::holder`] and [`Ownership::staleness`] are the two decisions. The other methods keep the claims up to
 //! date; those that return a `bool` say whether the claims have to be stored again.
 //!
-//! A block device of the host claims a volume, too. It excludes every other writer, and where a process would become
-//! stale, it loses its claim.
+//! A *view* is the voters' numbered record of who is Primary. It is *lossy* if acknowledged writes may be missing (R17
+//! in docs/rules.md), and its *data generation* identifies the history of the data. A Secondary may *forward* a
+//! process's I/O to the Primary. A volume's *place* is its index in the resource.
 //!
-//! Invariant: unless a resource is [`Sharing::Shareable`], at most one running guest with a claim that is not stale
-//! is admitted to each of its volumes.
+//! Invariant: unless a resource is [`Sharing::Shareable`], at most one running guest with a claim that is not stale is
+//! admitted to each of its volumes.
 
 use replicator::types::{DataGeneration, NodeId, View, ViewCause, ViewNumber};
 
-/// Programs that reconnect by themselves, and then rely on what they have in memory. Other clients claim nothing.
+/// Programs that reconnect by themselves, and then rely on their cached state. Other clients make no claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
     /// QEMU with a guest.
     Guest,
-    /// QEMU that passes the volume on: `qemu-storage-daemon` or `qemu-nbd`.
+    /// A QEMU tool that re-exports the volume: `qemu-storage-daemon` or `qemu-nbd`.
     Storage,
 }
 
@@ -60,11 +65,11 @@ impl Sharing {
     }
 }
 
-/// Why what a process has in memory no longer fits the data on the volume.
+/// Why a process's cached state no longer matches the data on the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Staleness {
-    /// Acknowledged writes were lost since it attached; it takes them for durable (R17). Or the resource was removed,
-    /// and this is another one with its name.
+    /// Acknowledged writes were lost since the process attached, and it believes them to be durable (R17). Or the
+    /// resource was removed, and this is another one with the same name.
     LostWrites,
     /// The other node has served the volume since, perhaps to a guest that wrote: this process would overwrite the
     /// newer filesystem with its old state.
@@ -96,7 +101,7 @@ impl ClaimState {
 /// A process that has a volume to write to, connected or not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Place of the volume in the resource's row, or [`Self::SOME_VOLUME`].
+    /// Index of the volume in the resource, or [`Self::SOME_VOLUME`].
     pub place: usize,
     /// The process.
     pub process: Process,
@@ -160,17 +165,19 @@ impl Ownership {
     /// Gives a device the volume at `place`, or takes it away.
     pub fn set_mapped(&mut self, place: usize, is_mapped: bool) -> bool {
         let was_mapped = self.mapped.contains(&place);
-        self.mapped.retain(|it| *it != place);
+        self.mapped.retain(|mapped| *mapped != place);
         self.mapped.extend(is_mapped.then_some(place));
         was_mapped != is_mapped
     }
 
-    /// A process that keeps a device from the volume at `place`, connected or not, even if the resource is shareable.
+    /// A running process whose claim keeps a device from being mapped to the volume at `place`. It counts whether or
+    /// not it is connected, and even if the resource is shareable.
     #[must_use]
     pub fn writer(&self, place: usize, host: &impl Processes) -> Option<Process> {
-        let claims = self.claims.iter().filter(|it| !it.is_stale());
-        let own = claims.filter(|it| [place, Claim::SOME_VOLUME].contains(&it.place));
-        own.map(|it| it.process).find(|it| host.is_running(*it))
+        let claims = self.claims.iter().filter(|claim| !claim.is_stale());
+        let own = claims.filter(|claim| [place, Claim::SOME_VOLUME].contains(&claim.place));
+        own.map(|claim| claim.process)
+            .find(|process| host.is_running(*process))
     }
 
     /// All claims, the oldest first. Some of their processes may have ended.
@@ -191,8 +198,8 @@ impl Ownership {
         self.generation
     }
 
-    /// The guest that keeps `newcomer` from writing to the volume at `place`, if any. A stale one keeps nobody out
-    /// once its connections are gone.
+    /// The guest that keeps `newcomer` from writing to the volume at `place`, if any. A stale guest blocks others only
+    /// while it is still connected.
     #[must_use]
     pub fn holder(
         &self,
@@ -218,16 +225,16 @@ impl Ownership {
     /// Why the process must not attach to any volume of the resource; `None` if it may.
     #[must_use]
     pub fn staleness(&self, pid: i32, host: &impl Processes) -> Option<Staleness> {
-        let mut own = self.claims.iter().filter(|it| it.process.pid == pid);
-        let stale = own.find(|it| it.is_stale() && host.is_running(it.process))?;
+        let mut own = self.claims.iter().filter(|claim| claim.process.pid == pid);
+        let stale = own.find(|claim| claim.is_stale() && host.is_running(claim.process))?;
         stale.state.staleness()
     }
 
     /// Records a process that was admitted. One that has claimed the volume before keeps the state of that claim.
     pub fn claim(&mut self, claim: Claim, host: &impl Processes) -> bool {
-        self.claims.retain(|it| host.is_running(it.process));
-        let is_it = |it: &Claim| it.is_of(claim.place, claim.process.pid);
-        let is_new = !self.claims.iter().any(is_it);
+        self.claims.retain(|known| host.is_running(known.process));
+        let is_same = |known: &Claim| known.is_of(claim.place, claim.process.pid);
+        let is_new = !self.claims.iter().any(is_same);
         if is_new {
             self.claims.push(claim);
         }
@@ -237,41 +244,48 @@ impl Ownership {
     /// Notes that the process gave the volume at `place` back. A claim on [`Claim::SOME_VOLUME`] stays: the process
     /// may have another volume that it has not used since it was forwarded.
     pub fn release(&mut self, place: usize, pid: i32) {
-        self.claims.retain(|it| !it.is_of(place, pid));
+        self.claims.retain(|claim| !claim.is_of(place, pid));
     }
 
-    /// Frees the volumes of processes without a connection, for an operator. Stale ones stay locked out.
+    /// On an operator's command, drops the claims of processes without a connection. Stale processes stay locked out.
     pub fn release_idle(&mut self, host: &impl Processes) {
-        let may_go = |it: &&Claim| !(it.is_stale() && host.is_running(it.process));
-        let pids = self.claims.iter().filter(may_go).map(|it| it.process.pid);
+        let is_releasable = |claim: &&Claim| !(claim.is_stale() && host.is_running(claim.process));
+        let pids = self
+            .claims
+            .iter()
+            .filter(is_releasable)
+            .map(|claim| claim.process.pid);
         let idle: Vec<i32> = pids.filter(|pid| !host.is_connected(*pid)).collect();
-        self.claims.retain(|it| !idle.contains(&it.process.pid));
+        self.claims
+            .retain(|claim| !idle.contains(&claim.process.pid));
     }
 
-    /// Notes that this node serves from now on, by `view`.
+    /// Notes that this node begins to serve as Primary in `view`.
     pub fn note_activation(&mut self, view: &View) -> bool {
         self.served_since = view.number;
         let known = self.generation.replace(view.data_generation);
-        let is_other = known.is_some_and(|known| known != view.data_generation);
+        let is_other_generation = known.is_some_and(|known| known != view.data_generation);
         for claim in &mut self.claims {
             claim.state = match claim.state {
                 _ if view.lossy => ClaimState::Stale(Staleness::LostWrites),
                 // A guest that was migrated here before its volume was.
                 ClaimState::Forwarded => ClaimState::Served,
-                ClaimState::Served if is_other => ClaimState::Stale(Staleness::LostWrites),
+                ClaimState::Served if is_other_generation => {
+                    ClaimState::Stale(Staleness::LostWrites)
+                }
                 state => state,
             };
         }
         let was_mapped = !self.mapped.is_empty();
-        if view.lossy || is_other {
+        if view.lossy || is_other_generation {
             self.mapped.clear();
         }
         was_mapped || !self.claims.is_empty()
     }
 
-    /// Notes which node serves. If that is the other one, processes that this node has served become stale; forwarded
-    /// ones started later, and do not. A view that is not newer than [`Self::served_since`] is ignored: it may have
-    /// been read from the disk.
+    /// Notes which node is Primary. If that is the other node, the processes that this node has served become stale;
+    /// forwarded ones started later, and do not. A view that is not newer than [`Self::served_since`] is ignored: it
+    /// may be an old one that was loaded from disk.
     pub fn note_view(&mut self, view: &View, me: NodeId) -> bool {
         let is_elsewhere = view.primary != me && view.number > self.served_since;
         if !is_elsewhere {
@@ -282,14 +296,14 @@ impl Ownership {
     }
 
     /// Notes that the other node has lost acknowledged writes ([`Loss::New`]). Processes that were forwarded to it
-    /// take them for durable (R17), so they must not get the volume when it comes here either.
+    /// believe those writes to be durable (R17), so they must not get the volume when it moves here either.
     pub fn note_loss_elsewhere(&mut self) -> bool {
         self.make_stale(ClaimState::Forwarded, Staleness::LostWrites)
     }
 
     fn make_stale(&mut self, state: ClaimState, staleness: Staleness) -> bool {
         let mut has_changed = false;
-        for claim in self.claims.iter_mut().filter(|it| it.state == state) {
+        for claim in self.claims.iter_mut().filter(|claim| claim.state == state) {
             claim.state = ClaimState::Stale(staleness);
             has_changed = true;
         }
@@ -321,13 +335,13 @@ impl LossDetector {
         use ViewCause::{Claimed, Forced, Recovered, TookOver};
         // Another data generation may mean another resource under the same name; the processes know the old one.
         let known = self.generation.replace(view.data_generation);
-        let is_other = known.is_some_and(|known| known != view.data_generation);
-        if !(view.lossy || is_other) || view.number <= self.lossy_view {
+        let is_other_generation = known.is_some_and(|known| known != view.data_generation);
+        if !(view.lossy || is_other_generation) || view.number <= self.lossy_view {
             return None;
         }
         let before = core::mem::replace(&mut self.lossy_view, view.number);
         let begins_to_serve = matches!(view.cause, Recovered | TookOver | Claimed | Forced);
-        match !is_other && view.number == before.next() && !begins_to_serve {
+        match !is_other_generation && view.number == before.next() && !begins_to_serve {
             true => Some(Loss::Inherited),
             false => Some(Loss::New),
         }
@@ -447,19 +461,27 @@ mod tests {
             assert!(is_mapped || is_stored);
             is_mapped
         };
-        let namesake = View {
+        let other_generation = View {
             data_generation: DataGeneration(2),
             ..view(4, NodeId::A, false)
         };
-        assert!(after(&|it| it.note_activation(&view(4, NodeId::A, false))));
+        assert!(after(&|own| own.note_activation(&view(
+            4,
+            NodeId::A,
+            false
+        ))));
         assert!(after(
-            &|it| it.note_view(&view(2, NodeId::B, false), NodeId::A)
+            &|own| own.note_view(&view(2, NodeId::B, false), NodeId::A)
         ));
         assert!(!after(
-            &|it| it.note_view(&view(4, NodeId::B, false), NodeId::A)
+            &|own| own.note_view(&view(4, NodeId::B, false), NodeId::A)
         ));
-        assert!(!after(&|it| it.note_activation(&view(4, NodeId::A, true))));
-        assert!(!after(&|it| it.note_activation(&namesake)));
+        assert!(!after(&|own| own.note_activation(&view(
+            4,
+            NodeId::A,
+            true
+        ))));
+        assert!(!after(&|own| own.note_activation(&other_generation)));
     }
 
     #[test]
@@ -493,11 +515,11 @@ mod tests {
             ..view(6, NodeId::B, true)
         };
         assert_eq!(detector.note_view(&added), Some(Loss::Inherited));
-        let namesake = View {
+        let other_generation = View {
             data_generation: DataGeneration(2),
             ..view(7, NodeId::B, false)
         };
-        assert_eq!(detector.note_view(&namesake), Some(Loss::New));
+        assert_eq!(detector.note_view(&other_generation), Some(Loss::New));
 
         let mut ownership = claimed_by(guest(7), ClaimState::Forwarded);
         assert!(ownership.note_loss_elsewhere());

@@ -1,28 +1,31 @@
-//! What commands need of a resource. The daemon checks its own state with these, and `twinadm -n` the status.
+//! Preconditions of administrative commands, shared so that a dry run refuses the same commands as the real one.
 //!
+//! For example, `invalidate` discards a replica's data, so it is refused on the Primary, whose guests use them. The
+//! daemon calls these functions with its own state, and `twinadm -n` (the dry run) with the status that it has fetched.
 //! Each function returns the precondition that is not met, if there is one.
 
 use replicator::admin::{PairWork, Unmet};
 use replicator::types::{ConnectionState, DiskState, ReplicationState, Role};
 
-/// A peer that a command names is the peer.
+/// If the command names a peer, that must be this node's `peer`.
 #[must_use]
 pub fn known_peer<'a>(named: Option<&'a str>, peer: &str) -> Option<Unmet<'a>> {
-    named.filter(|it| *it != peer).map(Unmet::NoSuchPeer)
+    named.filter(|name| *name != peer).map(Unmet::NoSuchPeer)
 }
 
-/// A volume that a command names is configured.
+/// If the command names a volume, that must be one of the configured `volumes`.
 #[must_use]
 pub fn known_volume(
     named: Option<u16>,
     mut volumes: impl Iterator<Item = u16>,
 ) -> Option<Unmet<'static>> {
     named
-        .filter(|named| volumes.all(|it| it != *named))
+        .filter(|named| volumes.all(|volume| volume != *named))
         .map(Unmet::NoSuchVolume)
 }
 
-/// This node is Primary, and its peer mirrors it. `disks`: its own, and the peer's.
+/// `work` that involves both replicas needs this node to be Primary, connected, and in sync with its peer. `disks` are
+/// the states of this node's disk and of the peer's.
 #[must_use]
 pub fn mirrored(
     work: PairWork,
@@ -44,19 +47,20 @@ pub fn mirrored(
     }
 }
 
-/// A repair keeps the Primary's copy.
+/// A repair copies from the Primary. So if the command names a node whose data to `keep`, that must be the Primary.
 #[must_use]
 pub fn repair<'a>(keep: Option<&'a str>, primary: &str) -> Option<Unmet<'a>> {
-    keep.filter(|it| *it != primary).map(Unmet::OverwritesKept)
+    keep.filter(|node| *node != primary)
+        .map(Unmet::OverwritesKept)
 }
 
-/// Guests do not use a replica that is invalidated.
+/// The Primary's replica cannot be invalidated, since guests use it.
 #[must_use]
 pub fn invalidate(role: Role) -> Option<Unmet<'static>> {
     (role == Role::Primary).then_some(Unmet::InvalidatesPrimary)
 }
 
-/// Writes are suspended where they are served.
+/// Why writes cannot be suspended on a Secondary: they are served by the peer, or by no node.
 #[must_use]
 pub fn suspend_on_secondary(is_peer_primary: bool) -> Unmet<'static> {
     match is_peer_primary {

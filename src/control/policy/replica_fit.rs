@@ -1,85 +1,106 @@
-//! Whether a node's replica would still attach under a changed definition of its resource.
+//! Checks a changed configuration of a resource before it is applied: would this node's replica still attach under it?
 //!
-//! The volumes must always be those that the metadata record. The paths must lead to the same replica, except that one
-//! replica at a time may be given up for a new disk while the other one has all data. Metadata options never matter:
-//! an attach converts them, or keeps the old ones.
+//! For example, a typing error in a disk path would go unnoticed until the next restart, and then cost the replica. If
+//! the paths of both hosts change at once, no copy of the data might be left. The caller inspects the new paths and
+//! supplies [`Facts`], and [`judge`] decides.
+//!
+//! The volumes must match those that the metadata record, up to the resource's current size. The paths must lead to the
+//! same replica, except that one replica at a time may be replaced by a new disk while the other one has all data.
+//! Metadata options never matter: an attach converts them, or keeps the old ones.
 
 use replicator::types::{BlockCount, VolumeRow};
 
-/// What the new definition's path for a disk leads to.
+/// What a disk path of the new configuration leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disk {
-    /// The disk that the volume has now; for a volume that waits to join, any unowned one.
+    /// The volume's current disk; for a volume that is still to be added, any unowned disk.
     Own,
-    /// Another one without recognisable content.
+    /// Another disk, without recognisable content.
     Empty,
-    /// Another one, with this content.
+    /// Another disk, with this content.
     Occupied(&'static str),
-    /// That of another volume of this resource.
+    /// The disk of another volume of this resource.
     OfOtherVolume,
-    /// That of the resource with this name.
+    /// A disk of the resource with this name.
     OfResource(String),
     /// No file or block device.
     Missing,
+    /// A disk that is too small for the volume.
     TooShort {
+        /// Size of the disk.
         has: BlockCount,
+        /// Required size.
         needs: BlockCount,
     },
 }
 
-/// What is at the new definition's place for the metadata.
+/// What the metadata path of the new configuration leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Metadata {
-    /// Those that the replica has now.
+    /// The replica's current metadata.
     Own,
-    /// None, or new ones without data.
+    /// No metadata, or new ones that describe no data.
     Empty,
-    /// Those of another resource, node or replica.
+    /// The metadata of another resource, node or replica.
     Foreign,
 }
 
-/// The state of the replica under the old definition.
+/// The state of the replica under the old configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replica {
     /// It is attached, or could be.
     Working,
     /// Its devices are there, but it has failed or was detached.
     Detached,
-    /// Its devices are gone, so other paths lose nothing.
+    /// Its devices are gone, so changing the paths loses nothing.
     Lost,
 }
 
+/// What this node has found out about the old and the new configuration.
 #[derive(Clone, Debug)]
 pub struct Facts {
     /// The volumes in the metadata; `None` if there are no metadata.
-    pub(crate) recorded: Option<VolumeRow>,
-    pub(crate) configured: VolumeRow,
-    /// Size of the newest view.
-    pub(crate) blocks: BlockCount,
-    pub(crate) replica: Replica,
-    pub(crate) metadata: Metadata,
-    /// In the order of the configured volumes.
-    pub(crate) disks: Vec<Disk>,
-    pub(crate) is_only_copy: bool,
-    pub(crate) changes_peer_paths: bool,
+    pub recorded: Option<VolumeRow>,
+    /// The volumes in the new configuration.
+    pub configured: VolumeRow,
+    /// The resource's current size, as the voters have last agreed on it.
+    pub blocks: BlockCount,
+    /// The current state of the replica.
+    pub replica: Replica,
+    /// What the new metadata path leads to.
+    pub metadata: Metadata,
+    /// What the new disk paths lead to, in the order of the configured volumes.
+    pub disks: Vec<Disk>,
+    /// This replica is the only up-to-date one.
+    pub is_only_copy: bool,
+    /// The new configuration changes the paths of the peer's replica, too.
+    pub changes_peer_paths: bool,
 }
 
-/// Why a definition is refused.
+/// Why a configuration is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misfit {
-    /// The replica has these volumes, up to these blocks.
+    /// The configured volumes differ from these recorded ones, within this size.
     Volumes(VolumeRow, BlockCount),
     /// The disk with this index cannot be used.
     Disk(usize, Disk),
+    /// The disks of a working replica stay, but the new path does not lead to their metadata.
     NoMetadata,
+    /// The new path leads to the metadata of another replica.
     ForeignMetadata,
+    /// The only up-to-date replica would be replaced.
     ReplacesOnlyCopy,
+    /// Both replicas would be replaced at once.
     ReplacesBothCopies,
 }
 
+/// Decides whether this node accepts the new configuration.
+///
+/// # Errors
+/// If the replica would not attach, or an up-to-date copy could be lost.
 pub fn judge(facts: &Facts) -> Result<(), Misfit> {
-    let recorded = facts.recorded.as_ref().map(|it| it.up_to(facts.blocks));
-    if let Some(recorded) = recorded.filter(|it| *it != facts.configured.up_to(facts.blocks)) {
+    let recorded = facts.recorded.as_ref().map(|row| row.up_to(facts.blocks));
+    if let Some(recorded) = recorded.filter(|row| *row != facts.configured.up_to(facts.blocks)) {
         return Err(Misfit::Volumes(recorded, facts.blocks));
     }
     let is_working = facts.replica == Replica::Working;
@@ -92,7 +113,7 @@ pub fn judge(facts: &Facts) -> Result<(), Misfit> {
     if let Some(at) = facts.disks.iter().position(is_unusable) {
         return Err(Misfit::Disk(at, facts.disks[at].clone()));
     }
-    let keeps_disks = facts.disks.iter().all(|it| *it == Disk::Own);
+    let keeps_disks = facts.disks.iter().all(|disk| *disk == Disk::Own);
     match facts.metadata {
         Metadata::Foreign => Err(Misfit::ForeignMetadata),
         Metadata::Own if keeps_disks => Ok(()),
@@ -177,8 +198,8 @@ mod tests {
                 };
                 judge(&facts).is_ok()
             };
-            prop_assert!(!(0..2).all(accepts) || (0..2).any(|it| in_sync[it] && keeps(it)));
-            prop_assert!((0..2).all(|it| accepts(it) || !keeps(it)));
+            prop_assert!(!(0..2).all(accepts) || (0..2).any(|node| in_sync[node] && keeps(node)));
+            prop_assert!((0..2).all(|node| accepts(node) || !keeps(node)));
         }
     }
 }

@@ -1,7 +1,14 @@
-//! How the Primary changes with an activation, which decides what becomes of its guest.
+//! Works out how this node became Primary, which decides whether its guest may start at once or must wait for the old
+//! one to end.
 //!
-//! Usually the view of the activation says so. But a node serves only after a commit of its own (R8). If the other node
-//! has finished its takeover for it, it serves one view later, and that one only says that it serves again.
+//! For example, after a planned move the other host has already stopped its guest. After a takeover from a silent host,
+//! the guest may still run there for a moment.
+//!
+//! Usually the cause is recorded in the *view* (the voters' numbered record of who is Primary) in which this node is
+//! *activated*, that is, begins to serve. But a node serves only in a view that it has committed itself (R8 in
+//! docs/rules.md). If the other node has completed the vote on this node's takeover, this node serves one view later,
+//! and the cause of that view only says that the Primary resumed. So [`Successions`] remembers the earlier view until
+//! the activation.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +17,7 @@ use replicator::types::{NodeId, ResourceId, View, ViewCause, ViewNumber};
 use crate::controller::Evidence;
 use crate::guests::PrimaryChange;
 
-/// What came before an activation.
+/// How this node became Primary in an activation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Succession {
     /// How the Primary has changed.
@@ -26,20 +33,21 @@ pub struct Succession {
 pub enum Predecessor {
     /// There is none: this node was the Primary before, too, and the peer is in sync.
     None,
-    /// This node was the Primary before, too, but the peer may not have been heard since a takeover.
+    /// This node was the Primary before, too, but the peer is outdated, and may not have been heard since a takeover.
     LeftOut,
-    /// Its node has stopped it, and has given the resource away.
+    /// The other node has stopped the guest, and has handed the resource over.
     Ended,
-    /// The resource was taken from its node.
+    /// The resource was taken over without the other node's cooperation, so the guest may still run there.
     Silent,
 }
 
 /// What one daemon process remembers between the views and the activations of its resources.
 #[derive(Debug, Default)]
 pub struct Successions {
-    /// Views that have made this node the Primary of record, and after which it has not served yet.
+    /// For each resource, the change that has made this node Primary, if it has not served since.
     unserved: BTreeMap<ResourceId, Succession>,
-    /// Views that the other node has handed over, and that this node has sealed for that reason.
+    /// For each resource, the view that the other node has handed over, if this node has begun its takeover for that
+    /// reason.
     handed_over: BTreeMap<ResourceId, ViewNumber>,
 }
 
@@ -61,7 +69,8 @@ impl Succession {
 }
 
 impl Successions {
-    /// Notes that a takeover from the view `seal` has begun.
+    /// Notes that this node has begun a takeover by sealing (refusing for good) the view `seal`. `evidence` says how it
+    /// knows that the old Primary has stopped.
     pub fn note_sealed(&mut self, resource: ResourceId, seal: ViewNumber, evidence: Evidence) {
         match evidence {
             Evidence::HandedOver => self.handed_over.insert(resource, seal),
@@ -84,7 +93,7 @@ impl Successions {
         let own = Succession::of(view);
         let succession = match self.unserved.remove(&resource) {
             Some(earlier) if own.change == PrimaryChange::None => Succession {
-                // Its guest waits for κ, as after any other Recover.
+                // The guest waits for the start delay, as it does whenever a Primary resumes.
                 change: PrimaryChange::Unplanned,
                 follows_another: earlier.follows_another,
                 lossy: earlier.lossy || own.lossy,

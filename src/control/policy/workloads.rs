@@ -1,67 +1,79 @@
-//! Decides when a workload with `after` starts, and which ones `apart-from` moves. Nothing here is specific to guests.
+//! Applies two rules between *workloads* (guests or services): start order and anti-affinity.
+//!
+//! - `after`: a web server starts only once its database, its *predecessor*, runs on either host. [`waits`] bounds that
+//!   wait.
+//! - `apart-from`: two DNS servers should run on different hosts. After a failover has put both on one host,
+//!   [`separate`] chooses which one moves.
 
 use core::time::Duration;
 
 use replicator::types::NodeId;
 
-/// Longest wait for a predecessor. After a cold start, its resource may wait three minutes for its last host.
+/// Longest wait for a predecessor. After a cold start, the predecessor's resource may wait three minutes for the host
+/// that served it last.
 const WAIT_MAX: Duration = Duration::from_secs(240);
 
-/// Added for each predecessor, so that the links of a chain give up one after the other.
+/// Added to the timeout for each predecessor, so that the workloads of a chain time out one after the other.
 const WAIT_STEP: Duration = Duration::from_secs(5);
 
-/// How far a predecessor is, on whichever host.
+/// The state of a predecessor, on either host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
+    /// It runs.
     Running,
     /// It may start without an operator, or nothing is known.
     Expected,
+    /// It will not start without an operator.
     NotComing,
 }
 
-/// Whether a workload that has `waited` goes on waiting for a predecessor. It has `predecessors` in all.
+/// Whether a workload that has already `waited` this long keeps waiting for a predecessor in the state `progress`.
+/// `predecessors` is its total number of predecessors.
 pub fn waits(progress: Progress, waited: Duration, predecessors: usize) -> bool {
     let steps = u32::try_from(predecessors).unwrap_or(u32::MAX);
     progress == Progress::Expected && waited < WAIT_MAX + WAIT_STEP * steps
 }
 
-/// A running workload among those that `apart-from` connects.
+/// A running workload in a group that `apart-from` rules connect.
 #[derive(Clone, Copy, Debug)]
 pub struct Member {
     /// Members of different sides belong on different hosts.
-    pub(crate) side: bool,
-    pub(crate) node: NodeId,
-    /// Where something else than this rule keeps it or takes it.
-    pub(crate) home: Option<NodeId>,
+    pub side: bool,
+    /// The host on which it runs.
+    pub node: NodeId,
+    /// The host to which something other than this rule, such as a preferred node, assigns it.
+    pub home: Option<NodeId>,
 }
 
-/// What becomes of a member of a group in which two run on the wrong host for each other.
+/// What happens to a member of a group in which two workloads that should be apart share a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Separation {
-    /// Another one moves.
+    /// It stays, and another member moves.
     Stays,
+    /// It moves to the other host.
     Moves,
-    /// It moves by its failback.
+    /// It will move by failback to its `home`.
     GoesHome,
-    /// Operators' choices contradict the rule, so nothing moves.
+    /// The members' homes contradict the rule, so nothing moves.
     Overruled,
     /// Nothing moves until the other host is healthy.
     AwaitsPeer,
 }
 
-/// What becomes of each member. Of equally good placements, the one is chosen in which the first member stays.
+/// What happens to each member. Chooses the placement that respects all homes and needs the fewest moves; in a tie, the
+/// one in which the first member stays.
 ///
-/// A group has two placements. Each move brings the chosen one nearer and the other one further away, so both hosts
-/// keep choosing the same, and no member moves twice.
+/// A group has only two valid placements, which mirror each other. Each move brings the chosen one nearer and the other
+/// one further away, so both hosts keep choosing the same, and no member moves twice.
 pub fn separate(members: &[Member]) -> Vec<Separation> {
     let target = |member: &Member, base: NodeId| if member.side { base.peer() } else { base };
     let respects_homes = |base: &NodeId| {
-        (members.iter()).all(|it| it.home.is_none_or(|home| home == target(it, *base)))
+        (members.iter()).all(|member| member.home.is_none_or(|home| home == target(member, *base)))
     };
     let cost = |base: &NodeId| {
-        let moves = |it: &Member| it.node != target(it, *base);
+        let moves = |member: &Member| member.node != target(member, *base);
         (
-            members.iter().filter(|it| moves(it)).count(),
+            members.iter().filter(|member| moves(member)).count(),
             members.first().is_some_and(moves),
         )
     };
@@ -69,13 +81,13 @@ pub fn separate(members: &[Member]) -> Vec<Separation> {
         .into_iter()
         .filter(respects_homes)
         .min_by_key(cost);
-    let fate = |member: &Member| match best {
+    let outcome = |member: &Member| match best {
         None => Separation::Overruled,
         Some(base) if member.node == target(member, base) => Separation::Stays,
         Some(_) if member.home.is_some() => Separation::GoesHome,
         Some(_) => Separation::Moves,
     };
-    members.iter().map(fate).collect()
+    members.iter().map(outcome).collect()
 }
 
 #[cfg(test)]
@@ -132,7 +144,7 @@ mod tests {
         for case in 0..6_usize.pow(4) {
             let digits = (0..4).map(|at| case / 6_usize.pow(at) % 6);
             let members =
-                chain(digits.map(|it| ([A, B][it % 2], [None, Some(A), Some(B)][it / 2])));
+                chain(digits.map(|digit| ([A, B][digit % 2], [None, Some(A), Some(B)][digit / 2])));
             let plan = separate(&members);
             for at in (0..4).filter(|at| matches!(plan[*at], Moves | GoesHome)) {
                 let (mut after, mut wanted) = (members.clone(), plan.clone());

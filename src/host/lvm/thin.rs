@@ -44,9 +44,9 @@ const DELTA_MEMORY_KIB_MAX: u32 = 256 << 10;
 /// An active thin pool, by the numbers of its devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ThinPool {
-    pub(crate) device: u64,
-    pub(crate) metadata: u64,
-    pub(crate) chunk_len: u64,
+    pub device: u64,
+    pub metadata: u64,
+    pub chunk_len: u64,
 }
 
 /// An active thin volume.

@@ -1,4 +1,13 @@
-//! Sorts the problems of a status by topic and urgency.
+//! The first stage of notifications: groups the problems in a node's status by [`Topic`], and gives each topic an
+//! [`Urgency`].
+//!
+//! Many problems share a cause, or need no operator. For example, "peer disconnected" and "resyncing" both belong to
+//! the topic that the resource is degraded. A resync that proceeds by itself is `Transient`, and never reported. A
+//! problem during an operator's task is `Planned`, and reported only after the allowed downtime. A `Symptom` is
+//! reported unless the outage of a host explains it, and a `Fault` always. `incidents` decides when a message is sent.
+//!
+//! The cluster has two hosts, A and B, and an arbitrator that only votes. A node is *silent* if this node does not hear
+//! it.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +19,13 @@ use replicator::types::NodeId;
 /// The most urgent evidence for a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
+    /// Whether and how soon it is reported.
     pub urgency: Urgency,
-    /// `None` if the topic says it all.
+    /// The problem behind it; `None` if the topic needs no details.
     pub(crate) problem: Option<Problem>,
 }
 
+/// A node's current findings, one for each topic.
 pub(crate) type Findings = BTreeMap<Topic, Finding>;
 
 impl From<Urgency> for Finding {
@@ -26,12 +37,15 @@ impl From<Urgency> for Finding {
     }
 }
 
-/// The arbitrator reports only what no host can. `silent` are the nodes that it does not hear.
+/// The arbitrator's findings. It reports only what no host can: that both hosts are `silent`.
 pub fn of_arbitrator(silent: &[NodeId]) -> Findings {
-    let is_alone = [NodeId::A, NodeId::B].iter().all(|it| silent.contains(it));
+    let is_alone = [NodeId::A, NodeId::B]
+        .iter()
+        .all(|host| silent.contains(host));
     Findings::from_iter(is_alone.then(|| (Topic::Hosts, Urgency::Fault.into())))
 }
 
+/// The findings of the host `node`, from its `status`, the `silent` nodes and the administrative `operations`.
 pub fn of_host(
     node: NodeId,
     silent: &[NodeId],
@@ -39,10 +53,10 @@ pub fn of_host(
     operations: &[Operation],
 ) -> Findings {
     let mut findings = Findings::new();
-    let is_peer_running =
-        (status.cluster.arbitrator.iter()).any(|it| it.seen && it.hears_peer == Some(true));
+    let is_peer_running = (status.cluster.arbitrator.iter())
+        .any(|arbitrator| arbitrator.seen && arbitrator.hears_peer == Some(true));
     for other in silent {
-        // Both hosts see a cut link, and the first one reports it.
+        // If only the link between the hosts is broken, both notice. Only A reports it.
         let urgency = match *other == NodeId::A && is_peer_running {
             true => Urgency::Transient,
             false => Urgency::Fault,
@@ -53,7 +67,7 @@ pub fn of_host(
     for resource in status
         .resources
         .iter()
-        .filter(|it| it.up && it.view.is_some() && !it.held)
+        .filter(|resource| resource.up && resource.view.is_some() && !resource.held)
     {
         if resource.problem.is_some() && resource.in_sync.len() < 2 {
             findings.insert(
@@ -64,20 +78,23 @@ pub fn of_host(
     }
     let is_alone = silent.contains(&node.peer());
     for problem in status.problems().into_iter().filter(Problem::is_alarm) {
-        let changes_it = |it: &Operation| {
-            it.is_running()
-                && it.kind != OperationKind::Backup
+        let modifies_resource = |operation: &Operation| {
+            operation.is_running()
+                && operation.kind != OperationKind::Backup
                 && problem
                     .resource
                     .as_deref()
-                    .is_some_and(|name| it.concerns(name))
+                    .is_some_and(|name| operation.concerns(name))
         };
-        let has_task = !is_alone && operations.iter().any(changes_it);
+        let has_task = !is_alone && operations.iter().any(modifies_resource);
         let Some(urgency) = urgency_of(&problem, is_alone, has_task) else {
             continue;
         };
         let topic = topic_of(&problem);
-        if findings.get(&topic).is_none_or(|it| it.urgency < urgency) {
+        if findings
+            .get(&topic)
+            .is_none_or(|finding| finding.urgency < urgency)
+        {
             findings.insert(
                 topic,
                 Finding {
@@ -122,7 +139,8 @@ fn urgency_of(problem: &Problem, is_alone: bool, has_task: bool) -> Option<Urgen
         Code::Standby | Code::Maintenance | Code::AutomationFrozen | Code::EqualityAssumed => {
             return None;
         }
-        // The first has its own topic, the peer reports the cause of the second, and the third would feed itself.
+        // A lost arbitrator has its own topic. The peer reports the cause of `NoFailover`. Notifying of a failed
+        // notification would loop.
         Code::ArbitratorLost | Code::NoFailover | Code::NotificationFailed => return None,
         Code::Resyncing | Code::LocalDiskAway | Code::PeerDiskAway if problem.next.is_empty() => {
             Urgency::Transient

@@ -1,8 +1,17 @@
-//! Decides when a node reports that topics have begun or ended.
+//! Decides when a node notifies its operators that a problem has begun or ended, so that each incident causes one
+//! message of each kind.
 //!
-//! The host that reports a topic owns it, and reports its end once neither host finds it. The other host stays silent
-//! about it; if both find a new topic, the first host reports it. Topics that begin or end together share a message.
-//! Every wait for another topic or for the peer is bounded, so nothing keeps a lasting fault from being reported.
+//! For example, a disk fails and both hosts see that three resources are degraded. After the configured `delay`, host A
+//! sends one message for all three, and B sends none. Once neither host has seen them for `delay`, A sends one
+//! "resolved" message.
+//!
+//! A *topic* is the subject of a problem, a *finding* is a topic that a node sees now, and an *incident* is a topic
+//! that was reported and is not resolved yet. The hosts exchange their findings and incidents in a [`NotifyDigest`]. A
+//! node's *intent* says whether it is going offline on purpose; planned outages are reported only after `downtime`.
+//!
+//! The host that reports a topic owns it, and reports its end once neither host finds it. If both find a new topic, A
+//! reports it. Topics that begin or end together share a message. Every wait for another topic or for the peer is
+//! bounded, so a lasting fault is always reported.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,10 +22,11 @@ use serde::{Deserialize, Serialize};
 
 use super::findings::Findings;
 
-/// For this many delays after either host has started, a fault must last as many: its services are still starting.
+/// For this many `delay`s after either host has started, a fault must last that long to be reported: the host's
+/// services are still starting.
 const STARTUP_DELAYS: u32 = 4;
 
-/// The second host waits this many delays for the first one to report a fault.
+/// Host B waits this many additional `delay`s for host A to report a fault that both have found.
 const DEFERRAL_DELAYS: u32 = 8;
 
 /// Time after a start within which the slowest monitor has found its problems again.
@@ -25,21 +35,26 @@ const REDISCOVERY: Duration = Duration::from_secs(60);
 /// What a node knows at one moment.
 #[derive(Debug, Default)]
 pub struct Observation {
-    pub(crate) findings: Findings,
+    /// The topics that it sees now.
+    pub findings: Findings,
     /// The resources that have failed over to this host since the last observation.
-    pub(crate) failovers: Vec<String>,
+    pub failovers: Vec<String>,
+    /// Whether this node is about to go offline on purpose.
     pub intent: NodeIntent,
-    /// `None` if the peer has not answered just now.
-    pub(crate) peer: Option<NotifyDigest>,
-    /// The keys of `[notify]`.
+    /// The peer's findings and incidents; `None` if it has not answered just now.
+    pub peer: Option<NotifyDigest>,
+    /// `[notify] delay`: how long a problem must last, or be gone, before that is reported.
     pub delay: Duration,
+    /// `[notify] downtime`: how long planned work stays unreported.
     pub downtime: Duration,
 }
 
 /// A topic that was reported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incident {
+    /// Its subject.
     pub topic: Topic,
+    /// The problem behind it when it was reported, if the topic needs details.
     pub problem: Option<Problem>,
     /// Whether the peer was silent at that time.
     pub began_alone: bool,
@@ -48,21 +63,27 @@ pub struct Incident {
 /// One message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Notice {
+    /// Problems have begun.
     Problem {
+        /// The new incidents.
         incidents: Vec<Incident>,
+        /// The resources that have failed over to this host.
         failovers: BTreeSet<String>,
     },
+    /// These incidents have ended.
     Resolved(Vec<Incident>),
+    /// A test message that an operator has requested.
     Test,
 }
 
-/// The state that outlasts a restart.
+/// The state that is stored, so that a restart neither repeats nor loses a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ledger {
+    /// The incidents that this node has reported.
     open: Vec<Incident>,
     peer_reported: BTreeSet<Topic>,
-    /// Those that are not reported yet.
+    /// Resources whose failover is not reported yet.
     failovers: BTreeSet<String>,
     /// By [`NodeId`].
     intents: [NodeIntent; 3],
@@ -73,27 +94,30 @@ pub struct Ledger {
 /// A topic that is not reported yet. It survives gaps shorter than the delay, so a fault that flaps is reported.
 #[derive(Debug, Default)]
 struct Candidate {
-    lasted: Duration,
+    duration: Duration,
     found_at: Option<Instant>,
     is_planned: bool,
 }
 
+/// The notification state of one node.
 #[derive(Debug)]
 pub struct Incidents {
     node: NodeId,
     ledger: Ledger,
     candidates: BTreeMap<Topic, Candidate>,
-    /// Since when each open topic is over.
+    /// For each open incident that is no longer found: since when.
     over_since: BTreeMap<Topic, Instant>,
     findings: Vec<(Topic, Urgency)>,
     started_at: Instant,
-    /// The later of that and the peer's last return.
+    /// The later of `started_at` and the peer's last return.
     joined_at: Instant,
     observed_at: Instant,
+    /// Whether the peer is silent.
     is_alone: bool,
 }
 
 impl Incidents {
+    /// The state of `node` at its start, with the `ledger` that its previous process has stored.
     pub fn new(node: NodeId, ledger: Ledger, now: Instant) -> Self {
         Self {
             node,
@@ -108,20 +132,25 @@ impl Incidents {
         }
     }
 
+    /// The state to store.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
+    /// This node's findings and incidents, for its peer.
     pub fn digest(&self) -> NotifyDigest {
         let mut digest = NotifyDigest::default();
         digest.findings.clone_from(&self.findings);
-        digest
-            .reported
-            .extend(self.ledger.open.iter().map(|it| it.topic.clone()));
+        digest.reported.extend(
+            self.ledger
+                .open
+                .iter()
+                .map(|incident| incident.topic.clone()),
+        );
         digest
     }
 
-    /// Records what a host, also this one, has announced.
+    /// Records the intent that a node, possibly this one, has announced.
     pub fn note_intent(&mut self, host: NodeId, intent: NodeIntent) {
         let intents = &mut self.ledger.intents;
         if intent == NodeIntent::ClusterStop && host == self.node {
@@ -131,7 +160,7 @@ impl Incidents {
         if intent == NodeIntent::Run && !self.node.is_data() {
             for other in intents
                 .iter_mut()
-                .filter(|it| **it == NodeIntent::ClusterStop)
+                .filter(|recorded| **recorded == NodeIntent::ClusterStop)
             {
                 *other = NodeIntent::Stop;
             }
@@ -139,50 +168,56 @@ impl Incidents {
         intents[host.index()] = intent;
     }
 
-    pub fn observe(&mut self, now: Instant, seen: &Observation) -> Vec<Notice> {
-        self.findings = seen
+    /// Takes a new observation, and returns the messages that are due. A host that is going offline sends none.
+    pub fn observe(&mut self, now: Instant, observation: &Observation) -> Vec<Notice> {
+        self.findings = observation
             .findings
             .iter()
-            .map(|(topic, it)| (topic.clone(), it.urgency))
+            .map(|(topic, finding)| (topic.clone(), finding.urgency))
             .collect();
         if self.node.is_data() {
-            self.note_intent(self.node, seen.intent);
-            if seen.intent != NodeIntent::Run {
+            self.note_intent(self.node, observation.intent);
+            if observation.intent != NodeIntent::Run {
                 self.candidates.clear();
                 self.over_since.clear();
                 return Vec::new();
             }
-            self.observe_others(now, seen);
+            self.observe_others(now, observation);
         }
         let notices = [
-            self.end_incidents(now, seen),
-            self.begin_incidents(now, seen),
+            self.end_incidents(now, observation),
+            self.begin_incidents(now, observation),
         ];
         self.observed_at = now;
         notices.into_iter().flatten().collect()
     }
 
-    fn observe_others(&mut self, now: Instant, seen: &Observation) {
+    fn observe_others(&mut self, now: Instant, observation: &Observation) {
         let outage = Topic::Node(self.node.peer());
-        let is_alone = seen.findings.contains_key(&outage);
+        let is_alone = observation.findings.contains_key(&outage);
         if self.is_alone && !is_alone {
             self.joined_at = now;
         }
         self.is_alone = is_alone;
         self.ledger.has_peer_returned |= !is_alone;
         if self.is_new(&outage) && !self.is_resuming() {
-            self.ledger.failovers.extend(seen.failovers.iter().cloned());
+            self.ledger
+                .failovers
+                .extend(observation.failovers.iter().cloned());
         }
-        if !seen.findings.contains_key(&Topic::Node(NodeId::ARBITRATOR)) {
+        if !observation
+            .findings
+            .contains_key(&Topic::Node(NodeId::ARBITRATOR))
+        {
             self.ledger.intents[NodeId::ARBITRATOR.index()] = NodeIntent::Run;
         }
-        if let Some(peer) = &seen.peer {
+        if let Some(peer) = &observation.peer {
             self.ledger.peer_reported = peer.reported.iter().cloned().collect();
         } else if now.since(self.started_at) >= REDISCOVERY {
             // If such a topic comes back while the peer is away, this host must report it.
             self.ledger
                 .peer_reported
-                .retain(|it| seen.findings.contains_key(it));
+                .retain(|topic| observation.findings.contains_key(topic));
         }
     }
 
@@ -193,9 +228,15 @@ impl Incidents {
 
     fn is_reported(&self, topic: &Topic) -> bool {
         self.ledger.peer_reported.contains(topic)
-            || self.ledger.open.iter().any(|it| it.topic == *topic)
+            || self
+                .ledger
+                .open
+                .iter()
+                .any(|incident| incident.topic == *topic)
     }
 
+    /// Whether `topic` is still to be reported: neither host has done so, or it is another outage of a peer that was
+    /// back.
     fn is_new(&self, topic: &Topic) -> bool {
         !self.is_reported(topic) || is_outage(topic) && self.ledger.has_peer_returned
     }
@@ -204,8 +245,12 @@ impl Incidents {
     fn urgency(&self, topic: &Topic, found: Urgency) -> Urgency {
         let intents = &self.ledger.intents;
         let hosts = [NodeId::A, NodeId::B];
-        let has_outage =
-            || self.is_alone || hosts.iter().any(|it| self.is_reported(&Topic::Node(*it)));
+        let has_outage = || {
+            self.is_alone
+                || hosts
+                    .iter()
+                    .any(|host| self.is_reported(&Topic::Node(*host)))
+        };
         match (topic, found) {
             _ if self.has_failovers(topic) => Urgency::Fault,
             (_, Urgency::Transient) => found,
@@ -214,7 +259,7 @@ impl Incidents {
             (Topic::Hosts, _)
                 if hosts
                     .iter()
-                    .all(|it| intents[it.index()] != NodeIntent::Run) =>
+                    .all(|host| intents[host.index()] != NodeIntent::Run) =>
             {
                 Urgency::Planned
             }
@@ -228,12 +273,13 @@ impl Incidents {
         is_outage(topic) && !self.ledger.failovers.is_empty()
     }
 
-    fn begin_incidents(&mut self, now: Instant, seen: &Observation) -> Option<Notice> {
+    /// Tracks how long each unreported topic has lasted, and opens incidents for those that are due.
+    fn begin_incidents(&mut self, now: Instant, observation: &Observation) -> Option<Notice> {
         let mut found = BTreeMap::from_iter(self.findings.iter().cloned());
         if !self.ledger.failovers.is_empty() {
             found.insert(Topic::Node(self.node.peer()), Urgency::Fault);
         }
-        let startup = seen.delay * STARTUP_DELAYS;
+        let startup = observation.delay * STARTUP_DELAYS;
         let mut batch = Batch::default();
         for (topic, urgency) in found {
             let urgency = self.urgency(&topic, urgency);
@@ -241,16 +287,16 @@ impl Incidents {
                 continue;
             }
             let is_planned = urgency == Urgency::Planned;
-            let mut peer_findings = seen.peer.iter().flat_map(|it| &it.findings);
-            let is_deferred =
-                self.node == NodeId::B && peer_findings.any(|it| it.0 == topic && it.1 >= urgency);
-            let mut needed = match now.since(self.joined_at) < startup {
-                _ if is_planned => seen.downtime.max(seen.delay),
+            let mut peer_findings = observation.peer.iter().flat_map(|peer| &peer.findings);
+            let is_deferred = self.node == NodeId::B
+                && peer_findings.any(|finding| finding.0 == topic && finding.1 >= urgency);
+            let mut threshold = match now.since(self.joined_at) < startup {
+                _ if is_planned => observation.downtime.max(observation.delay),
                 true if !self.has_failovers(&topic) => startup,
-                _ => seen.delay,
+                _ => observation.delay,
             };
             if is_deferred {
-                needed = needed.saturating_add(seen.delay * DEFERRAL_DELAYS);
+                threshold = threshold.saturating_add(observation.delay * DEFERRAL_DELAYS);
             }
             let candidate = self.candidates.entry(topic.clone()).or_default();
             if candidate.is_planned != is_planned {
@@ -260,26 +306,36 @@ impl Incidents {
                 };
             }
             if candidate.found_at.replace(now) == Some(self.observed_at) {
-                candidate.lasted += now.since(self.observed_at);
+                candidate.duration += now.since(self.observed_at);
             }
-            if candidate.lasted >= needed || !(is_planned || is_deferred) {
-                batch.add(topic, candidate.lasted, needed);
+            if candidate.duration >= threshold || !(is_planned || is_deferred) {
+                batch.add(topic, candidate.duration, threshold);
             }
         }
-        self.candidates
-            .retain(|_, it| it.found_at.is_some_and(|at| now.since(at) < seen.delay));
-        let topics = batch.due(seen.delay)?;
+        self.candidates.retain(|_, candidate| {
+            candidate
+                .found_at
+                .is_some_and(|at| now.since(at) < observation.delay)
+        });
+        let topics = batch.due(observation.delay)?;
         let mut failovers = BTreeSet::new();
         if topics.iter().any(is_outage) {
             failovers = std::mem::take(&mut self.ledger.failovers);
             self.ledger.has_peer_returned = !self.is_alone;
         }
         self.candidates.retain(|topic, _| !topics.contains(topic));
-        self.ledger.open.retain(|it| !topics.contains(&it.topic));
-        let incidents = Vec::from_iter(topics.into_iter().map(|topic| Incident {
-            problem: seen.findings.get(&topic).and_then(|it| it.problem.clone()),
-            topic,
-            began_alone: self.is_alone,
+        self.ledger
+            .open
+            .retain(|incident| !topics.contains(&incident.topic));
+        let incidents = Vec::from_iter(topics.into_iter().map(|topic| {
+            Incident {
+                problem: observation
+                    .findings
+                    .get(&topic)
+                    .and_then(|finding| finding.problem.clone()),
+                topic,
+                began_alone: self.is_alone,
+            }
         }));
         self.ledger.open.extend(incidents.iter().cloned());
         Some(Notice::Problem {
@@ -288,17 +344,19 @@ impl Incidents {
         })
     }
 
-    fn end_incidents(&mut self, now: Instant, seen: &Observation) -> Option<Notice> {
+    /// Resolves the incidents that neither host has found for `delay`, unless they may persist unnoticed.
+    fn end_incidents(&mut self, now: Instant, observation: &Observation) -> Option<Notice> {
         let mut found = BTreeMap::new();
         for (topic, urgency) in self
             .findings
             .iter()
-            .chain(seen.peer.iter().flat_map(|it| &it.findings))
+            .chain(observation.peer.iter().flat_map(|peer| &peer.findings))
         {
             let worst = found.entry(topic).or_insert(*urgency);
             *worst = (*worst).max(*urgency);
         }
-        // A fault with its own incident may last for weeks, and holds up no other.
+        // A degraded resource delays other resolutions only while it resyncs or is unreported. A fault with an incident
+        // of its own may last for weeks.
         let is_resyncing = found.iter().any(|(topic, urgency)| {
             matches!(topic, Topic::Degraded(_))
                 && (*urgency == Urgency::Transient || !self.is_reported(topic))
@@ -309,31 +367,36 @@ impl Incidents {
                 Topic::Unavailable(name.clone()),
             ]
             .iter()
-            .any(|it| found.contains_key(it))
+            .any(|topic| found.contains_key(topic))
         };
-        let may_last = |it: &Incident| match &it.topic {
+        let may_persist = |incident: &Incident| match &incident.topic {
             topic if found.contains_key(topic) || self.has_failovers(topic) => true,
             Topic::Hosts | Topic::Node(NodeId::ARBITRATOR) => false,
             Topic::Problem(..) if now.since(self.started_at) < REDISCOVERY => true,
-            // Only the peer may know.
-            _ if self.is_alone => !it.began_alone,
-            Topic::Problem(_, resource) if !it.began_alone => {
+            // The problem may persist on the silent peer.
+            _ if self.is_alone => !incident.began_alone,
+            Topic::Problem(_, resource) if !incident.began_alone => {
                 now.since(self.joined_at) < REDISCOVERY || resource.as_ref().is_some_and(is_hidden)
             }
             _ => is_resyncing,
         };
         let (mut batch, mut over_since) = (Batch::default(), BTreeMap::new());
-        for incident in self.ledger.open.iter().filter(|it| !may_last(it)) {
+        for incident in self
+            .ledger
+            .open
+            .iter()
+            .filter(|incident| !may_persist(incident))
+        {
             let since = self.over_since.get(&incident.topic).copied().unwrap_or(now);
             over_since.insert(incident.topic.clone(), since);
-            batch.add(incident.topic.clone(), now.since(since), seen.delay);
+            batch.add(incident.topic.clone(), now.since(since), observation.delay);
         }
         self.over_since = over_since;
-        let topics = batch.due(seen.delay)?;
+        let topics = batch.due(observation.delay)?;
         let ended = self
             .ledger
             .open
-            .extract_if(.., |it| topics.contains(&it.topic));
+            .extract_if(.., |incident| topics.contains(&incident.topic));
         Some(Notice::Resolved(ended.collect()))
     }
 }
@@ -342,7 +405,7 @@ fn is_outage(topic: &Topic) -> bool {
     matches!(topic, Topic::Node(node) if node.is_data())
 }
 
-/// Topics for one message. Those that are due wait for the others, for one more delay at most.
+/// Collects topics for one message. Topics that are due wait for the pending ones, for at most one more `delay`.
 #[derive(Default)]
 struct Batch {
     due: BTreeSet<Topic>,
@@ -351,8 +414,8 @@ struct Batch {
 }
 
 impl Batch {
-    fn add(&mut self, topic: Topic, lasted: Duration, needed: Duration) {
-        match lasted.checked_sub(needed) {
+    fn add(&mut self, topic: Topic, duration: Duration, threshold: Duration) {
+        match duration.checked_sub(threshold) {
             Some(overdue) => {
                 self.due.insert(topic);
                 self.overdue = self.overdue.max(overdue);

@@ -1,4 +1,8 @@
-//! Which notifications a node sends: `findings` classifies its status, `incidents` decides, and `outbox` retries.
+//! Decides which notifications, such as mails or webhook calls, a node sends to its operators.
+//!
+//! When a host fails, a hundred resources may be degraded at once, but the operator should get one message, and one
+//! more when all is repaired. `findings` groups the problems in a node's status by topic and urgency, `incidents`
+//! decides when to report their beginning and end, and `outbox` queues the messages and retries their delivery.
 
 pub mod findings;
 pub mod incidents;

@@ -1,4 +1,8 @@
-//! The messages that one receiver still has to get: in order, one at a time, with bounded retries.
+//! The queue of notifications for one receiver, such as a mail address or a webhook.
+//!
+//! If the mail server is down when a host fails, the message must still arrive later. So messages are sent in order,
+//! one at a time, and retried with exponential backoff. Both the queue and the retries are bounded, and dropped
+//! messages are counted. The caller does the sending, and can store the queue across restarts.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -12,6 +16,7 @@ pub(super) const QUEUE_LEN_MAX: usize = 16;
 pub(super) const ATTEMPTS_MAX: u32 = 150;
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
+/// Undelivered messages of type `M`, and the retry state of the first one.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Outbox<M> {
     queue: VecDeque<M>,
@@ -41,9 +46,10 @@ impl<M> Default for Outbox<M> {
 }
 
 impl<M> Outbox<M> {
+    /// Queues a message, and cancels the current backoff. A full queue drops its second-oldest message.
     pub fn push(&mut self, message: M) {
         if self.queue.len() >= QUEUE_LEN_MAX {
-            // The first one may be in flight.
+            // The oldest message stays, since it may be in flight.
             self.queue.remove(1);
             self.dropped = self.dropped.saturating_add(1);
         }
@@ -61,6 +67,8 @@ impl<M> Outbox<M> {
         Some(message)
     }
 
+    /// Records the result of an attempt; `error` is `None` on success. The message is removed if it was delivered or
+    /// has used up its attempts.
     pub fn end_attempt(&mut self, now: Instant, error: Option<String>) {
         self.is_sending = false;
         self.attempts = self.attempts.saturating_add(1);
@@ -82,18 +90,22 @@ impl<M> Outbox<M> {
         self.error = error;
     }
 
+    /// Whether an attempt is in flight.
     pub fn is_sending(&self) -> bool {
         self.is_sending
     }
 
+    /// The last failure, unless a message was delivered since.
     pub fn error(&self) -> Option<&str> {
         self.error.as_deref()
     }
 
+    /// The number of undelivered messages in the queue.
     pub fn queued(&self) -> usize {
         self.queue.len()
     }
 
+    /// The number of messages that were dropped since the last successful delivery.
     pub fn dropped(&self) -> u32 {
         self.dropped
     }

@@ -1,4 +1,8 @@
-//! Three nodes go through random episodes, and each episode must cause exactly its messages.
+//! Tests that operators get exactly one notification when a problem begins, and one when it ends.
+//!
+//! [`World`] simulates two hosts and an arbitrator on a virtual clock. A property test leads it through random
+//! *episodes*, such as a failover, a disk failure or a planned reboot, restarts daemons at random times, and counts the
+//! messages that all nodes send. The other tests cover the classification of problems and the retries of the outbox.
 
 use core::time::Duration;
 
@@ -35,7 +39,7 @@ impl World {
     }
 
     fn announce(&mut self, host: usize, intent: NodeIntent) {
-        for node in (0..3).filter(|it| self.is_up[*it]) {
+        for node in (0..3).filter(|node| self.is_up[*node]) {
             self.nodes[node].note_intent(NodeId::ALL[host], intent);
         }
     }
@@ -51,7 +55,11 @@ impl World {
     }
 
     fn pass(&mut self, node: usize) {
-        let silent = Vec::from_iter(NodeId::ALL.into_iter().filter(|it| !self.is_up[it.index()]));
+        let silent = Vec::from_iter(
+            NodeId::ALL
+                .into_iter()
+                .filter(|node| !self.is_up[node.index()]),
+        );
         let mut seen = Observation {
             delay: DELAY,
             downtime: DOWNTIME,
@@ -65,7 +73,7 @@ impl World {
             seen.findings.extend(
                 silent
                     .iter()
-                    .map(|it| (Topic::Node(*it), Urgency::Fault.into())),
+                    .map(|node| (Topic::Node(*node), Urgency::Fault.into())),
             );
             seen.failovers = std::mem::take(&mut self.failovers[node]);
             seen.peer = self.is_up[1 - node].then(|| self.nodes[1 - node].digest());
@@ -77,7 +85,10 @@ impl World {
         let (first, is_up) = (self.choose(3), self.is_up);
         for _ in 0..ticks {
             self.now = self.now.plus(TICK);
-            for node in (first..first + 3).map(|it| it % 3).filter(|it| is_up[*it]) {
+            for node in (first..first + 3)
+                .map(|index| index % 3)
+                .filter(|node| is_up[*node])
+            {
                 self.pass(node);
             }
         }
@@ -100,7 +111,7 @@ impl World {
         let sent = std::mem::take(&mut self.sent);
         let ends = sent
             .iter()
-            .filter(|it| matches!(it, Notice::Resolved(_)))
+            .filter(|notice| matches!(notice, Notice::Resolved(_)))
             .count();
         assert_eq!((sent.len() - ends, ends), (problems, resolved), "{sent:?}");
         sent
@@ -109,7 +120,7 @@ impl World {
     fn set(&mut self, hosts: &[usize], topic: &Topic, urgency: Option<Urgency>) {
         for host in hosts {
             self.findings[*host].remove(topic);
-            self.findings[*host].extend(urgency.map(|it| (topic.clone(), it.into())));
+            self.findings[*host].extend(urgency.map(|urgency| (topic.clone(), urgency.into())));
         }
     }
 
@@ -242,7 +253,7 @@ proptest! {
     fn each_episode_causes_exactly_its_messages(choices in prop::collection::vec(0..840_usize, 200)) {
         let mut world = World {
             now: Instant::ZERO,
-            nodes: NodeId::ALL.map(|it| Incidents::new(it, Ledger::default(), Instant::ZERO)),
+            nodes: NodeId::ALL.map(|node| Incidents::new(node, Ledger::default(), Instant::ZERO)),
             is_up: [true; 3],
             findings: Default::default(),
             failovers: Default::default(),
@@ -251,7 +262,7 @@ proptest! {
         };
         for _ in 0..4 {
             world.episode();
-            prop_assert!(world.nodes.iter().all(|it| it.digest().reported.is_empty()));
+            prop_assert!(world.nodes.iter().all(|node| node.digest().reported.is_empty()));
         }
     }
 }
@@ -294,7 +305,7 @@ fn a_missing_replica_is_a_fault_unless_it_resyncs_or_its_host_is_down() {
 #[test]
 fn a_dead_receiver_costs_bounded_attempts_and_then_gets_the_newest_messages_in_order() {
     let (mut outbox, mut now) = (Outbox::default(), Instant::ZERO);
-    (0..=QUEUE_LEN_MAX).for_each(|it| outbox.push(it));
+    (0..=QUEUE_LEN_MAX).for_each(|message| outbox.push(message));
     for _ in 0..ATTEMPTS_MAX {
         assert_eq!(outbox.begin_attempt(now), Some(&0));
         assert_eq!(outbox.begin_attempt(Instant::NEVER), None, "one at a time");

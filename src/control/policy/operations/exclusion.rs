@@ -1,4 +1,13 @@
-//! Which operations may run together on a resource.
+//! Decides which *operations* (administrative tasks such as a resize, a backup or a restore) may run at the same time
+//! on a resource.
+//!
+//! For example, two backups may run together, but a backup during a restore would copy a half-written volume. Each kind
+//! of operation has an [`Access`] class, and [`excludes`] is the conflict table for those classes. [`obstacle`] applies
+//! it to the records of both nodes before an operation begins.
+//!
+//! An operation is *interrupted* if it stopped before its work was finished, for example because its process died. If
+//! it was overwriting volumes, its record lists them as *incomplete*. That acts as a lock until they are written
+//! completely.
 
 use replicator::admin::{Operation, OperationKind, UndoAction};
 
@@ -25,7 +34,7 @@ fn access(kind: &OperationKind) -> Access {
         Kind::Snapshot | Kind::SnapshotRemove | Kind::Clone | Kind::Backup => Access::Read,
         Kind::Apply | Kind::Set => Access::Files,
         Kind::Move => Access::Role,
-        // It may take hours, during which the only copy needs its backups.
+        // Replacing a node may take hours, during which backups of the only copy must remain possible.
         Kind::ReplaceNode => Access::Files,
         Kind::Cleanup => Access::None,
         // The strictest access also suits the kinds of later versions.
@@ -52,7 +61,8 @@ fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
     }
 }
 
-/// Whether it would copy a half-written volume, or take one away from the operation that can complete it.
+/// Whether an operation of this kind would copy a half-written volume, or take one away from the operation that can
+/// complete it.
 fn needs_complete_volumes(kind: &OperationKind) -> bool {
     use OperationKind::{Backup, Protect, Release, Snapshot, VolumeDel};
     matches!(kind, VolumeDel | Snapshot | Backup | Protect | Release)
@@ -61,15 +71,19 @@ fn needs_complete_volumes(kind: &OperationKind) -> bool {
 /// Whether the two may not run together. A process never excludes itself.
 pub(crate) fn conflicts(one: &Operation, other: &Operation) -> bool {
     let is_same_process = one.node == other.node && one.pid.is_some() && one.pid == other.pid;
-    let is_of_guest =
-        |it: &Operation| matches!(it.kind, OperationKind::Protect | OperationKind::Release);
+    let is_of_guest = |operation: &Operation| {
+        matches!(
+            operation.kind,
+            OperationKind::Protect | OperationKind::Release
+        )
+    };
     let is_same_guest = is_of_guest(one)
         && is_of_guest(other)
         && !one.subject.is_empty()
         && one.subject == other.subject;
-    // A guest that was left paused does not wait for the end of a backup.
-    let unpauses = |it: &Operation, beside: &Operation| {
-        it.is_recovery && is_of_guest(it) && access(&beside.kind) == Access::Read
+    // The recovery of a guest that was left paused does not wait for a backup to end.
+    let unpauses = |operation: &Operation, beside: &Operation| {
+        operation.is_recovery && is_of_guest(operation) && access(&beside.kind) == Access::Read
     };
     !is_same_process
         && !unpauses(one, other)
@@ -78,9 +92,12 @@ pub(crate) fn conflicts(one: &Operation, other: &Operation) -> bool {
         && excludes(&one.kind, &other.kind)
 }
 
-/// Whether it has frozen its guest's filesystems, or is about to.
-pub fn is_freezing(it: &Operation) -> bool {
-    it.undo.iter().any(|it| it.action == UndoAction::Thaw)
+/// Whether the operation has frozen its guest's filesystems, or is about to.
+pub fn is_freezing(operation: &Operation) -> bool {
+    operation
+        .undo
+        .iter()
+        .any(|undo| undo.action == UndoAction::Thaw)
 }
 
 /// Whether a running operation needs the resource to stay on its Primary.
@@ -88,54 +105,57 @@ pub fn pins_primary(records: &[Operation], resource: &str) -> bool {
     obstacle(&Operation::new(OperationKind::Move, resource), records, &[]).is_some()
 }
 
-/// Whether it was interrupted between changes to disks or files that belong together.
-pub fn is_half_done(it: &Operation) -> bool {
-    it.is_interrupted() && is_midway(it)
+/// Whether the operation was interrupted between changes to disks or files that belong together.
+pub fn is_half_done(operation: &Operation) -> bool {
+    operation.is_interrupted() && is_midway(operation)
 }
 
-/// Whether it is between such changes, running or not.
-pub fn is_midway(it: &Operation) -> bool {
-    // It may have created its resource, and not locked it yet.
-    let may_leave_blank = it.kind == OperationKind::Restore && it.incomplete.is_empty();
-    (it.is_running() || it.is_interrupted())
-        && (access(&it.kind) == Access::Layout || may_leave_blank)
-        && (it.step.is_some() || !it.data.is_empty())
+/// Whether the operation, running or interrupted, is between changes to disks or files that belong together.
+pub fn is_midway(operation: &Operation) -> bool {
+    // A restore may have created its resource, but not yet marked the volumes as incomplete.
+    let may_leave_blank =
+        operation.kind == OperationKind::Restore && operation.incomplete.is_empty();
+    (operation.is_running() || operation.is_interrupted())
+        && (access(&operation.kind) == Access::Layout || may_leave_blank)
+        && (operation.step.is_some() || !operation.data.is_empty())
 }
 
 /// Why an operation may not begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Another one runs.
+    /// A conflicting operation runs.
     Running,
-    /// Another one is announced, but not recorded. If that is being admitted, both back off.
+    /// A conflicting operation is announced, but not recorded yet. If both are being admitted at once, both back off.
     Starting,
-    /// Another one has left volumes half written.
+    /// Another operation has left volumes half written.
     Incomplete,
 }
 
-/// What keeps `new` from beginning, and the operation that causes it.
+/// Why `new` may not begin, and the operation that is the cause; `None` if it may.
 ///
-/// A node lists `new` as starting before it reads the peer's records and its `starting` ones, and until `new` is
-/// recorded. So of two that begin at once, at least one sees the other.
+/// A node announces `new` as starting before it reads the peer's `records` and `starting` operations, and until `new`
+/// is recorded. So of two operations that begin at once, at least one sees the other.
 pub fn obstacle<'a>(
     new: &Operation,
     records: &'a [Operation],
     starting: &'a [Operation],
 ) -> Option<(Obstacle, &'a Operation)> {
-    let running =
-        |all: &'a [Operation]| all.iter().find(|it| it.is_running() && conflicts(new, it));
+    let running = |all: &'a [Operation]| {
+        all.iter()
+            .find(|other| other.is_running() && conflicts(new, other))
+    };
     let incomplete = lock_of(records, &new.resource).filter(|_| needs_complete_volumes(&new.kind));
-    (running(records).map(|it| (Obstacle::Running, it)))
-        .or(incomplete.map(|it| (Obstacle::Incomplete, it)))
-        .or(running(starting).map(|it| (Obstacle::Starting, it)))
+    (running(records).map(|other| (Obstacle::Running, other)))
+        .or(incomplete.map(|other| (Obstacle::Incomplete, other)))
+        .or(running(starting).map(|other| (Obstacle::Starting, other)))
 }
 
 /// The newest record that has left volumes of `resource` incomplete.
 pub fn lock_of<'a>(records: &'a [Operation], resource: &str) -> Option<&'a Operation> {
-    (records.iter()).rfind(|it| it.resource == resource && !it.incomplete.is_empty())
+    (records.iter()).rfind(|record| record.resource == resource && !record.incomplete.is_empty())
 }
 
-/// The operation that began while the host of the one with `id` was unreachable.
+/// The conflicting operation, if any, that began while the host of the operation `id` was unreachable.
 pub fn preemptor<'a>(records: &'a [Operation], id: &str) -> Option<&'a Operation> {
-    (records.iter()).find(|it| it.preempts.iter().any(|it| it == id))
+    (records.iter()).find(|record| record.preempts.iter().any(|preempted| preempted == id))
 }

@@ -1,4 +1,12 @@
-//! How one node's list of records changes. The list is in the order in which the node learned of them.
+//! Updates one node's records of *operations*: administrative tasks of several steps, such as a resize, a backup or a
+//! restore.
+//!
+//! The records let a task be resumed or cleaned up after its process dies. For example, a restore lists the volumes
+//! that it overwrites as *incomplete*. If it is killed, its record becomes *interrupted* and keeps those volumes
+//! locked, until a second restore takes the record over and completes them. A record's *undo* list holds pending
+//! clean-up, such as thawing a guest. Records without such state are only history, which is bounded.
+//!
+//! The list has the records of both nodes, in the order in which this node learned of them.
 
 use replicator::admin::{Operation, OperationChange, OperationKind, OperationState, UndoAction};
 
@@ -7,26 +15,30 @@ use super::exclusion::{conflicts, is_half_done};
 /// How many records a node keeps of its own operations that have left no state behind.
 pub(super) const HISTORY_MAX: usize = 64;
 
-/// Records an operation that has no obstacle.
+/// Records an operation that was admitted. It notes the conflicting operations of the other node that it preempts:
+/// these count as interrupted, but may still run on an unreachable host.
 pub fn begin(records: &mut Vec<Operation>, mut new: Operation) {
-    let may_live =
-        |it: &&Operation| it.node != new.node && it.is_interrupted() && conflicts(&new, it);
+    let may_still_run = |record: &&Operation| {
+        record.node != new.node && record.is_interrupted() && conflicts(&new, record)
+    };
     new.preempts = records
         .iter()
-        .filter(may_live)
-        .map(|it| it.id.clone())
+        .filter(may_still_run)
+        .map(|record| record.id.clone())
         .collect();
     records.push(new);
 }
 
 /// Applies a change to the record with `id`.
 pub fn apply(records: &mut Vec<Operation>, id: &str, change: &OperationChange, unix_millis: u64) {
-    let Some(mut at) = records.iter().position(|it| it.id == id) else {
+    let Some(mut at) = records.iter().position(|record| record.id == id) else {
         return;
     };
     let mut own = records.remove(at);
     match change {
-        OperationChange::TakeOver => records.iter_mut().for_each(|it| take_over(&mut own, it)),
+        OperationChange::TakeOver => records
+            .iter_mut()
+            .for_each(|earlier| take_over(&mut own, earlier)),
         OperationChange::Step(step) => (own.step, own.progress) = (Some(step.clone()), None),
         OperationChange::Progress(progress) => own.progress = Some(*progress),
         OperationChange::Data(data) => own.data.clone_from(data),
@@ -62,6 +74,7 @@ fn reverses(new: &Operation, earlier: &Operation) -> bool {
     ) && new.resource == earlier.resource
 }
 
+/// Closes the record `earlier` if `new` resumes or reverses it. On the same node, `new` inherits its pending recovery.
 fn take_over(new: &mut Operation, earlier: &mut Operation) {
     if earlier.is_interrupted() && reverses(new, earlier) {
         earlier.state = OperationState::Abandoned;
@@ -70,11 +83,12 @@ fn take_over(new: &mut Operation, earlier: &mut Operation) {
         return;
     }
     if earlier.node == new.node {
-        // The daemon goes on thawing or resuming, however long the new operation takes.
+        // The other undo actions stay, so that the daemon keeps trying to thaw or resume the guest, however long the
+        // new operation takes.
         new.undo.extend(
             earlier
                 .undo
-                .extract_if(.., |it| it.action == UndoAction::Recover),
+                .extract_if(.., |undo| undo.action == UndoAction::Recover),
         );
     }
     if earlier.is_interrupted() {
@@ -82,11 +96,11 @@ fn take_over(new: &mut Operation, earlier: &mut Operation) {
     }
 }
 
-/// Notes that the running operations which `is_dead` selects have lost their process.
+/// Marks as interrupted each running operation for which `is_dead` says that its process is gone.
 pub fn interrupt(records: &mut [Operation], is_dead: impl Fn(&Operation) -> bool) {
     for record in records
         .iter_mut()
-        .filter(|it| it.is_running() && is_dead(it))
+        .filter(|record| record.is_running() && is_dead(record))
     {
         record.state = OperationState::Interrupted;
     }
@@ -94,7 +108,10 @@ pub fn interrupt(records: &mut [Operation], is_dead: impl Fn(&Operation) -> bool
 
 /// Notes that no volume of `resource` is half written.
 pub(crate) fn complete(records: &mut [Operation], resource: &str) {
-    for record in records.iter_mut().filter(|it| it.resource == resource) {
+    for record in records
+        .iter_mut()
+        .filter(|record| record.resource == resource)
+    {
         record.incomplete.clear();
     }
 }
@@ -103,8 +120,10 @@ pub(crate) fn complete(records: &mut [Operation], resource: &str) {
 /// itself may have steps left.
 pub fn forget(records: &mut [Operation], resource: &str) {
     complete(records, resource);
-    for record in records.iter_mut().filter(|it| {
-        it.resource == resource && it.is_interrupted() && it.kind != OperationKind::Remove
+    for record in records.iter_mut().filter(|record| {
+        record.resource == resource
+            && record.is_interrupted()
+            && record.kind != OperationKind::Remove
     }) {
         record.state = OperationState::Abandoned;
     }
@@ -112,20 +131,22 @@ pub fn forget(records: &mut [Operation], resource: &str) {
 
 /// Drops the oldest history of `node`. Its peer follows at the next merge.
 pub fn prune(records: &mut Vec<Operation>, node: &str) {
-    let is_history = |it: &Operation| {
-        let has_state =
-            it.needs_recovery() || is_half_done(it) || it.is_interrupted() && !it.data.is_empty();
-        it.node == node && !it.is_running() && !has_state
+    let is_history = |record: &Operation| {
+        let has_state = record.needs_recovery()
+            || is_half_done(record)
+            || record.is_interrupted() && !record.data.is_empty();
+        record.node == node && !record.is_running() && !has_state
     };
-    let mut left = records.iter().filter(|it| is_history(it)).count();
-    records.retain(|it| {
-        let is_dropped = left > HISTORY_MAX && is_history(it);
+    let mut left = records.iter().filter(|record| is_history(record)).count();
+    records.retain(|record| {
+        let is_dropped = left > HISTORY_MAX && is_history(record);
         left -= usize::from(is_dropped);
         !is_dropped
     });
 }
 
-/// Records an operation of an older version in the place of those that it resumes.
+/// Records an operation that was started by an older version of twinblk. It takes over the records that it resumes,
+/// with their incomplete volumes.
 pub fn import(records: &mut Vec<Operation>, mut new: Operation) {
     for earlier in records.iter_mut() {
         take_over(&mut new, earlier);
@@ -138,9 +159,12 @@ pub fn import(records: &mut Vec<Operation>, mut new: Operation) {
     records.push(new);
 }
 
-/// Notes that an older version has finished writing `resource`.
+/// Notes that an older version of twinblk has finished writing the volumes of `resource`.
 pub fn finish_imported(records: &mut [Operation], resource: &str) {
-    for record in records.iter_mut().filter(|it| it.resource == resource) {
+    for record in records
+        .iter_mut()
+        .filter(|record| record.resource == resource)
+    {
         if record.is_interrupted() && !record.incomplete.is_empty() {
             record.state = OperationState::Done;
         }

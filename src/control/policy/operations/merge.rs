@@ -1,7 +1,13 @@
-//! Merges the peer's records into this node's.
+//! Merges the peer's records of *operations* (administrative tasks such as a resize or a restore) into this node's, so
+//! that both know of unfinished work.
 //!
-//! A record belongs to the node that runs it; the other one may only close it once it is interrupted. The incomplete
-//! volumes are the exception: they describe a replica, so they follow the data from the Primary to the Secondary.
+//! For example, a restore on host A is killed, and leaves a volume half written, or *incomplete*. The half-written data
+//! are replicated to B, so B must keep the record even if A is replaced. Otherwise B would serve that volume as if it
+//! were intact.
+//!
+//! A record belongs to the node that runs the operation; the other node may only close it once it is *interrupted*. The
+//! list of incomplete volumes is the exception. It describes the data of a replica, so it follows the data from the
+//! Primary to the Secondary ([`Authority`]).
 
 use std::collections::BTreeSet;
 
@@ -10,28 +16,30 @@ use replicator::admin::{Operation, OperationKind, OperationState};
 use super::exclusion::is_midway;
 use super::lifecycle::HISTORY_MAX;
 
-/// Whose incomplete volumes describe this node's replica.
+/// Whose lists of incomplete volumes describe this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Authority {
-    /// No data come from the peer.
+    /// Only this node's: it receives no data from the peer.
     Own,
-    /// The replica may hold data of either node.
+    /// Those of both nodes: the replica may hold data of either.
     Both,
-    /// The replica equals that of the peer, which is Primary.
+    /// Only the peer's: it is Primary, and this replica is in sync with it.
     Peer,
 }
 
 /// What a node knows about the direction in which the data of a resource flow.
 #[derive(Clone, Copy, Debug)]
 pub struct Standing {
-    pub(crate) is_primary: bool,
-    /// The newest view has the peer neither as Primary nor in sync.
-    pub(crate) is_peer_outdated: bool,
+    /// This node is Primary.
+    pub is_primary: bool,
+    /// According to the voters' newest decision, the peer is neither Primary nor in sync.
+    pub is_peer_outdated: bool,
     /// The peer says that it is Primary, and that this node is in sync.
-    pub(crate) follows_peer: bool,
+    pub follows_peer: bool,
 }
 
 impl Standing {
+    /// Whose lists of incomplete volumes count for the resource.
     pub fn authority(self) -> Authority {
         match (self.is_primary || self.is_peer_outdated, self.follows_peer) {
             (true, _) => Authority::Own,
@@ -41,7 +49,8 @@ impl Standing {
     }
 }
 
-/// The records of `node` after it has read all those of its peer.
+/// The records of `node` after merging all records of its peer, `theirs`, into its `own`. `authority` is called with
+/// the name of a resource.
 pub fn merge(
     node: &str,
     own: &[Operation],
@@ -49,27 +58,30 @@ pub fn merge(
     authority: impl Fn(&str) -> Authority,
 ) -> Vec<Operation> {
     let mut seen = BTreeSet::new();
-    let all = own.iter().chain(theirs).filter(|it| seen.insert(&it.id));
+    let all = own
+        .iter()
+        .chain(theirs)
+        .filter(|record| seen.insert(&record.id));
     let merged = all.filter_map(|record| {
-        let [here, there] = [own, theirs].map(|all| all.iter().find(|it| it.id == record.id));
+        let [here, there] = [own, theirs].map(|all| all.iter().find(|other| other.id == record.id));
         let counted = match authority(&record.resource) {
             Authority::Own => [here, None],
             Authority::Both => [here, there],
             Authority::Peer => [None, there],
         };
         let incomplete = volumes_of(counted.into_iter().flatten());
-        let (original, copy, of_its_node) = match record.node == node {
+        let (original, copy, owner_records) = match record.node == node {
             true => (here, there, own),
             false => (there, here, theirs),
         };
         let mut merged = match original {
             Some(original) => original.clone(),
-            None if is_lost_halfway(record, of_its_node) => orphan(record),
+            None if is_lost_halfway(record, owner_records) => orphan(record),
             // Its node has pruned it, or was replaced.
             None if incomplete.is_empty() => return None,
             None => orphan(record),
         };
-        if let Some(copy) = copy.filter(|it| merged.is_interrupted() && is_closed(it)) {
+        if let Some(copy) = copy.filter(|copy| merged.is_interrupted() && is_closed(copy)) {
             merged.state = copy.state.clone();
         }
         merged.incomplete = incomplete.into_iter().collect();
@@ -78,30 +90,36 @@ pub fn merge(
     merged.collect()
 }
 
-/// Whether `theirs` lock every volume of `resource` that `own` do.
+/// Whether every volume of `resource` that is incomplete in `own` is also incomplete in `theirs`.
 pub fn covers(theirs: &[Operation], own: &[Operation], resource: &str) -> bool {
-    let [theirs, own] =
-        [theirs, own].map(|all| volumes_of(all.iter().filter(|it| it.resource == resource)));
+    let [theirs, own] = [theirs, own]
+        .map(|all| volumes_of(all.iter().filter(|record| record.resource == resource)));
     own.is_subset(&theirs)
 }
 
 fn volumes_of<'a>(records: impl Iterator<Item = &'a Operation>) -> BTreeSet<u16> {
-    records.flat_map(|it| &it.incomplete).copied().collect()
+    records
+        .flat_map(|record| &record.incomplete)
+        .copied()
+        .collect()
 }
 
 fn is_closed(record: &Operation) -> bool {
     !record.is_running() && !record.is_interrupted()
 }
 
-/// Whether a record that its node lacks is half done. Only a full history is pruned, so with a shorter one that node was
-/// replaced. A guest that was being protected or released has gone with its host.
-fn is_lost_halfway(record: &Operation, of_its_node: &[Operation]) -> bool {
-    let history = of_its_node.iter().filter(|it| it.node == record.node);
+/// Whether a record that its owner no longer has is half done, and must be kept. Only a full history is pruned, so an
+/// owner with a shorter one was replaced. `protect` and `release` are exempt: their guest has gone with its host.
+fn is_lost_halfway(record: &Operation, owner_records: &[Operation]) -> bool {
+    let history = owner_records
+        .iter()
+        .filter(|other| other.node == record.node);
     history.count() < HISTORY_MAX
         && !matches!(record.kind, OperationKind::Protect | OperationKind::Release)
         && is_midway(record)
 }
 
+/// The record as it is kept after its owner has lost it: no longer running, and without undo actions.
 fn orphan(record: &Operation) -> Operation {
     let mut orphan = record.clone();
     orphan.undo.clear();

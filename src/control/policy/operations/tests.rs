@@ -1,3 +1,11 @@
+//! Tests the records of *operations* (administrative tasks such as a resize or a restore): which ones exclude each
+//! other, how their records change, and how two nodes merge them.
+//!
+//! The first tests check the conflict table and single scenarios. The property test at the end drives a [`Pair`] of
+//! simulated nodes through random [`Event`]s, such as starts, kills, failovers and the replacement of a host. After
+//! each event, no conflicting operations may run, and the Primary must know exactly which volumes are half written. In
+//! the end both nodes must have the same records.
+
 use proptest::prelude::*;
 use proptest::sample::select;
 use replicator::admin::{
@@ -37,9 +45,9 @@ const TABLE: [(&str, &str); 20] = [
 
 fn operation(id: usize, node: usize, kind: &str, resource: &str) -> Operation {
     let kind: Kind = serde_json::from_value(kind.into()).unwrap();
-    let mut it = Operation::new(kind, resource);
-    (it.id, it.node) = (id.to_string(), NODES[node].to_owned());
-    it
+    let mut record = Operation::new(kind, resource);
+    (record.id, record.node) = (id.to_string(), NODES[node].to_owned());
+    record
 }
 
 #[test]
@@ -105,7 +113,8 @@ fn an_interrupted_removal_cannot_be_resumed_on_the_next_resource_with_its_name()
 #[test]
 fn a_paused_or_frozen_guest_does_not_wait_for_a_backup() {
     let mut records = vec![operation(0, 0, "backup", "r")];
-    let [thaw, recover] = [UndoAction::Thaw, UndoAction::Recover].map(|it| Undo::new(it, "web"));
+    let [thaw, recover] =
+        [UndoAction::Thaw, UndoAction::Recover].map(|action| Undo::new(action, "web"));
     records[0].undo = vec![thaw.clone(), recover.clone()];
     interrupt(&mut records, |_| true);
     begin(&mut records, operation(1, 0, "backup", "r"));
@@ -132,7 +141,7 @@ enum Event {
 
 fn events() -> impl Strategy<Value = Vec<(usize, Event)>> {
     let event = prop_oneof![
-        2 => select(TABLE.map(|it| it.0).to_vec()).prop_map(Event::Start),
+        2 => select(TABLE.map(|row| row.0).to_vec()).prop_map(Event::Start),
         2 => Just(Event::Start("restore")),
         8 => Just(Event::Advance),
         3 => prop::sample::subsequence(vec![0, 1, 2], 0..=2).prop_map(Event::Write),
@@ -168,11 +177,11 @@ impl Pair {
     fn running(&self, node: usize) -> impl Iterator<Item = &Operation> {
         self.records[node]
             .iter()
-            .filter(move |it| it.is_running() && it.node == NODES[node])
+            .filter(move |record| record.is_running() && record.node == NODES[node])
     }
 
     fn handle(&mut self, nr: usize, node: usize, event: Event) {
-        let own = self.running(node).next().map(|it| it.id.clone());
+        let own = self.running(node).next().map(|record| record.id.clone());
         match (event, own) {
             (Event::Start(kind), _) if self.starting[node].is_empty() => {
                 self.starting[node].push(operation(nr, node, kind, "r"))
@@ -190,7 +199,7 @@ impl Pair {
                 &Change::End(State::Done, None),
                 0,
             ),
-            (Event::Kill, Some(id)) => interrupt(&mut self.records[node], |it| it.id == id),
+            (Event::Kill, Some(id)) => interrupt(&mut self.records[node], |record| record.id == id),
             (Event::Merge, _) => {
                 let before = self.records[node].clone();
                 self.pull(node, Authority::Both);
@@ -236,7 +245,8 @@ impl Pair {
         }
         let lock = lock_of(&self.records[self.primary], "r");
         assert_eq!(
-            lock.map(|it| it.incomplete.clone()).unwrap_or_default(),
+            lock.map(|record| record.incomplete.clone())
+                .unwrap_or_default(),
             self.half_written
         );
     }
@@ -251,10 +261,10 @@ proptest! {
             pair.check_invariants();
         }
         for node in [0, 1, 0, 1] {
-            interrupt(&mut pair.records[node], |it| it.node == NODES[node]);
+            interrupt(&mut pair.records[node], |record| record.node == NODES[node]);
             pair.pull(node, Authority::Peer);
         }
-        pair.records.iter_mut().for_each(|all| all.sort_by_key(|it| it.id.clone()));
+        pair.records.iter_mut().for_each(|all| all.sort_by_key(|record| record.id.clone()));
         prop_assert_eq!(&pair.records[0], &pair.records[1]);
         // Whatever was interrupted, there is a way out.
         for kind in ["restore", "rollback", "remove", "move", "replace-disk"] {

@@ -1,113 +1,154 @@
-//! Could a host run a guest, now and after its next boot, with all its data?
+//! Checks in advance whether a host could run a libvirt guest after a failover: now, after the host's next boot, and
+//! with all the guest's data.
+//!
+//! For example, the guest uses a libvirt network that is running on the standby host, but is not set to autostart. A
+//! failover would work today, and fail after a reboot. [`assess`] reports that as a [`Finding`], and
+//! [`Finding::remedies`] proposes the fix.
+//!
+//! A guest's definition yields a [`Footprint`]: its *needs* (networks, files, CPUs, memory) and its *stores* (disks and
+//! other places that it writes to). The daemon probes the host for each need, and passes the results in as [`Fact`]s. A
+//! store fails over only if it is a volume of the guest's own replicated *resource*.
 
 use std::collections::BTreeSet;
 
 use crate::guests::definition::needs::{Footprint, Need, Store, StoreKind};
 
-/// A guest, by its definitions.
+/// A guest, as its libvirt definitions describe it.
 #[derive(Clone, Debug, Default)]
 pub struct Guest {
     /// Name of the resource with which it fails over.
-    pub(crate) resource: Option<String>,
-    /// For its next start.
+    pub resource: Option<String>,
+    /// The footprint of its persistent definition, which applies at its next start.
     pub defined: Footprint,
-    /// As it runs on the host in question.
-    pub(crate) live: Option<Footprint>,
+    /// The footprint of the running guest, if it runs on the host that is checked.
+    pub live: Option<Footprint>,
 }
 
-/// What a host has of one need.
+/// What a host offers for one need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Supply {
+    /// The need is met.
     Present,
     /// Present, on a file server.
     Remote,
+    /// An amount of memory or of huge pages.
     Bytes {
+        /// The bytes that are available.
         available: u64,
+        /// Whether the host provides them again after a reboot.
         survives_boot: bool,
     },
+    /// The ids of the CPUs or NUMA nodes that are online.
     Ids(BTreeSet<u32>),
+    /// The need is not met.
     Lacking(Lack),
 }
 
 /// How a need is not met.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lack {
+    /// It does not exist.
     Missing,
     /// Defined, but not started.
     Inactive,
+    /// It exists now, but not after a reboot.
     LostAtBoot,
     /// Down, or without carrier.
     NoLink,
+    /// It is already in use.
     InUse,
     /// The host that runs the guest has other content under this name.
     Differs,
-    /// QEMU's user, with this id, may not enter a directory above it.
+    /// QEMU's user may not enter a directory on its path.
     Unreachable {
+        /// That directory.
         directory: String,
+        /// The id of QEMU's user.
         uid: u32,
     },
     /// Its filesystem hangs.
     Silent,
-    /// libvirt's or the kernel's own words.
+    /// libvirt or the kernel rejects it, with this message.
     Rejected(String),
+    /// There is not enough for this guest.
     TooLittle {
+        /// The bytes that are available.
         available: u64,
     },
     /// Enough for this guest, but not for all that would fail over.
     Contended {
+        /// The bytes that are available.
         available: u64,
+        /// The bytes that all those guests need together.
         wanted: u64,
     },
 }
 
-/// The answer of a host about one need.
+/// The result of probing a host for one need.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fact {
+    /// The need that was probed.
     pub need: Need,
+    /// What the host offers for it.
     pub supply: Supply,
-    /// What it builds on there: the bridge of a network, the backing file of an image.
+    /// Further needs on which it depends on that host: the bridge of a network, the backing file of an image.
     pub implies: Vec<Need>,
 }
 
 /// What is known of a host.
 #[derive(Clone, Debug, Default)]
 pub struct Host {
+    /// The results of all probes.
     pub facts: Vec<Fact>,
     /// The names of the replicated resources.
-    pub(crate) resources: Vec<String>,
+    pub resources: Vec<String>,
     /// An administrator's hook of libvirt runs before each start, and may provide what is missing.
     pub has_start_hook: bool,
 }
 
-/// One reason why a failover would not give the guest back whole.
+/// One reason why the guest would not start after a failover, or would lack something.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
+    /// The host does not meet a need.
     Unmet {
+        /// The need.
         need: Need,
+        /// How it is not met.
         lack: Lack,
+        /// Whether a start would fail now.
         prevents_start: bool,
     },
-    /// `is_local`: the data stay behind when the guest changes hosts.
+    /// The guest writes to a store that is no replicated volume.
     NotReplicated {
+        /// The store.
         store: Store,
+        /// Whether its data stay behind when the guest changes hosts.
         is_local: bool,
+        /// Whether a start would fail now, because the store is missing.
         prevents_start: bool,
     },
-    /// A volume of a resource that moves and fails over on its own.
+    /// A volume of another resource, which moves and fails over independently.
     OtherResource(Store),
-    /// The guest has this volume only until it ends.
+    /// A volume that the running guest has, but its persistent definition lacks.
     NotPersistent(Store),
 }
 
-/// A harmless change of a host that ends a finding. They are made in this order.
+/// A harmless change to a host that resolves a finding. Remedies are applied in the order of the variants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Remedy {
+    /// Start this libvirt network.
     StartNetwork(String),
+    /// Have this libvirt network started at boot.
     AutostartNetwork(String),
+    /// Start this libvirt storage pool.
     StartPool(String),
+    /// Have this storage pool started at boot.
     AutostartPool(String),
+    /// Create this directory.
     CreateDirectory(String),
+    /// Copy this file from the other host.
     CopyFile(String),
+    /// Rescan this storage pool for volumes.
     RefreshPool(String),
 }
 
@@ -116,12 +157,12 @@ impl Guest {
         self.live
             .iter()
             .chain([&self.defined])
-            .flat_map(|it| &it.stores)
+            .flat_map(|footprint| &footprint.stores)
     }
 
-    /// What [`assess`] has to know about a host.
+    /// The needs for which a host must be probed before [`assess`] is called.
     pub fn questions(&self) -> impl Iterator<Item = Need> {
-        let backings = self.stores().filter_map(|it| it.backing.as_ref());
+        let backings = self.stores().filter_map(|store| store.backing.as_ref());
         self.defined.needs.iter().chain(backings).cloned()
     }
 
@@ -139,15 +180,15 @@ impl Guest {
 
 impl Host {
     fn fact(&self, need: &Need) -> Option<&Fact> {
-        self.facts.iter().find(|it| it.need == *need)
+        self.facts.iter().find(|fact| fact.need == *need)
     }
 
-    /// The facts about `needs` and about all that they build on, each once.
+    /// The facts about `needs` and, transitively, about the needs that they imply, each once.
     pub fn facts_behind(&self, needs: &[Need]) -> Vec<&Fact> {
         let (mut open, mut found): (Vec<_>, Vec<&Fact>) =
             (needs.iter().rev().collect(), Vec::new());
         while let Some(need) = open.pop() {
-            if let Some(fact) = self.fact(need).filter(|it| !found.contains(it)) {
+            if let Some(fact) = self.fact(need).filter(|fact| !found.contains(fact)) {
                 open.extend(&fact.implies);
                 found.push(fact);
             }
@@ -156,12 +197,12 @@ impl Host {
     }
 }
 
-/// Everything that keeps `host` from running `guest` whole. `all`: the guests that it must be able to run at once.
+/// All findings for running `guest` on `host`. `all` are the guests that the host must be able to run at once.
 pub fn assess(guest: &Guest, all: &[Guest], host: &Host) -> Vec<Finding> {
     let mut findings = Vec::new();
     for store in guest.stores() {
         let finding = assess_store(store, guest, host);
-        findings.extend(finding.filter(|it| !findings.contains(it)));
+        findings.extend(finding.filter(|finding| !findings.contains(finding)));
     }
     for fact in host.facts_behind(&guest.defined.needs) {
         findings.extend(lack(fact, guest, all).map(|lack| Finding::Unmet {
@@ -174,17 +215,22 @@ pub fn assess(guest: &Guest, all: &[Guest], host: &Host) -> Vec<Finding> {
 }
 
 fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
-    let is_defined = (guest.defined.stores.iter())
-        .any(|it| it.target == store.target || it.export.is_some() && it.export == store.export);
-    let resource = store.export.as_ref().and_then(|it| it.split('/').next());
-    if let Some(resource) = resource.filter(|name| host.resources.iter().any(|it| it == name)) {
-        return match guest.resource.as_ref().is_none_or(|it| it == resource) {
+    let is_defined = (guest.defined.stores.iter()).any(|defined| {
+        defined.target == store.target || defined.export.is_some() && defined.export == store.export
+    });
+    let resource = store
+        .export
+        .as_ref()
+        .and_then(|export| export.split('/').next());
+    if let Some(resource) = resource.filter(|name| host.resources.iter().any(|known| known == name))
+    {
+        return match guest.resource.as_ref().is_none_or(|own| own == resource) {
             true => (!is_defined).then(|| Finding::NotPersistent(store.clone())),
             false => Some(Finding::OtherResource(store.clone())),
         };
     }
     let facts = host.facts_behind(store.backing.as_slice());
-    let is = |supply| facts.iter().any(|it| it.supply == supply);
+    let is = |supply| facts.iter().any(|fact| fact.supply == supply);
     let is_local = !store.is_shared && !is(Supply::Remote);
     (is_local || store.kind != StoreKind::Directory).then(|| Finding::NotReplicated {
         store: store.clone(),
@@ -195,7 +241,7 @@ fn assess_store(store: &Store, guest: &Guest, host: &Host) -> Option<Finding> {
 
 fn lack(fact: &Fact, guest: &Guest, all: &[Guest]) -> Option<Lack> {
     match (&fact.need, &fact.supply) {
-        // By the guest itself.
+        // The running guest itself is the user.
         (_, Supply::Lacking(Lack::InUse)) if guest.live.is_some() => None,
         (_, Supply::Lacking(lack)) => Some(lack.clone()),
         (Need::Cpus(wanted) | Need::NumaNodes(wanted), Supply::Ids(online)) => {
@@ -214,7 +260,7 @@ fn lack(fact: &Fact, guest: &Guest, all: &[Guest]) -> Option<Lack> {
             let own = guest.huge_pages(*page_bytes);
             let wanted = all
                 .iter()
-                .map(|it| it.huge_pages(*page_bytes))
+                .map(|other| other.huge_pages(*page_bytes))
                 .fold(0, u64::saturating_add);
             if own > available {
                 Some(Lack::TooLittle { available })
@@ -269,7 +315,8 @@ impl Finding {
         matches!(self, Self::NotReplicated { store, is_local: true, .. } if store.kind != StoreKind::Directory)
     }
 
-    /// What would end it; empty if that is up to the administrator. `can_copy`: whether the other host has a file.
+    /// The changes that would resolve the finding; empty if it needs an administrator. `can_copy` says whether the
+    /// other host has a file.
     pub fn remedies(&self, can_copy: impl Fn(&str) -> bool) -> Vec<Remedy> {
         let Self::Unmet { need, lack, .. } = self else {
             return Vec::new();
@@ -338,7 +385,7 @@ mod tests {
     }
 
     fn lacks(findings: Vec<Finding>) -> Vec<(Lack, bool)> {
-        let lack = |it| match it {
+        let lack = |finding| match finding {
             Finding::Unmet {
                 lack,
                 prevents_start,

@@ -1,4 +1,9 @@
-//! Decides whether a host can run a service so that clients reach it, now and after the host's next boot.
+//! Checks in advance whether a host can run a *service* so that clients reach it, now and after the host's next boot.
+//!
+//! A service is a set of systemd units, mounts of replicated volumes, and floating IP addresses that fail over
+//! together. For example, if its database unit is enabled on the standby host, systemd would start it at boot without
+//! its data. The daemon collects [`Facts`] about the host, [`judge`] turns them into [`Finding`]s, and each finding's
+//! [`Effect`] says how serious it is.
 
 pub mod network;
 
@@ -6,87 +11,128 @@ use core::net::IpAddr;
 
 use self::network::{AddressFault, FloatingAddress, Network};
 
-/// What a host has of the things that one service needs.
+/// The state of a host, as far as one service depends on it.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     /// The service is on this host, so its mounts, addresses and running units are no conflict.
     pub is_here: bool,
+    /// The software that the host lacks.
     pub lacks: Vec<Lack>,
+    /// The service's systemd units.
     pub units: Vec<UnitFacts>,
+    /// The service's floating addresses.
     pub addresses: Vec<FloatingAddress>,
+    /// The host's network interfaces.
     pub network: Network,
-    pub(crate) mounts: Vec<MountFacts>,
+    /// The service's mount points.
+    pub mounts: Vec<MountFacts>,
 }
 
 /// Software that the service needs and the host does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lack {
+    /// systemd, to run the units.
     Systemd,
+    /// The kernel's NBD driver, to map the volumes.
     NbdDriver,
-    /// The daemon has a mount namespace of its own.
+    /// Access to the host's mounts: the daemon has a mount namespace of its own.
     HostMounts,
+    /// A driver for this filesystem type.
     Filesystem(String),
+    /// The `fsck` program for this filesystem type.
     Fsck(String),
 }
 
+/// The state of one systemd unit on the host.
 #[derive(Clone, Debug, Default)]
 pub struct UnitFacts {
-    pub(crate) name: String,
-    pub(crate) load: Load,
-    pub(crate) is_enabled: bool,
-    pub(crate) is_active: bool,
+    /// The name of the unit.
+    pub name: String,
+    /// Whether systemd could load it.
+    pub load: Load,
+    /// systemd starts it at boot.
+    pub is_enabled: bool,
+    /// It is running.
+    pub is_active: bool,
     /// Its unit file, if the next boot removes that.
-    pub(crate) volatile_file: Option<String>,
+    pub volatile_file: Option<String>,
     /// Its `User=`, if the host has no such user.
-    pub(crate) unknown_user: Option<String>,
-    /// A unit that it starts, and that has to stop with it but does not.
+    pub unknown_user: Option<String>,
+    /// A unit that this one starts, and that should stop with it but does not.
     pub unbound_helper: Option<String>,
 }
 
 /// systemd's `LoadState`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Load {
+    /// The unit is loaded.
     #[default]
     Loaded,
+    /// The unit is masked.
     Masked {
+        /// Only until the next boot.
         is_runtime: bool,
     },
+    /// Any other state, such as `not-found`.
     Failed(String),
 }
 
+/// The state of one mount point on the host.
 #[derive(Clone, Debug, Default)]
 pub struct MountFacts {
-    pub(crate) path: String,
+    /// The mount point.
+    pub path: String,
     /// The source of what is mounted there.
-    pub(crate) mounted: Option<String>,
-    pub(crate) is_file: bool,
-    pub(crate) is_mounted_at_boot: bool,
+    pub mounted: Option<String>,
+    /// The path is a regular file.
+    pub is_file: bool,
+    /// The host itself mounts something there at boot.
+    pub is_mounted_at_boot: bool,
 }
 
 /// One reason why a host is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
+    /// Software is missing.
     Lacks(Lack),
+    /// The unit with this name has a fault.
     Unit(String, UnitFault),
+    /// This floating address has a fault.
     Address(IpAddr, AddressFault),
+    /// The mount point with this path has a fault.
     Mount(String, MountFault),
 }
 
+/// What is wrong with a systemd unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnitFault {
-    Masked { is_runtime: bool },
+    /// It is masked.
+    Masked {
+        /// Only until the next boot.
+        is_runtime: bool,
+    },
+    /// It has this `LoadState` instead of `loaded`.
     NotLoaded(String),
+    /// systemd would start it at boot, wherever the service is.
     Enabled,
+    /// It is running, although the service is not on this host.
     Runs,
+    /// The next boot removes this unit file.
     VolatileFile(String),
+    /// The host lacks this user, which `User=` names.
     UnknownUser(String),
+    /// It starts this unit, which does not stop with it.
     UnboundHelper(String),
 }
 
+/// What is wrong with a mount point.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MountFault {
+    /// This source is already mounted there.
     Busy(String),
+    /// The path is no directory.
     NoDirectory,
+    /// The host itself mounts something there at boot.
     MountedAtBoot,
 }
 
@@ -95,14 +141,17 @@ pub enum MountFault {
 pub enum Effect {
     /// The service is not started.
     NoStart,
-    /// It is not moved here. After a failover it is started, so that it serves as soon as the network is repaired.
+    /// Clients would not reach the service, so it is not moved here. After a failover it is started anyway, so that it
+    /// serves as soon as the network is repaired.
     Unreachable,
+    /// The service starts now, but would not after the host's next boot.
     NoStartAfterBoot,
-    /// It serves, but not all clients or not without harm to the host.
+    /// The service runs, but some clients do not reach it, or it disturbs the host.
     Impaired,
 }
 
 impl Finding {
+    /// How serious the finding is.
     pub fn effect(&self) -> Effect {
         match self {
             Self::Address(_, fault) => fault.effect(),
@@ -117,20 +166,20 @@ impl Finding {
     }
 }
 
-/// Everything that keeps the host from being ready.
+/// All reasons why the host is not ready; empty if it is.
 pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for unit in &facts.units {
         let faults = unit.faults(facts.is_here);
-        found.extend(faults.map(|it| Finding::Unit(unit.name.clone(), it)));
+        found.extend(faults.map(|fault| Finding::Unit(unit.name.clone(), fault)));
     }
     for address in &facts.addresses {
         let fault = facts.network.check(address, facts.is_here).err();
-        found.extend(fault.map(|it| Finding::Address(address.cidr.ip, it)));
+        found.extend(fault.map(|fault| Finding::Address(address.cidr.ip, fault)));
     }
     for mount in &facts.mounts {
         let faults = mount.faults(facts.is_here);
-        found.extend(faults.map(|it| Finding::Mount(mount.path.clone(), it)));
+        found.extend(faults.map(|fault| Finding::Mount(mount.path.clone(), fault)));
     }
     found.extend(facts.lacks.iter().cloned().map(Finding::Lacks));
     found

@@ -1,5 +1,12 @@
-//! A floating address in a host's network: what keeps clients from reaching it, and how it is added without changing
-//! the host's own traffic.
+//! Checks whether clients could reach a service's *floating address* (an IP address that fails over with it) on this
+//! host, and plans how to add it without disturbing the host's own traffic.
+//!
+//! For example, an address on a bridge whose uplink has no carrier can be added without an error, but no client reaches
+//! it. [`Network::check`] finds such faults in a snapshot of the host's interfaces and sysctls. [`Network::plan`]
+//! chooses the routes that the address needs, and says whether it has to be added or replaced. Neither does I/O.
+//!
+//! An address with a `mac` of its own is put on a macvlan device above the configured interface, so that its MAC
+//! address fails over too.
 
 use core::net::IpAddr;
 
@@ -11,8 +18,10 @@ const NESTING_MAX: u8 = 8;
 /// An address with the length of its network's prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
-    pub(crate) ip: IpAddr,
-    pub(crate) len: u8,
+    /// The address.
+    pub ip: IpAddr,
+    /// The prefix length in bits.
+    pub len: u8,
 }
 
 impl Cidr {
@@ -33,55 +42,76 @@ impl Cidr {
 /// An address of a service.
 #[derive(Clone, Debug)]
 pub struct FloatingAddress {
-    pub(crate) cidr: Cidr,
-    pub(crate) interface: String,
+    /// The address and its prefix length.
+    pub cidr: Cidr,
+    /// The configured interface.
+    pub interface: String,
     /// The device that gets the address: `interface`, or with `mac` a macvlan device above it.
-    pub(crate) device: String,
-    pub(crate) mac: Option<[u8; 6]>,
+    pub device: String,
+    /// The service's own MAC address, if it has one.
+    pub mac: Option<[u8; 6]>,
 }
 
 /// The interfaces of a host.
 #[derive(Clone, Debug, Default)]
 pub struct Network {
-    pub(crate) links: Vec<Link>,
-    /// For IPv4 the kernel takes the higher of this value and that of the interface.
-    pub(crate) all: Sysctls,
+    /// All interfaces.
+    pub links: Vec<Link>,
+    /// The sysctls under `conf/all`. For IPv4 the kernel takes the higher of this value and that of the interface.
+    pub all: Sysctls,
 }
 
+/// One network interface.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
+    /// The kernel's interface index.
     pub index: u32,
+    /// The name of the interface.
     pub name: String,
-    pub(crate) kind: LinkKind,
-    pub(crate) state: LinkState,
-    /// `None`: it is no Ethernet.
-    pub(crate) mac: Option<[u8; 6]>,
-    pub(crate) is_arp_off: bool,
-    /// The bridge, bond or VRF that it belongs to.
+    /// The type of the device.
+    pub kind: LinkKind,
+    /// Whether it is up and has a carrier.
+    pub state: LinkState,
+    /// Its MAC address; `None` if it is not an Ethernet device.
+    pub mac: Option<[u8; 6]>,
+    /// ARP is disabled on it.
+    pub is_arp_off: bool,
+    /// Index of the bridge, bond or VRF that it belongs to.
     pub master: Option<u32>,
-    /// In the order in which the kernel tries them as the source of an IPv4 packet.
+    /// Its addresses, in the order in which the kernel tries them as the source of an IPv4 packet.
     pub addresses: Vec<Assigned>,
+    /// Its own sysctls.
     pub sysctls: Sysctls,
 }
 
+/// The type of an interface, as far as the checks depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkKind {
+    /// A bridge.
     Bridge,
+    /// A virtual routing and forwarding device.
     Vrf,
     /// A VLAN or macvlan device, and the index of its parent.
     Above(u32),
+    /// A tap device, usually of a guest.
     Tap,
+    /// One end of a veth pair, usually of a container.
     Veth,
     /// Loopback or dummy.
     Internal,
+    /// Any other device, such as a physical port or a bond.
     #[default]
     Other,
 }
 
+/// The state of an interface.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkState {
+    /// Administratively down.
     Down,
+    /// Up, but without a carrier.
     NoCarrier,
+    /// Up, with a carrier.
     #[default]
     Up,
 }
@@ -89,55 +119,81 @@ pub enum LinkState {
 /// An address that an interface has.
 #[derive(Clone, Copy, Debug)]
 pub struct Assigned {
-    pub(crate) cidr: Cidr,
+    /// The address and its prefix length.
+    pub cidr: Cidr,
     /// It belongs to a service, not to the host.
-    pub(crate) is_floating: bool,
-    pub(crate) has_prefix_route: bool,
+    pub is_floating: bool,
+    /// The kernel has added a route to its network.
+    pub has_prefix_route: bool,
 }
 
+/// The kernel's network settings for one interface, or for `all`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sysctls {
-    pub(crate) arp_ignore: i32,
-    pub(crate) arp_filter: i32,
-    pub(crate) rp_filter: i32,
-    /// `None`: there is no IPv6 that could be enabled.
-    pub(crate) disable_ipv6: Option<i32>,
+    /// `arp_ignore`: which ARP requests for local addresses are answered.
+    pub arp_ignore: i32,
+    /// `arp_filter`: whether an ARP request is answered only by the interface that routes to its sender.
+    pub arp_filter: i32,
+    /// `rp_filter`: reverse-path filtering; 1 is strict.
+    pub rp_filter: i32,
+    /// `disable_ipv6`; `None` if there is no IPv6 that could be enabled.
+    pub disable_ipv6: Option<i32>,
 }
 
-/// Each names the interface that is at fault.
+/// Why a floating address would not work. A lone `String` names the interface that is at fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddressFault {
+    /// The configured interface does not exist.
     NoInterface(String),
+    /// The host already has the address, although the service is not here.
     IsLocal(String),
+    /// The address has its own MAC address, but the interface is not an Ethernet device.
     NoEthernet(String),
+    /// The service's MAC address is that of the interface itself.
     MacIsLocal(String),
+    /// The interface does not support IPv6.
     NoIpv6(String),
+    /// IPv6 is disabled on the interface.
     Ipv6Disabled(String),
+    /// The interface is a port of a bridge or bond, which receives its traffic.
     Port {
+        /// The interface.
         port: String,
+        /// The bridge or bond.
         master: String,
     },
+    /// The interface, or one below it, is down.
     Down(String),
+    /// The interface, or one below it, has no carrier.
     NoCarrier(String),
+    /// ARP is disabled on the interface.
     ArpOff(String),
+    /// The address is the broadcast address of its network.
     Broadcast,
-    /// `scope` is an interface, or `all`.
+    /// `arp_ignore` keeps the host from answering ARP requests for the address.
     ArpIgnored {
+        /// Where it is set: an interface, or `all`.
         scope: String,
+        /// The value of `arp_ignore`.
         value: i32,
     },
-    /// Both the host's and the service's MAC address answer.
+    /// With this `arp_ignore`, ARP requests are answered with both the host's and the service's MAC address.
     ArpFlux {
+        /// Where it is set: an interface, or `all`.
         scope: String,
+        /// The value of `arp_ignore`.
         value: i32,
     },
-    /// Its network is on this interface, and `dev` is in another one.
+    /// The address's network is on this other interface, and the configured one is in a different network.
     OtherNetwork(String),
-    /// Neither its prefix nor an address of the host leads to any neighbour on this interface.
+    /// Neither the address's prefix nor an address of the host leads to any neighbour on this interface.
     NoNetwork(String),
-    /// An address of the host is reached only because the parent of the macvlan device answers ARP for it.
+    /// The floating address would make an address of the host unreachable, which is reached only because the parent of
+    /// the macvlan device answers ARP for it.
     Hides {
+        /// The host's address.
         own: IpAddr,
+        /// The loopback or dummy interface that has it.
         holder: String,
     },
 }
@@ -168,6 +224,7 @@ impl AddressFault {
 /// How an address has to be set up.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Plan {
+    /// What to do with the address itself.
     pub change: Change,
     /// The main table gets a route to its network.
     pub has_prefix_route: bool,
@@ -177,11 +234,14 @@ pub struct Plan {
     pub rivals: Vec<String>,
 }
 
+/// What to do with an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
+    /// The host has it already; leave it.
     Keep,
+    /// Add it.
     Add,
-    /// The host's own addresses have changed since it was added.
+    /// Remove it and add it again: the host's own addresses have changed since it was added.
     Replace,
 }
 
@@ -189,18 +249,20 @@ impl Link {
     fn own_addresses(&self) -> impl Iterator<Item = Cidr> {
         self.addresses
             .iter()
-            .filter(|it| !it.is_floating)
-            .map(|it| it.cidr)
+            .filter(|assigned| !assigned.is_floating)
+            .map(|assigned| assigned.cidr)
     }
 
     /// The host's first address here whose network contains `ip`.
     fn network_of(&self, ip: IpAddr) -> Option<Cidr> {
         self.own_addresses()
-            .find(|it| it.ip != ip && it.contains(ip))
+            .find(|own| own.ip != ip && own.contains(ip))
     }
 
     fn position_of(&self, ip: IpAddr) -> Option<usize> {
-        self.addresses.iter().position(|it| it.cidr.ip == ip)
+        self.addresses
+            .iter()
+            .position(|assigned| assigned.cidr.ip == ip)
     }
 }
 
@@ -210,24 +272,29 @@ fn fail_if(holds: bool, fault: AddressFault) -> Result<(), AddressFault> {
 
 impl Network {
     fn named(&self, name: &str) -> Option<&Link> {
-        self.links.iter().find(|it| it.name == name)
+        self.links.iter().find(|link| link.name == name)
     }
 
     fn at(&self, index: u32) -> Option<&Link> {
-        self.links.iter().find(|it| it.index == index)
+        self.links.iter().find(|link| link.index == index)
     }
 
     fn holder_of(&self, ip: IpAddr) -> Option<&Link> {
-        self.links.iter().find(|it| it.position_of(ip).is_some())
+        self.links
+            .iter()
+            .find(|link| link.position_of(ip).is_some())
     }
 
     /// The host's other interfaces in the network of `address`.
     fn siblings(&self, address: &FloatingAddress) -> impl Iterator<Item = &Link> {
         let ip = address.cidr.ip;
-        let is_link_local = matches!(ip, IpAddr::V6(it) if it.is_unicast_link_local());
-        let others = self.links.iter().filter(|it| it.name != address.interface);
-        others.filter(move |it| {
-            !is_link_local && it.state != LinkState::Down && it.network_of(ip).is_some()
+        let is_link_local = matches!(ip, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        let others = self
+            .links
+            .iter()
+            .filter(|other| other.name != address.interface);
+        others.filter(move |other| {
+            !is_link_local && other.state != LinkState::Down && other.network_of(ip).is_some()
         })
     }
 
@@ -237,7 +304,11 @@ impl Network {
         all.arp_filter != 0 || own.arp_filter != 0 || all.rp_filter.max(own.rp_filter) == 1
     }
 
-    /// Returns the worst fault. `is_here`: the service is on this host.
+    /// Checks whether clients could reach `address` on this host. `is_here` says that the service is on this host
+    /// already.
+    ///
+    /// # Errors
+    /// The most serious fault.
     pub(crate) fn check(
         &self,
         address: &FloatingAddress,
@@ -266,14 +337,14 @@ impl Network {
         }
         if let Some(master) = link
             .master
-            .and_then(|it| self.at(it))
-            .filter(|it| it.kind != LinkKind::Vrf)
+            .and_then(|index| self.at(index))
+            .filter(|master| master.kind != LinkKind::Vrf)
         {
             let (port, master) = (name(), master.name.clone());
             return Err(AddressFault::Port { port, master });
         }
         self.check_carrier(link, NESTING_MAX)?;
-        // On anything else the address is reached by routing, of which nothing is known here.
+        // On other devices the address is reached by routing, which is not checked here.
         if link.mac.is_some() && link.kind != LinkKind::Internal {
             fail_if(
                 link.is_arp_off && address.mac.is_none(),
@@ -287,7 +358,8 @@ impl Network {
         Ok(())
     }
 
-    /// A bridge keeps its carrier for as long as a guest is attached, so its uplinks count.
+    /// Checks `link` and the devices below it. A bridge keeps its carrier as long as a guest is attached, so one of its
+    /// uplinks must have a carrier too.
     fn check_carrier(&self, link: &Link, depth: u8) -> Result<(), AddressFault> {
         fail_if(
             link.state == LinkState::Down,
@@ -297,9 +369,12 @@ impl Network {
             _ if depth == 0 => Vec::new(),
             LinkKind::Above(parent) => self.at(parent).into_iter().collect(),
             LinkKind::Bridge => {
-                let ports = self.links.iter().filter(|it| it.master == Some(link.index));
+                let ports = self
+                    .links
+                    .iter()
+                    .filter(|port| port.master == Some(link.index));
                 ports
-                    .filter(|it| !matches!(it.kind, LinkKind::Tap | LinkKind::Internal))
+                    .filter(|port| !matches!(port.kind, LinkKind::Tap | LinkKind::Internal))
                     .collect()
             }
             _ => Vec::new(),
@@ -309,10 +384,12 @@ impl Network {
             return Ok(());
         }
         // A veth device leads to a container, unless it is the only way out.
-        if below.iter().any(|it| it.kind != LinkKind::Veth) {
-            below.retain(|it| it.kind != LinkKind::Veth);
+        if below.iter().any(|lower| lower.kind != LinkKind::Veth) {
+            below.retain(|lower| lower.kind != LinkKind::Veth);
         }
-        let uplinks = below.iter().map(|it| self.check_carrier(it, depth - 1));
+        let uplinks = below
+            .iter()
+            .map(|lower| self.check_carrier(lower, depth - 1));
         uplinks.reduce(Result::or).transpose()?;
         fail_if(
             link.state == LinkState::NoCarrier,
@@ -324,7 +401,7 @@ impl Network {
         let (Cidr { ip, len }, has_mac) = (address.cidr, address.mac.is_some());
         let network = link
             .network_of(ip)
-            .map_or(address.cidr, |it| Cidr { ip, len: it.len });
+            .map_or(address.cidr, |own| Cidr { ip, len: own.len });
         fail_if(
             address.cidr.is_broadcast() || network.is_broadcast(),
             AddressFault::Broadcast,
@@ -341,14 +418,18 @@ impl Network {
                 _ => {}
             }
         }
-        // Whoever has set `arp_ignore` for all interfaces hides such addresses on purpose.
+        // An administrator who has set `arp_ignore` for all interfaces hides such addresses on purpose.
         if has_mac && self.all.arp_ignore == 0 {
-            for holder in self.links.iter().filter(|it| it.kind == LinkKind::Internal) {
-                let mut all = holder.own_addresses().map(|it| it.ip);
-                if let Some(own) = all.find(|it| {
-                    it.is_ipv4()
-                        && link.network_of(*it).is_some()
-                        && link.position_of(*it).is_none()
+            for holder in self
+                .links
+                .iter()
+                .filter(|holder| holder.kind == LinkKind::Internal)
+            {
+                let mut all = holder.own_addresses().map(|own| own.ip);
+                if let Some(own) = all.find(|own| {
+                    own.is_ipv4()
+                        && link.network_of(*own).is_some()
+                        && link.position_of(*own).is_none()
                 }) {
                     let holder = holder.name.clone();
                     return Err(AddressFault::Hides { own, holder });
@@ -365,11 +446,12 @@ impl Network {
         }
         let is_numbered = link
             .own_addresses()
-            .any(|it| it.ip.is_ipv4() && it.ip != ip);
+            .any(|own| own.ip.is_ipv4() && own.ip != ip);
         // A network may be carved out of a larger one.
-        let is_same = |it: &&Link| {
-            it.network_of(ip)
-                .is_some_and(|it| it.len >= len || len == 32)
+        let is_same = |other: &&Link| {
+            other
+                .network_of(ip)
+                .is_some_and(|own| own.len >= len || len == 32)
         };
         match self.siblings(address).find(is_same) {
             Some(other) => fail_if(is_numbered, AddressFault::OtherNetwork(other.name.clone())),
@@ -380,22 +462,26 @@ impl Network {
         }
     }
 
-    /// `None` if the host lacks the interface.
+    /// How to set `address` up on this host; `None` if the host lacks the interface.
     pub fn plan(&self, address: &FloatingAddress) -> Option<Plan> {
         let (Cidr { ip, len }, has_mac) = (address.cidr, address.mac.is_some());
         let link = self.named(&address.interface)?;
         let own = link.network_of(ip);
-        let network = own.or_else(|| self.siblings(address).find_map(|it| it.network_of(ip)));
+        let network = own.or_else(|| {
+            self.siblings(address)
+                .find_map(|other| other.network_of(ip))
+        });
         // A route with another prefix than the host's would take over some of its traffic, whatever its metric.
-        let has_prefix_route = network.is_none_or(|it| it.len == len && (has_mac || own.is_none()));
+        let has_prefix_route =
+            network.is_none_or(|network| network.len == len && (has_mac || own.is_none()));
         let is_filtered = match has_mac {
             true => self.all.arp_filter != 0,
             false => self.filters(link) && self.siblings(address).next().is_some(),
         };
-        let lacks_route = !has_prefix_route && own.is_none_or(|it| it.len > len);
+        let lacks_route = !has_prefix_route && own.is_none_or(|own| own.len > len);
         let may_be_lost = self
             .siblings(address)
-            .any(|it| it.state == LinkState::NoCarrier);
+            .any(|other| other.state == LinkState::NoCarrier);
         let needs_route = ip.is_ipv4() && is_filtered || lacks_route || may_be_lost;
         let change = match self.holder_of(ip) {
             None => Change::Add,
@@ -403,7 +489,7 @@ impl Network {
                 let at = holder.position_of(ip)?;
                 let assigned = holder.addresses[at];
                 let is_source =
-                    ip.is_ipv4() && own.and_then(|it| holder.position_of(it.ip)) > Some(at);
+                    ip.is_ipv4() && own.and_then(|host| holder.position_of(host.ip)) > Some(at);
                 let is_outdated = is_source || assigned.has_prefix_route != has_prefix_route;
                 match is_outdated && assigned.is_floating && holder.name == address.device {
                     true => Change::Replace,
@@ -413,12 +499,12 @@ impl Network {
         };
         let rivals = self
             .siblings(address)
-            .filter(|it| has_mac && ip.is_ipv4() && !self.filters(it));
+            .filter(|other| has_mac && ip.is_ipv4() && !self.filters(other));
         Some(Plan {
             change,
             has_prefix_route,
-            source_route: needs_route.then(|| own.map_or(len, |it| it.len.min(len))),
-            rivals: rivals.map(|it| it.name.clone()).collect(),
+            source_route: needs_route.then(|| own.map_or(len, |own| own.len.min(len))),
+            rivals: rivals.map(|rival| rival.name.clone()).collect(),
         })
     }
 }
@@ -437,8 +523,8 @@ mod tests {
 
     /// `eth0`, `eth1` and so on, each with the addresses of one text.
     fn network(addresses: &[&str]) -> Network {
-        let assigned = |it| Assigned {
-            cidr: cidr(it),
+        let assigned = |text| Assigned {
+            cidr: cidr(text),
             is_floating: false,
             has_prefix_route: true,
         };
@@ -479,7 +565,7 @@ mod tests {
             .for_each(|(link, kind)| link.kind = kind);
         host.links[2..]
             .iter_mut()
-            .for_each(|it| it.master = Some(1));
+            .for_each(|link| link.master = Some(1));
         let address = on_eth0("10.0.0.50/24", None);
         host.links[4].state = LinkState::NoCarrier;
         assert_eq!(host.check(&address, false), Ok(()));
