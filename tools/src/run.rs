@@ -1,33 +1,38 @@
-//! From the command line to the exit code.
+//! From the command line to the exit code: parses the arguments, dispatches the verb by subject, and reports errors.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process;
 use std::slice::from_ref;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use replicator::admin::{self, ErrorId, ErrorReport, exit};
 
-use crate::cli::{self, CommandLine, Verb};
+use crate::cli::{
+    self, BackupCommand, BackupSubcommand, Command, CommandLine, ConfigCommand, ConfigQueryCommand,
+    DiagnosisCommand, IdentityCommand, ManualCommand, MetadataCommand, NodeCommand, NodeSubcommand,
+    ObserveCommand, ProvisionCommand, RepairCommand, ReplicaCommand, ResyncCommand, RoleCommand,
+    SnapshotCommand, TaskCommand, VolumeCommand, VolumeSubcommand,
+};
 use crate::client::orders;
 use crate::client::orders::give;
 use crate::client::wait;
 use crate::client::wait::Goal;
-use crate::commands::cluster::{config_verbs, identity, nodes, verify, voter};
+use crate::commands::cluster::{config_verbs, identity, nodes, notify, verify, voter};
 use crate::commands::drbd::import;
 use crate::commands::drbd::queries::{self, VolumeQuery};
 use crate::commands::observe::{doctor, events, explain, status, support, top};
 use crate::commands::role::{accept_loss, drill, force, split_brain};
-use crate::commands::{bench, demo, drbd, guest, manual, metadata, schema, tasks};
+use crate::commands::{bench, demo, drbd, guest, manual, metadata, power, schema, tasks};
 use crate::context::interrupt::{exit_on_interrupt, exit_on_termination};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::{adjust, apply, reexec, rolling, set};
 use crate::operations::replica::create_md;
 use crate::operations::task::background;
 use crate::operations::{
-    protect, provision, remove, replace, resize, resync_snapshot, snapshot, worker,
+    backup, protect, provision, remove, replace, resize, resync_snapshot, snapshot, worker,
 };
 use crate::render::message::error_json;
 use crate::render::words;
@@ -40,18 +45,10 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
         Err(error) => return refuse(&cli::from_drbd::with_tip(error), &arguments),
     };
     let mut context = Context::new(&cli.globals);
-    if matches!(&cli.command, cli::Command::Verb(verb) if wants_json(verb)) {
+    if wants_json(&cli.command) {
         context.output = Output::Json;
     }
-    // The demo has to end its children first, and `top` to restore the terminal: they handle signals
-    // themselves.
-    match cli.command {
-        cli::Command::Verb(Verb::Demo(_) | Verb::Top(_)) => {}
-        cli::Command::Verb(Verb::Backup(_))
-        | cli::Command::BackupCreate(..)
-        | cli::Command::BackupPrune(_) => exit_on_termination(),
-        _ => exit_on_interrupt(),
-    }
+    install_signal_handlers(&cli.command);
     let (code, error) = match run(&context, &cli.command) {
         Ok(code) | Err(Failure::Told(code)) => (code, None),
         Err(Failure::ReaderGone) => (exit::OK, None),
@@ -64,243 +61,381 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     code
 }
 
-fn run(context: &Context, command: &cli::Command) -> Result<u8, Failure> {
+fn install_signal_handlers(command: &Command) {
     match command {
-        cli::Command::Verb(verb) => run_verb(context, verb),
-        cli::Command::Apply(it, flags) => apply::apply(context, it, flags.restart),
-        cli::Command::Reexec(flags) if flags.all => rolling::reexec_all(context),
-        cli::Command::Reexec(_) => reexec::reexec(context),
-        cli::Command::Set(it) => set::set(context, it),
-        cli::Command::GuestTransport(it) => crate::operations::transport::transport(context, it),
-        cli::Command::Restore(it, flags) => crate::operations::backup::restore(context, it, flags),
-        cli::Command::GuestList => guest::list(context),
-        cli::Command::NodeReplace(it) => replace::replace_node(context, it),
-        cli::Command::ReplaceDiskInPool(it) => replace::replace_disk_in_pool(context, it),
-        cli::Command::AcceptLoss(it) => accept_loss::accept_loss(context, it),
-        cli::Command::VolumeAdd(it, flags) if flags.attach => protect::attach_volume(context, it),
-        cli::Command::VolumeAdd(it, _) => provision::add_volume(context, it),
-        cli::Command::Tasks(it) => tasks::tasks(context, it),
-        cli::Command::Worker(it) => worker::worker(context, it),
-        cli::Command::BackupCreate(it, flags) => {
-            crate::operations::backup::create(context, it, flags)
+        // These install their own: the demo must stop its children first, and `top` must restore the terminal.
+        Command::Demo(_) | Command::Observe(ObserveCommand::Top(_)) => {}
+        Command::Backup(BackupCommand::Backup(args)) => match args.subcommand {
+            Some(BackupSubcommand::Boot(_) | BackupSubcommand::Unschedule(_)) => {
+                exit_on_interrupt()
+            }
+            _ => exit_on_termination(),
+        },
+        _ => exit_on_interrupt(),
+    }
+}
+
+fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
+    if context.dry_run
+        && let Some(step) = dry_run_step(command)
+    {
+        return orders::put_plan(context, &[step]);
+    }
+    match command {
+        Command::Demo(args) => Ok(demo::run(args, context.output == Output::Json)),
+        Command::Identity(command) => run_identity(context, command),
+        Command::Provision(command) => run_provision(context, command),
+        Command::Metadata(command) => run_metadata(context, command),
+        Command::Replica(command) => run_replica(context, command),
+        Command::Volume(command) => run_volume(context, command),
+        Command::Snapshot(command) => run_snapshot(context, command),
+        Command::Backup(command) => run_backup(context, command),
+        Command::Resync(command) => run_resync(context, command),
+        Command::Role(command) => run_role(context, command),
+        Command::Config(command) => run_config(context, command),
+        Command::Node(command) => run_node(context, command),
+        Command::Repair(command) => run_repair(context, command),
+        Command::Reexec(args) if args.all => rolling::reexec_all(context),
+        Command::Reexec(_) => reexec::reexec(context),
+        Command::Observe(command) => run_observe(context, command),
+        Command::Bench(cli::Bench::Net(args)) => bench::net(context, args),
+        Command::Bench(cli::Bench::Volume(args)) => bench::volume(context, args),
+        Command::Bench(cli::Bench::Disk(args)) => bench::disk(context, args),
+        Command::Bench(cli::Bench::Compare(args)) => bench::compare(context, args),
+        Command::Guest(verb) => guest::guest(context, verb),
+        Command::Diagnosis(command) => run_diagnosis(context, command),
+        Command::ConfigQuery(command) => run_config_query(context, command),
+        Command::Manual(command) => run_manual(context, command),
+        Command::Set(args) => set::set(context, args),
+        Command::Power(command) => power::power(context, command),
+        Command::Notify(verb) => notify::notify(context, verb),
+        Command::Task(command) => run_task(context, command),
+    }
+}
+
+fn run_identity(context: &Context, command: &IdentityCommand) -> Result<u8, Failure> {
+    match command {
+        IdentityCommand::Init(args) => identity::init(context, args),
+        IdentityCommand::Join(args) => identity::join(context, args),
+        IdentityCommand::Leave(args) => identity::leave(context, args),
+        IdentityCommand::Identity(cli::IdentityVerb::Rotate(args)) => {
+            identity::rotate(context, args)
         }
-        cli::Command::Notify(it) => crate::commands::cluster::notify::notify(context, it),
-        cli::Command::Power(it) => crate::commands::power::power(context, it),
-        cli::Command::BackupPrune(it) => crate::operations::backup::prune(context, it),
-        cli::Command::Backup(cli::BackupCommand::Boot(it)) => {
-            crate::operations::backup::boot(context, it)
-        }
-        cli::Command::Backup(cli::BackupCommand::Unschedule(it)) => {
-            crate::operations::backup::unschedule(context, &it.resource)
+        IdentityCommand::Identity(cli::IdentityVerb::Finish(args)) => {
+            identity::finish(context, args)
         }
     }
 }
 
-fn run_verb(context: &Context, verb: &Verb) -> Result<u8, Failure> {
-    if context.dry_run
-        && let Some(step) = only_step(verb)
-    {
-        return orders::put_plan(context, &[step]);
+fn run_provision(context: &Context, command: &ProvisionCommand) -> Result<u8, Failure> {
+    match command {
+        ProvisionCommand::Create(args) => provision::create(context, args),
+        ProvisionCommand::Adopt(args) => provision::adopt(context, args),
+        ProvisionCommand::MakeHalf => worker::from_stdin(context, admin::Job::Part),
+        ProvisionCommand::DisksHalf => worker::from_stdin(context, admin::Job::Disks),
+        ProvisionCommand::Remove(args) => remove::remove(context, args),
+        ProvisionCommand::RemoveHalf(args) => remove::run_remove_part(context, args),
+        ProvisionCommand::ImportDrbd(args) => import::import_drbd(context, args),
     }
-    match verb {
-        Verb::Demo(arguments) => Ok(demo::run(arguments, context.output == Output::Json)),
-        Verb::Up(it) => give(context, &it.resources, |resource, _| admin::Verb::Up {
+}
+
+fn run_metadata(context: &Context, command: &MetadataCommand) -> Result<u8, Failure> {
+    match command {
+        MetadataCommand::CreateMd(args) => create_md::create_md(context, args),
+        MetadataCommand::DumpMd(args) => metadata::dump_md(context, args),
+        MetadataCommand::ShowGi(args) => metadata::show_gi(context, args),
+        MetadataCommand::WipeMd(args) => metadata::wipe_md(context, args),
+        MetadataCommand::RepairMd(args) => metadata::repair_md(context, args),
+        MetadataCommand::WipeDrbdMd(args) => drbd::wipe::wipe(context, args),
+    }
+}
+
+fn run_replica(context: &Context, command: &ReplicaCommand) -> Result<u8, Failure> {
+    match command {
+        ReplicaCommand::Up(args) => give(context, &args.resources, |resource, _| admin::Verb::Up {
             resource,
         }),
-        Verb::Down(it) => give(context, &it.resources, |resource, _| admin::Verb::Down {
-            resource,
-            force: it.force,
+        ReplicaCommand::Down(args) => {
+            give(context, &args.resources, |resource, _| admin::Verb::Down {
+                resource,
+                force: args.force,
+            })
+        }
+        ReplicaCommand::Attach(args) => give(context, &args.volumes, |resource, selector| {
+            admin::Verb::Attach {
+                resource,
+                volume: selector.volume,
+            }
         }),
-        Verb::Attach(it) => give(context, &it.volumes, |resource, at| admin::Verb::Attach {
-            resource,
-            volume: at.volume,
+        ReplicaCommand::Detach(args) => give(context, &args.volumes, |resource, selector| {
+            admin::Verb::Detach {
+                resource,
+                volume: selector.volume,
+            }
         }),
-        Verb::Detach(it) => give(context, &it.volumes, |resource, at| admin::Verb::Detach {
-            resource,
-            volume: at.volume,
+        ReplicaCommand::Connect(args) => give(context, &args.peers, |resource, selector| {
+            admin::Verb::Connect {
+                resource,
+                peer: selector.peer.clone(),
+            }
         }),
-        Verb::Connect(it) => give(context, &it.peers, |resource, at| admin::Verb::Connect {
-            resource,
-            peer: at.peer.clone(),
+        ReplicaCommand::Disconnect(args) => give(context, &args.peers, |resource, selector| {
+            admin::Verb::Disconnect {
+                resource,
+                peer: selector.peer.clone(),
+            }
         }),
-        Verb::Disconnect(it) => give(context, &it.peers, |resource, at| admin::Verb::Disconnect {
-            resource,
-            peer: at.peer.clone(),
-        }),
-        Verb::PauseSync(it) => give(context, &it.resources, |resource, _| {
+        ReplicaCommand::PauseSync(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::PauseSync { resource }
         }),
-        Verb::ResumeSync(it) => give(context, &it.resources, |resource, _| {
+        ReplicaCommand::ResumeSync(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::ResumeSync { resource }
         }),
-        Verb::Resize(arguments) => resize::resize(context, arguments),
-        Verb::Volume(cli::VolumeVerb::Add(arguments)) => provision::add_volume(context, arguments),
-        Verb::Volume(cli::VolumeVerb::Del(arguments)) => resize::volume_del(context, arguments),
-        Verb::Map(it) => give(context, &it.volumes, |resource, at| admin::Verb::Map {
-            resource,
-            volume: at.volume,
+    }
+}
+
+fn run_volume(context: &Context, command: &VolumeCommand) -> Result<u8, Failure> {
+    match command {
+        VolumeCommand::Resize(args) => resize::resize(context, args),
+        VolumeCommand::Volume(VolumeSubcommand::Add(args)) if args.attach => {
+            protect::attach_volume(context, args)
+        }
+        VolumeCommand::Volume(VolumeSubcommand::Add(args)) => provision::add_volume(context, args),
+        VolumeCommand::Volume(VolumeSubcommand::Del(args)) => resize::volume_del(context, args),
+        VolumeCommand::Map(args) => give(context, &args.volumes, |resource, selector| {
+            admin::Verb::Map {
+                resource,
+                volume: selector.volume,
+            }
         }),
-        Verb::Unmap(it) => give(context, &it.volumes, |resource, at| admin::Verb::Unmap {
-            resource,
-            volume: at.volume,
-            force: it.force,
+        VolumeCommand::Unmap(args) => give(context, &args.volumes, |resource, selector| {
+            admin::Verb::Unmap {
+                resource,
+                volume: selector.volume,
+                force: args.force,
+            }
         }),
-        Verb::Snapshot(verb) => snapshot::snapshot(context, verb),
-        Verb::SuspendIo(it) => give(context, &it.resources, |resource, _| {
+    }
+}
+
+fn run_snapshot(context: &Context, command: &SnapshotCommand) -> Result<u8, Failure> {
+    match command {
+        SnapshotCommand::Snapshot(verb) => snapshot::snapshot(context, verb),
+        SnapshotCommand::SuspendIo(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::SuspendIo { resource }
         }),
-        Verb::ResumeIo(it) => give(context, &it.resources, |resource, _| {
+        SnapshotCommand::ResumeIo(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::ResumeIo { resource }
         }),
-        Verb::Backup(cli::Backup {
-            verb: Some(cli::BackupVerb::List { dir }),
-            ..
-        }) if background::is_elsewhere(context) => {
+    }
+}
+
+fn run_backup(context: &Context, command: &BackupCommand) -> Result<u8, Failure> {
+    match command {
+        BackupCommand::Backup(args) => match (&args.subcommand, &args.create) {
+            (Some(verb), _) => run_backup_subcommand(context, verb),
+            (None, Some(create)) => backup::create(context, create),
+            (None, None) => unreachable!("clap requires a sub-verb or a resource"),
+        },
+        BackupCommand::Restore(args) => backup::restore(context, args),
+    }
+}
+
+fn run_backup_subcommand(context: &Context, verb: &BackupSubcommand) -> Result<u8, Failure> {
+    match verb {
+        BackupSubcommand::List { dir } if background::is_elsewhere(context) => {
             let words = ["backup", "list", "--", &dir.to_string_lossy()];
             background::start(context, &words.map(str::to_owned))
         }
-        Verb::Backup(arguments) => crate::operations::backup::backup(context, arguments),
-        Verb::Restore(arguments) => {
-            crate::operations::backup::restore(context, arguments, &cli::RestoreFlags::default())
+        BackupSubcommand::List { dir } => backup::list(context, dir),
+        BackupSubcommand::Prune(args) => backup::prune(context, args),
+        BackupSubcommand::Verify { dir } => backup::verify(context, dir),
+        BackupSubcommand::Boot(args) => backup::boot(context, args),
+        BackupSubcommand::Unschedule(args) => backup::unschedule(context, &args.resource),
+    }
+}
+
+fn run_resync(context: &Context, command: &ResyncCommand) -> Result<u8, Failure> {
+    match command {
+        ResyncCommand::Resync(args) => orders::resync(context, args),
+        ResyncCommand::Verify(args) => verify::verify(context, args),
+        ResyncCommand::Invalidate(args) => {
+            give(context, from_ref(&args.resource), |resource, _| {
+                admin::Verb::Invalidate {
+                    resource,
+                    from: args.from.clone(),
+                    yes_discard: args.yes_discard,
+                }
+            })
         }
-        Verb::Resync(arguments) => orders::resync(context, arguments),
-        Verb::Verify(arguments) => verify::verify(context, arguments),
-        Verb::Invalidate(it) => give(context, from_ref(&it.resource), |resource, _| {
-            admin::Verb::Invalidate {
+        ResyncCommand::InvalidateRemote(args) => {
+            give(context, from_ref(&args.resource), |resource, _| {
+                admin::Verb::InvalidateRemote {
+                    resource,
+                    peer: args.peer.clone(),
+                    yes_discard: args.yes_discard,
+                }
+            })
+        }
+    }
+}
+
+fn run_role(context: &Context, command: &RoleCommand) -> Result<u8, Failure> {
+    match command {
+        RoleCommand::Primary(args) if args.accept_loss => accept_loss::accept_loss(context, args),
+        RoleCommand::Primary(args) if args.force => force::primary(context, args),
+        RoleCommand::Primary(args) => give(context, &args.resources, |resource, _| {
+            admin::Verb::Primary {
                 resource,
-                from: it.from.clone(),
-                yes_discard: it.yes_discard,
+                force: false,
+                yes_lose: None,
             }
         }),
-        Verb::InvalidateRemote(it) => give(context, from_ref(&it.resource), |resource, _| {
-            admin::Verb::InvalidateRemote {
-                resource,
-                peer: it.peer.clone(),
-                yes_discard: it.yes_discard,
-            }
-        }),
-        Verb::Primary(arguments) if arguments.force => force::primary(context, arguments),
-        Verb::Primary(it) => give(context, &it.resources, |resource, _| admin::Verb::Primary {
-            resource,
-            force: false,
-            yes_lose: None,
-        }),
-        Verb::SplitBrain(cli::SplitBrain::Show(arguments)) => split_brain::show(context, arguments),
-        Verb::SplitBrain(cli::SplitBrain::Resolve(arguments)) => {
-            split_brain::resolve(context, arguments)
+        RoleCommand::SplitBrain(cli::SplitBrain::Show(args)) => split_brain::show(context, args),
+        RoleCommand::SplitBrain(cli::SplitBrain::Resolve(args)) => {
+            split_brain::resolve(context, args)
         }
-        Verb::Secondary(it) => give(context, &it.resources, |resource, _| {
+        RoleCommand::Secondary(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::Secondary {
                 resource,
-                force: it.force,
+                force: args.force,
             }
         }),
-        Verb::Adjust(arguments) => adjust::adjust(context, arguments),
-        Verb::Apply(arguments) => apply::apply(context, arguments, false),
-        Verb::Move(it) => give(context, from_ref(&it.resource), |resource, _| {
+    }
+}
+
+fn run_config(context: &Context, command: &ConfigCommand) -> Result<u8, Failure> {
+    match command {
+        ConfigCommand::Adjust(args) => adjust::adjust(context, args),
+        ConfigCommand::Apply(args) => apply::apply(context, args),
+    }
+}
+
+fn run_node(context: &Context, command: &NodeCommand) -> Result<u8, Failure> {
+    match command {
+        NodeCommand::Move(args) => give(context, from_ref(&args.resource), |resource, _| {
             admin::Verb::Move {
                 resource,
-                to: it.to.clone(),
+                to: args.to.clone(),
                 passed_on: false,
-                restart: it.restart,
+                restart: args.restart,
             }
         }),
-        Verb::Node(cli::NodeVerb::Drain(arguments)) => nodes::drain(context, arguments),
-        Verb::Node(cli::NodeVerb::Resume(arguments)) => nodes::resume(context, arguments),
-        Verb::Node(cli::NodeVerb::Evacuate) => nodes::evacuate(context),
-        Verb::Maintenance(arguments) => nodes::switch(context, arguments, &nodes::MAINTENANCE),
-        Verb::FreezeAutomation(arguments) => nodes::switch(context, arguments, &nodes::FREEZE),
-        Verb::Reexec => reexec::reexec(context),
-        Verb::ConfirmFenced(arguments) => nodes::confirm_fenced(context, arguments),
-        Verb::ReplaceDisk(arguments) => replace::replace_disk(context, arguments),
-        Verb::UndoResync(arguments) => resync_snapshot::undo_resync(context, arguments),
-        Verb::KeepReplica(arguments) => resync_snapshot::keep_replica(context, arguments),
-        Verb::Voter(verb) => voter::order_voter(context, verb),
-        Verb::Why(arguments) => explain::why(context, arguments),
-        Verb::Bench(cli::Bench::Net(arguments)) => bench::net(context, arguments),
-        Verb::Bench(cli::Bench::Volume(arguments)) => bench::volume(context, arguments),
-        Verb::Bench(cli::Bench::Disk(arguments)) => bench::disk(context, arguments),
-        Verb::Bench(cli::Bench::Compare(arguments)) => bench::compare(context, arguments),
-        Verb::Quorum(cli::Quorum::Show) => explain::quorum(context),
-        Verb::WhatIf(cli::WhatIf::Kill(arguments)) => explain::what_if(context, arguments),
-        Verb::Drill(cli::Drill::Isolate(arguments)) => drill::isolate(context, arguments),
-        Verb::History(arguments) => explain::history(context, arguments),
-        Verb::Init(arguments) => identity::init(context, arguments),
-        Verb::Join(arguments) => identity::join(context, arguments),
-        Verb::Leave(arguments) => identity::leave(context, arguments),
-        Verb::Identity(cli::IdentityVerb::Rotate(it)) => identity::rotate(context, it),
-        Verb::Identity(cli::IdentityVerb::Finish(it)) => identity::finish(context, it),
-        Verb::Create(arguments) => provision::create(context, arguments),
-        Verb::Adopt(arguments) => provision::adopt(context, arguments),
-        Verb::MakeHalf => worker::from_stdin(context, admin::Job::Part),
-        Verb::DisksHalf => worker::from_stdin(context, admin::Job::Disks),
-        Verb::Remove(arguments) => remove::remove(context, arguments),
-        Verb::RemoveHalf(arguments) => remove::run_remove_part(context, arguments),
-        Verb::ImportDrbd(arguments) => import::import_drbd(context, arguments),
-        Verb::CreateMd(arguments) => create_md::create_md(context, arguments),
-        Verb::DumpMd(arguments) => metadata::dump_md(context, arguments),
-        Verb::ShowGi(arguments) => metadata::show_gi(context, arguments),
-        Verb::WipeMd(arguments) => metadata::wipe_md(context, arguments),
-        Verb::RepairMd(arguments) => metadata::repair_md(context, arguments),
-        Verb::WipeDrbdMd(arguments) => drbd::wipe::wipe(context, arguments),
-        Verb::Status(it) if it.statistics => queries::status_with_statistics(context, it),
-        Verb::Status(arguments) => status::status(context, arguments),
-        Verb::Top(arguments) => top::top(context, arguments),
-        Verb::Role(arguments) => status::word(context, arguments, words::role),
-        Verb::Cstate(arguments) => queries::cstate(context, arguments),
-        Verb::Dstate(arguments) => status::word(context, arguments, words::dstate),
-        Verb::WaitConnect(arguments) => wait::wait(context, arguments, Goal::Connected),
-        Verb::WaitSync(arguments) => wait::wait(context, arguments, Goal::InSync),
-        Verb::Events2(arguments) => events::events2(context, arguments),
-        Verb::Guest(verb) => guest::guest(context, verb),
-        Verb::Doctor => doctor::doctor(context),
-        Verb::SupportBundle(arguments) => support::bundle(context, arguments),
-        Verb::ShResources => queries::resources(context),
-        Verb::ShResource(arguments) => queries::resource(context, arguments),
-        Verb::ShLlDev(it) => queries::volumes(context, it, VolumeQuery::Disk),
-        Verb::ShMdDev(it) => queries::volumes(context, it, VolumeQuery::MetaDisk),
-        Verb::ShMdIdx(it) => queries::volumes(context, it, VolumeQuery::MetaIndex),
-        Verb::ShIp(arguments) => queries::addresses(context, arguments),
-        Verb::ShNop => queries::nop(context),
-        Verb::Dump(it) if !it.resources.is_empty() => queries::dump(context, it),
-        Verb::Dump(arguments) => config_verbs::dump(context, arguments),
-        Verb::Schema(arguments) => schema::schema(context, arguments),
-        Verb::Check(arguments) => config_verbs::check(context, arguments),
-        Verb::Version => manual::version(context),
-        Verb::Completions(arguments) => manual::completions(context, arguments),
-        Verb::CompleteNames(arguments) => manual::names(context, arguments),
-        Verb::Man(arguments) => manual::man(context, arguments),
-        Verb::Help(arguments) => manual::help(context, arguments),
+        NodeCommand::Node(NodeSubcommand::Drain(args)) => nodes::drain(context, args),
+        NodeCommand::Node(NodeSubcommand::Resume(args)) => nodes::resume(context, args),
+        NodeCommand::Node(NodeSubcommand::Evacuate) => nodes::evacuate(context),
+        NodeCommand::Node(NodeSubcommand::Replace(args)) => replace::replace_node(context, args),
+        NodeCommand::Maintenance(args) => nodes::switch(context, args, &nodes::MAINTENANCE),
+        NodeCommand::FreezeAutomation(args) => nodes::switch(context, args, &nodes::FREEZE),
+        NodeCommand::ConfirmFenced(args) => nodes::confirm_fenced(context, args),
+    }
+}
+
+fn run_repair(context: &Context, command: &RepairCommand) -> Result<u8, Failure> {
+    match command {
+        RepairCommand::ReplaceDisk(args) => match (&args.pool, &args.disk) {
+            (Some(pool), _) => replace::replace_disk_in_pool(context, args, pool),
+            (None, Some(disk)) => replace::replace_disk(context, args, disk),
+            (None, None) => unreachable!("clap requires a disk or a pool"),
+        },
+        RepairCommand::UndoResync(args) => resync_snapshot::undo_resync(context, args),
+        RepairCommand::KeepReplica(args) => resync_snapshot::keep_replica(context, args),
+        RepairCommand::Voter(verb) => voter::order_voter(context, verb),
+    }
+}
+
+fn run_observe(context: &Context, command: &ObserveCommand) -> Result<u8, Failure> {
+    match command {
+        ObserveCommand::Status(args) if args.statistics => {
+            queries::status_with_statistics(context, args)
+        }
+        ObserveCommand::Status(args) => status::status(context, args),
+        ObserveCommand::Top(args) => top::top(context, args),
+        ObserveCommand::Why(args) => explain::why(context, args),
+        ObserveCommand::Quorum(cli::Quorum::Show) => explain::quorum(context),
+        ObserveCommand::WhatIf(cli::WhatIf::Kill(args)) => explain::what_if(context, args),
+        ObserveCommand::Drill(cli::Drill::Isolate(args)) => drill::isolate(context, args),
+        ObserveCommand::History(args) => explain::history(context, args),
+        ObserveCommand::Role(args) => status::word(context, args, words::role),
+        ObserveCommand::Cstate(args) => queries::cstate(context, args),
+        ObserveCommand::Dstate(args) => status::word(context, args, words::dstate),
+        ObserveCommand::WaitConnect(args) => wait::wait(context, args, Goal::Connected),
+        ObserveCommand::WaitSync(args) => wait::wait(context, args, Goal::InSync),
+        ObserveCommand::Events2(args) => events::events2(context, args),
+    }
+}
+
+fn run_diagnosis(context: &Context, command: &DiagnosisCommand) -> Result<u8, Failure> {
+    match command {
+        DiagnosisCommand::Doctor => doctor::doctor(context),
+        DiagnosisCommand::SupportBundle(args) => support::bundle(context, args),
+    }
+}
+
+fn run_config_query(context: &Context, command: &ConfigQueryCommand) -> Result<u8, Failure> {
+    match command {
+        ConfigQueryCommand::Dump(args) if !args.resources.is_empty() => {
+            queries::dump(context, args)
+        }
+        ConfigQueryCommand::Dump(args) => config_verbs::dump(context, args),
+        ConfigQueryCommand::ShResources => queries::resources(context),
+        ConfigQueryCommand::ShResource(args) => queries::resource(context, args),
+        ConfigQueryCommand::ShLlDev(args) => queries::volumes(context, args, VolumeQuery::Disk),
+        ConfigQueryCommand::ShMdDev(args) => queries::volumes(context, args, VolumeQuery::MetaDisk),
+        ConfigQueryCommand::ShMdIdx(args) => {
+            queries::volumes(context, args, VolumeQuery::MetaIndex)
+        }
+        ConfigQueryCommand::ShIp(args) => queries::addresses(context, args),
+        ConfigQueryCommand::ShNop => queries::nop(context),
+        ConfigQueryCommand::Check(args) => config_verbs::check(context, args),
+        ConfigQueryCommand::Schema(args) => schema::schema(context, args),
+    }
+}
+
+fn run_manual(context: &Context, command: &ManualCommand) -> Result<u8, Failure> {
+    match command {
+        ManualCommand::Version => manual::version(context),
+        ManualCommand::Completions(args) => manual::completions(context, args),
+        ManualCommand::CompleteNames(args) => manual::names(context, args),
+        ManualCommand::Man(args) => manual::man(context, args),
+        ManualCommand::Help(args) => manual::help(context, args),
+    }
+}
+
+fn run_task(context: &Context, command: &TaskCommand) -> Result<u8, Failure> {
+    match command {
+        TaskCommand::Tasks(args) => tasks::tasks(context, args),
+        TaskCommand::Worker(args) => worker::worker(context, args),
     }
 }
 
 /// What `--dry-run` prints for a verb that writes to this machine, but changes nothing of the cluster. Other verbs make
 /// their own plan, or only read.
-fn only_step(verb: &Verb) -> Option<String> {
-    Some(match verb {
-        Verb::Demo(_) => {
+fn dry_run_step(command: &Command) -> Option<String> {
+    Some(match command {
+        Command::Demo(_) => {
             "run two nodes and an arbitrator in a temporary directory, and stop one of them"
                 .to_owned()
         }
-        Verb::SupportBundle(_) => {
+        Command::Diagnosis(DiagnosisCommand::SupportBundle(_)) => {
             "gather configuration, status and logs, and write them into one tar file".to_owned()
         }
-        Verb::Man(arguments) => {
-            format!("write the man pages into {}", arguments.directory.display())
+        Command::Manual(ManualCommand::Man(args)) => {
+            format!("write the man pages into {}", args.directory.display())
         }
-        Verb::Bench(cli::Bench::Disk(arguments)) => format!(
+        Command::Bench(cli::Bench::Disk(args)) => format!(
             "measure {}: read it if it exists; otherwise create it, write to it, and remove it",
-            arguments.path.display()
+            args.path.display()
         ),
         _ => return None,
     })
 }
 
 /// Whether the verb was given its own `--json`, which means the same as `-o json`, also for errors.
-fn wants_json(verb: &Verb) -> bool {
-    match verb {
-        Verb::Status(arguments) => arguments.json.is_some(),
-        Verb::Events2(arguments) => arguments.json,
+fn wants_json(command: &Command) -> bool {
+    match command {
+        Command::Observe(ObserveCommand::Status(args)) => args.json.is_some(),
+        Command::Observe(ObserveCommand::Events2(args)) => args.json,
         _ => false,
     }
 }
@@ -354,12 +489,12 @@ fn usage_report(text: &str) -> ErrorReport {
 
 /// The program that an unknown verb stands for. It gets everything behind the verb unchanged. Of the options
 /// before it, it gets the configuration directory, so that a `twinadm` which it calls finds the same files.
-fn external(arguments: &[OsString]) -> Option<(PathBuf, Command)> {
+fn external(arguments: &[OsString]) -> Option<(PathBuf, process::Command)> {
     let line = CommandLine::command().allow_external_subcommands(true);
     let matches = line.try_get_matches_from(arguments).ok()?;
     let (verb, rest) = matches.subcommand()?;
     let program = find_program(verb)?;
-    let mut command = Command::new(&program);
+    let mut command = process::Command::new(&program);
     command.args(rest.get_many::<OsString>("").unwrap_or_default());
     if let Some(config) = matches.get_one::<PathBuf>("config") {
         command.env("TWINBLK_CONFIG", config);

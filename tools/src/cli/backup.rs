@@ -1,4 +1,4 @@
-//! Arguments of `backup` and `restore`.
+//! The verbs that create, check and restore backups.
 
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
@@ -8,75 +8,144 @@ use clap::{ArgGroup, Args, Subcommand};
 use replicator::admin::unix_seconds;
 use twinblk_host::config::{Rate, duration_text, parse_rate, parse_size};
 
-use super::duration;
+use super::{BackupBoot, OneResource, duration};
 use crate::cli::selector::one_resource;
 
-/// `backup`.
-#[derive(Clone, Debug, Args)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub struct Backup {
-    /// What to do instead of a backup.
-    #[command(subcommand)]
-    pub verb: Option<BackupVerb>,
-    #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the verb's")]
-    pub create: Option<BackupCreate>,
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Back up a resource into a directory: in full the first time, then only what has changed
+    ///
+    /// Reads a snapshot on this host, which may be the Primary or, to spare that, an up-to-date Secondary. Without
+    /// snapshots it works on the Primary while the resource is unused. The backups are a chain of qcow2 files that
+    /// either host can continue, with the guest's definition, UEFI variables and TPM state. An interrupted backup
+    /// leaves the earlier ones whole.
+    Backup(BackupArgs),
+    /// Overwrite a resource with a backup, on both replicas
+    ///
+    /// Run it on the Primary, with the guest off. It verifies the backup first, and asks you to type the resource's
+    /// name. A guest that this host does not know is defined. If it is interrupted, nothing can use the resource until
+    /// you run it again.
+    Restore(RestoreArgs),
 }
 
-/// The verbs for a directory of backups.
+/// `backup`. Exactly one of the fields is set.
+#[derive(Clone, Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct BackupArgs {
+    #[command(subcommand)]
+    pub(crate) subcommand: Option<BackupSubcommand>,
+    #[command(flatten)]
+    pub(crate) create: Option<BackupCreateArgs>,
+}
+
+/// The verbs for existing backups.
 #[derive(Clone, Debug, Subcommand)]
-pub enum BackupVerb {
+pub(crate) enum BackupSubcommand {
     /// Show the backups in a directory; needs no daemon
     List {
         /// The directory
         dir: PathBuf,
     },
     /// Drop old backups in a directory, once those that stay are verified; needs no daemon
-    Prune {
-        /// The directory
-        dir: PathBuf,
-        /// Keep the newest N backups
-        #[arg(long, alias = "keep-last", value_name = "N")]
-        keep: NonZeroUsize,
-    },
+    Prune(BackupPrune),
     /// Check all backups in a directory against their digests; needs no daemon
     Verify {
         /// The directory
         dir: PathBuf,
     },
+    /// Start the guest of a backup as a new domain, on a throw-away overlay; needs libvirt, but no daemon
+    Boot(BackupBoot),
+    /// Expect no more backups of a resource, which ends W0315; disable its timer first
+    Unschedule(OneResource),
 }
 
 /// `backup RES --to DIR`.
 #[derive(Clone, Debug, Args)]
-pub struct BackupCreate {
+// clap fills `BackupArgs::create` only if a member of this group is given, and leaves the group of a struct with a
+// flattened field empty.
+#[group(arg = "resource")]
+pub(crate) struct BackupCreateArgs {
     /// A resource
-    #[arg(value_name = "RES", value_parser = name)]
-    pub resource: String,
+    #[arg(value_name = "RES", value_parser = resource_name)]
+    pub(crate) resource: String,
     /// A directory on this host for the backups of this resource alone; its parent must exist
     #[arg(long, value_name = "DIR")]
-    pub to: PathBuf,
+    pub(crate) to: PathBuf,
     /// Keep the newest N backups; with any --keep option, the others are dropped afterwards
     #[arg(long, alias = "keep-last", value_name = "N")]
-    pub keep: Option<NonZeroUsize>,
+    pub(crate) keep: Option<NonZeroUsize>,
     /// Read no faster than this, such as 100MiB/s
     #[arg(long, value_name = "RATE", value_parser = rate)]
-    pub max_rate: Option<NonZeroU64>,
+    pub(crate) max_rate: Option<NonZeroU64>,
     /// Begin a new chain, which needs no earlier backup
     #[arg(long)]
-    pub full: bool,
+    pub(crate) full: bool,
     /// For a timer on both hosts: do nothing if DIR has a backup younger than AGE, or than three times AGE on a Primary
     /// with an up-to-date Secondary. `status` reports a failure, and a last backup older than four times AGE
     #[arg(long, value_name = "AGE", value_parser = duration)]
-    pub scheduled: Option<Duration>,
+    pub(crate) scheduled: Option<Duration>,
     /// Room of each thick LVM snapshot for what is written during the backup [default: a fifth of the volume]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    pub snapshot_size: Option<u64>,
+    pub(crate) snapshot_size: Option<u64>,
     /// Do not ask the guest's agent to freeze its filesystems
     #[arg(long)]
-    pub no_freeze: bool,
+    pub(crate) no_freeze: bool,
     /// Leave out the guest's definition, UEFI variables and TPM state
     #[arg(long)]
-    pub no_guest_state: bool,
+    pub(crate) no_guest_state: bool,
+    #[command(flatten)]
+    pub(crate) periods: KeepPeriods,
+    /// On disks without snapshots: a local directory in which QEMU saves what the guest overwrites during the backup
+    /// [default: the guest's own in /var/lib/libvirt/qemu]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) scratch_dir: Option<PathBuf>,
+    /// First verify the earlier backups, if that was last done AGE ago; 0s: never. With a --keep option they always are
+    /// [default: 168h]
+    #[arg(long, value_name = "AGE", value_parser = duration)]
+    pub(crate) verify_every: Option<Duration>,
+}
+
+impl BackupCreateArgs {
+    /// The arguments of `twinadm` that repeat this backup from any directory.
+    pub(crate) fn words(&self) -> Vec<String> {
+        let path = |path: &PathBuf| {
+            let absolute = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+            absolute.display().to_string()
+        };
+        let count = |count: NonZeroUsize| count.to_string();
+        let periods = &self.periods;
+        let options = [
+            ("--to", Some(path(&self.to))),
+            ("--scheduled", self.scheduled.map(duration_text)),
+            ("--keep", self.keep.map(count)),
+            ("--max-rate", self.max_rate.map(|rate| format!("{rate}B/s"))),
+            (
+                "--snapshot-size",
+                self.snapshot_size.map(|size| format!("{size}B")),
+            ),
+            ("--keep-daily", periods.keep_daily.map(count)),
+            ("--keep-weekly", periods.keep_weekly.map(count)),
+            ("--keep-monthly", periods.keep_monthly.map(count)),
+            ("--verify-every", self.verify_every.map(duration_text)),
+            ("--scratch-dir", self.scratch_dir.as_ref().map(path)),
+        ];
+        let switches = [
+            ("--full", self.full),
+            ("--no-freeze", self.no_freeze),
+            ("--no-guest-state", self.no_guest_state),
+        ];
+        let mut words = vec!["backup".to_owned(), self.resource.clone()];
+        for (name, value) in options {
+            words.extend(value.into_iter().flat_map(|value| [name.to_owned(), value]));
+        }
+        words.extend(
+            switches
+                .iter()
+                .filter(|(_, is_set)| *is_set)
+                .map(|(name, _)| (*name).to_owned()),
+        );
+        words
+    }
 }
 
 /// The rules that keep backups besides the newest ones.
@@ -93,109 +162,49 @@ pub(crate) struct KeepPeriods {
     pub(crate) keep_monthly: Option<NonZeroUsize>,
 }
 
-/// Further flags of [`BackupCreate`].
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct BackupFlags {
-    #[command(flatten)]
-    pub(crate) periods: KeepPeriods,
-    /// On disks without snapshots: a local directory in which QEMU saves what the guest overwrites during the backup
-    /// [default: the guest's own in /var/lib/libvirt/qemu]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) scratch_dir: Option<PathBuf>,
-    /// First verify the earlier backups, if that was last done AGE ago; 0s: never. With a --keep option they always are
-    /// [default: 168h]
-    #[arg(long, value_name = "AGE", value_parser = duration)]
-    pub(crate) verify_every: Option<Duration>,
-}
-
-impl BackupCreate {
-    /// The arguments of `twinadm` that repeat this backup from any directory.
-    pub(crate) fn words(&self, flags: &BackupFlags) -> Vec<String> {
-        let path = |it: &PathBuf| {
-            let absolute = std::path::absolute(it).unwrap_or_else(|_| it.clone());
-            absolute.display().to_string()
-        };
-        let periods = &flags.periods;
-        let options = [
-            ("--to", Some(path(&self.to))),
-            ("--scheduled", self.scheduled.map(duration_text)),
-            ("--keep", self.keep.map(|it| it.to_string())),
-            ("--max-rate", self.max_rate.map(|it| format!("{it}B/s"))),
-            (
-                "--snapshot-size",
-                self.snapshot_size.map(|it| format!("{it}B")),
-            ),
-            ("--keep-daily", periods.keep_daily.map(|it| it.to_string())),
-            (
-                "--keep-weekly",
-                periods.keep_weekly.map(|it| it.to_string()),
-            ),
-            (
-                "--keep-monthly",
-                periods.keep_monthly.map(|it| it.to_string()),
-            ),
-            ("--verify-every", flags.verify_every.map(duration_text)),
-            ("--scratch-dir", flags.scratch_dir.as_ref().map(path)),
-        ];
-        let switches = [
-            ("--full", self.full),
-            ("--no-freeze", self.no_freeze),
-            ("--no-guest-state", self.no_guest_state),
-        ];
-        let mut words = vec!["backup".to_owned(), self.resource.clone()];
-        for (name, value) in options {
-            words.extend(value.into_iter().flat_map(|it| [name.to_owned(), it]));
-        }
-        words.extend(switches.iter().filter(|it| it.1).map(|it| it.0.to_owned()));
-        words
-    }
-}
-
-/// The successor of [`BackupVerb::Prune`].
+/// `backup prune`, which needs at least one retention rule.
 #[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("rules").required(true).multiple(true)
+    .args(["keep", "keep_daily", "keep_weekly", "keep_monthly"]))]
 pub(crate) struct BackupPrune {
+    /// The directory
     pub(crate) dir: PathBuf,
-    #[arg(long)]
+    /// Keep the newest N backups
+    #[arg(long, alias = "keep-last", value_name = "N")]
     pub(crate) keep: Option<NonZeroUsize>,
     #[command(flatten)]
     pub(crate) periods: KeepPeriods,
 }
 
-impl BackupPrune {
-    /// Any one rule is enough.
-    pub(super) fn extend(prune: clap::Command) -> clap::Command {
-        let rules =
-            ArgGroup::new("rules").args(["keep", "keep_daily", "keep_weekly", "keep_monthly"]);
-        KeepPeriods::augment_args(prune.mut_arg("keep", |it| it.required(false)))
-            .group(rules.required(true).multiple(true))
-    }
-}
-
 /// `restore`.
 #[derive(Clone, Debug, Args)]
-pub struct Restore {
+pub(crate) struct RestoreArgs {
     /// A directory of backups
-    pub dir: PathBuf,
+    pub(crate) dir: PathBuf,
     /// The resource to overwrite
-    #[arg(long, value_name = "RES", value_parser = name)]
-    pub into: String,
+    #[arg(long, value_name = "RES", value_parser = resource_name)]
+    pub(crate) into: String,
     /// A backup's number, or the newest backup up to a time in UTC, such as 2026-03-14 or 2026-03-14T09:30 [default: the
     /// newest]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = restore_point)]
-    pub at: Option<String>,
+    pub(crate) at: Option<String>,
     /// Do not ask: the present content of RES may be lost
     #[arg(long, value_name = "RES")]
-    pub yes_lose: Option<String>,
+    pub(crate) yes_lose: Option<String>,
     /// Restore only the disks
     #[arg(long)]
-    pub no_guest_state: bool,
+    pub(crate) no_guest_state: bool,
+    /// Restore only this volume of the backup, into the volume TO of RES, and no guest state; may be repeated [default:
+    /// each volume that RES still has]
+    #[arg(long = "volume", value_name = "FROM[:TO]", value_parser = volume_pair)]
+    pub(crate) volumes: Vec<(u16, u16)>,
 }
 
-fn name(text: &str) -> Result<String, String> {
-    one_resource(text).map(|it| it.resource.unwrap_or_default())
+pub(super) fn resource_name(text: &str) -> Result<String, String> {
+    one_resource(text).map(|selector| selector.resource.unwrap_or_default())
 }
 
-fn rate(text: &str) -> Result<NonZeroU64, String> {
+pub(super) fn rate(text: &str) -> Result<NonZeroU64, String> {
     let rate = match parse_rate(text)? {
         Rate::BytesPerSecond(rate) => NonZeroU64::new(rate),
         Rate::Auto | Rate::Unlimited => None,
@@ -203,6 +212,14 @@ fn rate(text: &str) -> Result<NonZeroU64, String> {
     rate.ok_or_else(|| {
         "write a rate such as 100MiB/s; without the option there is no limit".to_owned()
     })
+}
+
+fn volume_pair(text: &str) -> Result<(u16, u16), &'static str> {
+    let (from, to) = text.split_once(':').unwrap_or((text, text));
+    from.parse()
+        .ok()
+        .zip(to.parse().ok())
+        .ok_or("write the number of a volume, or two such as 1:3")
 }
 
 /// Parses `--at`: a number, or a time in UTC that has at least its date.

@@ -290,8 +290,8 @@ fn instead_of(word: &str) -> Option<&'static str> {
 mod tests {
     use std::ffi::OsString;
 
-    use super::super::help::parse;
     use super::*;
+    use crate::cli::tests::parse_words as parse;
 
     fn refused(line: &str) -> String {
         let words: Vec<OsString> = line.split(' ').map(OsString::from).collect();

@@ -1,15 +1,15 @@
-//! Arguments of `twinadm guest`: which disk of a libvirt guest, and what takes its place.
+//! The verbs that protect a libvirt guest, or move single disks into and out of resources.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::migrating::{new_name, pool};
+use super::provision::{new_name, pool};
 use super::{OneResource, Pool};
 
 /// `guest`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Guest {
+pub(crate) enum GuestSubcommand {
     /// Make a libvirt guest of this host fail over: replicate its disks, definition, UEFI variables and TPM state
     ///
     /// Checks that the other host could run the guest, creates a resource with a volume for each disk, and lets
@@ -25,11 +25,8 @@ pub enum Guest {
     /// After Ctrl-C or a failure, run the command again to continue.
     Release(Release),
     /// Print the XML that gives the resource to a libvirt domain as its disk; needs no daemon
-    #[command(name = "xml", mut_arg("resource", |it| it.value_name("RES[/VOL]").help("A resource, or one of its volumes")))]
-    XmlOver(Over<OneResource>),
-    /// [`Self::XmlOver`] with NBD.
-    #[command(skip)]
-    Xml(OneResource),
+    #[command(mut_arg("resource", |arg| arg.value_name("RES[/VOL]").help("A resource, or one of its volumes")))]
+    Xml(Over<OneResource>),
     /// Copy a running guest's disk into the resource, and switch the guest over to it
     ///
     /// QEMU copies the disk while the guest writes. Ctrl-C stops the copy, and the guest keeps its old disk.
@@ -38,13 +35,16 @@ pub enum Guest {
     /// The way back: copy a running guest's disk to a device or file, and switch the guest over to that
     MigrateOut(CopyTo),
     /// Give a guest that is shut off the resource as its disk; copies no data
-    #[command(name = "bind")]
-    BindOver(Over<IntoResource>),
-    /// [`Self::BindOver`] with NBD.
-    #[command(skip)]
-    Bind(IntoResource),
+    Bind(Over<IntoResource>),
     /// The way back: give a guest that is shut off a device or file as its disk; copies no data
     Unbind(ToPath),
+    /// Switch a guest's volumes to vhost-user or to NBD, from its next start on
+    ///
+    /// The guest may run, and keeps running. For vhost-user its memory becomes shared; if its resource has no such
+    /// sockets yet, both daemons are restarted in turn. A reboot from within the guest is no new start.
+    Transport(GuestTransport),
+    /// List the libvirt guests of a host, and the resources that protect them
+    List,
 }
 
 /// `guest protect`.
@@ -146,4 +146,15 @@ pub struct ToPath {
     /// A device or a file; `migrate-out` creates a file that does not exist
     #[arg(long = "to", value_name = "PATH")]
     pub path: PathBuf,
+}
+
+/// `guest transport`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct GuestTransport {
+    /// The libvirt domain
+    #[arg(value_name = "DOMAIN")]
+    pub(crate) domain: String,
+    /// How it reaches its volumes
+    #[arg(value_enum)]
+    pub(crate) transport: Transport,
 }

@@ -7,7 +7,8 @@ use std::fmt::Write as _;
 
 use clap::{Args, Command, CommandFactory, Parser};
 
-use super::{Cli, CommandLine, EXIT_CODES, from_drbd};
+pub use super::compat::parse;
+use super::{CommandLine, EXIT_CODES, from_drbd};
 
 /// `help`.
 #[derive(Clone, Debug, Args)]
@@ -193,14 +194,7 @@ const WIDTH: usize = 96;
 /// Column in which the description of a verb begins.
 const INDENT: usize = 20;
 
-/// Reads a command line of version 0.2.0.
-///
-/// # Errors
-/// If the arguments are not a valid command line, or ask for help.
-pub fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    parse_as(arguments)
-}
-
+/// Reads a command line, in twinadm's order of words or in that of `drbdadm`.
 pub(crate) fn parse_as<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
     parse_as_typed(arguments).or_else(|error| match from_drbd::rearranged(arguments) {
         Some(arguments) if error.use_stderr() => parse_as_typed(&arguments),
@@ -340,6 +334,7 @@ fn wrapped(head: &str, indent: usize, words: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::tests::parse_words as parse;
 
     #[test]
     fn every_verb_is_in_exactly_one_group() {

@@ -1,80 +1,83 @@
 //! The verbs and options of the command line. A verb that is not implemented is not here, and so refused as unknown.
-
-pub(crate) mod demo;
-pub(crate) mod selector;
-
-use std::time::Duration;
-
-use clap::Parser;
-
-pub use self::backup::{Backup, BackupCreate, BackupVerb, Restore};
-pub(crate) use self::backup::{BackupFlags, BackupPrune, KeepPeriods};
-pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
-pub(crate) use self::boot::BackupBoot;
-pub(crate) use self::command::{BackupCommand, Command, CommandLine};
-pub use self::configuring::{Adjust, Apply, Check, Dump, DumpFormat};
-pub(crate) use self::configuring::{GuestTransport, Set};
-pub use self::drill::{Drill, DrillIsolate};
-pub use self::explaining::{History, Quorum, WhatIf, WhatIfKill, Why};
-pub use self::globals::{ColorChoice, Globals, OutputForm};
-pub use self::guest::{
-    CopyInto, CopyTo, Guest, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
-};
-pub use self::help::Help;
-pub use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
-pub use self::looking::{
-    CompleteNames, Completions, Events2, Man, Schema, SchemaOf, Status, StatusSchema,
-    SupportBundle, Top,
-};
-pub use self::metadata::{CreateMd, RepairMd, WipeMd};
-pub use self::migrating::{
-    Adopt, Create, ImportDrbd, Pool, Remove, RemoveHalf, RemoveHalfStep, Source, VolumeSize,
-};
-pub(crate) use self::notify::{Notify, NotifyVerb};
-pub(crate) use self::power::{ClusterVerb, PowerVerb};
-pub use self::replacing::{
-    KeepReplica, KeepStep, NodeDisk, ReplaceDisk, UndoResync, VoterVerb, WhichVoter,
-};
-pub(crate) use self::replacing::{NodeReplace, ReplaceDiskInPool};
-pub(crate) use self::restore::RestoreFlags;
-pub use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
-pub use self::serving::{
-    ConfirmFenced, Forceable, Move, NodeVerb, OnOff, Primary, Switch, WhichNode,
-};
-pub use self::snapshot::{
-    SnapshotClone, SnapshotCreate, SnapshotName, SnapshotResource, SnapshotRollback, SnapshotVerb,
-};
-pub use self::syncing::{Invalidate, InvalidateRemote, Resolve, Resync, SplitBrain, Verify};
-pub(crate) use self::tasks::{Tasks, Worker};
-pub use self::verb::Verb;
-pub use self::volumes::{Resize, Unmap, VolumeAdd, VolumeDel, VolumeVerb};
+//!
+//! `command.rs` is the root of the tree, and each subject has a file with its verbs and their flags.
+//!
+//! - A new verb is a variant in the file of its subject, and an arm in `run.rs`. A top-level verb is also listed in a
+//!   group of `help.rs`.
+//! - A new flag is a field of the verb's arguments. A `pub` type is released and cannot grow: copy it to a `pub(crate)`
+//!   successor, such as `ApplyArgs` for [`Apply`], and move the original to `compat`.
 
 mod backup;
 mod bench;
 mod boot;
 mod command;
-mod configuring;
+mod compat;
+mod config;
+pub(crate) mod demo;
+mod diagnosis;
 mod drill;
-mod explaining;
 pub mod from_drbd;
 mod globals;
 mod guest;
 pub mod help;
 mod identity;
-mod looking;
+mod manual;
 mod metadata;
-mod migrating;
+mod node;
 mod notify;
+mod observe;
 mod power;
-mod replacing;
-mod restore;
+mod provision;
+mod repair;
+mod replica;
+mod resync;
+mod role;
 mod selecting;
-mod serving;
+pub(crate) mod selector;
 mod snapshot;
-mod syncing;
 mod tasks;
-mod verb;
 mod volumes;
+
+use std::time::Duration;
+
+pub(crate) use self::{
+    backup::*, boot::*, command::*, config::*, diagnosis::*, guest::*, identity::*, manual::*,
+    metadata::*, node::*, notify::*, observe::*, power::*, provision::*, repair::*, replica::*,
+    resync::*, role::*, snapshot::*, tasks::*, volumes::*,
+};
+
+// The released names.
+pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
+pub use self::compat::{
+    Apply, Backup, BackupCreate, BackupVerb, Cli, Guest, NodeVerb, Primary, ReplaceDisk, Restore,
+    Verb, VolumeAdd, VolumeVerb,
+};
+pub use self::config::{Adjust, Check, Dump, DumpFormat, Schema, SchemaOf};
+pub use self::diagnosis::SupportBundle;
+pub use self::drill::{Drill, DrillIsolate};
+pub use self::globals::{ColorChoice, Globals, OutputForm};
+pub use self::guest::{
+    CopyInto, CopyTo, GuestDisk, IntoResource, Over, Protect, Release, ToPath, Transport,
+};
+pub use self::help::Help;
+pub use self::identity::{IdentityVerb, Init, Join, Leave, StateDir};
+pub use self::manual::{CompleteNames, Completions, Man};
+pub use self::metadata::{CreateMd, RepairMd, WipeMd};
+pub use self::node::{ConfirmFenced, Move, OnOff, Switch, WhichNode};
+pub use self::observe::{
+    Events2, History, Quorum, Status, StatusSchema, Top, WhatIf, WhatIfKill, Why,
+};
+pub use self::provision::{
+    Adopt, Create, ImportDrbd, Pool, Remove, RemoveHalf, RemoveHalfStep, Source, VolumeSize,
+};
+pub use self::repair::{KeepReplica, KeepStep, NodeDisk, UndoResync, VoterVerb, WhichVoter};
+pub use self::resync::{Invalidate, InvalidateRemote, Resync, Verify};
+pub use self::role::{Forceable, Resolve, SplitBrain};
+pub use self::selecting::{OneResource, Peers, Resources, Selected, Volumes};
+pub use self::snapshot::{
+    SnapshotClone, SnapshotCreate, SnapshotName, SnapshotResource, SnapshotRollback, SnapshotVerb,
+};
+pub use self::volumes::{Resize, Unmap, VolumeDel};
 
 /// Exit codes, at the end of every help text and man page.
 pub const EXIT_CODES: &str = "\
@@ -85,19 +88,6 @@ held, 14 --dry-run: changes pending, 130 interrupted.";
 
 /// Default directory of the daemon's control socket.
 pub const RUN_DIR: &str = "/run/twinblk";
-
-// The command line of version 0.2.0. Later verbs and flags are in `command.rs`.
-/// Manages twinblk: replicated volumes for KVM guests.
-#[derive(Clone, Debug, Parser)]
-#[command(name = "twinadm", version = replicator::admin::version::full(), after_help = EXIT_CODES, arg_required_else_help = true, disable_help_subcommand = true)]
-pub struct Cli {
-    #[command(flatten)]
-    #[allow(missing_docs, reason = "clap would take the text for the program's")]
-    pub globals: Globals,
-    /// What to do.
-    #[command(subcommand)]
-    pub verb: Verb,
-}
 
 /// Parses a time such as `30s`, `2m` or `500ms`; a bare number is seconds.
 fn duration(text: &str) -> Result<Duration, String> {

@@ -1,16 +1,10 @@
-//! Arguments of `notify`.
+//! The verbs for notifications by mail and webhook.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 
-/// Test the notifications by mail and webhook
-#[derive(Clone, Debug, Args)]
-pub(crate) struct Notify {
-    #[command(subcommand)]
-    pub(crate) verb: NotifyVerb,
-}
-
+/// `notify`.
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum NotifyVerb {
+pub(crate) enum NotifySubcommand {
     /// Have every node, or that of --node, send a test message to each receiver
     Test,
 }

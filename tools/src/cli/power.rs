@@ -1,4 +1,4 @@
-//! Arguments of `start`, `stop`, `restart` and `cluster`.
+//! The verbs that start and stop workloads: single ones, or those of the whole cluster.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 const TIME_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum PowerVerb {
+pub(crate) enum PowerCommand {
     /// Start a guest or service on its Primary, and wait until it runs
     Start(Workloads),
     /// Shut a guest or service down, and keep it off until `start`
@@ -20,7 +20,7 @@ pub(crate) enum PowerVerb {
     Restart(Shutdown),
     /// Stop everything before a power cut, or start it again
     #[command(subcommand)]
-    Cluster(ClusterVerb),
+    Cluster(ClusterSubcommand),
 }
 
 #[derive(Clone, Debug, Args)]
@@ -40,7 +40,7 @@ pub(crate) struct Shutdown {
 }
 
 #[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ClusterVerb {
+pub(crate) enum ClusterSubcommand {
     /// Shut down the guests and services of both hosts, and leave the replicas in sync
     ///
     /// For a UPS: run it on either host or on both, then power them off in any order. Workloads stop in the reverse of

@@ -1,8 +1,17 @@
-//! Arguments of `tasks`, and of the daemon's worker.
+//! The verbs for long-running tasks, and the daemon's worker.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
-/// List running, interrupted and recent operations of both hosts, or start one in the background
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum TaskCommand {
+    /// List running, interrupted and recent operations of both hosts, or start one in the background
+    Tasks(Tasks),
+    /// Carry out one job of the daemon
+    #[command(hide = true)]
+    Worker(Worker),
+}
+
+/// `tasks`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Tasks {
     /// Only the operations on this resource
@@ -31,7 +40,7 @@ pub(crate) struct Tasks {
     pub(crate) words: Vec<String>,
 }
 
-/// Carry out one job of the daemon
+/// `worker`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Worker {
     /// The job, in JSON [default: standard input]

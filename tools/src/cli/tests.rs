@@ -1,12 +1,36 @@
 //! Which command lines are accepted.
 
-use clap::CommandFactory;
+use std::ffi::OsString;
+
+use clap::{CommandFactory, Parser};
 use replicator::admin::MaxRate;
 
 use super::*;
 
-fn parse(line: &str) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(line.split(' '))
+fn parse(line: &str) -> Result<CommandLine, clap::Error> {
+    let words = || line.split(' ');
+    agreed(
+        CommandLine::try_parse_from(words()),
+        Cli::try_parse_from(words()),
+    )
+}
+
+/// Parses as `twinadm` does: with its help pages, and also in the order of `drbdadm`.
+pub(super) fn parse_words(words: &[OsString]) -> Result<CommandLine, clap::Error> {
+    agreed(help::parse_as(words), help::parse(words))
+}
+
+/// Returns `present`, after checking that the released tree has the same value or the same kind of error.
+pub(super) fn agreed(
+    present: Result<CommandLine, clap::Error>,
+    released: Result<Cli, clap::Error>,
+) -> Result<CommandLine, clap::Error> {
+    let converted = released.map(CommandLine::from);
+    let outcome = |result: &Result<CommandLine, clap::Error>| {
+        format!("{:?}", result.as_ref().map_err(clap::Error::kind))
+    };
+    assert_eq!(outcome(&present), outcome(&converted));
+    present
 }
 
 #[test]
@@ -21,9 +45,12 @@ fn a_later_flag_is_parsed_and_explained_with_its_verb() {
     let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();
     assert!(parsed.globals.dry_run);
     assert!(
-        matches!(parsed.command, Command::VolumeAdd(add, flags) if add.size == Some(1 << 20) && flags.attach)
+        matches!(parsed.command, Command::Volume(VolumeCommand::Volume(VolumeSubcommand::Add(add))) if add.size == Some(1 << 20) && add.attach)
     );
-    assert!(parse(line).is_err(), "the released type would drop it");
+    assert!(
+        Cli::try_parse_from(line.split(' ')).is_err(),
+        "the released type would drop it"
+    );
     let help = help::of_verb(&["volume", "add"].map(str::to_owned)).unwrap();
     assert!(
         help.starts_with("Add a volume") && help.contains("--attach"),
@@ -37,7 +64,7 @@ fn json_needs_an_equals_sign_so_that_the_resource_may_follow() {
         "twinadm status --json vm-web",
         "twinadm status vm-web --json",
     ] {
-        let Verb::Status(status) = parse(line).unwrap().verb else {
+        let Command::Observe(ObserveCommand::Status(status)) = parse(line).unwrap().command else {
             panic!("{line}")
         };
         assert_eq!(
@@ -50,7 +77,9 @@ fn json_needs_an_equals_sign_so_that_the_resource_may_follow() {
         );
         assert_eq!(status.json, Some(StatusSchema::Twinblk), "{line}");
     }
-    let Verb::Status(status) = parse("twinadm status --json=drbd9").unwrap().verb else {
+    let Command::Observe(ObserveCommand::Status(status)) =
+        parse("twinadm status --json=drbd9").unwrap().command
+    else {
         panic!()
     };
     assert_eq!(status.json, Some(StatusSchema::Drbd9));
@@ -74,7 +103,10 @@ fn global_options_stand_before_and_after_the_verb() {
 #[test]
 fn aliases_and_durations_are_read() {
     let cli = parse("twinadm promote r --timeout 2m").unwrap();
-    assert!(matches!(cli.verb, Verb::Primary(_)));
+    assert!(matches!(
+        cli.command,
+        Command::Role(RoleCommand::Primary(_))
+    ));
     assert_eq!(cli.globals.timeout, Some(Duration::from_secs(120)));
     assert_eq!(
         parse("twinadm version --timeout 5")
@@ -95,7 +127,7 @@ fn a_rate_is_a_rate_or_a_word() {
         ("auto", MaxRate::Auto),
         ("unlimited", MaxRate::Unlimited),
     ] {
-        let Verb::Resync(resync) = rate(text).unwrap().verb else {
+        let Command::Resync(ResyncCommand::Resync(resync)) = rate(text).unwrap().command else {
             panic!("{text}")
         };
         assert_eq!(resync.max_rate, Some(wanted), "{text}");
@@ -126,7 +158,8 @@ fn what_may_be_lost_is_a_size_or_all_and_never_of_all_resources() {
         ("r --from b --yes-discard=4MiB", Some(4 << 20)),
         ("r --from b --yes-discard", Some(u64::MAX)),
     ] {
-        let Verb::Invalidate(arguments) = parsed(line).unwrap().verb else {
+        let Command::Resync(ResyncCommand::Invalidate(arguments)) = parsed(line).unwrap().command
+        else {
             panic!("{line}")
         };
         assert_eq!(arguments.yes_discard, most, "{line}");
@@ -144,9 +177,10 @@ fn what_may_be_lost_is_a_size_or_all_and_never_of_all_resources() {
 
 #[test]
 fn what_is_lost_by_force_is_named_and_only_with_force() {
-    let Verb::Primary(primary) = parse("twinadm promote r --force --yes-lose=r")
-        .unwrap()
-        .verb
+    let Command::Role(RoleCommand::Primary(primary)) =
+        parse("twinadm promote r --force --yes-lose=r")
+            .unwrap()
+            .command
     else {
         panic!()
     };
@@ -175,7 +209,7 @@ fn what_is_lost_by_force_is_named_and_only_with_force() {
 #[test]
 fn a_node_is_named_and_is_not_the_one_that_is_asked() {
     let cli = parse("twinadm node drain a --node b").unwrap();
-    let Verb::Node(NodeVerb::Drain(drain)) = cli.verb else {
+    let Command::Node(NodeCommand::Node(NodeSubcommand::Drain(drain))) = cli.command else {
         panic!()
     };
     assert_eq!(
@@ -277,12 +311,43 @@ fn every_command_of_the_pages_for_operators_is_one() {
 #[test]
 fn a_backup_is_repeated_with_all_its_options() {
     let line = "twinadm backup web --to /mnt/web --keep 3 --max-rate 1048576B/s --keep-weekly 4 --no-freeze";
-    let parsed = <super::CommandLine as clap::Parser>::parse_from(line.split(' '));
-    let super::Command::BackupCreate(arguments, flags) = parsed.command else {
+    let parsed = CommandLine::parse_from(line.split(' '));
+    let Command::Backup(BackupCommand::Backup(BackupArgs {
+        create: Some(arguments),
+        ..
+    })) = parsed.command
+    else {
         panic!("{line}");
     };
-    assert_eq!(
-        format!("twinadm {}", arguments.words(&flags).join(" ")),
-        line
-    );
+    assert_eq!(format!("twinadm {}", arguments.words().join(" ")), line);
+}
+
+#[test]
+fn a_replacement_disk_is_named_or_created_in_a_pool() {
+    let accepts = |rest: &str| {
+        CommandLine::try_parse_from(format!("twinadm replace-disk {rest}").split(' ')).is_ok()
+    };
+    assert!(accepts("r b:/dev/vg0/r") && accepts("r --pool vg0 --yes-discard"));
+    for bad in [
+        "r",
+        "r b:/dev/vg0/r --pool vg0",
+        "r --pool vg0 --yes-overwrite=/dev/vg0/r",
+    ] {
+        assert!(!accepts(bad), "{bad}");
+    }
+}
+
+#[test]
+fn pruning_needs_at_least_one_retention_rule() {
+    let accepts = |rest: &str| {
+        CommandLine::try_parse_from(format!("twinadm backup prune {rest}").split(' ')).is_ok()
+    };
+    for good in [
+        "d --keep-last 1",
+        "d --keep-monthly 2",
+        "d --keep 1 --keep-daily 7",
+    ] {
+        assert!(accepts(good), "{good}");
+    }
+    assert!(!accepts("d"));
 }

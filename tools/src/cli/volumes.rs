@@ -1,13 +1,37 @@
-//! Arguments of the verbs that change the volumes of a resource.
+//! The verbs that resize, add, remove and map the volumes of a resource.
 
 use clap::{Args, Subcommand};
 
-use super::migrating::{Pool, pool};
+use super::Volumes;
+use super::provision::{Pool, pool};
 use crate::cli::selector::{Selector, one_volume};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum VolumeCommand {
+    /// Enlarge a volume while it is in use
+    ///
+    /// With --extend, this extends the logical volumes or files on both nodes, writes the new size into the
+    /// files, and tells the resource's guest; run it on a data node. Without, it only uses space that you have
+    /// added to both disks, and only for the volume that was added or enlarged last. The new part is zeroed on
+    /// both nodes, so nothing is resynced and no guest waits; then the new size takes effect. If anything fails,
+    /// the volume has either the old size or the new one, and you can run the command again.
+    Resize(Resize),
+    /// Add a volume to a resource while it is in use, or remove one
+    #[command(subcommand)]
+    Volume(VolumeSubcommand),
+    /// Make volumes block devices of this host, which must be their Primary: /dev/twinblk/RES/VOL
+    ///
+    /// Needs the kernel's NBD driver. Refused while a guest or another client can write to the volume; afterwards
+    /// these are refused. The device survives restarts of the daemon and follows `resize`. If the other node
+    /// takes over, all I/O on it fails: unmount it. Partitions are /dev/twinblk/RES/VOL-partN.
+    Map(Volumes),
+    /// Remove the block devices of volumes; refused while one is mounted or open
+    Unmap(Unmap),
+}
 
 /// `volume`.
 #[derive(Clone, Debug, Subcommand)]
-pub enum VolumeVerb {
+pub(crate) enum VolumeSubcommand {
     /// Add a volume to its resource, while guests use the others
     ///
     /// With --size, this creates its disks on both nodes and writes it into the files. Without, you do that
@@ -15,7 +39,7 @@ pub enum VolumeVerb {
     /// Both replicas must be in sync. The new disks are zeroed on both nodes, so nothing is resynced; then
     /// the volume is served as RES/VOL, and fails over with the others. Can be run on any node. If anything
     /// fails, the resource is either unchanged or has the volume, and you can run the command again.
-    Add(VolumeAdd),
+    Add(VolumeAddArgs),
     /// Remove a volume of a resource, while guests use the others
     ///
     /// Both nodes must be up and in sync, and the volume must have no client. This is refused while a guest of
@@ -25,37 +49,32 @@ pub enum VolumeVerb {
     Del(VolumeDel),
 }
 
+/// `volume add`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct VolumeAddArgs {
+    /// The volume. With --size its number may be left out: it gets the next one
+    #[arg(value_name = "RES[/VOL]", value_parser = one_volume)]
+    pub(crate) volume: Selector,
+    /// Overwrite data that is on its disks
+    #[arg(long, conflicts_with = "size")]
+    pub(crate) force: bool,
+    /// Create its disks with this size, such as 20GiB
+    #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
+    pub(crate) size: Option<u64>,
+    /// Where to create them, as for `create` [default: where the disk of volume 0 is]
+    #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool, requires = "size")]
+    pub(crate) pools: Vec<Pool>,
+    /// Also give it to the resource's libvirt guest, running or not, as its next disk; run this on the Primary
+    #[arg(long)]
+    pub(crate) attach: bool,
+}
+
 /// `volume del`.
 #[derive(Clone, Debug, Args)]
 pub struct VolumeDel {
     /// The volume
     #[arg(value_name = "RES/VOL", value_parser = named_volume)]
     pub volume: Selector,
-}
-
-/// `volume add`.
-#[derive(Clone, Debug, Args)]
-pub struct VolumeAdd {
-    /// The volume. With --size its number may be left out: it gets the next one
-    #[arg(value_name = "RES[/VOL]", value_parser = one_volume)]
-    pub volume: Selector,
-    /// Overwrite data that is on its disks
-    #[arg(long, conflicts_with = "size")]
-    pub force: bool,
-    /// Create its disks with this size, such as 20GiB
-    #[arg(long, value_name = "SIZE", value_parser = twinblk_host::config::parse_size)]
-    pub size: Option<u64>,
-    /// Where to create them, as for `create` [default: where the disk of volume 0 is]
-    #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool, requires = "size")]
-    pub pools: Vec<Pool>,
-}
-
-/// Further flags of `volume add`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct VolumeAddFlags {
-    /// Also give it to the resource's libvirt guest, running or not, as its next disk; run this on the Primary
-    #[arg(long)]
-    pub(crate) attach: bool,
 }
 
 /// `resize`.

@@ -7,7 +7,7 @@ use replicator::admin::{
 };
 use serde_json::json;
 
-use crate::cli::{ClusterVerb, PowerVerb};
+use crate::cli::{ClusterSubcommand, PowerCommand};
 use crate::client::call;
 use crate::client::orders::{after, put_plan, snapshot, status_report, unexpected};
 use crate::context::{Context, Failure, Output};
@@ -15,16 +15,16 @@ use crate::context::{Context, Failure, Output};
 /// Longest silence of the daemon, which reports while it waits.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) fn power(context: &Context, verb: &PowerVerb) -> Result<u8, Failure> {
+pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failure> {
     let dry_run = context.dry_run;
     let (action, names, force) = match verb {
-        PowerVerb::Start(it) => (PowerAction::Start, &it.names, false),
-        PowerVerb::Stop(it) => (PowerAction::Stop, &it.workloads.names, it.force),
-        PowerVerb::Restart(it) => (PowerAction::Restart, &it.workloads.names, it.force),
-        PowerVerb::Cluster(ClusterVerb::Start) => {
+        PowerCommand::Start(it) => (PowerAction::Start, &it.names, false),
+        PowerCommand::Stop(it) => (PowerAction::Stop, &it.workloads.names, it.force),
+        PowerCommand::Restart(it) => (PowerAction::Restart, &it.workloads.names, it.force),
+        PowerCommand::Cluster(ClusterSubcommand::Start) => {
             return send(context, None, PowerRequest::ClusterStart { dry_run });
         }
-        PowerVerb::Cluster(ClusterVerb::Stop {
+        PowerCommand::Cluster(ClusterSubcommand::Stop {
             within,
             resume_after,
         }) => {

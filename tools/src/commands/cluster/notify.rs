@@ -5,7 +5,7 @@ use std::time::Duration;
 use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Reply, TestDelivery, exit};
 use serde_json::json;
 
-use crate::cli::{Notify, NotifyVerb};
+use crate::cli::NotifySubcommand;
 use crate::client::call;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure, Output};
@@ -15,9 +15,9 @@ const SCHEMA: &str = "twinblk.notify-test/1";
 /// Longer than a daemon waits for a receiver.
 const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
-pub(crate) fn notify(context: &Context, arguments: &Notify) -> Result<u8, Failure> {
-    match arguments.verb {
-        NotifyVerb::Test => test(context),
+pub(crate) fn notify(context: &Context, verb: &NotifySubcommand) -> Result<u8, Failure> {
+    match verb {
+        NotifySubcommand::Test => test(context),
     }
 }
 

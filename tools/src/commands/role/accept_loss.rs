@@ -13,7 +13,7 @@ use crate::context::{Context, Failure, Output};
 /// The daemon may ask its peer twice.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) fn accept_loss(context: &Context, arguments: &cli::Primary) -> Result<u8, Failure> {
+pub(crate) fn accept_loss(context: &Context, arguments: &cli::PrimaryArgs) -> Result<u8, Failure> {
     let mut resources = Vec::new();
     for selector in &arguments.resources {
         resources.extend(selected(context, Some(selector))?.resources);

@@ -17,7 +17,7 @@ const ANSWER_LEN_MAX: u64 = 256;
 ///
 /// # Errors
 /// If the daemon cannot be reached or a selector fits nothing.
-pub(crate) fn primary(context: &Context, arguments: &cli::Primary) -> Result<u8, Failure> {
+pub(crate) fn primary(context: &Context, arguments: &cli::PrimaryArgs) -> Result<u8, Failure> {
     let mut code = exit::OK;
     for name in orders::names(context, &arguments.resources)? {
         let this = match give_one(context, &name, force(&name, arguments.yes_lose.clone())) {

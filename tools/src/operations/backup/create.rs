@@ -27,19 +27,14 @@ use crate::operations::task::{self, Executed, Intent, Task};
 
 type Outcome = std::result::Result<u8, Failure>;
 
-pub(crate) fn create(
-    context: &Context,
-    arguments: &cli::BackupCreate,
-    flags: &cli::BackupFlags,
-) -> Outcome {
+pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Outcome {
     let context = &super::here(context, "backup")?;
     let status = &orders::snapshot(context, Some(&arguments.resource))?;
-    let policy = Policy::new(arguments.keep, &flags.periods);
+    let policy = Policy::new(arguments.keep, &arguments.periods);
     let run = |trigger| {
         Ok(Backup {
             context,
             arguments,
-            flags,
             status,
             policy,
             trigger,
@@ -51,7 +46,7 @@ pub(crate) fn create(
         let _mounted = schedule::hold_configured_mount(context, arguments)?;
         return run(Trigger::Operator);
     };
-    let event = schedule::scheduled(&arguments.words(flags), age);
+    let event = schedule::scheduled(&arguments.words(), age);
     schedule::note(context, status, &event);
     let is_alarmed = status
         .problems()
@@ -72,20 +67,18 @@ pub(crate) fn create(
 /// A run of the daemon's schedule. Returns whether there is a backup from `due` on; if not, it is another one's turn.
 pub(super) fn create_due(
     context: &Context,
-    arguments: &cli::BackupCreate,
-    flags: &cli::BackupFlags,
+    arguments: &cli::BackupCreateArgs,
     due: u64,
     steps_in: bool,
 ) -> std::result::Result<bool, Failure> {
     let status = &orders::snapshot(context, Some(&arguments.resource))?;
     let (policy, trigger) = (
-        Policy::new(arguments.keep, &flags.periods),
+        Policy::new(arguments.keep, &arguments.periods),
         Trigger::Schedule { due, steps_in },
     );
     Ok(Backup {
         context,
         arguments,
-        flags,
         status,
         policy,
         trigger,
@@ -98,7 +91,7 @@ enum Step<'a> {
     /// Dropping needs it in any case. Done first, it keeps the new backup from inheriting damage.
     Verify,
     Write {
-        arguments: &'a cli::BackupCreate,
+        arguments: &'a cli::BackupCreateArgs,
         since: Option<u32>,
     },
     /// These go, unless damage is found.
@@ -128,8 +121,7 @@ impl task::Step for Step<'_> {
 #[derive(Clone, Copy)]
 struct Backup<'a> {
     context: &'a Context,
-    arguments: &'a cli::BackupCreate,
-    flags: &'a cli::BackupFlags,
+    arguments: &'a cli::BackupCreateArgs,
     status: &'a Status,
     policy: Policy,
     trigger: Trigger,
@@ -231,7 +223,7 @@ impl<'a> Backup<'a> {
 
     /// `times` are those of the backups. Without `--verify-every`, the first period begins with the oldest.
     fn is_verification_due(self, dir: &Directory, times: &BTreeMap<u32, u64>) -> bool {
-        let (age, begun) = match self.flags.verify_every {
+        let (age, begun) = match self.arguments.verify_every {
             Some(age) => (age, None),
             None => (BackupPlan::VERIFY_EVERY, times.values().min().copied()),
         };
@@ -248,7 +240,7 @@ impl<'a> Backup<'a> {
         );
         let mut intent = Intent::new(OperationKind::Backup, name).subject(&to);
         if let Trigger::Schedule { .. } = self.trigger {
-            intent = intent.command(self.arguments.words(self.flags));
+            intent = intent.command(self.arguments.words());
         }
         task::run(self.context, intent, |task| {
             // An operation that this one has waited for may have changed the volumes.
@@ -312,7 +304,7 @@ impl<'a> Backup<'a> {
                 Trigger::Timer { .. } | Trigger::Schedule { .. } => Freeze::IfPossible,
             },
             snapshot_size: arguments.snapshot_size,
-            scratch_dir: self.flags.scratch_dir.as_deref(),
+            scratch_dir: self.arguments.scratch_dir.as_deref(),
         };
         let previous = newest(dir, status)?;
         let previous = previous.as_ref().filter(|_| !arguments.full);

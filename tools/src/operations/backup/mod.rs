@@ -43,34 +43,17 @@ use replicator::admin::{ErrorReport, Request, Response, Verb};
 
 pub(crate) use self::boot::boot;
 pub(crate) use self::create::create;
+pub(crate) use self::inspect::{list, verify};
 pub(crate) use self::pull::recover;
 pub(crate) use self::restore::restore;
 pub(crate) use self::retention::prune;
 pub(crate) use self::schedule::{run_due, unschedule};
 pub(crate) use self::source::can_snapshot;
-use crate::cli::{self, BackupVerb};
 use crate::client::local;
 use crate::client::{CONNECT_PATIENCE, Conversation};
-use crate::context::{Context, Failure};
+use crate::context::Context;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
-
-pub(crate) fn backup(context: &Context, arguments: &cli::Backup) -> Result<u8, Failure> {
-    match (&arguments.verb, &arguments.create) {
-        (Some(BackupVerb::List { dir }), _) => inspect::list(context, dir),
-        (Some(BackupVerb::Verify { dir }), _) => inspect::verify(context, dir),
-        (Some(BackupVerb::Prune { dir, keep }), _) => prune(
-            context,
-            &cli::BackupPrune {
-                dir: dir.clone(),
-                keep: Some(*keep),
-                periods: cli::KeepPeriods::default(),
-            },
-        ),
-        (None, Some(arguments)) => create(context, arguments, &cli::BackupFlags::default()),
-        (None, None) => unreachable!("clap requires one of them"),
-    }
-}
 
 /// Refuses `--node` for another host: the directory is a path of this one.
 fn here(context: &Context, verb: &str) -> Result<Context, ErrorReport> {

@@ -19,7 +19,7 @@ use super::meter::metered;
 use super::qcow2::{CLUSTER, index};
 use super::verifier::check_restorable;
 use super::{files, guest, inspect, request};
-use crate::cli::{self, RestoreFlags};
+use crate::cli::RestoreArgs;
 use crate::context::{Context, Failure};
 use crate::operations::snapshot::replace::{Facts, Plan, Refusal, Replacement, Target, plan};
 use crate::operations::snapshot::{ReadChunk, SavedVolume, Source};
@@ -33,8 +33,7 @@ struct Backup {
 
 pub(crate) fn restore(
     context: &Context,
-    arguments: &cli::Restore,
-    flags: &RestoreFlags,
+    arguments: &RestoreArgs,
 ) -> std::result::Result<u8, Failure> {
     let (context, name) = (&super::here(context, "restore")?, arguments.into.as_str());
     let dir = Directory::open_shared(&arguments.dir)?;
@@ -49,7 +48,7 @@ pub(crate) fn restore(
             .then(|| "--no-guest-state".to_owned()),
     );
     words.extend(
-        flags
+        arguments
             .volumes
             .iter()
             .map(|(from, to)| format!("--volume={from}:{to}")),
@@ -67,14 +66,14 @@ pub(crate) fn restore(
             let target = match Target::survey(context, task, name) {
                 Err(report) if report.id == ErrorId::NoSuchResource.code() => {
                     return Err(backup
-                        .plan(name, None, flags)
+                        .plan(name, None, arguments)
                         .err()
                         .unwrap_or(report)
                         .into());
                 }
                 target => &target?,
             };
-            let plan = backup.plan(name, Some(target), flags)?;
+            let plan = backup.plan(name, Some(target), arguments)?;
             let replacement = Replacement {
                 target,
                 plan,
@@ -83,7 +82,7 @@ pub(crate) fn restore(
             };
             // The definition of another resource's guest names that resource's disks.
             let with_guest = !arguments.no_guest_state
-                && flags.volumes.is_empty()
+                && arguments.volumes.is_empty()
                 && backup.manifest.resource == name;
             backup.restore(&replacement, with_guest, arguments.yes_lose.as_deref())
         },
@@ -91,7 +90,12 @@ pub(crate) fn restore(
 }
 
 impl Backup {
-    fn plan(&self, name: &str, target: Option<&Target<'_>>, flags: &RestoreFlags) -> Result<Plan> {
+    fn plan(
+        &self,
+        name: &str,
+        target: Option<&Target<'_>>,
+        arguments: &RestoreArgs,
+    ) -> Result<Plan> {
         let mut facts = Facts {
             saved: self.volumes(),
             addable_from: Some(0),
@@ -123,7 +127,7 @@ impl Backup {
         if self.manifest.resource != name {
             facts.generations = Generations::default();
         }
-        facts.chosen.clone_from(&flags.volumes);
+        facts.chosen.clone_from(&arguments.volumes);
         plan(&facts).map_err(|refusal| {
             let report = refusal.report(
                 ErrorId::BackupDoesNotFit,

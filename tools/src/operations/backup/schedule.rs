@@ -29,9 +29,8 @@ pub(crate) fn run_due(
     let run = || -> std::result::Result<bool, Failure> {
         let context = &super::here(context, "backup")?;
         let _mounted = hold_mount(&plan.mount_point)?;
-        let (arguments, flags) = arguments_of(plan);
-        let is_made =
-            super::create::create_due(context, &arguments, &flags, due_unix_seconds, steps_in)?;
+        let arguments = arguments_of(plan);
+        let is_made = super::create::create_due(context, &arguments, due_unix_seconds, steps_in)?;
         if is_made {
             let status = orders::snapshot(context, Some(&plan.resource))?;
             record(
@@ -53,8 +52,8 @@ pub(crate) fn run_due(
     context.put_json(&answer, true).map(|()| exit::OK)
 }
 
-fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
-    let arguments = cli::BackupCreate {
+fn arguments_of(plan: &BackupPlan) -> cli::BackupCreateArgs {
+    cli::BackupCreateArgs {
         resource: plan.resource.clone(),
         to: plan.to.clone(),
         keep: plan.keep_last,
@@ -64,8 +63,6 @@ fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
         snapshot_size: plan.snapshot_bytes,
         no_freeze: plan.no_freeze,
         no_guest_state: plan.no_guest_state,
-    };
-    let flags = cli::BackupFlags {
         periods: cli::KeepPeriods {
             keep_daily: plan.keep_daily,
             keep_weekly: plan.keep_weekly,
@@ -73,14 +70,13 @@ fn arguments_of(plan: &BackupPlan) -> (cli::BackupCreate, cli::BackupFlags) {
         },
         scratch_dir: plan.scratch_dir.clone(),
         verify_every: Some(plan.verify_every.unwrap_or_default()),
-    };
-    (arguments, flags)
+    }
 }
 
 /// [`hold_mount`] for an operator's backup into the directory of `[backup]`.
 pub(super) fn hold_configured_mount(
     context: &Context,
-    arguments: &cli::BackupCreate,
+    arguments: &cli::BackupCreateArgs,
 ) -> Result<Option<fs::ReadDir>> {
     let configuration = context
         .load_usable()

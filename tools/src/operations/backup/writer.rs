@@ -19,7 +19,7 @@ use crate::operations::snapshot::{generations, omissions};
 
 pub(super) struct BackupWriter<'a> {
     pub(super) context: &'a Context,
-    pub(super) arguments: &'a cli::BackupCreate,
+    pub(super) arguments: &'a cli::BackupCreateArgs,
     pub(super) options: Options<'a>,
     pub(super) status: &'a Status,
     pub(super) dir: &'a Directory,

@@ -11,7 +11,7 @@ use twinblk_host::config::{Scope, load};
 
 use super::reexec::Restarted;
 use super::rolling;
-use crate::cli::Apply;
+use crate::cli::ApplyArgs;
 use crate::client::orders::unexpected;
 use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure, Output};
@@ -20,7 +20,7 @@ use crate::context::{Context, Failure, Output};
 const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Applies the files, and prints what changes on each node.
-pub(crate) fn apply(context: &Context, arguments: &Apply, restart: bool) -> Result<u8, Failure> {
+pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Failure> {
     let resource = arguments.resource.as_ref();
     let resource = resource.and_then(|it| it.resource.clone());
     // The daemon refuses them, too, but names only the first mistake.
@@ -33,7 +33,7 @@ pub(crate) fn apply(context: &Context, arguments: &Apply, restart: bool) -> Resu
         context.dry_run,
         arguments.force,
     )?;
-    Outcome::new(report, Vec::new()).finish(context, restart)
+    Outcome::new(report, Vec::new()).finish(context, arguments.restart)
 }
 
 /// What `apply` or `set` has done.

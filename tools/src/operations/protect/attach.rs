@@ -13,7 +13,7 @@ use twinblk_host::config::GuestConfig;
 use super::domain::Domain;
 use super::refusal::Refusal;
 use super::survey::Hosts;
-use crate::cli::VolumeAdd;
+use crate::cli::VolumeAddArgs;
 use crate::client::local::no_such_resource;
 use crate::client::orders::unexpected;
 use crate::context::{Context, Failure, Output};
@@ -44,7 +44,7 @@ fn plan(must_add: bool, is_defined: bool, replicates_state: bool) -> Vec<Step> {
 
 /// # Errors
 /// A refusal, before anything is changed; or what has failed, with the command that continues.
-pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAdd) -> Result<u8, Failure> {
+pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAddArgs) -> Result<u8, Failure> {
     let name = arguments.volume.resource.as_deref().unwrap_or_default();
     if arguments.size.is_none() && arguments.volume.volume.is_none() {
         return add_volume(context, arguments);
@@ -56,7 +56,12 @@ pub(crate) fn attach_volume(context: &Context, arguments: &VolumeAdd) -> Result<
     )
 }
 
-fn run(context: &Context, task: &Task, name: &str, arguments: &VolumeAdd) -> Result<u8, Failure> {
+fn run(
+    context: &Context,
+    task: &Task,
+    name: &str,
+    arguments: &VolumeAddArgs,
+) -> Result<u8, Failure> {
     let hosts = Hosts::find(context)?;
     let table = libvirt_guest(&hosts, name)?;
     let domain = &table.domain;

@@ -24,7 +24,7 @@ use crate::operations::task::{self, Executed, Intent, Task};
 ///
 /// # Errors
 /// What was refused or failed. What has been made stays, and the command can be repeated.
-pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAdd) -> Result<u8, Failure> {
+pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> Result<u8, Failure> {
     let selector = &arguments.volume;
     let name = selector.resource.as_deref().unwrap_or_default();
     let intent = Intent::new(OperationKind::VolumeAdd, name);
@@ -101,7 +101,7 @@ pub(crate) fn number_for(
 /// What it would refuse.
 pub(crate) fn check_addition(
     context: &Context,
-    arguments: &cli::VolumeAdd,
+    arguments: &cli::VolumeAddArgs,
     size: u64,
 ) -> Result<Vec<String>, Failure> {
     let mirrored = read(
@@ -126,7 +126,7 @@ pub(super) struct Addition<'a> {
 impl<'a> Addition<'a> {
     fn of(
         mirrored: &'a Mirrored,
-        arguments: &cli::VolumeAdd,
+        arguments: &cli::VolumeAddArgs,
         size: u64,
     ) -> Result<Self, ErrorReport> {
         let places = pool::places_beside(&mirrored.config, &arguments.pools, &mirrored.resource)?;

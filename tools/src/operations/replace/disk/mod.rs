@@ -38,12 +38,15 @@ use crate::operations::task::{self, Executed, Intent, Task};
 ///
 /// # Errors
 /// If the disk is another node's, the files name another one, data would be lost, or a step fails.
-pub(crate) fn replace_disk(context: &Context, arguments: &cli::ReplaceDisk) -> Result<u8, Failure> {
+pub(crate) fn replace_disk(
+    context: &Context,
+    arguments: &cli::ReplaceDiskArgs,
+    new: &cli::NodeDisk,
+) -> Result<u8, Failure> {
     let named = VolumeName::parse(&arguments.resource)?;
-    let intent =
-        Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&arguments.disk.node);
+    let intent = Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&new.node);
     task::run(context, intent, |task| {
-        run(context, task, named, arguments, None)
+        run(context, task, named, arguments, new, None)
     })
 }
 
@@ -52,10 +55,11 @@ fn run(
     context: &Context,
     task: &Task,
     named: VolumeName<'_>,
-    arguments: &cli::ReplaceDisk,
+    arguments: &cli::ReplaceDiskArgs,
+    new: &cli::NodeDisk,
     moved: Option<Worth>,
 ) -> Result<u8, Failure> {
-    let (name, new) = (&named.resource.to_owned(), &arguments.disk);
+    let name = &named.resource.to_owned();
     let config = context.load_config()?.config;
     let here = local::node_name(context, "replace-disk")?;
     if new.node != here {

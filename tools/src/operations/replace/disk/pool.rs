@@ -30,13 +30,14 @@ enum Step {
 
 pub(crate) fn replace_disk_in_pool(
     context: &Context,
-    arguments: &cli::ReplaceDiskInPool,
+    arguments: &cli::ReplaceDiskArgs,
+    target: &cli::Pool,
 ) -> Result<u8, Failure> {
     let named = VolumeName::parse(&arguments.resource)?;
     let here = local::node_name(context, "replace-disk")?;
     let intent = Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&here);
     task::run(context, intent, |task| {
-        replace(&at(context, &here), task, named, arguments)
+        replace(&at(context, &here), task, named, arguments, target)
     })
 }
 
@@ -44,7 +45,8 @@ fn replace(
     context: &Context,
     task: &Task,
     named: VolumeName<'_>,
-    arguments: &cli::ReplaceDiskInPool,
+    arguments: &cli::ReplaceDiskArgs,
+    target: &cli::Pool,
 ) -> Result<u8, Failure> {
     let (name, here, config) = (
         named.resource,
@@ -56,14 +58,14 @@ fn replace(
         .ok_or_else(|| local::no_such_resource(name))?;
     named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
     let node = local::data_node(&config, &here)?;
-    let pool = NodePool::new(&config, node, &arguments.pool)?;
+    let pool = NodePool::new(&config, node, target)?;
     let old = Old {
         replica: worth(&config, resource, &here)?,
         yes_discard: arguments.yes_discard,
         again: format!(
             "twinadm replace-disk {} --pool {}",
             arguments.resource,
-            quoted(&arguments.pool.place)
+            quoted(&target.place)
         ),
     };
     if check_given_up(context, name, &here, &old)? == Forget::Blank {
@@ -129,12 +131,6 @@ fn replace(
             }
         }?)
     })?;
-    let by_path = cli::ReplaceDisk {
-        resource: arguments.resource.clone(),
-        disk,
-        yes_discard: arguments.yes_discard,
-        yes_overwrite: Vec::new(),
-    };
     let confirmed = Context {
         yes: true,
         ..context.clone()
@@ -142,7 +138,7 @@ fn replace(
     let moved = old
         .replica
         .filter(|_| new.meta(node) != resource.meta(node));
-    let code = run(&confirmed, task, named, &by_path, moved)?;
+    let code = run(&confirmed, task, named, arguments, &disk, moved)?;
     for path in old_paths.iter().filter(|it| !paths.contains(it)) {
         context.tell(&format!(
             "{name}: {} is no longer used; remove it once the copy has ended",

@@ -1,15 +1,15 @@
-//! All verbs, in the order of the help.
+//! The top-level verbs of version 0.2.0, with their help texts.
 
 use clap::Subcommand;
 
-use super::demo::DemoArgs;
-use super::{
-    Adjust, Adopt, Apply, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create,
-    CreateMd, Drill, Dump, Events2, Forceable, Guest, Help, History, IdentityVerb, ImportDrbd,
-    Init, Invalidate, InvalidateRemote, Join, KeepReplica, Leave, Man, Move, NodeVerb, OnOff,
-    Peers, Primary, Quorum, Remove, RemoveHalf, RepairMd, ReplaceDisk, Resize, Resources, Resync,
-    Schema, Selected, SnapshotVerb, SplitBrain, Status, SupportBundle, Top, UndoResync, Unmap,
-    Verify, VolumeVerb, Volumes, VoterVerb, WhatIf, Why, WipeMd,
+use super::{Apply, Backup, Guest, NodeVerb, Primary, ReplaceDisk, Restore, VolumeVerb};
+use crate::cli::demo::DemoArgs;
+use crate::cli::{
+    Adjust, Adopt, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create, CreateMd,
+    Drill, Dump, Events2, Forceable, Help, History, IdentityVerb, ImportDrbd, Init, Invalidate,
+    InvalidateRemote, Join, KeepReplica, Leave, Man, Move, OnOff, Peers, Quorum, Remove,
+    RemoveHalf, RepairMd, Resize, Resources, Resync, Schema, Selected, SnapshotVerb, SplitBrain,
+    Status, SupportBundle, Top, UndoResync, Unmap, Verify, Volumes, VoterVerb, WhatIf, Why, WipeMd,
 };
 
 /// One verb.
@@ -147,13 +147,13 @@ pub enum Verb {
     /// snapshots it works on the Primary while the resource is unused. The backups are a chain of qcow2 files that
     /// either host can continue, with the guest's definition, UEFI variables and TPM state. An interrupted backup
     /// leaves the earlier ones whole.
-    Backup(super::Backup),
+    Backup(Backup),
     /// Overwrite a resource with a backup, on both replicas
     ///
     /// Run it on the Primary, with the guest off. It verifies the backup first, and asks you to type the resource's
     /// name. A guest that this host does not know is defined. If it is interrupted, nothing can use the resource until
     /// you run it again.
-    Restore(super::Restore),
+    Restore(Restore),
     /// Limit the speed of resyncs on both nodes, until the resources are down; or resync these resources
     /// first
     Resync(Resync),

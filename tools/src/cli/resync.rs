@@ -1,11 +1,24 @@
-//! Arguments of the verbs that compare replicas, or copy one over the other.
+//! The verbs that compare the replicas, or copy one over the other.
 
 use clap::{Args, Subcommand};
 use replicator::admin::MaxRate;
 use twinblk_host::config::Rate;
 
-use super::{OneResource, discard};
+use super::discard;
 use crate::cli::selector::{Selector, one_resource, whole_resource};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ResyncCommand {
+    /// Limit the speed of resyncs on both nodes, until the resources are down; or resync these resources
+    /// first
+    Resync(Resync),
+    /// Compare both replicas while they are in use; the Primary does it, and `status` shows the result
+    Verify(Verify),
+    /// Discard this Secondary's data and copy everything from the peer
+    Invalidate(Invalidate),
+    /// Discard the peer's data and copy everything from this node: `invalidate`, run from the other side
+    InvalidateRemote(InvalidateRemote),
+}
 
 /// `resync`.
 #[derive(Clone, Debug, Args)]
@@ -67,30 +80,6 @@ pub struct InvalidateRemote {
     #[arg(long, value_name = "PEER")]
     pub peer: String,
     /// Accept the loss of data that only that replica has, up to this size, or `all`
-    #[arg(long, value_name = "SIZE", num_args = 0..=1, require_equals = true,
-          default_missing_value = "all", value_parser = discard)]
-    pub yes_discard: Option<u64>,
-}
-
-/// `split-brain`.
-#[derive(Clone, Debug, Subcommand)]
-pub enum SplitBrain {
-    /// Show what each side has that the other may lack
-    Show(OneResource),
-    /// Keep the data of one node and discard the other's, like `invalidate` on the node that loses
-    Resolve(Resolve),
-}
-
-/// `split-brain resolve`.
-#[derive(Clone, Debug, Args)]
-pub struct Resolve {
-    /// A resource
-    #[arg(value_name = "RES", value_parser = one_resource)]
-    pub resource: Selector,
-    /// The node whose data is kept; it must be Primary
-    #[arg(long, value_name = "NODE")]
-    pub keep: String,
-    /// Accept the loss of data that only the other replica has, up to this size, or `all`
     #[arg(long, value_name = "SIZE", num_args = 0..=1, require_equals = true,
           default_missing_value = "all", value_parser = discard)]
     pub yes_discard: Option<u64>,

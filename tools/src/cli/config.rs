@@ -1,0 +1,139 @@
+//! The verbs that read, change and apply the configuration.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::{Resources, Volumes};
+use crate::cli::selector::{Selector, whole_resource};
+
+/// The verbs that put edited files into effect.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Apply changes of the configuration files, without interruption where possible
+    ///
+    /// Changes marked with `!` are not applied: each line says what it waits for. As long as there is one,
+    /// --dry-run ends with 14.
+    Adjust(Adjust),
+    /// Check this node's configuration files, send them to the other nodes, and adjust all
+    ///
+    /// A node that is away gets them when it returns. A file that was edited on both hosts is a conflict, and
+    /// nothing is changed. --dry-run shows the difference.
+    Apply(ApplyArgs),
+}
+
+/// The verbs that only read the configuration.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ConfigQueryCommand {
+    /// Print the configuration in its canonical form
+    Dump(Dump),
+    /// Print the names of all resources on one line
+    ShResources,
+    /// Print the name of each resource
+    ShResource(Resources),
+    /// Print this node's backing device of each volume
+    ShLlDev(Volumes),
+    /// Print this node's metadata device of each volume
+    ShMdDev(Volumes),
+    /// Print `internal` or `flexible` (external) for the metadata of each volume
+    ShMdIdx(Volumes),
+    /// Print this node's IP addresses
+    ShIp(Resources),
+    /// Only read the configuration; the exit code says whether it can be used
+    ShNop,
+    /// Check a configuration and report all mistakes at once
+    Check(Check),
+    /// Print the JSON Schema of the configuration, for editors, or of `status --json`
+    Schema(Schema),
+}
+
+/// `adjust`.
+#[derive(Clone, Debug, Args)]
+pub struct Adjust {
+    /// A resource [default: all resources, and the settings of the cluster]
+    #[arg(value_name = "RES", value_parser = whole_resource)]
+    pub resource: Option<Selector>,
+}
+
+/// `apply`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ApplyArgs {
+    /// Only the file that defines this resource [default: all files]
+    #[arg(value_name = "RES", value_parser = whole_resource)]
+    pub(crate) resource: Option<Selector>,
+    /// Also replace files that were edited on other nodes; each is kept there as NAME.toml.replaced~
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Then restart the daemons on which a change waits for that, as `reexec --all` does
+    #[arg(long)]
+    pub(crate) restart: bool,
+}
+
+/// `set`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Set {
+    /// Keys with their values; write KEY=VALUE if the value begins with a hyphen
+    #[arg(
+        value_name = "KEY VALUE",
+        required_unless_present = "unset",
+        allow_negative_numbers = true
+    )]
+    pub(crate) pairs: Vec<String>,
+    /// Remove a key, so that it has its default, or a whole table
+    #[arg(long, value_name = "KEY")]
+    pub(crate) unset: Vec<String>,
+    /// Then restart the daemons on which a change waits for that, as `reexec --all` does
+    #[arg(long)]
+    pub(crate) restart: bool,
+    /// Only edit and check the files of this node; needs no daemon
+    #[arg(long, conflicts_with = "restart")]
+    pub(crate) no_apply: bool,
+}
+
+/// `dump`.
+#[derive(Clone, Debug, Args)]
+pub struct Dump {
+    /// Leave out all resources but these [default: all]
+    #[arg(value_name = "RES", value_parser = whole_resource)]
+    pub resources: Vec<Selector>,
+    /// Output format
+    #[arg(long, value_enum, default_value = "toml")]
+    pub format: DumpFormat,
+    /// Also print keys that have their default value
+    #[arg(long)]
+    pub show_defaults: bool,
+}
+
+/// Format of `dump`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum DumpFormat {
+    /// TOML, like the configuration files.
+    Toml,
+    /// JSON for programs.
+    Json,
+}
+
+/// `check`.
+#[derive(Clone, Debug, Args)]
+pub struct Check {
+    /// A configuration directory or one file of it [default: the configuration directory]
+    #[arg(value_name = "FILE|DIR")]
+    pub file: Option<PathBuf>,
+}
+
+/// `schema`.
+#[derive(Clone, Debug, Args)]
+pub struct Schema {
+    /// Which schema to print
+    #[arg(value_enum, default_value = "config", value_name = "WHAT")]
+    pub of: SchemaOf,
+}
+
+/// What has a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum SchemaOf {
+    /// `twinblk.toml` and the files of `resources.d`.
+    Config,
+    /// `status --json`.
+    Status,
+}

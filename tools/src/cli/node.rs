@@ -1,0 +1,157 @@
+//! The verbs that move resources between nodes, take a node out of service, or restart its daemon.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+use replicator::admin::text::quoted;
+
+use super::provision::{Pool, pool};
+use crate::cli::selector::{Selector, whole_resource};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// Make NODE the Primary instead of the other node, in one step; NBD clients are disconnected, and find
+    /// the new Primary when they reconnect
+    ///
+    /// Can be run on any node. Everything acknowledged is first made durable on both replicas. Then NODE
+    /// takes over at once, without waiting for a lease. Unlike `secondary`, this does not stop automatic
+    /// takeovers afterwards. The old Primary stays up as Secondary. If NODE does not take over within the
+    /// time of an unplanned takeover, the old Primary serves again and the exit code is 9.
+    ///
+    /// The resource's guest or service is stopped, and started on NODE. A guest with `migrate-to` is migrated
+    /// live instead. Ctrl-C does not end a migration; `virsh domjobabort` does.
+    Move(Move),
+    /// Take a node out of service, put it back, or replace it
+    #[command(subcommand)]
+    Node(NodeSubcommand),
+    /// Stop both data nodes from taking over automatically, or allow it again
+    ///
+    /// While it is on, a resource changes its node only by a command: no node takes over, and a node that
+    /// stops hands nothing over. Each node continues to serve what it serves, also after a restart; leases
+    /// and quorum work as usual. The setting is kept across restarts. It applies to both data nodes, or with
+    /// --node to that one alone.
+    Maintenance(OnOff),
+    /// Stop both data nodes from starting anything automatically, or allow it again
+    ///
+    /// Includes what `maintenance` does. In addition, a guest that stops by itself stays off, and no
+    /// scheduled verify begins. Commands work as usual. Volumes are still served, also if a peer is
+    /// lost; replicas are still resynced, and everything is still reported.
+    FreezeAutomation(OnOff),
+    /// Confirm that NODE is dead, powered off or cut off from its disks: the other node need not wait for it
+    ///
+    /// Ends the wait for NODE's lease, so that a takeover happens at once, and its guests start at once,
+    /// also if the hook `fence` fails. Refused while NODE is heard, and forgotten as soon as it is heard
+    /// again. If NODE is still running, both nodes may serve at the same time.
+    ConfirmFenced(ConfirmFenced),
+}
+
+/// `node`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum NodeSubcommand {
+    /// Put NODE in standby and move everything it serves to the other node, one resource after the other
+    ///
+    /// In standby NODE takes nothing over automatically until `node resume`, also after restarts; its
+    /// replicas are kept in sync. A resource that cannot be moved stays, and is printed with the reason; the
+    /// exit code is then 4. `node resume` ends a drain that is under way; Ctrl-C does not.
+    Drain(WhichNode),
+    /// End the standby of NODE; resources that were moved away stay where they are
+    Resume(WhichNode),
+    /// Move this host's running guests to the other one before a shutdown; twinblk-drain.service runs this
+    ///
+    /// The host is in standby until its daemon restarts, or until `node resume`; then the guests come back.
+    /// If a guest stays, the exit code is 4.
+    Evacuate,
+    /// Set up a new machine in the place of a lost host or arbitrator
+    ///
+    /// Run it on a remaining host. It prints the `join` command for the new machine, which has the name and addresses of the
+    /// old one, and waits for it. The machine then gets the files, disks, vote, guests and data. If the CA key was lost, all
+    /// keys are replaced. The same command resumes an interrupted one.
+    Replace(NodeReplace),
+}
+
+/// `move`.
+#[derive(Clone, Debug, Args)]
+pub struct Move {
+    /// A resource, or `all`
+    #[arg(value_name = "RES", value_parser = whole_resource)]
+    pub resource: Selector,
+    /// The data node that becomes Primary
+    #[arg(value_name = "NODE")]
+    pub to: String,
+    /// Shut the guest down and start it on NODE, although its table has `migrate-to`
+    #[arg(long)]
+    pub restart: bool,
+}
+
+/// A node.
+#[derive(Clone, Debug, Args)]
+pub struct WhichNode {
+    /// A data node; the command can be run on any node
+    #[arg(value_name = "NODE")]
+    pub which: String,
+}
+
+/// `node replace`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NodeReplace {
+    /// A data node or the arbitrator
+    #[arg(value_name = "NODE")]
+    pub(crate) which: String,
+    /// Create its disks there instead of at their old paths, and write that into the files
+    #[arg(long, value_name = "VG|VG/THINPOOL|/DIR", value_parser = pool)]
+    pub(crate) pool: Option<Pool>,
+    /// Confirms that what was found on this disk of the new host may be overwritten: its path, as printed
+    #[arg(long, value_name = "/dev/...", require_equals = true)]
+    pub(crate) yes_overwrite: Vec<PathBuf>,
+}
+
+impl NodeReplace {
+    pub(crate) fn command_line(&self) -> String {
+        let pool = self
+            .pool
+            .iter()
+            .map(|it| format!(" --pool {}", quoted(&it.place)));
+        let disks = self
+            .yes_overwrite
+            .iter()
+            .map(|it| format!(" --yes-overwrite={}", quoted(&it.to_string_lossy())));
+        format!(
+            "twinadm node replace {}{}",
+            self.which,
+            String::from_iter(pool.chain(disks))
+        )
+    }
+}
+
+/// `maintenance`, `freeze-automation`.
+#[derive(Clone, Debug, Args)]
+pub struct OnOff {
+    /// `on` or `off`
+    #[arg(value_enum, value_name = "on|off")]
+    pub switch: Switch,
+}
+
+/// On or off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Switch {
+    /// Stop it.
+    On,
+    /// Allow it again.
+    Off,
+}
+
+/// `confirm-fenced`.
+#[derive(Clone, Debug, Args)]
+pub struct ConfirmFenced {
+    /// The node that is dead
+    #[arg(value_name = "NODE")]
+    pub dead: String,
+}
+
+/// `reexec`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Reexec {
+    /// All nodes in turn: the host that serves less, the other host, the arbitrator. Stops at the first trouble
+    #[arg(long)]
+    pub(crate) all: bool,
+}

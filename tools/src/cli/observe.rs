@@ -1,0 +1,170 @@
+//! The verbs that show the state of the cluster, explain its decisions, or rehearse a failure.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::{Drill, Selected, duration};
+use crate::cli::selector::Selector;
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ObserveCommand {
+    /// Show the state of the cluster and its resources
+    Status(Status),
+    /// Show the state live on a full screen; keys run commands, after showing them
+    ///
+    /// `?` lists the keys. To turn colours off, set NO_COLOR or use `--color never`.
+    Top(Top),
+    /// Explain why a node is Primary or not: which conditions are not met, and what helps
+    ///
+    /// The node itself answers, with the same checks by which it decides; -v also shows the conditions that
+    /// are met.
+    Why(Why),
+    /// Show the voters
+    #[command(subcommand)]
+    Quorum(Quorum),
+    /// Show what a failure would do now, without causing one
+    #[command(subcommand)]
+    WhatIf(WhatIf),
+    /// Cause a failure on purpose, to test the cluster
+    #[command(subcommand)]
+    Drill(Drill),
+    /// Show what was decided about a resource, when, by whom and why
+    ///
+    /// Shows what the node that answers has recorded, with the times of its own clock; for the other node use
+    /// --node. The record is kept across restarts, in `history.log` of the state directory.
+    History(History),
+    /// Show the role of this node
+    Role(Selected),
+    /// Show the state of the connection, one line per peer
+    ///
+    /// A resource that is down is `Unconfigured`; if it was named, the exit code is 4.
+    Cstate(Selected),
+    /// Show the disk states as local/peer, one line per volume
+    Dstate(Selected),
+    /// Wait until the peer is connected
+    WaitConnect(Selected),
+    /// Wait until both replicas are up to date
+    WaitSync(Selected),
+    /// Show the states as a stream of events
+    Events2(Events2),
+}
+
+/// `status`.
+#[derive(Clone, Debug, Args)]
+pub struct Status {
+    /// One resource, one of its volumes or peers, or `all`
+    #[arg(value_name = "RES[:PEER][/VOL]")]
+    pub selector: Option<Selector>,
+    /// Print JSON: twinblk's schema, or that of `drbdsetup status --json`
+    #[arg(long, value_enum, value_name = "SCHEMA", num_args = 0..=1, require_equals = true,
+          default_missing_value = "twinblk")]
+    pub json: Option<StatusSchema>,
+    /// Keep running: redraw on a terminal, otherwise print one line per change
+    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true,
+          default_missing_value = "1s", value_parser = duration)]
+    pub watch: Option<Duration>,
+    /// Show only resources with a problem
+    #[arg(long)]
+    pub problems: bool,
+    /// Exit 12 if anything is degraded, 13 if data is unavailable or held; a resource that was taken down or demoted
+    /// by hand is neither
+    #[arg(long)]
+    pub check: bool,
+    /// Print one line and exit as Nagios and similar tools expect it
+    #[arg(long, conflicts_with_all = ["json", "watch", "check"])]
+    pub nagios: bool,
+    /// Add the sizes and counters of each volume, in KiB as in DRBD
+    #[arg(short, long, conflicts_with_all = ["watch", "nagios"])]
+    pub statistics: bool,
+}
+
+/// Schema of `status --json`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum StatusSchema {
+    /// `twinblk.status/1`.
+    Twinblk,
+    /// `drbdsetup status --json`.
+    Drbd9,
+}
+
+/// `top`.
+#[derive(Clone, Debug, Args)]
+pub struct Top {
+    /// Only show commands, do not run them
+    #[arg(long)]
+    pub read_only: bool,
+    /// Use only ASCII characters; the default if the locale is not UTF-8
+    #[arg(long)]
+    pub ascii: bool,
+}
+
+/// `why`.
+#[derive(Clone, Debug, Args)]
+pub struct Why {
+    /// A resource
+    #[arg(value_name = "RES")]
+    pub resource: String,
+    /// The node to explain [default: the node that answers]
+    #[arg(value_name = "NODE")]
+    pub about: Option<String>,
+}
+
+/// `quorum`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum Quorum {
+    /// Show the voters, which ones are seen, what this one has recorded, and what the deadlines mean
+    Show,
+}
+
+/// `what-if`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum WhatIf {
+    /// If a node died now: show which resources would move where, after how long, or why not
+    Kill(WhatIfKill),
+}
+
+/// `what-if kill`.
+#[derive(Clone, Debug, Args)]
+pub struct WhatIfKill {
+    /// The node that would die; the command can be run on any node
+    #[arg(value_name = "NODE")]
+    pub dead: String,
+}
+
+/// `history`.
+#[derive(Clone, Debug, Args)]
+pub struct History {
+    /// A resource
+    #[arg(value_name = "RES")]
+    pub resource: String,
+    /// Show only the newest COUNT entries
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
+    pub last: u32,
+}
+
+/// `events2`.
+#[derive(Clone, Debug, Args)]
+pub struct Events2 {
+    /// One resource, one of its volumes or peers, or `all`
+    #[arg(value_name = "RES[:PEER][/VOL]")]
+    pub selector: Option<Selector>,
+    /// Print the present state and exit
+    #[arg(long)]
+    pub now: bool,
+    /// Print one JSON object per line
+    #[arg(long)]
+    pub json: bool,
+    /// Begin each line with the time
+    #[arg(short = 'T', long)]
+    pub timestamps: bool,
+    /// Show changed states as OLD->NEW
+    #[arg(long)]
+    pub diff: bool,
+    /// Show all states of a changed object; accepted, but every line shows them anyway
+    #[arg(long)]
+    pub full: bool,
+    /// Add sizes and counters: in KiB as in DRBD, with --json in bytes
+    #[arg(short, long)]
+    pub statistics: bool,
+}

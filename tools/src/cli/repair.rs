@@ -1,0 +1,139 @@
+//! The verbs that recover from a lost disk, a lost resync source or a lost voter.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::provision::{Pool, pool};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum RepairCommand {
+    /// Replace a disk of this node, dead or not; the peer copies everything to the new one
+    ///
+    /// Without --pool, write the new disk into the resource's file first. Guests of a Primary continue on the
+    /// peer's disk. The old replica is given up; this is refused if it is the only up-to-date copy.
+    /// Everything on the new disk is overwritten; if the disk that you name is in use and works, this needs
+    /// --yes.
+    ReplaceDisk(ReplaceDiskArgs),
+    /// Restore this node's replica to its state before a resync, if the source is lost permanently
+    ///
+    /// Needs `resync-snapshot = "lvm"`; run it on the node whose disk is Inconsistent. Everything written
+    /// since the resync began is lost unless the source comes back; the command says so first. Afterwards
+    /// run: `primary RES --force`.
+    UndoResync(UndoResync),
+    /// Run by the daemon: snapshots of this node's replica around a resync
+    #[command(hide = true)]
+    KeepReplica(KeepReplica),
+    /// Give a voter its vote back after its store was lost, or pass the vote on to a replacement
+    #[command(subcommand)]
+    Voter(VoterVerb),
+}
+
+/// `replace-disk`. Exactly one of `disk` and `pool` is set.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ReplaceDiskArgs {
+    /// A resource, or the volume that gets the disk; all its volumes are copied either way
+    #[arg(value_name = "RES[/VOL]")]
+    pub(crate) resource: String,
+    /// This node and its new disk
+    #[arg(value_name = "NODE:/dev/...", value_parser = node_disk, required_unless_present = "pool")]
+    pub(crate) disk: Option<NodeDisk>,
+    /// Accept the loss of data that only this node's replica has, up to this size, or `all`
+    #[arg(long, value_name = "SIZE", num_args = 0..=1, require_equals = true,
+          default_missing_value = "all", value_parser = super::discard)]
+    pub(crate) yes_discard: Option<u64>,
+    /// Confirms that what was found on this new disk may be overwritten: its path, as printed
+    #[arg(long, value_name = "/dev/...", require_equals = true)]
+    pub(crate) yes_overwrite: Vec<PathBuf>,
+    /// Create the new disks there, and write them into the files of both hosts
+    #[arg(long, value_name = "VG|VG/THINPOOL|/DIR", value_parser = pool,
+          conflicts_with_all = ["disk", "yes_overwrite"])]
+    pub(crate) pool: Option<Pool>,
+}
+
+/// A disk of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeDisk {
+    /// Name of the node.
+    pub node: String,
+    /// Its absolute path there.
+    pub path: PathBuf,
+}
+
+impl NodeDisk {
+    /// `NODE:PATH`, as it is typed.
+    #[must_use]
+    pub fn text(&self) -> String {
+        format!("{}:{}", self.node, self.path.display())
+    }
+}
+
+pub(super) fn node_disk(text: &str) -> Result<NodeDisk, String> {
+    match text.split_once(':') {
+        Some((node, path)) if !node.is_empty() && path.starts_with('/') => Ok(NodeDisk {
+            node: node.to_owned(),
+            path: PathBuf::from(path),
+        }),
+        _ => Err("write the node and the absolute path, as in kvm-b:/dev/vg0/vm-web".to_owned()),
+    }
+}
+
+/// `voter`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum VoterVerb {
+    /// Give NODE its vote back after its voter store was lost, damaged or moved away
+    ///
+    /// NODE is the arbitrator or a data node, and must be running. A voter that has lost its record of
+    /// promises has no vote until you run this. The two other voters decide it together, so both must be
+    /// reachable. Can be run on any node; both data nodes are informed.
+    Readmit(WhichVoter),
+    /// If NODE is lost permanently: end its vote, and give it to the next machine that joins as NODE
+    ///
+    /// For a machine that is replaced later. Until then both other voters are needed for every change of a
+    /// view, as they are anyway while NODE is away. Refused while NODE is reachable and votes.
+    Replace(WhichVoter),
+}
+
+/// Which voter.
+#[derive(Clone, Debug, Args)]
+pub struct WhichVoter {
+    /// A data node or the arbitrator
+    #[arg(value_name = "NODE")]
+    pub voter: String,
+}
+
+/// `undo-resync`.
+#[derive(Clone, Debug, Args)]
+pub struct UndoResync {
+    /// A resource
+    #[arg(value_name = "RES")]
+    pub resource: String,
+    /// Confirms the loss of everything written since then: the resource and the time, as printed
+    #[arg(long, value_name = "RES@TIME")]
+    pub yes_lose: Option<String>,
+}
+
+/// `keep-replica`, the daemon's errand.
+#[derive(Clone, Debug, Args)]
+pub struct KeepReplica {
+    /// What to do with the snapshots
+    #[arg(value_enum)]
+    pub step: KeepStep,
+    /// The disks of the replica
+    #[arg(required = true)]
+    pub disks: Vec<PathBuf>,
+    /// How much a resync will copy
+    #[arg(long, default_value_t = 0)]
+    pub bytes: u64,
+}
+
+/// What to do with the snapshots of a replica's volumes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum KeepStep {
+    /// Take them, in the place of older ones.
+    Take,
+    /// Say whether they are of use.
+    Look,
+    /// Remove them.
+    Drop,
+}
