@@ -74,3 +74,40 @@ fn only_the_demo_uses_the_test_kit() {
         .collect();
     assert_none(&found, "twinadm has its own clients");
 }
+
+#[test]
+fn only_compat_uses_the_released_clap_tree() {
+    // `Verb`, `Guest` and the like also name other types, so only paths through `cli` count.
+    const RELEASED: &[&str] = &[
+        "Apply",
+        "Backup",
+        "BackupCreate",
+        "BackupVerb",
+        "Cli",
+        "Guest",
+        "NodeVerb",
+        "Primary",
+        "ReplaceDisk",
+        "Restore",
+        "Verb",
+        "VolumeAdd",
+        "VolumeVerb",
+    ];
+    let mut found = Vec::new();
+    for source in sources() {
+        if !source.is_under("tools/src/") || source.is_under("tools/src/cli/compat/") {
+            continue;
+        }
+        for rest in source.production().split("cli::").skip(1) {
+            let names = match rest.strip_prefix('{') {
+                Some(group) => group.split('}').next(),
+                None => rest.split(|letter: char| !letter.is_alphanumeric()).next(),
+            };
+            let used = RELEASED
+                .iter()
+                .filter(|name| names.is_some_and(|names| has_word(names, name)));
+            found.extend(used.map(|name| format!("{} uses cli::{name}", source.path)));
+        }
+    }
+    assert_none(&found, "use its successor; see tools/src/cli/mod.rs");
+}
