@@ -7,6 +7,7 @@
 mod event;
 mod journal;
 pub(crate) mod message_ids;
+mod moved_modules;
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use tracing::Level;
+use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -108,16 +110,21 @@ impl<'a> MakeWriter<'a> for LogQueue {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     #[error("log level: {0}")]
-    Level(#[from] tracing_subscriber::filter::ParseError),
+    Level(#[from] ParseError),
     #[error(transparent)]
     System(#[from] io::Error),
     #[error(transparent)]
     StartedBefore(#[from] tracing_subscriber::util::TryInitError),
 }
 
+/// The filter for a `[log] level`.
+fn filter(level: &str) -> Result<EnvFilter, ParseError> {
+    EnvFilter::try_new(moved_modules::with_current_paths(level))
+}
+
 /// Checks that a log level can be parsed.
 pub(crate) fn check(level: &str) -> Result<(), StartError> {
-    EnvFilter::try_new(level)?;
+    filter(level)?;
     Ok(())
 }
 
@@ -132,7 +139,7 @@ pub(crate) fn level_override() -> Option<String> {
 pub(crate) fn set_level(level: &str) {
     if level_override().is_some() {
         tracing::warn!("$TWINBLK_LOG overrides the new [log] level");
-    } else if (FILTER.get().zip(EnvFilter::try_new(level).ok()))
+    } else if (FILTER.get().zip(filter(level).ok()))
         .is_none_or(|(handle, new)| handle.reload(new).is_err())
     {
         tracing::warn!("the log level cannot be changed to {level}");
@@ -156,7 +163,7 @@ pub(crate) fn start(
         LogTarget::Journald => true,
         LogTarget::Stderr => false,
     };
-    let (filter, handle) = reload::Layer::new(EnvFilter::try_new(level)?);
+    let (filter, handle) = reload::Layer::new(filter(level)?);
     let lines = Mailbox::new(LINES_MAX)?;
     let queue = LogQueue {
         lines: Arc::new(lines),
