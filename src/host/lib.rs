@@ -9,6 +9,7 @@
 //! | `libvirt` | runs `virsh` |
 //! | `lvm` | runs LVM, parses its reports, and reserves a thin pool's metadata snapshot |
 //! | `snapshot` | takes and removes snapshots |
+//! | `mounts` | parses the mount table and `/etc/fstab` |
 //! | `files` | replaces a file atomically, and creates a directory durably |
 //!
 //! Outside programs use the paths that the crate `twinblk` re-exports. Only those are stable.
@@ -26,6 +27,7 @@ pub mod input_file;
 pub mod libvirt;
 pub mod lvm;
 pub mod meta_area;
+pub mod mounts;
 pub mod output_file;
 pub mod program;
 pub mod snapshot;

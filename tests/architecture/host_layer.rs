@@ -78,6 +78,13 @@ fn one_backend_takes_snapshots() {
 }
 
 #[test]
+fn one_parser_reads_the_mount_table() {
+    // With the closing quote, a path does not match a message that mentions it.
+    let tables = ["mountinfo", "/mounts\"", "/etc/mtab\"", "/etc/fstab\""];
+    assert_only_in(&["src/host/mounts.rs"], &tables);
+}
+
+#[test]
 fn one_function_renames_a_file_into_place() {
     let owners = [
         "src/host/files.rs",

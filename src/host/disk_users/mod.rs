@@ -9,10 +9,10 @@ use std::fs::{self, DirEntry, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use nix::sys::stat::{major, minor};
 use replicator::admin::text::quoted;
 
 pub use self::holders::{Holders, is_partition_of, lvm_filter_step, may_be_scanned_by_lvm};
+use crate::mounts::{self, MountEntry};
 
 /// The bits of a descriptor's flags that are set if it can write.
 const WRITES: u32 = 0o3;
@@ -102,29 +102,13 @@ pub fn mounted_on(device: &Path) -> Option<String> {
 
 /// Where the block device with this number is mounted.
 fn mount_point(number: u64) -> Option<String> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    find_mount(&mounts, &format!("{}:{}", major(number), minor(number)))
+    find_mount(&mounts::read().ok()?, number)
 }
 
-/// The mount point of a device in the text of `mountinfo`.
-fn find_mount(mounts: &str, device: &str) -> Option<String> {
-    mounts.lines().find_map(|line| {
-        // Number of the mount, that of its parent, device, directory in the filesystem, mount point.
-        let mut fields = line.split(' ').skip(2);
-        let is_it = fields.next() == Some(device);
-        let place = fields.nth(1).filter(|_| is_it)?;
-        let escapes = [
-            ("\\040", " "),
-            ("\\011", "\t"),
-            ("\\012", "\n"),
-            ("\\134", "\\"),
-        ];
-        Some(
-            escapes
-                .iter()
-                .fold(place.to_owned(), |text, (from, to)| text.replace(from, to)),
-        )
-    })
+/// The first mount point of a device.
+fn find_mount(table: &[MountEntry], device: u64) -> Option<String> {
+    let mount = table.iter().find(|mount| mount.device == device)?;
+    Some(mount.mount_point.display().to_string())
 }
 
 /// One of the disks that a loop device can write to, and the device. The kernel has its file open, so it is not among
@@ -225,14 +209,20 @@ fn can_write(process: &DirEntry, file: &DirEntry) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::stat::makedev;
+
     use super::*;
 
     #[test]
     fn the_mount_point_of_a_device_is_found() {
         let mounts = "22 1 253:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n\
                       90 22 7:0 / /mnt/my\\040images rw shared:2 - ext4 /dev/loop0 rw\n";
-        assert_eq!(find_mount(mounts, "7:0").as_deref(), Some("/mnt/my images"));
-        assert_eq!(find_mount(mounts, "7:1"), None);
+        let table = mounts::parse(mounts.as_bytes());
+        assert_eq!(
+            find_mount(&table, makedev(7, 0)).as_deref(),
+            Some("/mnt/my images")
+        );
+        assert_eq!(find_mount(&table, makedev(7, 1)), None);
     }
 
     /// Nobody can shut down a loop device.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use thiserror::Error;
+use twinblk_host::mounts::{self, MountEntry};
 
 use crate::daemon::os::process_stat::ProcessStat;
 
@@ -20,6 +21,9 @@ const PREFIX: &str = "twinblk-guest-";
 
 /// Lists the processes of a cgroup; a process that writes `0` to it enters the cgroup.
 const PROCESSES: &str = "cgroup.procs";
+
+/// The controller that freezes a cgroup of [`Version::One`].
+const FREEZER: &str = "freezer";
 
 /// The kernel's two kinds of cgroups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,36 +84,30 @@ impl Version {
             let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
             let is_it = match self {
                 Self::Two => controllers.is_empty(),
-                Self::One => has_freezer(controllers),
+                Self::One => controllers.split(',').any(|it| it == FREEZER),
             };
             // With `..` it is outside of this process's cgroup namespace.
             (is_it && !path.starts_with("/..")).then_some(Path::new(path))
         })
     }
 
-    /// The directory of the cgroup at `path`, by the text of `/proc/self/mountinfo`. Later mounts may hide earlier ones.
-    fn dir_in(self, mounts: &str, path: &Path) -> Option<PathBuf> {
-        let plain = |field: &str| field.replace("\\040", " ").replace("\\134", "\\");
-        mounts.lines().rev().find_map(|line| {
-            let (mount, filesystem) = line.split_once(" - ")?;
-            let mut filesystem = filesystem.split(' ');
-            let is_it = match (self, filesystem.next()?) {
+    /// The directory of the cgroup at `path`. Later mounts may hide earlier ones.
+    fn dir_in(self, mounts: &[MountEntry], path: &Path) -> Option<PathBuf> {
+        mounts.iter().rev().find_map(|mount| {
+            let is_hierarchy = match (self, mount.fs_type.as_str()) {
                 (Self::Two, "cgroup2") => true,
-                (Self::One, "cgroup") => has_freezer(filesystem.nth(1)?),
+                (Self::One, "cgroup") => mount.super_options.iter().any(|it| it == FREEZER),
                 _ => false,
             };
-            let mut fields = mount.split(' ').skip(3).map(plain);
-            let (root, at) = (fields.next()?, fields.next()?);
-            let below = path.strip_prefix(root).ok()?;
-            is_it.then(|| Path::new(&at).join(below))
+            let below = path.strip_prefix(mount.root.as_ref()?).ok()?;
+            is_hierarchy.then(|| mount.mount_point.join(below))
         })
     }
 }
 
 /// The directory of the cgroup at `path` in the unified hierarchy; `None` if that is not mounted.
 pub(super) fn unified_dir(path: &Path) -> Option<PathBuf> {
-    let mounts = fs::read("/proc/self/mountinfo").ok()?;
-    Version::Two.dir_in(&String::from_utf8_lossy(&mounts), path)
+    Version::Two.dir_in(&mounts::read().ok()?, path)
 }
 
 impl Cgroup {
@@ -223,14 +221,10 @@ pub(super) fn make(name: &str, gets_scope: bool) -> Option<PathBuf> {
 }
 
 /// The cgroups of a process, and the mounts that this process sees. A kernel without cgroups has no such table.
-fn tables_of(process: &str) -> (String, String) {
-    let read = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into();
-    let cgroups = read(&format!("/proc/{process}/cgroup"));
-    (cgroups, read("/proc/self/mountinfo"))
-}
-
-fn has_freezer(options: &str) -> bool {
-    options.split(',').any(|it| it == "freezer")
+fn tables_of(process: &str) -> (String, Vec<MountEntry>) {
+    let cgroups = fs::read(format!("/proc/{process}/cgroup")).unwrap_or_default();
+    let cgroups = String::from_utf8_lossy(&cgroups).into_owned();
+    (cgroups, mounts::read().unwrap_or_default())
 }
 
 /// The nearest cgroup at or above `path` that was made for a guest. libvirt keeps QEMU's threads in several below it.

@@ -41,7 +41,8 @@ fn a_cgroup_is_found_where_its_hierarchy_is_mounted() {
         32 25 0:28 /a\\134x2db /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n\
         33 25 0:28 /other /mnt rw - cgroup2 cgroup2 rw\n\
         34 25 8:1 / / rw - ext4 /dev/sda1 rw\n";
-    let found = Version::ALL.map(|it| it.dir_in(mounts, it.path_in(cgroups)?));
+    let mounts = mounts::parse(mounts.as_bytes());
+    let found = Version::ALL.map(|it| it.dir_in(&mounts, it.path_in(cgroups)?));
     let wanted = ["/sys/fs/cgroup/unified/two:2", "/cold ones/one"];
     assert_eq!(found, wanted.map(|it| Some(it.into())));
     assert_eq!(Version::One.path_in("0::/\n"), None);

@@ -19,6 +19,7 @@ use crate::daemon::os::nbd_device;
 use crate::daemon::os::polling::poll_until;
 use twinblk_control::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
 use twinblk_host::config::Mount;
+use twinblk_host::mounts::{self, FstabEntry, MOUNT_TABLE, MountEntry};
 use twinblk_host::program::{NO_TIMEOUT, is_installed};
 
 /// Time for what does no I/O on a volume.
@@ -31,33 +32,8 @@ const UNMOUNT_PAUSE: Duration = Duration::from_millis(500);
 /// Exit code of `blkid --probe` if it recognises nothing, which it also does on a damaged filesystem.
 const NOTHING_FOUND: i32 = 2;
 
-/// A line of `/proc/self/mountinfo`.
-#[derive(Debug, PartialEq, Eq)]
-struct Mounted {
-    path: PathBuf,
-    source: PathBuf,
-}
-
-fn mounted() -> Result<Vec<Mounted>, ServiceError> {
-    let file = "/proc/self/mountinfo";
-    let bytes = fs::read(file).map_err(ServiceError::io(file))?;
-    Ok(mounted_in(&String::from_utf8_lossy(&bytes)))
-}
-
-/// A path as mountinfo and fstab escape it.
-fn plain(field: &str) -> PathBuf {
-    field.replace("\\040", " ").replace("\\134", "\\").into()
-}
-
-fn mounted_in(mountinfo: &str) -> Vec<Mounted> {
-    let lines = mountinfo.lines().filter_map(|line| {
-        let (mount, filesystem) = line.split_once(" - ")?;
-        Some(Mounted {
-            path: plain(mount.split(' ').nth(4)?),
-            source: plain(filesystem.split(' ').nth(1)?),
-        })
-    });
-    lines.collect()
+fn mounted() -> Result<Vec<MountEntry>, ServiceError> {
+    mounts::read().map_err(ServiceError::io(MOUNT_TABLE))
 }
 
 fn is_mounted(device: &Path) -> Result<bool, ServiceError> {
@@ -66,8 +42,7 @@ fn is_mounted(device: &Path) -> Result<bool, ServiceError> {
 
 /// The state of the mount points. `is_here`: the service may have mounted them.
 pub(super) fn facts(mounts: &[Mount], is_here: bool) -> Result<Vec<MountFacts>, ServiceError> {
-    let fstab = fs::read("/etc/fstab").unwrap_or_default();
-    let at_boot = mounted_at_boot(&String::from_utf8_lossy(&fstab));
+    let at_boot = mounted_at_boot(mounts::read_fstab().unwrap_or_default());
     let each = mounts.iter().map(|Mount { path, .. }| {
         let mounted = source_at(path)?;
         let is_on_host = !is_here && mounted.is_none() && !is_below_volume(path)?;
@@ -82,19 +57,16 @@ pub(super) fn facts(mounts: &[Mount], is_here: bool) -> Result<Vec<MountFacts>, 
 }
 
 fn is_below_volume(path: &Path) -> Result<bool, ServiceError> {
-    let is_volume = |it: &Mounted| it.source.to_string_lossy().starts_with("/dev/nbd");
+    let is_volume = |it: &MountEntry| it.source.to_string_lossy().starts_with("/dev/nbd");
     Ok(mounted()?
         .iter()
-        .any(|it| is_volume(it) && path.starts_with(&it.path)))
+        .any(|it| is_volume(it) && path.starts_with(&it.mount_point)))
 }
 
-fn mounted_at_boot(fstab: &str) -> Vec<PathBuf> {
-    let lines = fstab.lines().filter(|it| !it.trim_start().starts_with('#'));
-    let paths = lines.filter_map(|line| {
-        let mut fields = line.split_whitespace();
-        let (path, options) = (fields.nth(1)?, fields.nth(1).unwrap_or_default());
-        let has = |option| options.split(',').any(|it| it == option);
-        (!has("noauto") || has("x-systemd.automount")).then(|| plain(path))
+fn mounted_at_boot(fstab: Vec<FstabEntry>) -> Vec<PathBuf> {
+    let paths = fstab.into_iter().filter_map(|entry| {
+        let has = |option| entry.options.iter().any(|it| it == option);
+        (!has("noauto") || has("x-systemd.automount")).then_some(entry.mount_point)
     });
     paths.collect()
 }
@@ -133,7 +105,8 @@ pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
 }
 
 fn source_at(path: &Path) -> Result<Option<String>, ServiceError> {
-    let topmost = mounted()?.into_iter().rfind(|it| it.path == path);
+    let table = mounted()?;
+    let topmost = mounts::topmost_at(&table, path);
     Ok(topmost.map(|it| it.source.display().to_string()))
 }
 
@@ -231,7 +204,7 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
             let mut volumes = record.config.mounts.iter().map(|it| VolumeId(it.volume));
             !device.is_live() && volumes.any(|it| device.is_of(&record.resource, it))
         });
-        let is_own = |it: &Mounted| devices.iter().any(|device| device.node() == it.source);
+        let is_own = |it: &MountEntry| devices.iter().any(|device| device.node() == it.source);
         Ok(mounted()?.into_iter().rfind(is_own))
     };
     // One may take others with it, and what was mounted over one goes first. Guardian and daemon may both be at it, so
@@ -239,9 +212,9 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
     for _ in 0..UNMOUNT_TRIES as usize * record.devices.len() {
         let Some(mounted) = own()? else { break };
         let options = ["--lazy", "--no-canonicalize", "--internal-only"];
-        run("umount", &options, &[mounted.path], TIMEOUT)?;
+        run("umount", &options, &[mounted.mount_point], TIMEOUT)?;
     }
-    own()?.map_or(Ok(()), |it| check_free(&it.path))
+    own()?.map_or(Ok(()), |it| check_free(&it.mount_point))
 }
 
 #[cfg(test)]
@@ -251,8 +224,9 @@ mod tests {
     #[test]
     fn a_mount_is_known_by_its_device_and_its_path() {
         let line = "91 29 43:0 / /srv/my\\040files rw shared:7 - ext4 /dev/nbd0 rw\n";
-        let (path, source) = ("/srv/my files".into(), "/dev/nbd0".into());
-        assert_eq!(mounted_in(line), [Mounted { path, source }]);
+        let [mount] = mounts::parse(line.as_bytes()).try_into().unwrap();
+        assert_eq!(mount.mount_point, Path::new("/srv/my files"));
+        assert_eq!(mount.source, Path::new("/dev/nbd0"));
         let busy = check_free(Path::new("/proc")).unwrap_err();
         assert!(matches!(
             busy,
@@ -263,6 +237,7 @@ mod tests {
     #[test]
     fn fstab_mounts_all_but_comments_and_noauto_at_boot() {
         let fstab = " #/dev/a /a ext4\n/dev/b /b ext4 ro,noauto\n\n/dev/c\t/my\\040c/ xfs\n";
+        let fstab = mounts::parse_fstab(fstab.as_bytes());
         assert_eq!(mounted_at_boot(fstab), [Path::new("/my c")]);
     }
 }

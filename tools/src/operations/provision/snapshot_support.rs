@@ -1,11 +1,11 @@
 //! Warns of a place whose disks could have no snapshots, and finds a better one on this host.
 
-use std::fs;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
 use twinblk_host::files::{free_bytes, try_reflink};
 use twinblk_host::lvm;
+use twinblk_host::mounts::{self, MountEntry};
 
 use super::space::Space;
 
@@ -40,10 +40,10 @@ fn better_place(bytes: u64) -> Option<String> {
     let mut pools = lvm::thin_pools().into_iter();
     let thin = pools.find(|it| it.free_in_thin_pool().is_ok_and(|free| free >= bytes));
     let directory = || {
-        let mounts = fs::read_to_string("/proc/self/mounts").ok()?;
+        let table = mounts::read().ok()?;
         let is_fit =
             |it: &Path| free_bytes(it).is_ok_and(|free| free >= bytes) && try_reflink(it).is_ok();
-        directories_in(&mounts).find(|it| is_fit(it.as_ref()))
+        directories_in(&table).find(|it| is_fit(it.as_ref()))
     };
     let group = || {
         lvm::groups()
@@ -57,19 +57,14 @@ fn better_place(bytes: u64) -> Option<String> {
 }
 
 /// A directory for images on each filesystem of a mount table that may make reflinks.
-fn directories_in(mounts: &str) -> impl Iterator<Item = String> {
-    mounts.lines().filter_map(|line| {
-        let mut fields = line.split(' ').skip(1);
-        let (path, kind) = (fields.next()?.replace("\\040", " "), fields.next()?);
-        let is_candidate =
-            matches!(kind, "xfs" | "btrfs") && !Path::new(&path).starts_with("/boot");
-        is_candidate.then(|| {
-            if path == "/" {
-                "/srv/images".to_owned()
-            } else {
-                path
-            }
-        })
+fn directories_in(table: &[MountEntry]) -> impl Iterator<Item = String> {
+    let candidates = table.iter().filter(|mount| {
+        matches!(mount.fs_type.as_str(), "xfs" | "btrfs") && !mount.mount_point.starts_with("/boot")
+    });
+    // The configuration can name only a path that is UTF-8.
+    candidates.filter_map(|mount| match mount.mount_point.to_str()? {
+        "/" => Some("/srv/images".to_owned()),
+        path => Some(path.to_owned()),
     })
 }
 
@@ -79,10 +74,15 @@ mod tests {
 
     #[test]
     fn only_local_filesystems_for_data_are_probed() {
-        let mounts = "/dev/sda2 / btrfs rw 0 0\n/dev/sda1 /boot xfs rw 0 0\nnas:/x /mnt/x nfs4 rw 0 0\n\
-                      /dev/sdb /mnt/fast\\040disk xfs rw 0 0\n";
+        let table = mounts::parse(
+            b"1 1 0:30 / / rw - btrfs /dev/sda2 rw\n\
+              2 1 8:1 / /boot rw - xfs /dev/sda1 rw\n\
+              3 1 0:50 / /mnt/x rw - nfs4 nas:/x rw\n\
+              4 1 8:16 / /mnt/fast\\040disk rw - xfs /dev/sdb rw\n\
+              5 1 8:32 / /mnt/caf\xe9 rw - xfs /dev/sdc rw\n",
+        );
         assert_eq!(
-            Vec::from_iter(directories_in(mounts)),
+            Vec::from_iter(directories_in(&table)),
             ["/srv/images", "/mnt/fast disk"]
         );
     }

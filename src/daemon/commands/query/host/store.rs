@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use replicator::admin::StoreReport;
 use replicator::io::clock;
+use twinblk_host::mounts::{self, MountEntry};
 
 use super::{SYS, disks_of, line_of};
 
@@ -27,8 +28,7 @@ const SYNCS_TIME_MIN: Duration = Duration::from_millis(SYNCS as u64);
 
 /// Describes where the directory `dir` is stored.
 pub(super) fn report(dir: &Path) -> Option<StoreReport> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let (filesystem, options) = mount_in(&mounts, &mount_id(dir)?)?;
+    let (filesystem, options) = mount_in(&mounts::read().ok()?, mount_id(dir)?)?;
     let disks = disks_of(dir);
     // Otherwise the time proves nothing, and a slow card is spared the writes.
     let all_rotate = !disks.is_empty() && disks.iter().all(|it| rotates(Path::new(SYS), it));
@@ -42,20 +42,18 @@ pub(super) fn report(dir: &Path) -> Option<StoreReport> {
 }
 
 /// The kernel's number for the mount that has `dir`.
-fn mount_id(dir: &Path) -> Option<String> {
+fn mount_id(dir: &Path) -> Option<u64> {
     let opened = File::open(dir).ok()?;
     let said = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
     let id = said.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;
-    Some(id.trim().to_owned())
+    id.trim().parse().ok()
 }
 
-/// The filesystem's type and options, from the text of `proc_pid_mountinfo(5)`. Options that name a path are left out.
-fn mount_in(mounts: &str, id: &str) -> Option<(String, Vec<String>)> {
-    let line = mounts.lines().find(|it| it.split(' ').next() == Some(id))?;
-    let mut fields = line.split_once(" - ")?.1.split(' ');
-    let filesystem = fields.next()?.to_owned();
-    let options = fields.nth(1)?.split(',').filter(|it| !it.contains('/'));
-    Some((filesystem, options.map(str::to_owned).collect()))
+/// The filesystem's type and options. Options that name a path are left out.
+fn mount_in(table: &[MountEntry], id: u64) -> Option<(String, Vec<String>)> {
+    let mount = table.iter().find(|mount| mount.id == id)?;
+    let options = mount.super_options.iter().filter(|it| !it.contains('/'));
+    Some((mount.fs_type.clone(), options.cloned().collect()))
 }
 
 /// Whether the disk has platters. Virtual disks say so, whatever is below them.
@@ -108,11 +106,12 @@ mod tests {
     fn a_mount_is_found_by_its_number() {
         let mounts = "25 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw,nobarrier\n\
                       2 25 0:40 / /var/my\\040lib rw - overlay overlay rw,lowerdir=/a,upperdir=/b,volatile\n";
+        let table = mounts::parse(mounts.as_bytes());
         let found =
-            |id| mount_in(mounts, id).map(|(kind, options)| kind + " " + &options.join(","));
-        assert_eq!(found("25").unwrap(), "ext4 rw,nobarrier");
-        assert_eq!(found("2").unwrap(), "overlay rw,volatile");
-        assert_eq!(found("5"), None);
+            |id| mount_in(&table, id).map(|(kind, options)| kind + " " + &options.join(","));
+        assert_eq!(found(25).unwrap(), "ext4 rw,nobarrier");
+        assert_eq!(found(2).unwrap(), "overlay rw,volatile");
+        assert_eq!(found(5), None);
         assert_eq!(report(Path::new("/proc/self")).unwrap().filesystem, "proc");
     }
 

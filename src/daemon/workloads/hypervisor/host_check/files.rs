@@ -12,7 +12,6 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nix::sys::stat::{major, minor};
 use nix::sys::statfs::{FUSE_SUPER_MAGIC, TMPFS_MAGIC, statfs};
 use nix::unistd::{Gid, User, getgrouplist};
 
@@ -20,6 +19,7 @@ use super::kernel::{entries, text};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
+use twinblk_host::mounts;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -140,10 +140,9 @@ fn look(need: &Need, path: &Path, qemu_uid: u32) -> (Supply, Option<Need>) {
 }
 
 fn is_shared_fuse(device: u64) -> bool {
-    let number = format!(" {}:{} ", major(device), minor(device));
-    let mounts = text("/proc/self/mountinfo");
-    let mut own = mounts.lines().filter(|it| it.contains(&number));
-    own.any(|line| line.split(' ').any(|it| SHARED_FUSE.contains(&it)))
+    let table = mounts::read().unwrap_or_default();
+    let mut own = table.iter().filter(|mount| mount.device == device);
+    own.any(|mount| SHARED_FUSE.contains(&mount.fs_type.as_str()))
 }
 
 fn is_created_at_boot(directory: &Path) -> bool {
@@ -151,13 +150,21 @@ fn is_created_at_boot(directory: &Path) -> bool {
     let lists = ["/etc/tmpfiles.d", "/usr/lib/tmpfiles.d"]
         .into_iter()
         .flat_map(|it| entries(it.as_ref()));
-    let mut lists = lists.chain(["/proc/self/mounts".into()]).map(text);
+    let mut lists = lists.map(text);
     let names_it = |line: &str| {
         line.split_whitespace()
             .nth(1)
             .is_some_and(|it| Path::new(it).starts_with(&directory))
     };
-    directory == Path::new("/tmp") || lists.any(|it| it.lines().any(names_it))
+    let holds_mount_point = || {
+        let table = mounts::read().unwrap_or_default();
+        table
+            .iter()
+            .any(|it| it.mount_point.starts_with(&directory))
+    };
+    directory == Path::new("/tmp")
+        || lists.any(|it| it.lines().any(names_it))
+        || holds_mount_point()
 }
 
 /// A directory above `file` that the user may not enter. One with an ACL is taken to admit the user.
