@@ -264,6 +264,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
             "crc32c",
             "netlink-packet-core",
             "netlink-packet-generic",
+            "netlink-packet-route",
             "netlink-packet-sock-diag",
             "netlink-sys",
             "nix",

@@ -1,41 +1,30 @@
 //! The requests of rtnetlink(7) that a service needs. Each is done when its system call returns, so a fence starts
 //! no program, and no child of a stopped keeper adds an address later.
-#![allow(
-    clippy::host_endian_bytes,
-    reason = "netlink has the byte order of the host"
-)]
 
 pub(super) mod dump;
 
 use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
+use netlink_packet_core::{
+    ErrorBuffer, NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
+};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::RouteNetlinkMessage::{
+    self, DelAddress, DelLink, DelRoute, DelRule, NewAddress, NewLink, NewRoute, NewRule,
+};
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use netlink_packet_route::link::{
+    InfoData, InfoKind, InfoMacVlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, MacVlanMode,
+};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use nix::errno::Errno;
-use nix::libc::{
-    AF_INET, AF_INET6, IFA_ADDRESS, IFA_F_NODAD, IFA_F_NOPREFIXROUTE, IFA_FLAGS, IFA_LOCAL, IFF_UP,
-    IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINK, IFLA_LINKINFO, NLM_F_ACK,
-    NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, RT_SCOPE_LINK, RTA_OIF, RTA_TABLE, RTM_DELADDR,
-    RTM_DELLINK, RTM_DELROUTE, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWROUTE, RTM_NEWRULE,
-    RTN_UNICAST, RTPROT_STATIC,
-};
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
-};
+use nix::sys::socket::{self, MsgFlags, SockFlag, SockProtocol, SockType};
 
 use twinblk_host::config::{Address, Mac};
-
-/// From `linux/if_addr.h` and `linux/if_link.h`.
-const IFA_CACHEINFO: u16 = 6;
-const IFA_RT_PRIORITY: u16 = 9;
-const IFLA_MACVLAN_MODE: u16 = 1;
-const MACVLAN_MODE_BRIDGE: u32 = 4;
-
-/// From `linux/fib_rules.h`.
-const FRA_DST: u16 = 1;
-const FRA_SRC: u16 = 2;
-const FRA_PRIORITY: u16 = 6;
-const FRA_TABLE: u16 = 15;
-const FR_ACT_TO_TBL: u8 = 1;
 
 /// The metric of each floating address. The host's own routes come first, and the value tells the two kinds apart.
 const METRIC: u32 = 4096;
@@ -43,10 +32,10 @@ const METRIC: u32 = 4096;
 /// Shortly before the rule of the main table.
 const RULE_PRIORITY: u32 = 32_700;
 
-/// Size of `nlmsghdr`.
-const HEADER_LEN: usize = 16;
+/// Room for an acknowledgement, which repeats the request if that has failed.
+const ACK_LEN_MAX: usize = 1024;
 
-const CREATE: i32 = NLM_F_CREATE | NLM_F_EXCL;
+const CREATE: u16 = NLM_F_CREATE | NLM_F_EXCL;
 
 /// Adds an address. It was probed, so the kernel need not detect duplicates.
 pub(super) fn add_address(
@@ -54,35 +43,20 @@ pub(super) fn add_address(
     address: &Address,
     has_prefix_route: bool,
 ) -> nix::Result<()> {
-    let mut body = address_message(index, address);
-    let mut flags = if has_prefix_route {
-        0
-    } else {
-        IFA_F_NOPREFIXROUTE
-    };
-    body.extend(attribute(IFA_RT_PRIORITY, &METRIC.to_ne_bytes()));
-    if address.ip.is_ipv6() {
-        // Valid for ever but not preferred, or the host would open its own connections from it.
-        let lifetimes = [0, u32::MAX, 0, 0].map(u32::to_ne_bytes);
-        body.extend(attribute(IFA_CACHEINFO, lifetimes.as_flattened()));
-        flags |= IFA_F_NODAD;
-    }
-    body.extend(attribute(IFA_FLAGS, &flags.to_ne_bytes()));
-    request(RTM_NEWADDR, CREATE, &body)
+    let message = floating_address_message(index, address, has_prefix_route);
+    request(NewAddress(message), CREATE)
 }
 
 pub(super) fn delete_address(index: u32, address: &Address) -> nix::Result<()> {
-    request(RTM_DELADDR, 0, &address_message(index, address))
+    request(DelAddress(address_message(index, address)), 0)
 }
 
 /// Sends packets from `ip` to its network through a device, by a rule and a routing table of its own.
 pub(super) fn add_source_route(index: u32, ip: IpAddr, prefix_len: u8) -> nix::Result<()> {
-    let route = [route_message(ip), attribute(RTA_OIF, &index.to_ne_bytes())].concat();
-    for (kind, body) in [
-        (RTM_NEWROUTE, route),
-        (RTM_NEWRULE, rule_message(ip, Some(prefix_len))),
-    ] {
-        match request(kind, CREATE, &body) {
+    let route = NewRoute(route_message(ip, Some(index)));
+    let rule = NewRule(rule_message(ip, Some(prefix_len)));
+    for message in [route, rule] {
+        match request(message, CREATE) {
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(errno) => return Err(errno),
         }
@@ -94,131 +68,173 @@ pub(super) fn add_source_route(index: u32, ip: IpAddr, prefix_len: u8) -> nix::R
 pub(super) fn delete_source_route(ip: IpAddr) {
     // There is at most one rule for each length of the prefix.
     for _ in 0..=u128::BITS {
-        if request(RTM_DELRULE, 0, &rule_message(ip, None)).is_err() {
+        if request(DelRule(rule_message(ip, None)), 0).is_err() {
             break;
         }
     }
-    request(RTM_DELROUTE, 0, &route_message(ip)).ok();
-}
-
-/// The routing table of an address, far above the numbers that people choose.
-fn table_of(octets: &[u8]) -> [u8; 4] {
-    (crc32c::crc32c(octets) | (1 << 31)).to_ne_bytes()
-}
-
-/// An `rtmsg` for the default route in the table of `ip`.
-fn route_message(ip: IpAddr) -> Vec<u8> {
-    let (family, octets) = parts_of(ip);
-    let header = [
-        family,
-        0,
-        0,
-        0,
-        0,
-        RTPROT_STATIC,
-        RT_SCOPE_LINK,
-        RTN_UNICAST,
-    ];
-    [
-        &header[..],
-        &[0; 4],
-        &attribute(RTA_TABLE, &table_of(&octets)),
-    ]
-    .concat()
-}
-
-/// A `fib_rule_hdr` for packets from `ip` to its network.
-fn rule_message(ip: IpAddr, prefix_len: Option<u8>) -> Vec<u8> {
-    let (family, octets) = parts_of(ip);
-    let (to_len, from_len) = (prefix_len.unwrap_or(0), if ip.is_ipv4() { 32 } else { 128 });
-    let parts = [
-        vec![family, to_len, from_len, 0, 0, 0, 0, FR_ACT_TO_TBL],
-        vec![0; 4],
-        attribute(FRA_SRC, &octets),
-        prefix_len.map_or(Vec::new(), |_| attribute(FRA_DST, &octets)),
-        attribute(FRA_PRIORITY, &RULE_PRIORITY.to_ne_bytes()),
-        attribute(FRA_TABLE, &table_of(&octets)),
-    ];
-    parts.concat()
-}
-
-/// The family and the bytes of an address.
-fn parts_of(ip: IpAddr) -> (u8, Vec<u8>) {
-    let (family, octets) = match ip {
-        IpAddr::V4(ip) => (AF_INET, ip.octets().to_vec()),
-        IpAddr::V6(ip) => (AF_INET6, ip.octets().to_vec()),
-    };
-    (family.to_le_bytes()[0], octets)
+    request(DelRoute(route_message(ip, None)), 0).ok();
 }
 
 /// Adds a macvlan device, which is down.
 pub(super) fn add_macvlan(name: &str, parent: u32, mac: Mac) -> nix::Result<()> {
-    let mode = attribute(IFLA_MACVLAN_MODE, &MACVLAN_MODE_BRIDGE.to_ne_bytes());
-    let kind = attribute(IFLA_INFO_KIND, b"macvlan\0");
-    let info = [kind, attribute(IFLA_INFO_DATA, &mode)].concat();
-    let body = [
-        link_message(0, 0),
-        attribute(IFLA_IFNAME, format!("{name}\0").as_bytes()),
-        attribute(IFLA_LINK, &parent.to_ne_bytes()),
-        attribute(IFLA_ADDRESS, &mac.0),
-        attribute(IFLA_LINKINFO, &info),
-    ];
-    request(RTM_NEWLINK, CREATE, &body.concat())
+    request(NewLink(macvlan_message(name, parent, mac)), CREATE)
 }
 
 pub(super) fn set_up(index: u32) -> nix::Result<()> {
-    request(RTM_NEWLINK, 0, &link_message(index, IFF_UP.cast_unsigned()))
+    request(NewLink(link_message(index, LinkFlags::Up)), 0)
 }
 
 pub(super) fn delete_link(index: u32) -> nix::Result<()> {
-    request(RTM_DELLINK, 0, &link_message(index, 0))
+    request(DelLink(link_message(index, LinkFlags::empty())), 0)
 }
 
-/// An `ifinfomsg` that sets `flags`.
-fn link_message(index: u32, flags: u32) -> Vec<u8> {
-    [0, index, flags, flags].map(u32::to_ne_bytes).concat()
-}
-
-/// An `ifaddrmsg` with the address.
-fn address_message(index: u32, address: &Address) -> Vec<u8> {
-    let (family, ip) = parts_of(address.ip);
-    let parts = [
-        vec![family, address.prefix_len, 0, 0],
-        index.to_ne_bytes().to_vec(),
-        attribute(IFA_LOCAL, &ip),
-        attribute(IFA_ADDRESS, &ip),
+/// Identifies an address of the interface `index`.
+fn address_message(index: u32, address: &Address) -> AddressMessage {
+    let mut message = AddressMessage::default();
+    message.header.family = family_of(address.ip);
+    message.header.prefix_len = address.prefix_len;
+    message.header.index = index;
+    message.attributes = vec![
+        AddressAttribute::Local(address.ip),
+        AddressAttribute::Address(address.ip),
     ];
-    parts.concat()
+    message
 }
 
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let len = u16::try_from(4 + value.len()).expect("attributes are short");
-    let mut bytes = [&len.to_ne_bytes(), &kind.to_ne_bytes(), value].concat();
-    bytes.resize(bytes.len().next_multiple_of(4), 0);
+/// An address with the metric, lifetimes and flags of a floating one.
+fn floating_address_message(
+    index: u32,
+    address: &Address,
+    has_prefix_route: bool,
+) -> AddressMessage {
+    let mut message = address_message(index, address);
+    let attributes = &mut message.attributes;
+    let mut flags = AddressFlags::empty();
+    flags.set(AddressFlags::Noprefixroute, !has_prefix_route);
+    attributes.push(AddressAttribute::RoutePriority(METRIC));
+    if address.ip.is_ipv6() {
+        // Valid for ever but not preferred, or the host would open its own connections from it.
+        let mut lifetimes = CacheInfo::default();
+        lifetimes.ifa_preferred = 0;
+        lifetimes.ifa_valid = u32::MAX;
+        attributes.push(AddressAttribute::CacheInfo(lifetimes));
+        flags |= AddressFlags::Nodad;
+    }
+    attributes.push(AddressAttribute::Flags(flags));
+    message
+}
+
+/// The default route in the table of `ip`. Without a `device`, it matches the route through any device.
+fn route_message(ip: IpAddr, device: Option<u32>) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    message.header.address_family = family_of(ip);
+    message.header.protocol = RouteProtocol::Static;
+    message.header.scope = RouteScope::Link;
+    message.header.kind = RouteType::Unicast;
+    message.attributes = vec![RouteAttribute::Table(table_of(ip))];
+    message.attributes.extend(device.map(RouteAttribute::Oif));
+    message
+}
+
+/// The rule for packets from `ip` to its network. Without a `prefix_len`, it matches the rule for any network.
+fn rule_message(ip: IpAddr, prefix_len: Option<u8>) -> RuleMessage {
+    let mut message = RuleMessage::default();
+    message.header.family = family_of(ip);
+    message.header.src_len = if ip.is_ipv4() { 32 } else { 128 };
+    message.header.action = RuleAction::ToTable;
+    message.attributes.push(RuleAttribute::Source(ip));
+    if let Some(prefix_len) = prefix_len {
+        message.header.dst_len = prefix_len;
+        message.attributes.push(RuleAttribute::Destination(ip));
+    }
+    message.attributes.extend([
+        RuleAttribute::Priority(RULE_PRIORITY),
+        RuleAttribute::Table(table_of(ip)),
+    ]);
+    message
+}
+
+/// The routing table of an address, far above the numbers that people choose.
+fn table_of(ip: IpAddr) -> u32 {
+    let checksum = match ip {
+        IpAddr::V4(ip) => crc32c::crc32c(&ip.octets()),
+        IpAddr::V6(ip) => crc32c::crc32c(&ip.octets()),
+    };
+    checksum | (1 << 31)
+}
+
+fn family_of(ip: IpAddr) -> AddressFamily {
+    match ip {
+        IpAddr::V4(_) => AddressFamily::Inet,
+        IpAddr::V6(_) => AddressFamily::Inet6,
+    }
+}
+
+fn macvlan_message(name: &str, parent: u32, mac: Mac) -> LinkMessage {
+    let mode = InfoMacVlan::Mode(MacVlanMode::Bridge);
+    let mut message = LinkMessage::default();
+    message.attributes = vec![
+        LinkAttribute::IfName(name.to_owned()),
+        LinkAttribute::Link(parent),
+        LinkAttribute::Address(mac.0.to_vec()),
+        LinkAttribute::LinkInfo(vec![
+            LinkInfo::Kind(InfoKind::MacVlan),
+            LinkInfo::Data(InfoData::MacVlan(vec![mode])),
+        ]),
+    ];
+    message
+}
+
+/// Identifies the interface `index`, sets `flags`, and leaves its other flags as they are.
+fn link_message(index: u32, flags: LinkFlags) -> LinkMessage {
+    let mut message = LinkMessage::default();
+    message.header.index = index;
+    message.header.flags = flags;
+    message.header.change_mask = flags;
+    message
+}
+
+/// Each request has a socket of its own, so it needs no sequence number.
+fn encode(message: RouteNetlinkMessage, flags: u16) -> Vec<u8> {
+    let mut message = NetlinkMessage::from(message);
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.finalize();
+    let mut bytes = vec![0; message.buffer_len()];
+    message.serialize(&mut bytes);
     bytes
 }
 
 /// Returns the socket that has the reply.
-fn send_request(kind: u16, flags: i32, body: &[u8]) -> nix::Result<OwnedFd> {
-    let len = u32::try_from(HEADER_LEN + body.len()).expect("requests are short");
-    let flags = u16::try_from(NLM_F_REQUEST | flags).expect("flags have 16 bits");
-    // Sequence number and port are 0.
-    let (len, kind, flags) = (len.to_ne_bytes(), kind.to_ne_bytes(), flags.to_ne_bytes());
-    let message = [&len[..], &kind, &flags, &[0; 8], body].concat();
-    let (family, protocol) = (AddressFamily::Netlink, SockProtocol::NetlinkRoute);
-    let kernel = socket(family, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
-    send(kernel.as_raw_fd(), &message, MsgFlags::empty())?;
+fn send(message: RouteNetlinkMessage, flags: u16) -> nix::Result<OwnedFd> {
+    let (family, protocol) = (socket::AddressFamily::Netlink, SockProtocol::NetlinkRoute);
+    let kernel = socket::socket(family, SockType::Raw, SockFlag::SOCK_CLOEXEC, protocol)?;
+    let bytes = encode(message, flags);
+    socket::send(kernel.as_raw_fd(), &bytes, MsgFlags::empty())?;
     Ok(kernel)
 }
 
-fn request(kind: u16, flags: i32, body: &[u8]) -> nix::Result<()> {
-    let kernel = send_request(kind, NLM_F_ACK | flags, body)?;
-    // An `nlmsgerr`, of which the rest is cut off.
-    let mut reply = [0; HEADER_LEN + 4];
-    recv(kernel.as_raw_fd(), &mut reply, MsgFlags::MSG_DONTWAIT)?;
-    let [.., a, b, c, d] = reply;
-    match i32::from_ne_bytes([a, b, c, d]) {
-        0 => Ok(()),
-        error => Err(Errno::from_raw(-error)),
+/// Never waits: the kernel has queued the next datagram by the time the previous system call returns.
+fn receive<'a>(kernel: &OwnedFd, buffer: &'a mut [u8]) -> nix::Result<&'a [u8]> {
+    let len = socket::recv(kernel.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT)?;
+    Ok(&buffer[..len])
+}
+
+fn request(message: RouteNetlinkMessage, flags: u16) -> nix::Result<()> {
+    let kernel = send(message, NLM_F_ACK | flags)?;
+    let mut buffer = [0; ACK_LEN_MAX];
+    let ack = NetlinkBuffer::new_checked(receive(&kernel, &mut buffer)?);
+    status_of(ack.map_err(|_| Errno::EBADMSG)?.payload())
+}
+
+/// The result in the payload of `NLMSG_ERROR` or `NLMSG_DONE`. Both begin with zero or a negative errno.
+fn status_of(payload: &[u8]) -> nix::Result<()> {
+    let status = ErrorBuffer::new_checked(payload).map_err(|_| Errno::EBADMSG)?;
+    match status.code() {
+        Some(code) if code.is_negative() => Err(Errno::from_raw(-code.get())),
+        _ => Ok(()),
     }
 }
+
+#[cfg(test)]
+#[cfg(target_endian = "little")]
+mod tests;

@@ -1,25 +1,27 @@
 //! Reads the interfaces and their addresses. sysfs would show those of the namespace that has mounted it.
+//!
+//! Messages are decoded attribute by attribute. `LinkMessage::parse` rejects a whole interface for one attribute that
+//! it cannot decode, such as an alias that is not UTF-8, or driver data whose size differs on this kernel.
 
-use std::net::IpAddr;
-use std::os::fd::AsRawFd;
-
+use netlink_packet_core::{
+    Emitable, NLM_F_DUMP, NLM_F_DUMP_INTR, NLMSG_ALIGNTO, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer,
+    NlaBuffer, NlasIterator, Parseable, parse_mac, parse_u32,
+};
+use netlink_packet_route::RouteNetlinkMessage::{self, GetAddress, GetLink};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressFlags, AddressHeader, AddressMessage,
+};
+use netlink_packet_route::link::{InfoKind, LinkFlags, LinkHeader, LinkLayerType, LinkMessage};
 use nix::errno::Errno;
 use nix::libc::{
-    ARPHRD_ETHER, IFA_ADDRESS, IFA_F_NOPREFIXROUTE, IFA_FLAGS, IFA_LOCAL, IFF_DORMANT,
-    IFF_LOOPBACK, IFF_LOWER_UP, IFF_NOARP, IFF_UP, IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND,
-    IFLA_LINK, IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MASTER, NLA_TYPE_MASK, NLM_F_DUMP,
-    NLM_F_DUMP_INTR, NLMSG_DONE, NLMSG_ERROR, RTM_GETADDR, RTM_GETLINK,
+    IFLA_ADDRESS, IFLA_IFNAME, IFLA_INFO_KIND, IFLA_LINK, IFLA_LINK_NETNSID, IFLA_LINKINFO,
+    IFLA_MASTER,
 };
-use nix::sys::socket::{MsgFlags, recv};
 
-use super::{HEADER_LEN, IFA_RT_PRIORITY, METRIC, send_request};
+use super::{METRIC, receive, send, status_of};
 use twinblk_control::policy::readiness::service::network::{
     Assigned, Cidr, Link, LinkKind, LinkState,
 };
-
-/// Sizes of `ifinfomsg` and `ifaddrmsg`.
-const LINK_LEN: usize = 16;
-const ADDRESS_LEN: usize = 8;
 
 /// Twice the size to which the kernel fills a datagram of a dump.
 const DATAGRAM_LEN_MAX: usize = 64 << 10;
@@ -29,8 +31,8 @@ const TRIES: usize = 20;
 
 /// All interfaces, without their sysctls.
 pub(in super::super) fn links() -> nix::Result<Vec<Link>> {
-    let mut links = dump(RTM_GETLINK, LINK_LEN, link_in)?;
-    for (index, address) in dump(RTM_GETADDR, ADDRESS_LEN, address_in)? {
+    let mut links = dump(&GetLink(LinkMessage::default()), link_in)?;
+    for (index, address) in dump(&GetAddress(AddressMessage::default()), address_in)? {
         if let Some(link) = links.iter_mut().find(|it| it.index == index) {
             link.addresses.push(address);
         }
@@ -38,95 +40,186 @@ pub(in super::super) fn links() -> nix::Result<Vec<Link>> {
     Ok(links)
 }
 
-fn link_in(body: &[u8]) -> Option<Link> {
-    let (flags, attributes) = (u32_at(body, 8)?.cast_signed(), body.get(LINK_LEN..)?);
-    let has = |flag| flags & flag != 0;
-    let number = |kind| u32_at(find(attributes, kind)?, 0);
+fn link_in(payload: &[u8]) -> Option<Link> {
+    let header = LinkHeader::parse(payload).ok()?;
+    let attributes = payload.get(header.buffer_len()..)?;
+    let has = |flag| header.flags.contains(flag);
+    let number = |kind| parse_u32(find(attributes, kind)?.value()).ok();
+    // The index of a parent in another namespace means nothing in this one.
     let parent = number(IFLA_LINK).filter(|_| number(IFLA_LINK_NETNSID).is_none());
-    let kind = find(attributes, IFLA_LINKINFO).and_then(|it| find(it, IFLA_INFO_KIND));
-    let kind = kind.unwrap_or_default();
-    let mac = find(attributes, IFLA_ADDRESS).filter(|_| u16_at(body, 2) == Some(ARPHRD_ETHER));
+    let kind = find(attributes, IFLA_LINKINFO)
+        .and_then(|info| InfoKind::parse(&find(info.value(), IFLA_INFO_KIND)?).ok());
+    let is_ethernet = header.link_layer_type == LinkLayerType::Ether;
+    let mac = find(attributes, IFLA_ADDRESS).filter(|_| is_ethernet);
+    let name = find(attributes, IFLA_IFNAME)?;
+    let has_carrier = has(LinkFlags::LowerUp) && !has(LinkFlags::Dormant);
     Some(Link {
-        index: u32_at(body, 4)?,
-        name: String::from_utf8_lossy(find(attributes, IFLA_IFNAME)?.strip_suffix(b"\0")?)
-            .into_owned(),
+        index: header.index,
+        name: String::from_utf8_lossy(name.value().strip_suffix(b"\0")?).into_owned(),
         kind: match kind {
-            b"bridge\0" => LinkKind::Bridge,
-            b"vrf\0" => LinkKind::Vrf,
-            b"vlan\0" | b"macvlan\0" => parent.map_or(LinkKind::Other, LinkKind::Above),
-            b"tun\0" => LinkKind::Tap,
-            b"veth\0" => LinkKind::Veth,
-            _ if kind == b"dummy\0" || has(IFF_LOOPBACK) => LinkKind::Internal,
+            Some(InfoKind::Bridge) => LinkKind::Bridge,
+            Some(InfoKind::Vrf) => LinkKind::Vrf,
+            Some(InfoKind::Vlan | InfoKind::MacVlan) => {
+                parent.map_or(LinkKind::Other, LinkKind::Above)
+            }
+            Some(InfoKind::Tun) => LinkKind::Tap,
+            Some(InfoKind::Veth) => LinkKind::Veth,
+            Some(InfoKind::Dummy) => LinkKind::Internal,
+            _ if has(LinkFlags::Loopback) => LinkKind::Internal,
             _ => LinkKind::Other,
         },
-        state: match (has(IFF_UP), has(IFF_LOWER_UP) && !has(IFF_DORMANT)) {
+        state: match (has(LinkFlags::Up), has_carrier) {
             (false, _) => LinkState::Down,
             (true, false) => LinkState::NoCarrier,
             (true, true) => LinkState::Up,
         },
-        mac: mac.and_then(|it| it.try_into().ok()),
-        is_arp_off: has(IFF_NOARP),
+        mac: mac.and_then(|mac| parse_mac(mac.value()).ok()),
+        is_arp_off: has(LinkFlags::Noarp),
         master: number(IFLA_MASTER),
         ..Link::default()
     })
 }
 
 /// An address, with the index of its interface.
-fn address_in(body: &[u8]) -> Option<(u32, Assigned)> {
-    let attributes = body.get(ADDRESS_LEN..)?;
-    let number = |kind| u32_at(find(attributes, kind)?, 0);
-    let octets = find(attributes, IFA_LOCAL).or_else(|| find(attributes, IFA_ADDRESS))?;
-    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
-    let ip = v4.or(<[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()?;
-    let address = Assigned {
-        cidr: Cidr { ip, len: body[1] },
-        is_floating: number(IFA_RT_PRIORITY) == Some(METRIC),
-        has_prefix_route: number(IFA_FLAGS).is_none_or(|it| it & IFA_F_NOPREFIXROUTE == 0),
+fn address_in(payload: &[u8]) -> Option<(u32, Assigned)> {
+    let header = AddressHeader::parse(payload).ok()?;
+    let (mut local, mut address, mut metric, mut flags) = (None, None, None, AddressFlags::empty());
+    for attribute in NlasIterator::new(payload.get(header.buffer_len()..)?).flatten() {
+        match AddressAttribute::parse(&attribute) {
+            Ok(AddressAttribute::Local(ip)) => local = Some(ip),
+            Ok(AddressAttribute::Address(ip)) => address = Some(ip),
+            Ok(AddressAttribute::RoutePriority(value)) => metric = Some(value),
+            Ok(AddressAttribute::Flags(value)) => flags = value,
+            _ => {}
+        }
+    }
+    let assigned = Assigned {
+        cidr: Cidr {
+            // On a point-to-point link, `address` is that of the other end.
+            ip: local.or(address)?,
+            len: header.prefix_len,
+        },
+        is_floating: metric == Some(METRIC),
+        has_prefix_route: !flags.contains(AddressFlags::Noprefixroute),
     };
-    Some((u32_at(body, 4)?, address))
+    Some((header.index, assigned))
 }
 
-fn dump<T>(kind: u16, body_len: usize, parse: fn(&[u8]) -> Option<T>) -> nix::Result<Vec<T>> {
-    let mut datagram = vec![0; DATAGRAM_LEN_MAX];
+/// Returns the entries of the kernel's list that `parse` accepts.
+fn dump<T>(request: &RouteNetlinkMessage, parse: fn(&[u8]) -> Option<T>) -> nix::Result<Vec<T>> {
+    let mut buffer = vec![0; DATAGRAM_LEN_MAX];
     'tries: for _ in 0..TRIES {
-        let kernel = send_request(kind, NLM_F_DUMP, &vec![0; body_len])?;
+        let kernel = send(request.clone(), NLM_F_DUMP)?;
         let mut all = Vec::new();
         loop {
-            // Each call has the kernel queue the next datagram.
-            let len = recv(kernel.as_raw_fd(), &mut datagram, MsgFlags::MSG_DONTWAIT)?;
-            let mut rest = &datagram[..len];
-            while let Some(len) = u32_at(rest, 0).map(|it| it as usize) {
-                let body = rest.get(HEADER_LEN..len).ok_or(Errno::EBADMSG)?;
-                let [kind, flags] = [4, 6].map(|at| u16_at(rest, at).map_or(0, i32::from));
-                match (kind, u32_at(body, 0).unwrap_or(0).cast_signed()) {
-                    _ if flags & NLM_F_DUMP_INTR != 0 => continue 'tries,
-                    (NLMSG_DONE | NLMSG_ERROR, error @ ..0) => return Err(Errno::from_raw(-error)),
-                    (NLMSG_DONE, _) => return Ok(all),
-                    _ => all.extend(parse(body)),
+            let mut rest = receive(&kernel, &mut buffer)?;
+            while !rest.is_empty() {
+                let message = NetlinkBuffer::new_checked(rest).map_err(|_| Errno::EBADMSG)?;
+                match message.message_type() {
+                    _ if message.flags() & NLM_F_DUMP_INTR != 0 => continue 'tries,
+                    NLMSG_DONE => return status_of(message.payload()).map(|()| all),
+                    NLMSG_ERROR => status_of(message.payload())?,
+                    _ => all.extend(parse(message.payload())),
                 }
-                rest = rest.get(len.next_multiple_of(4)..).unwrap_or_default();
+                let len = (message.length() as usize).next_multiple_of(NLMSG_ALIGNTO.into());
+                rest = rest.get(len..).unwrap_or_default();
             }
         }
     }
     Err(Errno::EAGAIN)
 }
 
-/// The value of an attribute.
-fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
-        let len = usize::from(u16_at(attributes, 0)?);
-        let value = attributes.get(4..len)?;
-        if i32::from(u16_at(attributes, 2)?) & NLA_TYPE_MASK == i32::from(kind) {
-            return Some(value);
-        }
-        attributes = attributes.get(len.next_multiple_of(4)..)?;
+/// The first attribute of this kind.
+fn find(attributes: &[u8], kind: u16) -> Option<NlaBuffer<&[u8]>> {
+    let mut attributes = NlasIterator::new(attributes).flatten();
+    attributes.find(|attribute| attribute.kind() == kind)
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink_packet_core::DefaultNla;
+    use netlink_packet_route::link::{LinkAttribute, LinkInfo};
+    use nix::libc::{IFA_LABEL, IFLA_IFALIAS, IFLA_INFO_DATA, IFLA_MAP};
+
+    use super::*;
+
+    fn payload_of(message: &impl Emitable) -> Vec<u8> {
+        let mut payload = vec![0; message.buffer_len()];
+        message.emit(&mut payload);
+        payload
     }
-}
 
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    Some(u16::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
-}
+    /// Interface 7, which is up: a VLAN on interface 2, and a port of interface 3.
+    fn vlan(further: Vec<LinkAttribute>) -> LinkMessage {
+        let mut message = LinkMessage::default();
+        message.header.index = 7;
+        message.header.link_layer_type = LinkLayerType::Ether;
+        message.header.flags = LinkFlags::Up | LinkFlags::LowerUp;
+        message.attributes = further;
+        message.attributes.extend([
+            LinkAttribute::IfName("vlan5".to_owned()),
+            LinkAttribute::Link(2),
+            LinkAttribute::Controller(3),
+            LinkAttribute::Address(vec![2, 0, 0, 0, 0, 7]),
+            LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Vlan)]),
+        ]);
+        message
+    }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(*bytes.get(at..)?.first_chunk()?))
+    #[test]
+    fn an_attribute_that_cannot_be_decoded_does_not_hide_its_interface() {
+        let raw = |kind, value: &[u8]| DefaultNla::new(kind, value.to_vec());
+        for undecodable in [
+            LinkAttribute::Other(raw(IFLA_IFALIAS, b"caf\xe9\0")),
+            LinkAttribute::Other(raw(IFLA_MAP, &[0; 4])),
+            LinkAttribute::LinkInfo(vec![
+                LinkInfo::Kind(InfoKind::Vlan),
+                LinkInfo::Other(raw(IFLA_INFO_DATA, &[0xff; 4])),
+            ]),
+        ] {
+            let payload = payload_of(&vlan(vec![undecodable]));
+            assert!(LinkMessage::parse(&payload[..]).is_err());
+            let link = link_in(&payload).unwrap();
+            assert_eq!((link.index, link.name.as_str()), (7, "vlan5"));
+            assert_eq!((link.kind, link.master), (LinkKind::Above(2), Some(3)));
+            assert_eq!(link.mac, Some([2, 0, 0, 0, 0, 7]));
+            assert!(matches!(link.state, LinkState::Up));
+        }
+    }
+
+    #[test]
+    fn a_name_need_not_be_utf_8() {
+        let name = DefaultNla::new(IFLA_IFNAME, b"caf\xe9\0".to_vec());
+        let payload = payload_of(&vlan(vec![LinkAttribute::Other(name)]));
+        assert_eq!(link_in(&payload).unwrap().name, "caf\u{fffd}");
+    }
+
+    #[test]
+    fn a_parent_in_another_namespace_is_ignored() {
+        let payload = payload_of(&vlan(vec![LinkAttribute::LinkNetNsId(0)]));
+        assert_eq!(link_in(&payload).unwrap().kind, LinkKind::Other);
+    }
+
+    #[test]
+    fn an_address_is_the_local_end_whatever_its_label() {
+        let [local, peer] = ["10.0.0.1", "10.0.0.2"].map(|it| it.parse().unwrap());
+        let mut message = AddressMessage::default();
+        message.header.index = 7;
+        message.header.prefix_len = 32;
+        message.attributes = vec![
+            AddressAttribute::Other(DefaultNla::new(IFA_LABEL, b"caf\xe9\0".to_vec())),
+            AddressAttribute::Address(peer),
+            AddressAttribute::Local(local),
+        ];
+        let (index, own) = address_in(&payload_of(&message)).unwrap();
+        assert_eq!((index, own.cidr), (7, Cidr { ip: local, len: 32 }));
+        assert!(!own.is_floating && own.has_prefix_route);
+
+        message.attributes.extend([
+            AddressAttribute::RoutePriority(METRIC),
+            AddressAttribute::Flags(AddressFlags::Noprefixroute),
+        ]);
+        let (_, floating) = address_in(&payload_of(&message)).unwrap();
+        assert!(floating.is_floating && !floating.has_prefix_route);
+    }
 }
