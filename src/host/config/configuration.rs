@@ -70,6 +70,7 @@ impl Configuration {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extensions {
     backup: BTreeMap<Option<String>, BackupTable>,
+    /// The table `[notify]`.
     pub notify: NotifyTable,
 }
 
@@ -199,6 +200,7 @@ impl Extensions {
         }
     }
 
+    /// The keys that have other values in `new`.
     pub fn differences(&self, new: &Self) -> Vec<super::Difference> {
         super::difference::changed_keys(&self.tables(), &new.tables())
     }

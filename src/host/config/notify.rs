@@ -15,12 +15,18 @@ const ADDRESS_LEN_MAX: usize = 254;
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 
+/// The table `[notify]`: who is told about problems, and when.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotifyTable {
+    /// The addresses that get mail.
     pub mail: Vec<String>,
+    /// The sender of the mail, if it is configured.
     pub from: Option<String>,
+    /// The URLs that get a POST request.
     pub webhooks: Vec<String>,
+    /// How long a problem must last before it is reported.
     pub delay: Duration,
+    /// How long planned work may take before the problems that it causes are reported.
     pub downtime: Duration,
 }
 

@@ -22,16 +22,22 @@ const INTERFACE_LEN_MAX: usize = 15;
 /// What runs on the host that serves the resource. Each list is in the order of the start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceConfig {
+    /// Its filesystems.
     pub mounts: Vec<Mount>,
+    /// Its floating addresses.
     pub addresses: Vec<Address>,
+    /// The names of its systemd units.
     pub units: Vec<String>,
 }
 
 /// The filesystem on one volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
+    /// The number of the volume.
     pub volume: u16,
+    /// The mount point.
     pub path: PathBuf,
+    /// As for `mount -t`.
     pub fs_type: String,
     /// As for `mount -o`.
     pub options: Option<String>,
@@ -40,8 +46,11 @@ pub struct Mount {
 /// A floating IP address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
+    /// The address itself.
     pub ip: IpAddr,
+    /// The length of its network prefix, in bits.
     pub prefix_len: u8,
+    /// The network interface that carries it.
     pub interface: String,
     /// With it, the address is on a macvlan device above `interface`.
     pub mac: Option<Mac>,

@@ -27,6 +27,7 @@ pub type Rank = (u32, usize);
 pub struct Workloads<'a>(BTreeMap<&'a str, Workload<'a>>);
 
 impl<'a> Workloads<'a> {
+    /// Collects those of `resources` that have a guest or a service.
     pub fn of(resources: impl Iterator<Item = &'a ResourceConfig>) -> Self {
         let all = resources.filter_map(|resource| {
             let guest = resource.guest.as_ref()?;
@@ -81,6 +82,7 @@ impl<'a> Workloads<'a> {
         found
     }
 
+    /// The place of the workload `name` in the start order.
     pub fn rank(&self, name: &'a str) -> Rank {
         let earlier = self.predecessors(name);
         let known = earlier

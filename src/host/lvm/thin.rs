@@ -44,8 +44,11 @@ const DELTA_MEMORY_KIB_MAX: u32 = 256 << 10;
 /// An active thin pool, by the numbers of its devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ThinPool {
+    /// The device number of the pool.
     pub device: u64,
+    /// The device number of its metadata volume.
     pub metadata: u64,
+    /// The bytes in its unit of allocation.
     pub chunk_len: u64,
 }
 
