@@ -140,15 +140,15 @@ impl ConfigEditor {
     pub fn remove(&self, path: &Path) -> Result<(), EditError> {
         files::remove(path).map_err(at(path))
     }
+}
 
-    /// Keeps the present text of a file as `NAME.toml.replaced~`.
-    pub fn keep_copy(&self, path: &Path) -> Result<(), EditError> {
-        let copy = path.with_extension("toml.replaced~");
-        self.remove(&copy)?;
-        fs::copy(path, &copy)
-            .and_then(|_| File::open(&copy)?.sync_all())
-            .map_err(at(&copy))
-    }
+/// Keeps the present text of a file as `NAME.toml.replaced~`.
+pub fn keep_copy(editor: &ConfigEditor, path: &Path) -> Result<(), EditError> {
+    let copy = path.with_extension("toml.replaced~");
+    editor.remove(&copy)?;
+    fs::copy(path, &copy)
+        .and_then(|_| File::open(&copy)?.sync_all())
+        .map_err(at(&copy))
 }
 
 fn ensure_directory(directory: &Path) -> Result<(), EditError> {

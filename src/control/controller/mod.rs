@@ -294,13 +294,6 @@ impl Controller {
         self.flush(outbox, out);
     }
 
-    /// Parks or unparks this node, for a stop of the whole cluster. A parked node does not become Primary of any
-    /// resource, and its [`Order::HandOver`] steps down after the flush without asking the peer to take over: the view
-    /// stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
-    pub fn set_parked(&mut self, is_parked: bool) {
-        self.me.is_parked = is_parked;
-    }
-
     /// State of one resource as of `now`, `None` if it is neither configured nor recorded.
     #[must_use]
     pub fn snapshot(&self, now: Instant, resource: ResourceId) -> Option<ResourceSnapshot> {
@@ -708,4 +701,11 @@ impl Controller {
         }
         self.concern_all();
     }
+}
+
+/// Parks or unparks this node, for a stop of the whole cluster. A parked node does not become Primary of any
+/// resource, and its [`Order::HandOver`] steps down after the flush without asking the peer to take over: the view
+/// stays, as after a restart of this process. Takes effect with the next [`Input::Tick`].
+pub fn set_parked(controller: &mut Controller, is_parked: bool) {
+    controller.me.is_parked = is_parked;
 }

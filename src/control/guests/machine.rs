@@ -24,6 +24,7 @@
 
 mod authority;
 mod downtime;
+mod inputs;
 mod memo;
 mod migration;
 mod orders;
@@ -44,6 +45,7 @@ use super::facts::{
 use super::timing::GuestTiming;
 use authority::Authority;
 use downtime::{Downtime, Exit};
+pub use inputs::GuestInputs;
 pub use memo::Memo;
 use migration::Migration;
 use orders::Orders;
@@ -266,43 +268,6 @@ impl Guest {
         }
     }
 
-    /// Notes that the hypervisor has started the guest, so that one that was started by hand is guarded at once. Takes
-    /// effect with the next [`Self::handle_role`].
-    pub fn note_started(&mut self) {
-        if self.process.is_none() && !self.is_made() {
-            self.probe.note_started();
-        }
-    }
-
-    /// Sets whether the guest is kept off. This does not stop a running guest. Takes effect with the next
-    /// [`Self::handle_role`].
-    pub fn set_hold(&mut self, hold: Hold) {
-        self.conditions.hold = hold;
-        if hold == Hold::Stopped {
-            self.starts.reset(false);
-        }
-    }
-
-    /// Handles an operator's command to start the guest, however it ended or failed before. Takes effect with the next
-    /// [`Self::handle_role`].
-    pub fn request_start(&mut self) {
-        if self.process.is_none() {
-            self.downtime.reset();
-            self.starts.reset(true);
-        }
-    }
-
-    /// Replaces the settings after a configuration change. They apply from the next start or stop.
-    pub fn reconfigure(&mut self, settings: GuestSettings) {
-        self.settings = settings;
-    }
-
-    /// Notes that the guest was added to the configuration while the peer is Primary. A process that already exists
-    /// here has never been managed by this node, and is left alone. Call this before any other input.
-    pub fn note_added_elsewhere(&mut self) {
-        self.conditions.added_elsewhere = true;
-    }
-
     /// Notes that the workload is a service. A service has no address and runs nothing until it is resumed, so it is
     /// already created during the start delay. Call this before any other input.
     pub fn note_service(&mut self) {
@@ -353,11 +318,6 @@ impl Guest {
     /// [`Self::handle_role`].
     pub fn set_waits(&mut self, waits: bool) {
         self.conditions.waits_for_priority = waits;
-    }
-
-    /// Sets whether it has to wait for guests that it depends on. Takes effect with the next [`Self::handle_role`].
-    pub fn set_held(&mut self, waits_for_dependencies: bool) {
-        self.conditions.waits_for_dependencies = waits_for_dependencies;
     }
 
     /// Sets how the guest on the other host is known to have ended. Takes effect with the next [`Self::handle_role`],

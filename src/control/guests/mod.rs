@@ -44,7 +44,7 @@ pub use facts::{
     StopStep,
 };
 pub use failed_start::{Attempt, Obstacle, PeerSays, SETTLED, Trial, WayBack};
-pub use machine::{CRASHES_MAX, Guest, GuestSettings, Memo, STARTS_MAX};
-pub use room::{Room, Tenant};
+pub use machine::{CRASHES_MAX, Guest, GuestInputs, GuestSettings, Memo, STARTS_MAX};
+pub use room::{Room, Tenant, set_memory_limit};
 pub use timing::GuestTiming;
 pub use watchdog::{Bound, Feeder, Step, Stillness, watchdog_timeout};

@@ -46,11 +46,6 @@ impl Room {
         }
     }
 
-    /// Changes the limit. Guests keep the shares that they have.
-    pub fn set_limit(&mut self, limit_bytes: Option<u64>) {
-        self.limit_bytes = limit_bytes;
-    }
-
     /// The shortage if a guest of this size does not fit; `None` if it fits, or if its existing share is large enough.
     #[must_use]
     pub fn shortage(&self, resource: ResourceId, needed_bytes: u64) -> Option<Shortage> {
@@ -113,4 +108,9 @@ impl Room {
         }
         planned
     }
+}
+
+/// Changes the limit. Guests keep the shares that they have.
+pub fn set_memory_limit(room: &mut Room, limit_bytes: Option<u64>) {
+    room.limit_bytes = limit_bytes;
 }

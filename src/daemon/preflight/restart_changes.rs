@@ -9,6 +9,7 @@ use std::path::Path;
 use replicator::admin::text::quoted;
 use replicator::types::{BlockCount, NodeId};
 
+use twinblk_host::config::service_of;
 use twinblk_host::config::{Config, Difference, ResourceConfig};
 
 /// What runs of a resource on this node.
@@ -77,7 +78,7 @@ pub(crate) fn harms(
                 disks.or_else(transport).or_else(|| {
                     let guest = old.guest.as_ref().filter(|_| runs.guest)?;
                     match guest.service {
-                        Some(_) => new.service().is_none().then(|| of_service(resource)),
+                        Some(_) => service_of(new).is_none().then(|| of_service(resource)),
                         None => of_guest(resource, key, &guest.domain),
                     }
                 })

@@ -21,6 +21,7 @@ use crate::daemon::workloads::service;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack, Supply, assess};
+use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -100,7 +101,7 @@ pub(crate) fn assess_all(
     });
     let assess_one = |resource: &&ResourceConfig| {
         let name = resource.name.as_str();
-        if let Some(config) = resource.guest.as_ref().and_then(|it| it.service.as_ref()) {
+        if let Some(config) = service_of(resource) {
             let report =
                 service::readiness::report(settings.run_dir(), settings.name(), name, config);
             return Some(Assessment {

@@ -53,6 +53,11 @@ use twinblk_control::guests::{
     Order, OrderId, PrimaryChange, ProcessId, ResourceRole, Room, Seen, State, Stop, StopStep,
     Tenant,
 };
+use twinblk_control::guests::{GuestInputs, set_memory_limit};
+use twinblk_host::config::ServiceDefinition;
+use twinblk_host::config::is_same_guest;
+use twinblk_host::config::service_of;
+use twinblk_host::config::vhost_path;
 use twinblk_host::config::{DemoteStep, GuestConfig, ResourceConfig};
 
 /// Most messages that may be waiting: one for each guest, and [`Finished::Stop`].
@@ -281,7 +286,7 @@ impl Guests {
         let guardians = self.settings.run_dir().join(GUARDIANS);
         for resource in self.settings.resources().all() {
             let record = RecordFile::new(&guardians, &resource.name);
-            if resource.service().is_none() && record.exists() {
+            if service_of(&resource).is_none() && record.exists() {
                 // It keeps its guardian until it has stopped.
                 service::retire(record, Arc::clone(&self.mapper));
             } else if resource.guest.is_none() && !guests_in(&guardians, &resource.name).is_empty()
@@ -302,12 +307,12 @@ impl Guests {
             return;
         }
         self.followed = version;
-        self.room.lock().set_limit(guest_memory(&self.settings));
+        set_memory_limit(&mut self.room.lock(), guest_memory(&self.settings));
         let resources = self.settings.resources().all();
         self.watched.retain(|id, one| {
             let resource = resources.iter().find(|it| it.id() == *id);
             match resource.map(|it| (it, it.guest.as_ref())) {
-                Some((resource, Some(guest))) if guest.is_same_guest(&one.config) => {
+                Some((resource, Some(guest))) if is_same_guest(guest, &one.config) => {
                     one.guest
                         .reconfigure(settings_of(resource, guest, self.timing));
                     one.priority = resource.priority;
@@ -594,13 +599,14 @@ impl Watched {
         // Guests name the path from the root, as `guest xml` prints it.
         let absolute = |socket| std::path::absolute(&socket).unwrap_or(socket);
         // Also without the setting: a guest from before its removal must still be found, and fenced.
-        let vhost_socket = Some(absolute(resource.vhost_path(all.settings.run_dir())));
+        let vhost_socket = Some(absolute(vhost_path(resource, all.settings.run_dir())));
         let record = RecordFile::new(&guardians, &resource.name);
         let service = guest.service.as_ref().map(|_| record.clone());
         let mark = Mark::new(&guest.domain, &absolute(socket)).or_vhost_socket(vhost_socket);
         let mark = mark.of_service(service.clone());
         let log = guardians.join(format!("{}.log", resource.name));
-        let hypervisor: Box<dyn Backend> = match (&guest.service, &guest.qemu) {
+        let definition = guest.service.as_ref().map(ServiceDefinition::of);
+        let hypervisor: Box<dyn Backend> = match (definition, &guest.qemu) {
             (Some(config), _) => {
                 let (name, socket) = (&resource.name, mark.socket());
                 Box::new(Service::new(name, config, record, socket, &all.mapper))

@@ -287,7 +287,7 @@ impl Config {
         }
         if let Some(guest) = &resource.guest {
             match &guest.service {
-                Some(service) => tables.extend(service.tables(&resource.name, guest)),
+                Some(service) => tables.extend(service.0.tables(&resource.name, guest)),
                 None => tables.push(table(&within("guest"), guest_entries(guest))),
             }
         }

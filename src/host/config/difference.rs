@@ -286,11 +286,9 @@ impl ResourceConfig {
     }
 }
 
-impl GuestConfig {
-    /// Whether `other` is about the same process, whatever it says about starting, stopping and migrating it.
-    pub fn is_same_guest(&self, other: &Self) -> bool {
-        self.domain == other.domain && self.qemu == other.qemu && self.service == other.service
-    }
+/// Whether `other` is about the same process, whatever it says about starting, stopping and migrating it.
+pub fn is_same_guest(guest: &GuestConfig, other: &GuestConfig) -> bool {
+    guest.domain == other.domain && guest.qemu == other.qemu && guest.service == other.service
 }
 
 /// A device that is configured twice.

@@ -48,15 +48,6 @@ impl MigrationConfig {
         self.to == Self::PEER
     }
 
-    /// The address that `{address}` stands for. A link-local one is useless without its interface, so it comes last.
-    pub fn address_among(addresses: &[std::net::SocketAddr]) -> IpAddr {
-        let is_link_local =
-            |it: &IpAddr| matches!(it, IpAddr::V6(it) if it.is_unicast_link_local());
-        let addresses = addresses.iter().map(std::net::SocketAddr::ip);
-        let first = addresses.min_by_key(is_link_local);
-        first.expect("a node has an address")
-    }
-
     /// The URI and then the options, for the target `node` at `address`.
     #[must_use]
     pub fn arguments(&self, node: &str, address: IpAddr) -> Vec<String> {
@@ -68,6 +59,14 @@ impl MigrationConfig {
         let fill = |word: &String| word.replace("{node}", node).replace("{address}", &address);
         words.map(fill).collect()
     }
+}
+
+/// The address that `{address}` stands for. A link-local one is useless without its interface, so it comes last.
+pub fn migration_address(addresses: &[std::net::SocketAddr]) -> IpAddr {
+    let is_link_local = |it: &IpAddr| matches!(it, IpAddr::V6(it) if it.is_unicast_link_local());
+    let addresses = addresses.iter().map(std::net::SocketAddr::ip);
+    let first = addresses.min_by_key(is_link_local);
+    first.expect("a node has an address")
 }
 
 /// Whether virsh(1) would not take `name` for the name of a domain. It looks a domain up by id, then by UUID, then by
@@ -247,7 +246,7 @@ mod tests {
         assert_eq!(line("10.9.0.2").join(" "), format!("{wanted}10.9.0.2"));
         assert_eq!(line("fd00::2").join(" "), format!("{wanted}[fd00::2]"));
         let addresses = ["[fe80::2%3]:7790", "10.9.0.2:7790", "10.8.0.2:7790"];
-        let chosen = MigrationConfig::address_among(&addresses.map(|it| it.parse().unwrap()));
+        let chosen = migration_address(&addresses.map(|it| it.parse().unwrap()));
         assert_eq!(chosen.to_string(), "10.9.0.2");
     }
 

@@ -126,34 +126,34 @@ pub(super) fn check(
     found.at(ErrorId::BadValue, layout.span, message, hint);
 }
 
-impl ResourceConfig {
-    /// This configuration with the live values, the layout and the volumes of `new`. `None` unless one of the two has a
-    /// layout, their rows differ, and the volumes that both have differ in nothing but their sizes. Whether the new row
-    /// fits depends on the view.
-    pub fn with_layout_of(&self, new: &Self) -> Option<Self> {
-        let is_same = |old: &VolumeConfig| {
-            let known = new.volumes.iter().find(|it| it.id == old.id);
-            // Internal metadata are found by the size of volume 0.
-            let is_fixed = old.id.0 == 0 && self.has_internal_meta();
-            known.is_none_or(|known| {
-                let size = if is_fixed { old.size } else { known.size };
-                *known
-                    == VolumeConfig {
-                        size,
-                        ..old.clone()
-                    }
-            })
-        };
-        let has_layout = self.layout.is_some() || new.layout.is_some();
-        let differs = self.layout != new.layout || self.row() != new.row();
-        if !has_layout || !differs || !self.volumes.iter().all(is_same) {
-            return None;
-        }
-        let mut mixed = self.with_live_values_of(new).unwrap_or_else(|| new.clone());
-        mixed.volumes.clone_from(&new.volumes);
-        mixed.layout.clone_from(&new.layout);
-        Some(mixed)
+/// This configuration with the live values, the layout and the volumes of `new`. `None` unless one of the two has a
+/// layout, their rows differ, and the volumes that both have differ in nothing but their sizes. Whether the new row
+/// fits depends on the view.
+pub fn with_layout_of(current: &ResourceConfig, new: &ResourceConfig) -> Option<ResourceConfig> {
+    let is_same = |old: &VolumeConfig| {
+        let known = new.volumes.iter().find(|it| it.id == old.id);
+        // Internal metadata are found by the size of volume 0.
+        let is_fixed = old.id.0 == 0 && current.has_internal_meta();
+        known.is_none_or(|known| {
+            let size = if is_fixed { old.size } else { known.size };
+            *known
+                == VolumeConfig {
+                    size,
+                    ..old.clone()
+                }
+        })
+    };
+    let has_layout = current.layout.is_some() || new.layout.is_some();
+    let differs = current.layout != new.layout || current.row() != new.row();
+    if !has_layout || !differs || !current.volumes.iter().all(is_same) {
+        return None;
     }
+    let mut mixed = current
+        .with_live_values_of(new)
+        .unwrap_or_else(|| new.clone());
+    mixed.volumes.clone_from(&new.volumes);
+    mixed.layout.clone_from(&new.layout);
+    Some(mixed)
 }
 
 #[cfg(test)]

@@ -51,10 +51,12 @@ pub use configuration::Extensions;
 pub use configuration::load_cluster;
 pub use diagnostic::Diagnostic;
 use diagnostic::Findings;
-pub use difference::{Difference, UsedTwice, device_used_twice, is_live_cluster_key};
+pub use difference::{
+    Difference, UsedTwice, device_used_twice, is_live_cluster_key, is_same_guest,
+};
 pub use failback::failback_text;
-pub use guest::{MigrationConfig, is_no_domain_name};
-pub use layout::layout_text;
+pub use guest::{MigrationConfig, is_no_domain_name, migration_address};
+pub use layout::{layout_text, with_layout_of};
 pub use load::{
     FurtherCluster, IGNORED_BECAUSE, Scope, load, load_file, load_usable, load_with, read_source,
     read_sources,
@@ -64,9 +66,9 @@ pub use meta_place::MetaPlace;
 pub use nbd::sparse_marker;
 pub use notify::NotifyTable;
 pub use quantity::{parse_duration, parse_rate, parse_size};
-pub use schedule::Schedule;
+pub use schedule::{Schedule, last_due};
 pub use service::ServiceConfig;
-pub use service::{Address, Mac, Mount};
+pub use service::{Address, Mac, Mount, ServiceDefinition, service_of};
 use source::Span;
 pub use source::{FileKind, SourceFile, SourceSpan};
 pub use subject::{AttributeKind, CertificateSubject, NbdAllow};
@@ -77,7 +79,7 @@ pub use types::{
 };
 pub use units::{NAME_LEN_MAX, did_you_mean, duration_text, name_fault, size_text};
 pub use usable::{Earlier, RefusedFile, Usable};
-pub use vhost::vhost_socket_of;
+pub use vhost::{vhost_path, vhost_socket_of};
 pub use workloads::{Rank, Workloads};
 
 /// A valid configuration and the warnings about it.

@@ -36,17 +36,17 @@ impl Schedule {
         let day: u32 = rfc3339_seconds(due * 1000).get(8..10)?.parse().ok()?;
         (self.days >> day & 1 == 1).then_some(due)
     }
+}
 
-    /// The latest due time up to `unix_seconds`.
-    pub fn last_due(&self, unix_seconds: u64) -> Option<u64> {
-        // Even a 31st falls on each day of the week within three years.
-        const HOURS_MAX: usize = 3 * 366 * 24;
-        (0..=unix_seconds)
-            .rev()
-            .step_by(3600)
-            .take(HOURS_MAX)
-            .find_map(|it| self.due_at(it))
-    }
+/// The latest due time up to `unix_seconds`.
+pub fn last_due(schedule: Schedule, unix_seconds: u64) -> Option<u64> {
+    // Even a 31st falls on each day of the week within three years.
+    const HOURS_MAX: usize = 3 * 366 * 24;
+    (0..=unix_seconds)
+        .rev()
+        .step_by(3600)
+        .take(HOURS_MAX)
+        .find_map(|it| schedule.due_at(it))
 }
 
 /// Parses a schedule; `None` for an empty text: never. The error is a hint for the user.

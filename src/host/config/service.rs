@@ -19,9 +19,14 @@ use super::units::demote_steps_text;
 /// `IFNAMSIZ` without the final NUL.
 const INTERFACE_LEN_MAX: usize = 15;
 
-/// What runs on the host that serves the resource. Each list is in the order of the start.
+/// What runs on the host that serves the resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServiceConfig {
+#[serde(transparent)]
+pub struct ServiceConfig(pub(super) ServiceDefinition);
+
+/// The content of a [`ServiceConfig`], which is opaque to outside programs. Each list is in the order of the start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceDefinition {
     /// Its filesystems.
     pub mounts: Vec<Mount>,
     /// Its floating addresses.
@@ -92,11 +97,11 @@ pub(super) fn read_service(
         domain: resource.to_owned(),
         target: None,
         qemu: None,
-        service: Some(ServiceConfig {
+        service: Some(ServiceConfig(ServiceDefinition {
             mounts,
             addresses,
             units: units.iter().map(|it| it.value.to_owned()).collect(),
-        }),
+        })),
         start_on_failover: true,
         on_demote,
         migration: None,
@@ -237,7 +242,7 @@ pub(super) fn check(
     let pinged = pinged.iter().map(|it| format!("address {}", it.value));
     owners.extend(pinged.map(|it| (it, "`ping`".to_owned())));
     for Located { value, span } in resources {
-        let Some(service) = value.service() else {
+        let Some(service) = service_of(value) else {
             continue;
         };
         let name = &value.name;
@@ -264,14 +269,23 @@ pub(super) fn check(
     }
 }
 
-impl ResourceConfig {
-    /// Its service, if it has one in place of a guest.
-    pub fn service(&self) -> Option<&ServiceConfig> {
-        self.guest.as_ref()?.service.as_ref()
-    }
+/// The service of a resource, if it has one in place of a guest.
+pub fn service_of(resource: &ResourceConfig) -> Option<&ServiceDefinition> {
+    resource
+        .guest
+        .as_ref()?
+        .service
+        .as_ref()
+        .map(ServiceDefinition::of)
 }
 
-impl ServiceConfig {
+impl ServiceDefinition {
+    /// The content of `config`.
+    #[must_use]
+    pub fn of(config: &ServiceConfig) -> &Self {
+        &config.0
+    }
+
     /// What it needs for itself alone, in the words of messages.
     fn claims(&self, resource: &str) -> Vec<String> {
         let mut claims: Vec<_> = self.units.iter().map(|it| format!("unit {it}")).collect();

@@ -10,12 +10,7 @@ impl ResourceConfig {
     /// Path of the vhost-user socket of its first volume; `None` without `vhost-user`.
     #[must_use]
     pub fn vhost_socket(&self, run_dir: &Path) -> Option<PathBuf> {
-        self.vhost_user.then(|| self.vhost_path(run_dir))
-    }
-
-    /// Where that socket is, or would be with `vhost-user`.
-    pub fn vhost_path(&self, run_dir: &Path) -> PathBuf {
-        run_dir.join("vhost").join(format!("{}.sock", self.name))
+        self.vhost_user.then(|| vhost_path(self, run_dir))
     }
 
     /// Paths of the vhost-user sockets of all its volumes; empty without `vhost-user`.
@@ -29,6 +24,13 @@ impl ResourceConfig {
         };
         self.vhost_socket(run_dir).map(all).unwrap_or_default()
     }
+}
+
+/// Where the vhost-user socket of the first volume is, or would be with `vhost-user`.
+pub fn vhost_path(resource: &ResourceConfig, run_dir: &Path) -> PathBuf {
+    run_dir
+        .join("vhost")
+        .join(format!("{}.sock", resource.name))
 }
 
 /// Path of the socket of a volume in `row`, given that of the first one.

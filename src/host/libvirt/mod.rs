@@ -184,21 +184,25 @@ impl Libvirt {
         Some(Path::new(&pool_path(&definition)?).join(volume))
     }
 
-    /// The command line for `words`. `launcher` turns the name of a program into the command that starts it.
-    pub fn command(&self, launcher: fn(&'static str) -> Command, words: &[&str]) -> Command {
-        let mut command = launcher("virsh");
-        command
-            .env("LC_ALL", "C")
-            .args(["--quiet", "--connect", &self.uri]);
-        command
-            .args(self.is_read_only.then_some("--readonly"))
-            .args(words);
-        command
-    }
-
     fn program(&self, words: &[&str]) -> Program {
-        self.command(Command::new, words).into()
+        virsh_command(self, Command::new, words).into()
     }
+}
+
+/// The command line for `words`. `launcher` turns the name of a program into the command that starts it.
+pub fn virsh_command(
+    libvirt: &Libvirt,
+    launcher: fn(&'static str) -> Command,
+    words: &[&str],
+) -> Command {
+    let mut command = launcher("virsh");
+    command
+        .env("LC_ALL", "C")
+        .args(["--quiet", "--connect", &libvirt.uri]);
+    command
+        .args(libvirt.is_read_only.then_some("--readonly"))
+        .args(words);
+    command
 }
 
 fn verb_of<'a>(words: &[&'a str]) -> &'a str {

@@ -505,11 +505,6 @@ impl VoterStore {
         })
     }
 
-    /// Whether `dir` has a store, so that its node may have a vote.
-    pub fn exists(dir: &Path) -> bool {
-        dir.join(STORE_FILE).exists()
-    }
-
     /// Checks whether the store in `dir`, if there is one, could be opened. Ignores its lock, and changes nothing.
     ///
     /// # Errors
@@ -613,6 +608,11 @@ impl VoterStore {
     pub fn write(&mut self, records: BTreeMap<ResourceId, VoterRecord>) -> io::Result<()> {
         self.entries.write(records)
     }
+}
+
+/// Whether `dir` has a store, so that its node may have a vote.
+pub fn store_exists(dir: &Path) -> bool {
+    dir.join(STORE_FILE).exists()
 }
 
 fn is_of(node: &NodeRecord, dir: &Path, identity: &StoreIdentity) -> Result<(), OpenStoreError> {

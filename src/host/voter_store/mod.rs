@@ -7,7 +7,7 @@ mod file;
 mod layout;
 mod record;
 
-pub use file::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
+pub use file::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore, store_exists};
 pub use record::NodeRecord;
 
 #[cfg(test)]

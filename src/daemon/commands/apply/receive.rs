@@ -15,6 +15,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::config_editor::keep_copy;
 use twinblk_host::config_editor::{ConfigEditor, EditError};
 
 /// Describes this node's files to the node that asks.
@@ -225,7 +226,7 @@ fn write(
 ) -> Result<(), EditError> {
     let path = settings.config_dir().join(&change.name);
     if is_forced && change.from.is_some() {
-        editor.keep_copy(&path)?;
+        keep_copy(editor, &path)?;
     }
     match &change.to {
         Some(text) => editor.write(&path, text),

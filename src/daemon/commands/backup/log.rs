@@ -9,6 +9,7 @@ use replicator::admin::{BackupEvent, BackupPlan, ErrorId, Problem, rfc3339_secon
 use serde::{Deserialize, Serialize};
 
 use twinblk_host::config::Schedule;
+use twinblk_host::config::last_due;
 
 /// A table's backup is overdue this long after its time. A time further in the future comes from a wrong clock.
 const DAY_SECONDS: u64 = 24 * 3600;
@@ -112,7 +113,8 @@ impl BackupLog {
 
     /// However many due times were missed, only the latest is pending.
     pub(super) fn pending(&self, schedule: Schedule, unix_seconds: u64) -> Option<Pending> {
-        let (until, due_unix_seconds) = (self.fulfilled_until()?, schedule.last_due(unix_seconds)?);
+        let (until, due_unix_seconds) =
+            (self.fulfilled_until()?, last_due(schedule, unix_seconds)?);
         (due_unix_seconds > until || until > unix_seconds + DAY_SECONDS).then(|| Pending {
             due_unix_seconds,
             has_failed: self.failure().is_some(),
@@ -174,7 +176,7 @@ impl BackupLog {
     ) -> Option<Problem> {
         self.pending(schedule, unix_seconds)?;
         let (resource, last_success) = (&plan.resource, self.last_success());
-        let expected = schedule.last_due(unix_seconds.saturating_sub(DAY_SECONDS));
+        let expected = last_due(schedule, unix_seconds.saturating_sub(DAY_SECONDS));
         let guard = format!(
             "mountpoint {} && twinadm",
             quoted(&plan.mount_point.to_string_lossy())

@@ -15,6 +15,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::{HostCheck, is_reachable};
 use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Finding, Guest, assess};
+use twinblk_host::config::migration_address;
 use twinblk_host::config::{MigrationConfig, Tls};
 use twinblk_host::libvirt::{Libvirt, SYSTEM_URI};
 
@@ -83,7 +84,7 @@ pub(crate) fn reaches_peer(
         options: Vec::new(),
     };
     settings.config().node(settings.peer()).is_some_and(|peer| {
-        let address = MigrationConfig::address_among(&peer.addresses);
+        let address = migration_address(&peer.addresses);
         is_reachable(&migration.arguments(&peer.name, address)[0])
     })
 }

@@ -42,6 +42,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::LiveMigration;
 use twinblk_control::controller::{Automation, Blocker};
 use twinblk_control::guests::{Fault, Stop};
+use twinblk_host::config::migration_address;
 use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig};
 use twinblk_host::libvirt::Libvirt;
 
@@ -310,7 +311,7 @@ impl Departure<'_> {
     fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<(), String> {
         let peer = self.settings.config().node(self.settings.peer());
         let peer = peer.expect("both data nodes are configured");
-        let target = how.arguments(&peer.name, MigrationConfig::address_among(&peer.addresses));
+        let target = how.arguments(&peer.name, migration_address(&peer.addresses));
         let ended = match how.is_tunnelled() {
             true => self.send_through_tunnel(&target[1..], voice),
             false => self.send_to(&target, voice),

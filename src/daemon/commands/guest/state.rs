@@ -28,6 +28,7 @@ use crate::daemon::workloads::hypervisor::guest_state::{Installed, StateError};
 use twinblk_control::guests::definition::{check_disk, escaped};
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
+use twinblk_host::config::vhost_path;
 use twinblk_host::config::{ResourceConfig, is_no_domain_name};
 
 /// Time for the Primary to read the state, and for a whole transfer. libvirt may be slow on both hosts.
@@ -357,7 +358,7 @@ impl<'a> Transfer<'a> {
         let (node, run_dir) = (self.settings.node(), self.settings.run_dir());
         let nbd = (self.settings.config()).nbd_socket(node, run_dir, &self.resource.name);
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
-        [nbd, self.resource.vhost_path(run_dir)].map(|it| absolute(it).display().to_string())
+        [nbd, vhost_path(self.resource, run_dir)].map(|it| absolute(it).display().to_string())
     }
 
     fn check_disk(&self, definition: &str) -> Result<(), Fault> {

@@ -12,6 +12,7 @@ use crate::daemon::state::board::{Board, BoardState, GuestBoard};
 use crate::daemon::state::guest_requests::GuestRequests;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Stop;
+use twinblk_host::config::service_of;
 use twinblk_host::config::{DemoteStep, ResourceConfig};
 
 /// Added to the time that `on-demote` allows: to give up a hung hypervisor, and to let the kernel end the process.
@@ -174,7 +175,7 @@ fn still_runs_report(
         ..
     } = *request;
     let (name, node) = (&resource.name, settings.name());
-    if resource.service().is_some() {
+    if service_of(resource).is_some() {
         let what = format!("{name} stays on {node}: its service has not stopped");
         let why = "a unit does not end, or a filesystem cannot be unmounted";
         return ErrorReport::new(ErrorId::GuestStays, what, why)

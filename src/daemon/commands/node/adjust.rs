@@ -31,6 +31,7 @@ use crate::daemon::shard::api::{NbdAccess, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Configured, Input};
+use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{
     self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
 };
@@ -579,7 +580,7 @@ fn change(
     if let Some(name) = difference.resource().filter(|it| plan.busy.contains(it))
         && let (Some(old), Some(new)) = (plan.in_force.resource(name), plan.new.resource(name))
         && (old.volume_key(&change.key).is_some() || change.key == format!("{name}.layout"))
-        && old.with_layout_of(new).is_some()
+        && with_layout_of(old, new).is_some()
     {
         change.effect = ChangeEffect::Live;
     }

@@ -21,6 +21,7 @@ use crate::daemon::state::guest_rules::{Departure, set_departure};
 use crate::daemon::state::replicas::serves;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::config::service_of;
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());
@@ -100,10 +101,10 @@ fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
         let follows = guest.any(|it| it.start_on_failover || it.migration.is_some());
         // systemd stops the units of a service as soon as the shutdown begins.
         let runs =
-            runs || resource.service().is_some() && node.board.read(|it| serves(it, resource));
+            runs || service_of(resource).is_some() && node.board.read(|it| serves(it, resource));
         runs && follows && !wish_of(node.settings, resource).manual
     });
-    all.sort_by_key(|it| (it.service().is_none(), it.priority));
+    all.sort_by_key(|it| (service_of(it).is_none(), it.priority));
     all
 }
 

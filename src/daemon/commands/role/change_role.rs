@@ -29,6 +29,7 @@ use crate::daemon::state::shard_snapshot::NbdClient;
 use twinblk_control::controller::Order;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::config::service_of;
 
 /// How long `primary` waits for its first lease beyond the suspicion timeout: by then the peer has connected, or
 /// the view leaves it out.
@@ -239,7 +240,7 @@ pub(crate) fn clients_leave(
     let until = clock::now().plus(CLIENTS_LEAVE_TIMEOUT.min(timeout));
     let (mut clients, mut role) = (Vec::new(), Role::Primary);
     let (mut counts, mut guest) = (false, None);
-    let has_mounts = resource.service().is_some_and(|it| !it.mounts.is_empty());
+    let has_mounts = service_of(resource).is_some_and(|it| !it.mounts.is_empty());
     let mut has_service = false;
     let idle = loop {
         let left = board.wait(until.since(clock::now()), |board| {

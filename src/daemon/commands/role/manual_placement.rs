@@ -22,6 +22,7 @@ use twinblk_control::controller::placement::Wish;
 use twinblk_control::controller::placement::reach::{Seen, lost};
 use twinblk_control::guests::Trial;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::config::service_of;
 
 /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
 /// on, whatever happens to this process. `None` for any other order.
@@ -194,7 +195,7 @@ pub(crate) fn place_of(
         mark: mark.as_ref(),
         automation,
         guest_fails: match resource.guest.is_some() && !can_start {
-            true if resource.service().is_some() => Some("`status` there says why"),
+            true if service_of(resource).is_some() => Some("`status` there says why"),
             true => Some(placement::CANNOT_START),
             false => obstacle.as_deref().or(failed.as_deref()),
         },

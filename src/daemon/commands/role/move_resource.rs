@@ -47,6 +47,7 @@ use crate::daemon::state::replicas;
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use twinblk_control::guests::Stop;
+use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, QemuConfig, ResourceConfig, Workloads};
 
 /// How long to wait for the successor's engine to report that it serves, after its view is committed. That takes a
@@ -607,7 +608,7 @@ pub(crate) fn clients_left_behind(
     })?;
     clients.extend(idle_clients(settings, board, resource));
     clients.retain(|it| !it.forwarded && (guest.is_none() || it.pid != guest));
-    clients.retain(|it| !(guest.is_some() && resource.service().is_some() && it.is_device));
+    clients.retain(|it| !(guest.is_some() && service_of(resource).is_some() && it.is_device));
     (!clients.is_empty()).then(|| client_names(&clients))
 }
 

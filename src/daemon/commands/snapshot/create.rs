@@ -31,6 +31,7 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::replicas::differs;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
+use twinblk_host::config::vhost_path;
 use twinblk_host::libvirt::AGENT_TIMEOUT;
 
 /// `timeout`: for each step that the guest waits for.
@@ -196,7 +197,7 @@ impl Creation<'_> {
                 return false;
             }
         };
-        let vhost_socket = it.resource.vhost_path(it.settings.run_dir());
+        let vhost_socket = vhost_path(it.resource, it.settings.run_dir());
         let state = GuestStateReport {
             view: engine.view.0,
             definition: parts.definition.unwrap_or_default(),

@@ -18,6 +18,7 @@ use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::board::BoardState;
 use twinblk_control::guests::Stop;
+use twinblk_host::config::service_of;
 
 /// How long to wait for a guest or a client that has just ended to be seen as gone.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +48,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         .next("run the command again"));
     }
     // Unlike a guest, a service cannot be left off by its operator.
-    let service = (it.resource.service().is_some() && is_replacing(it, asker))
+    let service = (service_of(it.resource).is_some() && is_replacing(it, asker))
         .then(|| {
             stop_guest(
                 it.settings,

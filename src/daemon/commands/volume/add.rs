@@ -31,6 +31,7 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
+use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::disk_identity;
 use twinblk_host::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
@@ -185,7 +186,7 @@ pub(crate) fn with_volumes_of(
     new: &ResourceConfig,
 ) -> Option<ResourceConfig> {
     if old.layout.is_some() || new.layout.is_some() {
-        return old.with_layout_of(new);
+        return with_layout_of(old, new);
     }
     let further = old.with_further_volumes_of(new);
     further.or_else(|| without_waiting_volumes(board, old, new))

@@ -13,6 +13,7 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::service;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::config::service_of;
 
 /// Maps one volume, or all of them or none.
 pub(crate) fn map(
@@ -96,9 +97,7 @@ pub(crate) fn check_not_mapped(
 ) -> Result<(), ErrorReport> {
     let claimed = board.read(|board| {
         // The order stops a service, which unmaps its own volumes.
-        let service = resource
-            .service()
-            .filter(|_| has_guest(board, resource.id()));
+        let service = service_of(resource).filter(|_| has_guest(board, resource.id()));
         let mounts = service.map_or(&[][..], |it| &it.mounts);
         let claims = board.shard_state(resource.id())?.device_claims.iter();
         let mut volumes = claims.map(|it| it.volume);

@@ -25,6 +25,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::ShardSnapshot;
 use twinblk_control::controller::placement::{Facts, Placement, Wish};
 use twinblk_control::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// How often the other node is asked whether it takes a guest back.
@@ -236,7 +237,7 @@ fn way_back(
         ..wish
     };
     WayBack {
-        came: (placement_file.trial(&resource.name)).may_leave(resource.service().is_some()),
+        came: (placement_file.trial(&resource.name)).may_leave(service_of(resource).is_some()),
         manual: wish.manual,
         still: facts.maintenance,
         lossy: facts.lossy,

@@ -34,6 +34,7 @@ use crate::daemon::state::lease_margin::LeaseMargin;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::daemon::workloads::watchdog::Warden;
+use twinblk_control::controller::set_parked;
 use twinblk_control::controller::{
     Action, CodecError, Controller, ControllerEvent, Datagram, EngineCommand, Header, Health,
     Input, NodeSnapshot,
@@ -193,7 +194,7 @@ impl Beacon {
                     self.renew_concerned();
                 }
                 ControllerRequest::Parked(is_parked) => {
-                    self.controller.set_parked(is_parked);
+                    set_parked(&mut self.controller, is_parked);
                     self.step(Input::Tick);
                 }
                 ControllerRequest::Persisted(answers) => {

@@ -26,7 +26,7 @@ use crate::daemon::report::errors;
 use crate::daemon::workloads::watchdog::stop_orphan;
 use twinblk_host::config::canonical::key_text;
 use twinblk_host::config::{self, Checked, Config, Diagnostic, LogConfig, NodeRole, Tls};
-use twinblk_host::voter_store::VoterStore;
+use twinblk_host::voter_store::store_exists;
 
 /// Why a daemon did not start, or ended.
 #[derive(Debug)]
@@ -248,8 +248,7 @@ fn load_config(
         .flat_map(|it| it.errors.clone())
         .collect();
     // A node that has run before starts even without resources, since its peer may need its vote.
-    let is_useless =
-        usable.checked.config.resources.is_empty() && !VoterStore::exists(&flags.state_dir);
+    let is_useless = usable.checked.config.resources.is_empty() && !store_exists(&flags.state_dir);
     if is_useless && !errors.is_empty() {
         return Err(errors);
     }

@@ -16,6 +16,7 @@ use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use twinblk_control::guests::Fault;
+use twinblk_host::libvirt::virsh_command;
 use twinblk_host::libvirt::{Libvirt, LibvirtError, reply};
 use twinblk_host::program::{Program, Running};
 
@@ -86,7 +87,7 @@ impl LiveMigration {
         let words = ["migrate"].into_iter().chain(OPTIONS).chain([domain]);
         let words: Vec<&str> = words.chain(target.iter().map(String::as_str)).collect();
         // It may take hours, and must not outlive this thread.
-        let migrate = Program::from(Libvirt::new(uri).command(tied_command, &words));
+        let migrate = Program::from(virsh_command(&Libvirt::new(uri), tied_command, &words));
         Ok(Self {
             call: migrate.spawn().map_err(LibvirtError::NotRun)?,
             virsh,

@@ -14,6 +14,7 @@ use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::workloads::backend::{Answer, Backend};
 use twinblk_control::guests::definition::names_export;
 use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason};
+use twinblk_host::libvirt::virsh_command;
 use twinblk_host::libvirt::{Libvirt, REPLY_TIMEOUT};
 
 pub(crate) const ANSWER_PATIENCE: Duration = REPLY_TIMEOUT;
@@ -161,8 +162,7 @@ impl Virsh {
     /// Starts a process that ends as soon as any guest is started, stopped, paused or resumed, and when libvirt ends.
     pub(crate) fn wait_for_event(&self) -> io::Result<Child> {
         let words = ["event", "--event", "lifecycle", "--timeout", EVENT_PATIENCE];
-        Libvirt::new(&self.uri)
-            .command(tied_command, &words)
+        virsh_command(&Libvirt::new(&self.uri), tied_command, &words)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())

@@ -47,7 +47,7 @@ use crate::daemon::mapping::Mapper;
 use crate::daemon::os::nbd_device;
 use crate::daemon::os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
 use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
-use twinblk_host::config::ServiceConfig;
+use twinblk_host::config::ServiceDefinition;
 
 /// How long systemd may take to give the keeper a scope.
 const SPAWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -65,7 +65,7 @@ const KILL_WAIT_MILLIS: u16 = 5_000;
 /// The driver of one service.
 pub(super) struct Service {
     resource: String,
-    config: ServiceConfig,
+    config: ServiceDefinition,
     file: RecordFile,
     /// The NBD socket of the resource.
     socket: PathBuf,
@@ -189,7 +189,7 @@ impl Backend for Service {
 impl Service {
     pub(super) fn new(
         resource: &str,
-        config: &ServiceConfig,
+        config: &ServiceDefinition,
         file: RecordFile,
         socket: &Path,
         mapper: &Arc<Mapper>,

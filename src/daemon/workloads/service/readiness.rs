@@ -10,14 +10,14 @@ use super::error::ServiceError;
 use super::{RecordFile, addresses, mounts, units};
 use crate::daemon::workloads::GUARDIANS;
 use twinblk_control::policy::readiness::service::{Effect, Facts, Finding, Lack, judge};
-use twinblk_host::config::ServiceConfig;
+use twinblk_host::config::ServiceDefinition;
 
 /// Why this host could not run the service usably, whatever its role. It may wait for systemd, but never for a volume.
 pub(in crate::daemon) fn report(
     run_dir: &Path,
     node: &str,
     resource: &str,
-    config: &ServiceConfig,
+    config: &ServiceDefinition,
 ) -> ReadinessReport {
     let mut report = ReadinessReport::default();
     match facts(&RecordFile::new(&run_dir.join(GUARDIANS), resource), config) {
@@ -53,7 +53,7 @@ pub(super) fn check_startable(facts: &Facts) -> Result<(), ServiceError> {
         .map_or(Ok(()), |it| Err(ServiceError::NotReady(it)))
 }
 
-pub(super) fn facts(file: &RecordFile, config: &ServiceConfig) -> Result<Facts, ServiceError> {
+pub(super) fn facts(file: &RecordFile, config: &ServiceDefinition) -> Result<Facts, ServiceError> {
     let was_here = file.exists();
     let mut facts = Facts {
         mounts: mounts::facts(&config.mounts, was_here)?,

@@ -16,7 +16,7 @@ use super::error::ServiceError;
 use crate::daemon::os::state_file;
 use crate::daemon::workloads::process::hold;
 use twinblk_control::guests::ProcessId;
-use twinblk_host::config::ServiceConfig;
+use twinblk_host::config::ServiceDefinition;
 
 /// How far the start has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub(super) struct StartedUnit {
 pub(super) struct Record {
     pub(super) resource: String,
     /// As it was at the start; the files may have changed since.
-    pub(super) config: ServiceConfig,
+    pub(super) config: ServiceDefinition,
     /// Process id and start time.
     keeper: Option<(i32, u64)>,
     pub(super) phase: Phase,
@@ -74,7 +74,7 @@ pub(super) struct Record {
 }
 
 impl Record {
-    pub(super) fn new(resource: &str, config: &ServiceConfig) -> Self {
+    pub(super) fn new(resource: &str, config: &ServiceDefinition) -> Self {
         Self {
             resource: resource.to_owned(),
             config: config.clone(),
