@@ -58,6 +58,8 @@ mod rpc;
 mod runtime;
 pub mod shard;
 mod state;
+#[cfg(test)]
+mod tests;
 mod workloads;
 
 use std::ffi::OsString;

@@ -22,6 +22,8 @@ pub(crate) mod reconcile;
 pub(crate) mod report;
 mod requests;
 pub(crate) mod store;
+#[cfg(test)]
+mod tests;
 mod text;
 pub(crate) mod undo;
 pub(crate) mod worker;

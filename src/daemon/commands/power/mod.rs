@@ -3,6 +3,8 @@
 mod backup;
 pub(crate) mod cluster;
 pub(crate) mod exchange;
+#[cfg(test)]
+mod tests;
 mod workload;
 
 use std::time::Duration;

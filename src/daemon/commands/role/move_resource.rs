@@ -3,6 +3,9 @@
 //! The Primary carries it out: the data node that gives the resource up. Any other node that is asked passes the
 //! order on to it, once.
 
+#[cfg(test)]
+mod scenarios;
+
 use std::slice;
 use std::sync::Arc;
 use std::time::Duration;

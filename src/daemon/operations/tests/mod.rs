@@ -1,0 +1,1 @@
+//! Tests of task records and their exclusion.

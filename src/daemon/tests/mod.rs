@@ -1,0 +1,1 @@
+//! A node without processes, for tests of commands.
