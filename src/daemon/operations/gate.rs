@@ -1,4 +1,20 @@
-//! Makes an operation of a request that changes a resource, unless the request is a step of a running one.
+//! Records a modifying request as a task, so that conflicting tasks wait for it, and it waits for them.
+//!
+//! A task ([`Operation`]) is a long change to a resource. `twinadm` registers its own tasks, but a client can also send
+//! a single request such as `resize`. Without this gate, that request could grow a volume while a restore on either
+//! host overwrites it. With the gate, it waits for the restore, and is refused if the restore does not end in time.
+//!
+//! The dispatcher passes every verb through [`guard`]:
+//!
+//! | request | treatment |
+//! |---|---|
+//! | conflicts with no task, such as `status` | served at once |
+//! | sent by the process of a running task | served at once, as a step of that task |
+//! | forwarded by the peer, whose gate has admitted it | served at once |
+//! | `move` | admitted, and announced in memory while it runs: it leaves nothing to resume |
+//! | any other in [`task_for`] | admitted, and recorded as a task until its final reply |
+//!
+//! To admit a task is to wait until no conflicting task runs on either host.
 
 use std::io;
 use std::time::Duration;
@@ -14,93 +30,115 @@ use super::{Operations, Serve, reconcile, text};
 use crate::daemon::net::request::{Answers, Asker};
 use twinblk_control::policy::operations::exclusion::preemptor;
 
-/// Calls `serve` once no other operation is in the way of `request`.
+/// Calls `serve` once no other task conflicts with `request`, or sends the client a refusal.
 ///
 /// # Errors
 /// When the client is gone.
 pub(crate) fn guard(
-    it: Operations<'_>,
+    context: Operations<'_>,
     request: Request,
     asker: Asker,
     answers: &mut dyn Answers,
     serve: Serve<'_>,
 ) -> io::Result<()> {
-    match enter(it, &request, asker, answers) {
+    match admit_request(context, &request, asker, answers) {
         Ok(None) => serve(request, answers),
-        Ok(Some(Entry::Announced(_until_served))) => serve(request, answers),
-        Ok(Some(Entry::Recorded(hold))) => serve(request, &mut Recorded { hold, answers }),
+        Ok(Some(Permit::Announced(_until_served))) => serve(request, answers),
+        Ok(Some(Permit::Recorded(hold))) => serve(request, &mut OutcomeRecorder { hold, answers }),
         Err(report) => answers.send(&Response::Error(report)),
     }
 }
 
-enum Entry<'a> {
+/// Keeps conflicting tasks waiting until it is dropped.
+enum Permit<'a> {
+    /// For a move, which has no record.
     Announced(Announcement<'a>),
+    /// Ownership of the task's record. If the task has not ended when this is dropped, it counts as interrupted.
     Recorded(Hold<'a>),
 }
 
-fn enter<'a>(
-    it: Operations<'a>,
+/// Waits until `request` may be served. Returns `None` if it needs no permit of its own.
+fn admit_request<'a>(
+    context: Operations<'a>,
     request: &Request,
     asker: Asker,
     answers: &mut dyn Answers,
-) -> Result<Option<Entry<'a>>, ErrorReport> {
+) -> Result<Option<Permit<'a>>, ErrorReport> {
     let Operations {
         settings, board, ..
-    } = it;
+    } = context;
+    // A host that gets its vote back can be promoted, so it must first learn which volumes are half written.
     if let Verb::VoterReadmit { voter } | Verb::VoterReplace { voter } = &request.verb
         && settings
             .config()
             .node_id(voter)
-            .is_some_and(|it| it.is_data())
+            .is_some_and(|node| node.is_data())
     {
-        reconcile::before_readmission(it)?;
+        reconcile::before_readmission(context)?;
     }
-    let is_known = |it: &Operation| {
-        it.resource.is_empty() || settings.resources().named(&it.resource).is_some()
+    // An empty name means all resources. The command itself handles an unknown name.
+    let has_known_resource = |task: &Operation| {
+        task.resource.is_empty() || settings.resources().named(&task.resource).is_some()
     };
-    let Some(new) = operation_of(&request.verb).filter(is_known) else {
+    let Some(task) = task_for(&request.verb).filter(has_known_resource) else {
         return Ok(None);
     };
-    let mut new = store::own(settings, new);
-    new.pid = asker.pid;
-    let is_move = new.kind == OperationKind::Move;
-    // The peer has announced a move that it passes on.
-    if is_move && asker.relayed_by == Some(settings.peer()) || has_parent(it, &new, asker)? {
+    let mut task = store::own(settings, task);
+    task.pid = asker.pid;
+    let is_move = task.kind == OperationKind::Move;
+    // The peer announces a move before it forwards it.
+    if is_move && asker.relayed_by == Some(settings.peer())
+        || is_step_of_running_task(context, &task, asker)?
+    {
         return Ok(None);
     }
-    // Clients send a long timeout by default, which is meant for the work itself.
+    // The client's timeout may only shorten the wait: the default one is long, and meant for the work itself.
     let timeout = request
         .timeout_ms
         .map(Duration::from_millis)
-        .filter(|it| *it < WAIT);
+        .filter(|timeout| *timeout < WAIT);
     if is_move {
-        return admit(it, &new, Mode::AnnounceOnly, timeout, answers)
-            .map(|it| Some(Entry::Announced(it)));
+        return admit(context, &task, Mode::AnnounceOnly, timeout, answers)
+            .map(|announcement| Some(Permit::Announced(announcement)));
     }
-    let hold = Hold::take(settings, board, &new.id);
-    admit(it, &new, Mode::Record, timeout, answers).map(|_| hold.map(Entry::Recorded))
+    // The record gets its owner before it exists, since a running record without one is marked as interrupted.
+    let hold = Hold::take(settings, board, &task.id);
+    admit(context, &task, Mode::Record, timeout, answers).map(|_| hold.map(Permit::Recorded))
 }
 
-/// Whether the request comes from the process of a running operation, or has passed the peer's gate.
-fn has_parent(it: Operations<'_>, new: &Operation, asker: Asker) -> Result<bool, ErrorReport> {
-    if asker.relayed_by == Some(it.settings.peer()) {
-        reconcile::pull(it).ok();
+/// Whether the sender of a request already runs a task on the resource. A local sender is identified by its process
+/// id. A forwarded request has none, so any running task of the forwarding node counts.
+///
+/// # Errors
+/// If that task is preempted: a conflicting one began while its host was unreachable, so it must not continue.
+fn is_step_of_running_task(
+    context: Operations<'_>,
+    requested: &Operation,
+    asker: Asker,
+) -> Result<bool, ErrorReport> {
+    // The peer may have recorded the task only a moment ago.
+    if asker.relayed_by == Some(context.settings.peer()) {
+        reconcile::pull(context).ok();
     }
-    let is_asker = |record: &Operation| match asker.relayed_by {
-        Some(node) => record.node == it.settings.node_name(node),
-        None => record.node == new.node && record.pid == new.pid,
+    let belongs_to_sender = |record: &Operation| match asker.relayed_by {
+        Some(node) => record.node == context.settings.node_name(node),
+        None => record.node == requested.node && record.pid == requested.pid,
     };
-    let records = store::records(it.board);
+    let records = store::records(context.board);
+    // A cleanup record only notes that the daemon has paused or frozen a guest. It has no steps.
     let mut running = records
         .iter()
-        .filter(|it| it.is_running() && it.kind != OperationKind::Cleanup);
-    let Some(parent) = running.rfind(|it| it.concerns(&new.resource) && is_asker(it)) else {
+        .filter(|record| record.is_running() && record.kind != OperationKind::Cleanup);
+    let Some(parent) =
+        running.rfind(|record| record.concerns(&requested.resource) && belongs_to_sender(record))
+    else {
         return Ok(false);
     };
     preemptor(&records, &parent.id).map_or(Ok(true), |other| Err(text::preempted(parent, other)))
 }
 
-fn operation_of(verb: &Verb) -> Option<Operation> {
+/// The task that stands for `verb`. `None` for a verb that conflicts with no task.
+fn task_for(verb: &Verb) -> Option<Operation> {
     use OperationKind as Kind;
     let (kind, resource, command) = match verb {
         Verb::Resize {
@@ -108,8 +146,10 @@ fn operation_of(verb: &Verb) -> Option<Operation> {
             volume,
             size,
         } => {
-            let volume = volume.map(|it| format!("/{it}")).unwrap_or_default();
-            let size = size.map(|it| format!("--size {it}B")).unwrap_or_default();
+            let volume = volume.map(|id| format!("/{id}")).unwrap_or_default();
+            let size = size
+                .map(|bytes| format!("--size {bytes}B"))
+                .unwrap_or_default();
             (
                 Kind::Resize,
                 resource,
@@ -136,7 +176,7 @@ fn operation_of(verb: &Verb) -> Option<Operation> {
             ..
         } => {
             let resource = resource.as_deref().unwrap_or_default();
-            return Some(described(
+            return Some(new_task(
                 Kind::Apply,
                 resource,
                 &format!("apply {resource}"),
@@ -157,24 +197,27 @@ fn operation_of(verb: &Verb) -> Option<Operation> {
         },
         _ => return None,
     };
-    Some(described(kind, resource, &command))
+    Some(new_task(kind, resource, &command))
 }
 
-fn described(kind: OperationKind, resource: &str, command: &str) -> Operation {
+/// `command` is the equivalent `twinadm` command line, which is shown to the operator.
+fn new_task(kind: OperationKind, resource: &str, command: &str) -> Operation {
     let mut operation = Operation::new(kind, resource);
-    // It does not resume a verb of which such a request is only one step.
+    // A task resumes interrupted ones of the same kind and subject. This subject keeps a single request from closing
+    // an interrupted `twinadm` task, of which it would repeat only one step.
     "request".clone_into(&mut operation.subject);
     operation.command = command.split_whitespace().map(str::to_owned).collect();
     operation
 }
 
-/// Ends the operation just before the client gets its final answer, so that the client's next command finds it ended.
-struct Recorded<'a, 'b> {
+/// Forwards replies to the client, and ends the task just before the final one, so that the client's next command does
+/// not conflict with it.
+struct OutcomeRecorder<'a, 'b> {
     hold: Hold<'a>,
     answers: &'b mut dyn Answers,
 }
 
-impl Answers for Recorded<'_, '_> {
+impl Answers for OutcomeRecorder<'_, '_> {
     fn send_line(&mut self, line: &[u8]) -> io::Result<()> {
         use OperationChange::{End, TakeOver};
         match serde_json::from_slice(line) {
@@ -183,6 +226,7 @@ impl Answers for Recorded<'_, '_> {
                 let error = format!("{}: {}", report.what, report.why);
                 self.hold.note(&[End(OperationState::Failed, Some(error))]);
             }
+            // A success also closes the records of earlier attempts that were interrupted.
             _ => self.hold.note(&[TakeOver, End(OperationState::Done, None)]),
         }
         self.answers.send_line(line)
