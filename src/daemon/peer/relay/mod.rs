@@ -125,7 +125,13 @@ pub(crate) struct PeerClient {
     /// How many requests are being passed on.
     relays: Arc<AtomicUsize>,
     measured: Arc<AtomicUsize>,
+    #[cfg(test)]
+    pub(crate) test_dialer: std::sync::OnceLock<TestDialer>,
 }
+
+/// Replaces the network in tests of commands: returns a connection on which the called node awaits the request.
+#[cfg(test)]
+type TestDialer = Box<dyn Fn(&RelayPreamble) -> io::Result<Wire> + Send + Sync>;
 
 impl PeerClient {
     pub(crate) fn new(
@@ -141,6 +147,8 @@ impl PeerClient {
             isolation: Arc::clone(isolation),
             relays: Arc::default(),
             measured: Arc::default(),
+            #[cfg(test)]
+            test_dialer: std::sync::OnceLock::new(),
         }
     }
 
@@ -389,7 +397,10 @@ impl PeerClient {
                 cluster: preamble.cluster,
                 nodes: [preamble.from, preamble.to],
             };
-            match open_call(&call, &preamble.encode()).and_then(|wire| ask(wire, request)) {
+            match self
+                .dial(&call, &preamble)
+                .and_then(|wire| ask(wire, request))
+            {
                 Ok(wire) => return Ok(wire),
                 Err(error) => reasons.push(format!("{to}: {}", words(&error))),
             }
@@ -405,6 +416,14 @@ impl PeerClient {
                     "or run the command on {name}, or name its run directory with --run-dir"
                 )),
         )
+    }
+
+    fn dial(&self, call: &OutgoingCall<'_>, preamble: &RelayPreamble) -> io::Result<Wire> {
+        #[cfg(test)]
+        if let Some(dial) = self.test_dialer.get() {
+            return dial(preamble);
+        }
+        open_call(call, &preamble.encode())
     }
 }
 
