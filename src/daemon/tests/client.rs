@@ -1,0 +1,166 @@
+//! Sends a request to a dispatcher as a client of the control socket does, and checks the answer.
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use replicator::admin::{
+    Call, Code, Command, ErrorReport, OperationList, OperationRequest, PowerAction, PowerRequest,
+    Reply, Response, Verb,
+};
+
+use super::DEADLINE;
+use crate::daemon::net::request::Asker;
+use crate::daemon::rpc::control_socket::converse;
+use crate::daemon::rpc::dispatch::Dispatcher;
+
+/// The request that stands for a `twinadm` command line. `--timeout` takes milliseconds, as in `10ms`.
+pub(super) fn parse(line: &str) -> Call {
+    let (mut force, mut dry_run, mut timeout_ms) = (false, false, None);
+    let (mut all, mut words) = (line.split_whitespace(), Vec::new());
+    while let Some(word) = all.next() {
+        match word {
+            "--force" => force = true,
+            "-n" => dry_run = true,
+            "--timeout" => {
+                let millis = all.next().and_then(|time| time.strip_suffix("ms"));
+                timeout_ms = Some(millis.unwrap().parse().unwrap());
+            }
+            word => words.push(word),
+        }
+    }
+    let power = |action, resource: &str| {
+        Command::Power(PowerRequest::Workload {
+            resource: resource.to_owned(),
+            action,
+            force,
+            dry_run,
+        })
+    };
+    let tasks = |request| Command::Operation { request };
+    let command = match words[..] {
+        ["start", resource] => power(PowerAction::Start, resource),
+        ["stop", resource] => power(PowerAction::Stop, resource),
+        ["restart", resource] => power(PowerAction::Restart, resource),
+        ["tasks"] => tasks(OperationRequest::Refresh),
+        ["tasks", "--abandon", id] => tasks(OperationRequest::Abandon {
+            id: id.to_owned(),
+            dry_run,
+        }),
+        ["status"] => Command::Verb(Verb::Status { resource: None }),
+        ["node", "drain"] => Command::Verb(Verb::NodeDrain),
+        ["move", resource, to] => Command::Verb(Verb::Move {
+            resource: resource.to_owned(),
+            to: to.to_owned(),
+            passed_on: false,
+            restart: false,
+        }),
+        ["secondary", resource] => Command::Verb(Verb::Secondary {
+            resource: resource.to_owned(),
+            force,
+        }),
+        ["resize", name] => {
+            let (resource, volume) = name.split_once('/').unwrap_or((name, "0"));
+            Command::Verb(Verb::Resize {
+                resource: resource.to_owned(),
+                volume: Some(volume.parse().unwrap()),
+                size: None,
+            })
+        }
+        _ => panic!("teach `parse` this command: {line}"),
+    };
+    let mut call = Call::new(command, None);
+    call.timeout_ms = timeout_ms;
+    call
+}
+
+/// A request that a daemon is carrying out.
+#[must_use]
+pub(crate) struct Pending {
+    replies: BufReader<UnixStream>,
+    thread: JoinHandle<io::Result<()>>,
+}
+
+impl Pending {
+    pub(super) fn send(dispatcher: Arc<Dispatcher>, asker: Asker, call: &Call) -> Self {
+        let (mut near, far) = UnixStream::pair().unwrap();
+        near.set_read_timeout(Some(DEADLINE)).unwrap();
+        writeln!(near, "{}", serde_json::to_string(call).unwrap()).unwrap();
+        Self {
+            replies: BufReader::new(near),
+            thread: thread::spawn(move || converse(Box::new(far), asker, &*dispatcher)),
+        }
+    }
+
+    /// Waits for the next progress line.
+    #[track_caller]
+    pub(crate) fn progress(&mut self) -> String {
+        match self.next_reply() {
+            Reply::Response(Response::Progress { message }) => message,
+            reply => panic!("expected progress, got {reply:?}"),
+        }
+    }
+
+    /// Waits for the final reply, and until the command has released all that it held.
+    #[track_caller]
+    pub(crate) fn finish(mut self) -> Answer {
+        loop {
+            let reply = self.next_reply();
+            if !matches!(reply, Reply::Response(Response::Progress { .. })) {
+                self.thread.join().unwrap().unwrap();
+                return Answer(reply);
+            }
+        }
+    }
+
+    #[track_caller]
+    fn next_reply(&mut self) -> Reply {
+        let mut line = String::new();
+        self.replies.read_line(&mut line).expect("a reply in time");
+        serde_json::from_str(&line).expect("a reply before the connection ends")
+    }
+}
+
+/// The final reply to a request.
+#[must_use = "assert what the answer is"]
+pub(crate) struct Answer(pub(super) Reply);
+
+impl Answer {
+    /// The command has changed something. Returns its message.
+    #[track_caller]
+    pub(crate) fn assert_changed(self) -> String {
+        self.assert_done(true)
+    }
+
+    /// The command had nothing to do. Returns its message.
+    #[track_caller]
+    pub(crate) fn assert_unchanged(self) -> String {
+        self.assert_done(false)
+    }
+
+    #[track_caller]
+    pub(crate) fn assert_refused(self, code: Code) -> ErrorReport {
+        match self.0 {
+            Reply::Response(Response::Error(report)) if report.id == code.code() => report,
+            reply => panic!("expected {code:?} ({}), got {reply:?}", code.code()),
+        }
+    }
+
+    /// A request about tasks has succeeded.
+    #[track_caller]
+    pub(crate) fn assert_accepted(self) -> OperationList {
+        match self.0 {
+            Reply::Operations(list) => *list,
+            reply => panic!("expected a list of tasks, got {reply:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn assert_done(self, expected: bool) -> String {
+        match self.0 {
+            Reply::Response(Response::Done { changed, message }) if changed == expected => message,
+            reply => panic!("expected success with changed = {expected}, got {reply:?}"),
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! What a test can do to a host, and see of it.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{
+    Call, Code, Command, Operation, OperationKind, OperationRequest, PowerRequest, Reply, Response,
+    Undo,
+};
+use replicator::engine::AdminRequest;
+use replicator::types::{AddId, NodeId, ReplicaId, ResourceId, ViewNumber};
+
+use super::client::{Answer, Pending, parse};
+use super::cluster::{Cluster, Node};
+use super::supervisor::CHECK_INTERVAL;
+use super::task::{Task, new_pid};
+use super::{Guest, Peer, Replica};
+use crate::daemon::monitors::operations::sync::OperationSync;
+use crate::daemon::monitors::power::sync::PowerSync;
+use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::net::request::Asker;
+use crate::daemon::operations::{reconcile, undo};
+use crate::daemon::runtime::handles::Handles;
+use twinblk_control::controller::{Blocker, EngineReport, Input};
+
+/// The hosts kvm-a and kvm-b, in sync. kvm-a serves the resources `data` and `web`, and runs the guest of `web`.
+pub(crate) fn pair() -> (Host, Host) {
+    pair_with_guest_keys("")
+}
+
+/// Like [`pair`], with further keys in `[resource.web.guest]`.
+pub(crate) fn pair_with_guest_keys(keys: &str) -> (Host, Host) {
+    let cluster = Arc::new(Cluster::start(keys));
+    let host = |id| Host {
+        cluster: Arc::clone(&cluster),
+        id,
+    };
+    (host(NodeId::A), host(NodeId::B))
+}
+
+/// One host of a pair.
+pub(crate) struct Host {
+    cluster: Arc<Cluster>,
+    id: NodeId,
+}
+
+/// Requests.
+impl Host {
+    /// Runs a command line, such as `stop web --force`.
+    #[track_caller]
+    pub(crate) fn run(&self, line: &str) -> Answer {
+        self.spawn(line).finish()
+    }
+
+    /// Like [`Self::run`], but returns while the command runs.
+    pub(crate) fn spawn(&self, line: &str) -> Pending {
+        self.send(new_pid(), &parse(line))
+    }
+
+    /// Sends a request that has no command line, or is addressed to another node.
+    pub(crate) fn call(&self, command: Command, node: Option<&str>) -> Answer {
+        self.send(new_pid(), &Call::new(command, node)).finish()
+    }
+
+    /// A process that has not asked for the admission of its task yet.
+    pub(crate) fn task(&self, kind: OperationKind, resource: &str) -> Task<'_> {
+        Task::new(self, kind, resource)
+    }
+
+    /// A process whose task runs.
+    #[track_caller]
+    pub(crate) fn begin(&self, kind: OperationKind, resource: &str) -> Task<'_> {
+        let task = self.task(kind, resource);
+        task.try_begin().assert_accepted();
+        task
+    }
+
+    pub(super) fn send(&self, pid: i32, call: &Call) -> Pending {
+        let asker = Asker {
+            pid: Some(pid),
+            ..Asker::DAEMON
+        };
+        Pending::send(self.node(|node| Arc::clone(&node.dispatcher)), asker, call)
+    }
+}
+
+/// Conditions and faults.
+impl Host {
+    /// Sets how this host appears to the other one.
+    pub(crate) fn set(&self, condition: Peer) {
+        let index = self.id.index();
+        (self.cluster).change(|state| state.network.conditions[index] = condition);
+    }
+
+    pub(crate) fn set_guest(&self, condition: Guest) {
+        self.change(|node| node.supervisor.set(condition));
+    }
+
+    pub(crate) fn set_replica(&self, resource: &str, condition: Replica) {
+        let id = ResourceId::of_name(resource);
+        self.change(|node| _ = node.shard.state().conditions.insert(id, condition));
+    }
+
+    /// Has the controllers refuse every move.
+    pub(crate) fn block_moves(&self, blocker: Blocker) {
+        (self.cluster).change(|state| state.controllers.move_blocker = Some(blocker));
+    }
+
+    /// Advances the clock of the guest's state machine. Commands use the real clock.
+    pub(crate) fn advance_guest_clock(&self, time: Duration) {
+        self.change(|node| node.supervisor.advance(time));
+    }
+
+    /// Makes this host the Primary of all resources by a failover, and skips the guest's start delay.
+    pub(crate) fn take_over(&self) {
+        (self.cluster).change(|state| state.controllers.fail_over_to(self.id));
+        self.advance_guest_clock(CHECK_INTERVAL);
+    }
+
+    /// Restarts the daemon, and skips the guest's start delay. The roles stay.
+    pub(crate) fn restart_daemon(&self) {
+        self.cluster.restart_daemon(self.id);
+        self.advance_guest_clock(CHECK_INTERVAL);
+    }
+
+    pub(crate) fn state_file(&self, name: &str) -> PathBuf {
+        self.cluster.state_dir(self.id).join(name)
+    }
+
+    pub(crate) fn run_dir(&self) -> PathBuf {
+        self.cluster.run_dir(self.id)
+    }
+
+    /// Makes writes of a state file fail or succeed, also for root: a directory takes the name of its temporary file.
+    pub(crate) fn set_writable(&self, name: &str, is_writable: bool) {
+        let temporary = self.state_file(&format!("{name}.new"));
+        match is_writable {
+            true => fs::remove_dir(temporary).unwrap(),
+            false => fs::create_dir(temporary).unwrap(),
+        }
+    }
+}
+
+/// What a daemon does without a request.
+impl Host {
+    /// Runs one pass of the monitors that exchange tasks and stopped workloads with the peer.
+    pub(crate) fn sync_with_peer(&self) {
+        let Handles {
+            settings,
+            board,
+            quorum,
+            shards,
+            peers,
+            ..
+        } = &*self.handles();
+        OperationSync::new(settings, board, quorum, shards, peers).run();
+        PowerSync::new(settings, board, peers).run();
+    }
+
+    /// The engine reports that the peer has caught up, and may be added to the view.
+    pub(crate) fn finish_resync(&self, resource: &str) {
+        let (handles, resource) = (self.handles(), ResourceId::of_name(resource));
+        let report = EngineReport::AddPrepared {
+            view: ViewNumber(2),
+            replica: ReplicaId(1),
+            attempt: AddId(1),
+        };
+        if let Some(report) =
+            reconcile::defer_add(&handles.settings, &handles.board, resource, report)
+        {
+            handles.quorum.tell(Input::Engine { resource, report });
+        }
+    }
+
+    /// A command of the daemon records that it pauses or freezes a guest, and ends without undoing that.
+    pub(crate) fn leave_undo(&self, resource: &str, action: Undo) {
+        let handles = self.handles();
+        drop(undo::owe(&handles.settings, &handles.board, resource, action).unwrap());
+    }
+
+    /// Tries once to undo what a task has left, as the recovery monitor does. A thaw would run `virsh`.
+    pub(crate) fn retry_undo(&self, id: &str) {
+        let handles = self.handles();
+        undo::settle(&handles.settings, &handles.board, id);
+    }
+}
+
+/// Observations.
+impl Host {
+    /// What the controllers and hypervisors of both hosts were asked to do since the last call, in order.
+    pub(crate) fn take_events(&self) -> Vec<String> {
+        std::mem::take(&mut self.cluster.settled().events)
+    }
+
+    /// Waits until [`Self::take_events`] would have `event`.
+    #[track_caller]
+    pub(crate) fn wait_for(&self, event: &str) {
+        self.cluster.wait_for_event(event);
+    }
+
+    /// The requests that this host has got from the other one since the last call.
+    pub(crate) fn take_requests(&self) -> Vec<Command> {
+        std::mem::take(&mut self.cluster.settled().network.received[self.id.index()])
+    }
+
+    /// What commands have asked of this host's engines since the last call.
+    pub(crate) fn take_engine_requests(&self) -> Vec<AdminRequest> {
+        self.node(|node| std::mem::take(&mut node.shard.state().admin_requests))
+    }
+
+    pub(crate) fn serves(&self, resource: &str) -> bool {
+        let id = ResourceId::of_name(resource);
+        self.cluster.settled().controllers.serves(self.id, id)
+    }
+
+    /// Whether the hypervisor runs the guest.
+    pub(crate) fn runs_guest(&self) -> bool {
+        self.node(|node| node.supervisor.guest_runs())
+    }
+
+    /// Whether this host knows that an operator has stopped the guest.
+    pub(crate) fn keeps_guest_off(&self) -> bool {
+        match self.call(Command::Power(PowerRequest::Report), None).0 {
+            Reply::Power(report) => report
+                .intents
+                .get("web")
+                .is_some_and(|intent| intent.stopped),
+            reply => panic!("expected a report, got {reply:?}"),
+        }
+    }
+
+    /// Whether the shard turns the clients of `resource` away.
+    pub(crate) fn is_locked(&self, resource: &str) -> bool {
+        let id = ResourceId::of_name(resource);
+        self.node(|node| node.shard.state().locked.contains(&id))
+    }
+
+    /// Whether `status` shows a problem with this id.
+    pub(crate) fn warns_of(&self, code: Code) -> bool {
+        match self.run("status").0 {
+            Reply::Response(Response::Status(status)) => {
+                (status.node_problems().iter()).any(|problem| problem.id == code.code())
+            }
+            reply => panic!("expected a status, got {reply:?}"),
+        }
+    }
+
+    /// The task records that this host has, without asking the other one.
+    pub(crate) fn records(&self) -> Vec<Operation> {
+        let request = OperationRequest::List;
+        let answer = self.call(Command::Operation { request }, None);
+        answer.assert_accepted().operations
+    }
+
+    /// The same in short, as in `resize data on kvm-a: running`.
+    pub(crate) fn tasks(&self) -> Vec<String> {
+        self.records().iter().map(summary).collect()
+    }
+
+    /// Like [`Self::tasks`], read from the state file.
+    pub(crate) fn stored_tasks(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.state_file("operations.json"));
+        let records: Vec<_> = serde_json::from_str(text.as_deref().unwrap_or("[]")).unwrap();
+        records.iter().map(summary).collect()
+    }
+
+    fn handles(&self) -> Arc<Handles> {
+        self.node(|node| Arc::clone(&node.handles))
+    }
+
+    fn node<T>(&self, read: impl FnOnce(&Node) -> T) -> T {
+        read(&self.cluster.settled().nodes[self.id.index()])
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Node)) {
+        (self.cluster).change(|state| change(&mut state.nodes[self.id.index()]));
+    }
+}
+
+fn summary(task: &Operation) -> String {
+    let (kind, state) = (task.kind.word(), task.state.word());
+    format!("{kind} {} on {}: {state}", task.resource, task.node)
+}

@@ -1,0 +1,283 @@
+//! Stands in for the workload supervisor: the real state machine of the guest `web`, over a hypervisor in memory.
+//!
+//! The machine has a clock of its own, which stands still until a test advances it. So none of its timeouts expires
+//! on a busy machine, and a test can skip a minute.
+
+use std::time::Duration;
+
+use replicator::types::{Instant, NodeId, ResourceId};
+
+use crate::daemon::report::errors;
+use crate::daemon::runtime::handles::Handles;
+use crate::daemon::state::board::{BoardState, GuestShown};
+use twinblk_control::controller::Timing;
+use twinblk_control::guests::{
+    self, ActivationFacts, DomainState, Ended, Fault, GuestSettings, GuestTiming, Order, OrderId,
+    PauseReason, ProcessId, ResourceRole, Seen, Shortage, State, Stop, StopStep,
+};
+use twinblk_host::config::DemoteStep;
+
+const RESOURCE: &str = "web";
+
+/// Long enough for the machine to check its guest again, and for the start delay after a failover.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// More orders than this in one step mean that the machine loops.
+const ORDERS_MAX: usize = 100;
+
+/// The condition of the guest on one host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Guest {
+    /// It starts and shuts down at once. This ends any of the next three conditions.
+    Healthy,
+    /// It does not react to the power button.
+    IgnoresShutdown,
+    /// The hypervisor cannot create it.
+    FailsToStart,
+    /// The host has too little memory for it.
+    LacksMemory,
+    /// Somebody pauses it now.
+    Paused,
+    /// It shuts down now, from within.
+    ShutDown,
+    /// Its process dies now.
+    Crashed,
+}
+
+pub(super) struct Supervisor {
+    machine: guests::Guest,
+    now: Instant,
+    /// The request to stop that the machine knows, and its serial.
+    stop: (Stop, u64),
+    hypervisor: Hypervisor,
+}
+
+struct Hypervisor {
+    condition: Guest,
+    domain: DomainState,
+    process: Option<ProcessId>,
+    starts: u64,
+}
+
+impl Supervisor {
+    pub(super) fn new(handles: &Handles) -> Self {
+        let resource = handles.settings.resources().named(RESOURCE).unwrap();
+        let guest = resource.guest.as_ref().unwrap();
+        let steps = guest.on_demote.iter().map(|step| match *step {
+            DemoteStep::Shutdown(timeout) => StopStep::Shutdown(timeout),
+            DemoteStep::Destroy => StopStep::Destroy,
+        });
+        let settings = GuestSettings {
+            starts: guest.start_on_failover,
+            on_demote: steps.collect(),
+            forwards: resource.forward,
+            timing: GuestTiming::of(&Timing::DEFAULT),
+        };
+        let now = Instant::ZERO.plus(Duration::from_secs(3600));
+        Self {
+            machine: guests::Guest::new(settings, now),
+            now,
+            stop: (Stop::No, 0),
+            hypervisor: Hypervisor {
+                condition: Guest::Healthy,
+                domain: DomainState::Off(Ended::Never),
+                process: None,
+                starts: 0,
+            },
+        }
+    }
+
+    /// Takes over what outlasts a daemon: the guest, and the machine's memo.
+    pub(super) fn succeed(&mut self, previous: Self) {
+        self.machine.recall(previous.machine.memo());
+        (self.now, self.hypervisor) = (previous.now, previous.hypervisor);
+    }
+
+    pub(super) fn guest_runs(&self) -> bool {
+        self.hypervisor.domain == DomainState::Running
+    }
+
+    pub(super) fn advance(&mut self, time: Duration) {
+        self.now = self.now.plus(time);
+    }
+
+    pub(super) fn set(&mut self, condition: Guest) {
+        match condition {
+            Guest::Paused => {
+                self.hypervisor.domain = DomainState::Paused(PauseReason::Other);
+                self.advance(CHECK_INTERVAL);
+            }
+            Guest::ShutDown => self.hypervisor.end(Ended::ByHand),
+            Guest::Crashed => self.hypervisor.end(Ended::Crashed),
+            lasting => self.hypervisor.condition = lasting,
+        }
+    }
+
+    /// Feeds the machine the role and the requests of commands, carries out its orders, and publishes its state.
+    pub(super) fn step(&mut self, handles: &Handles, events: &mut Vec<String>) {
+        let (settings, id) = (&handles.settings, ResourceId::of_name(RESOURCE));
+        let read =
+            |board: &BoardState| (role(board, settings.node()), board.power.hold(id, RESOURCE));
+        let (requests, (role, hold)) =
+            (settings.resources().guests).receive(id, || handles.board.read(read));
+        let (now, mut orders) = (self.now, Vec::new());
+        self.machine.set_hold(hold);
+        self.machine.handle_role(now, role, &mut orders);
+        let stop = (requests.stops.stop, requests.stops.serial);
+        match std::mem::replace(&mut self.stop, stop) {
+            (before, serial) if before != Stop::No && serial != stop.1 => {
+                self.machine.handle_next_stop(now, stop.0, &mut orders);
+            }
+            (before, _) if before != stop.0 => self.machine.handle_stop(now, stop.0, &mut orders),
+            _ => {}
+        }
+        if requests.start {
+            self.machine.request_start();
+            self.machine.handle_role(now, role, &mut orders);
+        }
+        self.perform(orders, |action| {
+            events.push(format!("{}: {action} guest", settings.name()));
+        });
+
+        let shown = Some(self.shown());
+        let is_new = (handles.board).read(|board| board.resources[&id].guest.shown != shown);
+        if is_new || requests.start {
+            handles.board.update(|board| {
+                board.resource(id).guest.shown = shown;
+                if requests.start {
+                    board.power.starts.remove(&id);
+                }
+            });
+        }
+    }
+
+    fn perform(&mut self, mut orders: Vec<(OrderId, Order)>, mut note: impl FnMut(&str)) {
+        for _ in 0..ORDERS_MAX {
+            if let Some(process) = self.machine.process()
+                && self.hypervisor.process != Some(process)
+            {
+                self.machine.handle_exit(self.now, process, &mut orders);
+            }
+            if orders.is_empty() {
+                return;
+            }
+            let (id, order) = orders.remove(0);
+            let result = self.hypervisor.perform(order, &mut note);
+            // Signals have no result.
+            if self.machine.awaits(id) {
+                let seen = self.hypervisor.seen();
+                (self.machine).handle_done(self.now, id, result, seen, &mut orders);
+            }
+        }
+        panic!("the guest's machine does not come to rest: {orders:?}");
+    }
+
+    fn shown(&self) -> GuestShown {
+        let (machine, state, (stop, serial)) = (&self.machine, self.machine.state(), self.stop);
+        let shortage = self.hypervisor.shortage();
+        GuestShown {
+            word: state.word(),
+            why: errors::guest_why(&state, "guest"),
+            here: machine.process().is_some(),
+            pid: machine.process().map(|process| process.pid),
+            off_by_hand: state == State::OffByHand,
+            stopped: machine.is_stopped().then_some(serial),
+            stop_failed: (state == State::StopFailed).then_some((serial, stop)),
+            runs: matches!(state, State::Running { .. }),
+            went_late: machine.went_late(),
+            can_start: machine.can_start() && shortage.is_none(),
+            shortage,
+            looked: state != State::Unknown,
+            activation: machine.activation(),
+            given_up: machine.given_up().map(errors::given_up),
+            ..GuestShown::default()
+        }
+    }
+}
+
+/// A Primary always serves, and needs no lease.
+fn role(board: &BoardState, node: NodeId) -> ResourceRole {
+    let known = &board.resources[&ResourceId::of_name(RESOURCE)];
+    let view = known.controller.as_ref().and_then(|snapshot| snapshot.view);
+    let serves = view.is_some_and(|view| view.primary == node && !view.held);
+    match known.guest.activation.filter(|_| serves) {
+        Some(activation) => ResourceRole::Primary(ActivationFacts {
+            number: activation.number,
+            taken: activation.taken,
+            lossy: activation.lossy,
+            change: activation.change,
+            serves,
+            lease: None,
+        }),
+        None => ResourceRole::Secondary { superseded: true },
+    }
+}
+
+impl Hypervisor {
+    fn perform(&mut self, order: Order, note: &mut impl FnMut(&str)) -> Result<(), Fault> {
+        match order {
+            Order::Create => {
+                note("start");
+                return self.create();
+            }
+            Order::Resume => self.domain = DomainState::Running,
+            Order::Shutdown => {
+                note("shut down");
+                if self.guest_runs_and_listens() {
+                    self.end(Ended::ByHand);
+                }
+            }
+            Order::Destroy => {
+                note("destroy");
+                self.end(Ended::ByOthers);
+            }
+            Order::Kill(_) => {
+                note("kill");
+                self.end(Ended::Crashed);
+            }
+            Order::Look | Order::Glance | Order::Inspect | Order::Forget => {}
+            Order::Guard(_) | Order::Freeze(_) | Order::Thaw(_) => {}
+        }
+        Ok(())
+    }
+
+    fn guest_runs_and_listens(&self) -> bool {
+        self.domain == DomainState::Running && self.condition != Guest::IgnoresShutdown
+    }
+
+    fn create(&mut self) -> Result<(), Fault> {
+        if let Some(shortage) = self.shortage() {
+            return Err(Fault::NoRoom(shortage));
+        }
+        if self.condition == Guest::FailsToStart {
+            return Err(Fault::Said("no bootable device".to_owned()));
+        }
+        self.starts += 1;
+        // No real process has this id.
+        let (pid, start) = (i32::MAX, self.starts);
+        self.process = Some(ProcessId { pid, start });
+        self.domain = DomainState::Paused(PauseReason::Starting);
+        Ok(())
+    }
+
+    fn end(&mut self, how: Ended) {
+        (self.process, self.domain) = (None, DomainState::Off(how));
+    }
+
+    fn shortage(&self) -> Option<Shortage> {
+        (self.condition == Guest::LacksMemory).then_some(Shortage {
+            needed_bytes: 4 << 30,
+            free_bytes: 1 << 30,
+        })
+    }
+
+    fn seen(&self) -> Seen {
+        Seen {
+            process: self.process,
+            domain: Ok(self.domain),
+            guarded: None,
+            astray: None,
+            disk_error: None,
+        }
+    }
+}

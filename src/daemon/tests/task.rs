@@ -1,0 +1,97 @@
+//! Stands in for a `twinadm` process that runs a task. The daemon knows such a process by its id and its lock file.
+
+use std::fs::File;
+use std::sync::atomic::{AtomicI32, Ordering};
+
+use nix::fcntl::{Flock, FlockArg};
+use replicator::admin::{
+    Call, Command, OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationRequest,
+    OperationState,
+};
+
+use super::client::{Answer, Pending, parse};
+use super::{DEADLINE, Host};
+
+/// Above the kernel's limit, so that no real process has such an id.
+static NEXT_PID: AtomicI32 = AtomicI32::new(1 << 23);
+
+pub(super) fn new_pid() -> i32 {
+    NEXT_PID.fetch_add(1, Ordering::Relaxed)
+}
+
+/// The process lives until this is dropped.
+#[must_use]
+pub(crate) struct Task<'a> {
+    host: &'a Host,
+    pid: i32,
+    /// The record that the process asks for.
+    pub(crate) record: Operation,
+    _lock: Flock<File>,
+}
+
+impl<'a> Task<'a> {
+    pub(super) fn new(host: &'a Host, kind: OperationKind, resource: &str) -> Self {
+        let (pid, mut record) = (new_pid(), Operation::new(kind, resource));
+        record.id = format!("{pid:08x}");
+        record.command = vec![record.kind.word().to_owned(), resource.to_owned()];
+        let file = File::create(host.run_dir().join(OPERATION_LOCKS).join(&record.id));
+        Self {
+            host,
+            pid,
+            record,
+            _lock: Flock::lock(file.unwrap(), FlockArg::LockExclusive).unwrap(),
+        }
+    }
+
+    /// Asks for admission, and does not wait for a running task.
+    pub(crate) fn try_begin(&self) -> Answer {
+        self.request_admission(false, 0).finish()
+    }
+
+    /// Like [`Self::try_begin`], with `-n`.
+    pub(crate) fn dry_run(&self) -> Answer {
+        self.request_admission(true, 0).finish()
+    }
+
+    /// Asks for admission, and lets the daemon wait for conflicting tasks.
+    pub(crate) fn queue(&self) -> Pending {
+        self.request_admission(false, DEADLINE.as_secs() * 1000)
+    }
+
+    pub(crate) fn try_update(&self, change: OperationChange) -> Answer {
+        let request = OperationRequest::Update {
+            id: self.record.id.clone(),
+            changes: vec![change],
+        };
+        let call = Call::new(Command::Operation { request }, None);
+        self.host.send(self.pid, &call).finish()
+    }
+
+    #[track_caller]
+    pub(crate) fn update(&self, change: OperationChange) {
+        self.try_update(change).assert_accepted();
+    }
+
+    /// Runs a command from the task's process.
+    pub(crate) fn run(&self, line: &str) -> Answer {
+        self.host.send(self.pid, &parse(line)).finish()
+    }
+
+    #[track_caller]
+    pub(crate) fn finish(self) {
+        self.update(OperationChange::End(OperationState::Done, None));
+    }
+
+    /// The process dies without a word to the daemon. Returns the id of its task.
+    pub(crate) fn kill(self) -> String {
+        self.record.id
+    }
+
+    fn request_admission(&self, dry_run: bool, timeout_ms: u64) -> Pending {
+        let operation = Box::new(self.record.clone());
+        let request = OperationRequest::Begin { operation, dry_run };
+        let mut call = Call::new(Command::Operation { request }, None);
+        call.timeout_ms = Some(timeout_ms);
+        self.host.send(self.pid, &call)
+    }
+}
