@@ -1,1 +1,27 @@
-//! Tests of task records and their exclusion.
+//! Tests of task records and their exclusion, on a pair of daemons in this process.
+
+mod admission;
+mod gate;
+mod lock;
+mod reconcile;
+mod store;
+mod undo;
+
+use replicator::admin::OperationChange;
+
+const NOTHING: [&str; 0] = [];
+
+/// The task begins a step, and so has changed something.
+fn step() -> OperationChange {
+    OperationChange::Step("grow the disks".to_owned())
+}
+
+/// The task is about to overwrite volume 0.
+fn overwriting() -> OperationChange {
+    OperationChange::Incomplete(vec![0])
+}
+
+/// All volumes are complete again.
+fn written() -> OperationChange {
+    OperationChange::Incomplete(Vec::new())
+}
