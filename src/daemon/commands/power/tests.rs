@@ -1,1 +1,251 @@
-//! Tests of `start` and `stop`.
+//! Tests of `start`, `stop` and `restart`, on a pair of daemons in this process.
+
+use replicator::admin::Code;
+use replicator::admin::OperationKind::Resize;
+
+use crate::daemon::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys};
+
+const NOTHING: [&str; 0] = [];
+
+fn pair_with_stopped_guest() -> (Host, Host) {
+    let (a, b) = pair();
+    a.run("stop web").assert_changed();
+    a.take_events();
+    (a, b)
+}
+
+#[test]
+fn stop_and_start_act_on_the_primary_whichever_host_is_asked() {
+    let (a, b) = pair();
+    for asked in [&a, &b] {
+        let message = asked.run("stop web").assert_changed();
+        assert_eq!(message, "web is stopped until: twinadm start web");
+        assert_eq!(a.take_events(), ["kvm-a: shut down guest"]);
+        assert!(!a.runs_guest() && a.serves("web"));
+        assert!(a.keeps_guest_off() && b.keeps_guest_off());
+
+        assert_eq!(asked.run("start web").assert_changed(), "web runs on kvm-a");
+        assert_eq!(a.take_events(), ["kvm-a: start guest"]);
+        assert!(a.runs_guest());
+        assert!(!a.keeps_guest_off() && !b.keeps_guest_off());
+    }
+}
+
+#[test]
+fn a_repeated_command_changes_nothing() {
+    let (a, _b) = pair();
+    assert_eq!(
+        a.run("start web").assert_unchanged(),
+        "web runs on kvm-a already"
+    );
+    a.run("stop web").assert_changed();
+    assert_eq!(
+        a.run("stop web").assert_unchanged(),
+        "web is stopped already"
+    );
+    assert_eq!(a.take_events(), ["kvm-a: shut down guest"]);
+}
+
+#[test]
+fn restart_shuts_the_guest_down_or_kills_it_and_stores_no_stop() {
+    let (a, b) = pair();
+    b.run("restart web").assert_changed();
+    assert_eq!(
+        a.take_events(),
+        ["kvm-a: shut down guest", "kvm-a: start guest"]
+    );
+    b.run("restart web --force").assert_changed();
+    assert_eq!(a.take_events(), ["kvm-a: kill guest", "kvm-a: start guest"]);
+    assert!(a.runs_guest());
+    assert!(!a.state_file("run-intents.json").exists());
+}
+
+#[test]
+fn a_dry_run_names_the_step_and_takes_none() {
+    let (a, b) = pair();
+    assert_eq!(
+        b.run("stop web --force -n").assert_changed(),
+        "stop web on kvm-a by force"
+    );
+    assert_eq!(
+        b.run("start web -n").assert_unchanged(),
+        "start web on kvm-a"
+    );
+    assert_eq!(a.take_events(), NOTHING);
+    assert!(!a.keeps_guest_off());
+}
+
+#[test]
+fn a_resource_without_a_guest_and_an_unknown_one_are_refused() {
+    let (a, _b) = pair();
+    for verb in ["start", "stop", "restart"] {
+        a.run(&format!("{verb} data"))
+            .assert_refused(Code::NoSuchGuest);
+        a.run(&format!("{verb} nothing"))
+            .assert_refused(Code::NoSuchResource);
+    }
+}
+
+#[test]
+fn a_stop_outlasts_restarts_of_the_daemons_and_a_failover() {
+    let (a, b) = pair_with_stopped_guest();
+    a.restart_daemon();
+    b.restart_daemon();
+    a.set(Peer::Away);
+    b.take_over();
+    assert_eq!(b.take_events(), NOTHING);
+
+    b.run("start web").assert_changed();
+    assert!(b.runs_guest());
+
+    a.set(Peer::Healthy);
+    a.sync_with_peer();
+    assert!(
+        !a.keeps_guest_off() && !b.keeps_guest_off(),
+        "the later command wins"
+    );
+}
+
+#[test]
+fn both_hosts_know_the_stop_before_the_guest_is_asked_to_shut_down() {
+    let (a, b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let stopping = a.spawn("stop web");
+    a.wait_for("kvm-a: shut down guest");
+    assert!(a.keeps_guest_off() && b.keeps_guest_off());
+
+    a.set_guest(Guest::ShutDown);
+    stopping.finish().assert_changed();
+}
+
+#[test]
+fn an_unreachable_peer_learns_of_a_stop_later() {
+    for condition in [Peer::Away, Peer::Silent] {
+        let (a, b) = pair();
+        b.set(condition);
+        let message = a.run("stop web").assert_changed();
+        assert!(
+            message.contains("kvm-b learns that when it answers"),
+            "{message}"
+        );
+        assert!(!a.runs_guest() && !b.keeps_guest_off());
+
+        b.set(Peer::Healthy);
+        a.sync_with_peer();
+        assert!(b.keeps_guest_off());
+    }
+}
+
+#[test]
+fn a_secondary_that_cannot_reach_the_primary_stores_no_stop() {
+    let (a, b) = pair();
+    a.set(Peer::Silent);
+    b.run("stop web").assert_refused(Code::NodeUnreachable);
+    assert!(a.runs_guest() && !b.keeps_guest_off());
+}
+
+#[test]
+fn an_older_peer_prevents_a_stop_but_not_a_restart() {
+    let (a, b) = pair();
+    b.set(Peer::Older);
+    a.run("stop web").assert_refused(Code::PowerRefused);
+    assert_eq!(a.take_events(), NOTHING);
+    a.run("restart web").assert_changed();
+}
+
+#[test]
+fn a_stop_that_cannot_be_stored_leaves_the_guest_alone() {
+    let (a, b) = pair();
+    a.set_writable("run-intents.json", false);
+    a.run("stop web").assert_refused(Code::DirectoryUnusable);
+    assert_eq!(a.take_events(), NOTHING);
+    assert!(!a.keeps_guest_off() && !b.keeps_guest_off());
+}
+
+#[test]
+fn a_guest_that_ignores_the_shutdown_runs_on_and_still_fails_over() {
+    let (a, b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    a.run("stop web --timeout 10ms")
+        .assert_refused(Code::GuestStays);
+    assert!(a.runs_guest());
+    assert!(!a.keeps_guest_off() && !b.keeps_guest_off());
+
+    b.take_over();
+    assert!(b.runs_guest());
+}
+
+#[test]
+fn a_forced_stop_kills_the_guest_that_another_stop_waits_for() {
+    let (a, b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let waiting = a.spawn("stop web");
+    a.wait_for("kvm-a: shut down guest");
+
+    // The kill completes the first command, so the second one finds the guest stopped.
+    b.run("stop web --force").assert_unchanged();
+
+    waiting.finish().assert_changed();
+    assert_eq!(
+        a.take_events(),
+        ["kvm-a: shut down guest", "kvm-a: kill guest"]
+    );
+    assert!(a.keeps_guest_off());
+}
+
+#[test]
+fn start_does_not_resume_a_guest_that_somebody_has_paused() {
+    let (a, _b) = pair();
+    a.set_guest(Guest::Paused);
+    a.run("start web").assert_refused(Code::GuestNotStarted);
+    assert!(!a.runs_guest());
+
+    a.run("restart web --force").assert_changed();
+    assert!(a.runs_guest());
+}
+
+#[test]
+fn start_brings_back_a_guest_that_has_ended_by_itself() {
+    let (a, _b) = pair_with_guest_keys("on-failover = \"leave\"");
+    a.run("start web").assert_changed();
+    for end in [Guest::ShutDown, Guest::Crashed] {
+        a.set_guest(end);
+        assert!(!a.runs_guest(), "{end:?}");
+        a.run("start web").assert_changed();
+        assert!(a.runs_guest(), "{end:?}");
+    }
+}
+
+#[test]
+fn a_failed_start_reports_the_reason_and_can_be_repeated() {
+    let (a, b) = pair_with_stopped_guest();
+    a.set_guest(Guest::FailsToStart);
+    let report = b.run("start web").assert_refused(Code::GuestNotStarted);
+    assert!(report.why.contains("no bootable device"), "{report:?}");
+    assert!(!a.keeps_guest_off() && !b.keeps_guest_off());
+
+    a.set_guest(Guest::Healthy);
+    b.run("start web").assert_changed();
+    assert!(a.runs_guest());
+}
+
+#[test]
+fn a_guest_is_not_started_on_a_mapped_volume() {
+    let (a, _b) = pair_with_stopped_guest();
+    a.set_replica("web", Replica::Mapped);
+    a.run("start web").assert_refused(Code::ClientsAttached);
+    assert_eq!(a.take_events(), NOTHING);
+    assert!(a.keeps_guest_off());
+}
+
+#[test]
+fn only_a_forced_stop_passes_a_task_that_changes_the_resource() {
+    let (a, _b) = pair();
+    let _resize = a.begin(Resize, "web");
+    for line in ["stop web", "restart web", "restart web --force"] {
+        a.run(line).assert_refused(Code::OperationRunning);
+    }
+    a.run("stop web --force").assert_changed();
+    a.run("start web").assert_refused(Code::OperationRunning);
+    assert_eq!(a.take_events(), ["kvm-a: kill guest"]);
+}

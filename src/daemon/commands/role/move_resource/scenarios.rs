@@ -1,1 +1,284 @@
-//! Tests of `move`.
+//! Tests of `move`, on a pair of daemons in this process.
+
+use std::time::Duration;
+
+use replicator::admin::OperationKind::{Backup, Resize};
+use replicator::admin::{Code, Command, Verb};
+use replicator::engine::AdminRequest::Hurry;
+use replicator::types::ViewNumber;
+
+use crate::daemon::tests::{Guest, Host, Peer, Replica, pair, pair_with_guest_keys};
+use twinblk_control::controller::Blocker;
+
+const NOTHING: [&str; 0] = [];
+
+/// The default of `on-demote` gives a guest this long to shut down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Neither the guest nor the controller has noticed the command.
+#[track_caller]
+fn assert_undisturbed(primary: &Host) {
+    assert_eq!(primary.take_events(), NOTHING);
+    assert!(primary.serves("web") && primary.runs_guest());
+}
+
+/// This test takes a second, since the command wants to see the guest run twice.
+#[test]
+fn the_guest_shuts_down_before_the_handover_and_starts_on_the_target() {
+    let (a, b) = pair();
+    let message = a.run("move web kvm-b").assert_changed();
+    assert_eq!(
+        message,
+        "web moved from kvm-a to kvm-b in view 2; web runs there"
+    );
+    assert_eq!(
+        a.take_events(),
+        [
+            "kvm-a: shut down guest",
+            "kvm-a: order Move web",
+            "kvm-b: start guest"
+        ]
+    );
+    assert!(b.serves("web") && b.runs_guest() && a.serves("data"));
+}
+
+#[test]
+fn the_target_forwards_the_command_to_the_primary() {
+    let (a, b) = pair();
+    b.run("move data kvm-b").assert_changed();
+
+    let forwarded = Command::Verb(Verb::Move {
+        resource: "data".to_owned(),
+        to: "kvm-b".to_owned(),
+        passed_on: true,
+        restart: false,
+    });
+    assert_eq!(a.take_requests().last(), Some(&forwarded));
+    assert_eq!(a.take_events(), ["kvm-a: order Move data"]);
+    assert!(b.serves("data"));
+}
+
+#[test]
+fn a_move_to_the_primary_changes_nothing_whichever_host_is_asked() {
+    let (a, b) = pair();
+    for asked in [&a, &b] {
+        let message = asked.run("move web kvm-a").assert_unchanged();
+        assert_eq!(message, "web is Primary on kvm-a already");
+    }
+    assert_undisturbed(&a);
+}
+
+#[test]
+fn a_stopped_guest_stays_off_on_the_target() {
+    let (a, b) = pair();
+    a.run("stop web").assert_changed();
+    a.run("move web kvm-b").assert_changed();
+    assert_eq!(
+        a.take_events(),
+        ["kvm-a: shut down guest", "kvm-a: order Move web"]
+    );
+
+    assert_eq!(a.run("start web").assert_changed(), "web runs on kvm-b");
+    assert!(b.runs_guest());
+}
+
+#[test]
+fn a_move_of_a_demoted_resource_promotes_the_target() {
+    let (a, b) = pair();
+    a.run("secondary data").assert_changed();
+    a.run("move data kvm-b").assert_changed();
+    assert_eq!(
+        a.take_events(),
+        ["kvm-a: order Secondary data", "kvm-b: order Primary data"]
+    );
+    assert!(b.serves("data"));
+}
+
+#[test]
+fn wrong_names_are_refused() {
+    let (a, _b) = pair();
+    a.run("move nothing kvm-b")
+        .assert_refused(Code::NoSuchResource);
+    a.run("move web kvm-c").assert_refused(Code::NoSuchNode);
+    a.run("move web arb")
+        .assert_refused(Code::ArbitratorHoldsNoData);
+    assert_undisturbed(&a);
+}
+
+#[test]
+fn a_replica_that_cannot_be_handed_over_is_refused_before_the_guest_is_stopped() {
+    for (condition, code) in [
+        (Replica::Down, Code::NotUp),
+        (Replica::Mapped, Code::ClientsAttached),
+        (Replica::Suspended, Code::IoSuspended),
+        (Replica::NotCompared, Code::NotCompared),
+    ] {
+        let (a, _b) = pair();
+        a.set_replica("web", condition);
+        a.run("move web kvm-b").assert_refused(code);
+        assert_undisturbed(&a);
+    }
+}
+
+#[test]
+fn a_peer_that_cannot_take_the_resource_is_refused_before_the_guest_is_stopped() {
+    let outdated = Blocker::PeerNotInSync {
+        view: ViewNumber(1),
+        returns: false,
+    };
+    for blocker in [outdated, Blocker::PeerNotUp] {
+        let (a, _b) = pair();
+        a.block_moves(blocker);
+        a.run("move web kvm-b")
+            .assert_refused(Code::PeerCannotFollow);
+        assert_undisturbed(&a);
+    }
+}
+
+#[test]
+fn a_target_without_memory_takes_only_a_stopped_guest() {
+    let (a, b) = pair();
+    b.set_guest(Guest::LacksMemory);
+    let report = a.run("move web kvm-b").assert_refused(Code::GuestStays);
+    assert_eq!(
+        report.what,
+        "web stays on kvm-a: its guest web could not be started on kvm-b"
+    );
+    assert_undisturbed(&a);
+
+    a.run("stop web").assert_changed();
+    a.run("move web kvm-b").assert_changed();
+}
+
+#[test]
+fn the_hook_of_the_target_vetoes_before_the_guest_is_stopped() {
+    let (a, b) = pair();
+    b.set(Peer::VetoesPromotion);
+    a.run("move web kvm-b").assert_refused(Code::HookRefused);
+    assert_undisturbed(&a);
+}
+
+#[test]
+fn guests_are_throttled_only_while_the_move_waits_for_a_lagging_peer() {
+    let (a, _b) = pair();
+    a.set_replica("web", Replica::PeerLags);
+    a.run("move web kvm-b --timeout 10ms")
+        .assert_refused(Code::TimedOut);
+    let requests = a.take_engine_requests();
+    assert!(
+        matches!(requests[..], [Hurry(true), Hurry(false)]),
+        "{requests:?}"
+    );
+    assert_undisturbed(&a);
+}
+
+#[test]
+fn a_resize_on_either_host_prevents_a_move_and_a_backup_does_not() {
+    let (a, b) = pair();
+    for host in [&a, &b] {
+        let resize = host.begin(Resize, "web");
+        a.run("move web kvm-b --timeout 0ms")
+            .assert_refused(Code::OperationRunning);
+        resize.finish();
+    }
+    assert_undisturbed(&a);
+
+    let _backup = a.begin(Backup, "data");
+    a.run("move data kvm-b").assert_changed();
+}
+
+#[test]
+fn a_target_that_cannot_reach_the_primary_advises_a_promotion() {
+    let (a, b) = pair();
+    a.set(Peer::Silent);
+    let report = b
+        .run("move web kvm-b")
+        .assert_refused(Code::NodeUnreachable);
+    let advice = "if kvm-a is dead: twinadm primary web --node kvm-b";
+    assert_eq!(report.next.last().unwrap(), advice);
+    assert_undisturbed(&a);
+}
+
+#[test]
+fn a_target_that_sends_beacons_but_does_not_answer_gets_the_resource() {
+    let (a, b) = pair();
+    b.set(Peer::Silent);
+    a.run("move data kvm-b").assert_changed();
+    assert!(b.serves("data"));
+}
+
+#[test]
+fn the_guest_starts_again_if_the_controller_refuses_after_its_shutdown() {
+    let (a, _b) = pair();
+    // This blocker may pass, so it does not prevent the attempt.
+    a.block_moves(Blocker::PeerNotReady);
+    a.run("move web kvm-b")
+        .assert_refused(Code::PeerCannotFollow);
+    assert_eq!(
+        a.take_events(),
+        [
+            "kvm-a: shut down guest",
+            "kvm-a: order Move web",
+            "kvm-a: start guest"
+        ]
+    );
+    assert!(a.serves("web") && a.runs_guest());
+}
+
+#[test]
+fn the_guest_starts_again_if_the_target_is_drained_during_its_shutdown() {
+    let (a, b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let moving = a.spawn("move web kvm-b");
+    a.wait_for("kvm-a: shut down guest");
+
+    b.run("node drain").assert_changed();
+    a.set_guest(Guest::ShutDown);
+
+    moving.finish().assert_refused(Code::NotDrained);
+    assert_eq!(
+        a.take_events(),
+        ["kvm-a: shut down guest", "kvm-a: start guest"]
+    );
+}
+
+#[test]
+fn a_guest_that_ignores_the_shutdown_is_destroyed_as_configured() {
+    let (a, b) = pair_with_guest_keys("on-failover = \"leave\"");
+    a.run("start web").assert_changed();
+    a.take_events();
+    a.set_guest(Guest::IgnoresShutdown);
+    let moving = a.spawn("move web kvm-b");
+    a.wait_for("kvm-a: shut down guest");
+
+    a.advance_guest_clock(SHUTDOWN_TIMEOUT);
+
+    let message = moving.finish().assert_changed();
+    assert!(
+        message.ends_with("starts no guest: web; on kvm-b: twinadm start web"),
+        "{message}"
+    );
+    assert_eq!(
+        a.take_events(),
+        [
+            "kvm-a: shut down guest",
+            "kvm-a: destroy guest",
+            "kvm-a: order Move web"
+        ]
+    );
+    assert!(b.serves("web"));
+}
+
+#[test]
+fn a_guest_that_ignores_the_shutdown_and_may_not_be_destroyed_keeps_its_resource() {
+    let (a, _b) = pair_with_guest_keys("on-demote = \"shutdown:60s\"");
+    a.set_guest(Guest::IgnoresShutdown);
+    let moving = a.spawn("move web kvm-b");
+    a.wait_for("kvm-a: shut down guest");
+
+    a.advance_guest_clock(SHUTDOWN_TIMEOUT);
+
+    moving.finish().assert_refused(Code::GuestStays);
+    assert_eq!(a.take_events(), ["kvm-a: shut down guest"]);
+    assert!(a.serves("web") && a.runs_guest());
+}
