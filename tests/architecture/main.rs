@@ -509,7 +509,8 @@ fn the_folders_of_the_daemon_use_each_other_one_way() {
     let mut found = Vec::new();
     for source in sources() {
         let inner = source.path.strip_prefix("src/daemon/");
-        let Some((folder, rest)) = inner.and_then(|it| it.split_once('/')) else {
+        let inner = inner.and_then(|it| it.split_once('/'));
+        let Some((folder, rest)) = inner.filter(|(folder, _)| *folder != "tests") else {
             continue;
         };
         let Some(row) = DAEMON.iter().position(|(name, _)| *name == folder) else {

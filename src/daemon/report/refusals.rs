@@ -113,7 +113,6 @@ impl Names<'_> {
     }
 
     /// The reason in one line, and what the person who gave `order` can do about it.
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn advice(&self, blocker: Blocker, order: Order) -> (String, Vec<String>) {
         let Names {
             resource,
@@ -483,6 +482,7 @@ impl Names<'_> {
                         .to_owned(),
                 ],
             ),
+            // The enum is non-exhaustive. Clippy notices a new variant in `errors::id_of`.
             _ => (format!("{blocker:?}"), look()),
         }
     }

@@ -4,7 +4,7 @@
 //! order on to it, once.
 
 #[cfg(test)]
-mod scenarios;
+mod tests;
 
 use std::slice;
 use std::sync::Arc;
@@ -723,41 +723,4 @@ pub(crate) fn no_such_node(settings: &Settings, name: &str) -> ErrorReport {
         .collect();
     let why = format!("the nodes are {}", names.join(", "));
     ErrorReport::new(ErrorId::NoSuchNode, what, why).next("name one of them")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Story: one guest has libvirt, and the other one is a script. Each is off after a move.
-    #[test]
-    fn a_guest_is_started_by_hand_with_what_its_host_has() {
-        let web = GuestConfig {
-            domain: "web".to_owned(),
-            target: None,
-            qemu: None,
-            service: None,
-            start_on_failover: false,
-            on_demote: Vec::new(),
-            migration: None,
-            replicate_state: false,
-            after: Vec::new(),
-            apart_from: Vec::new(),
-        };
-        let qemu = QemuConfig {
-            program: "/etc/twinblk/guests/db".into(),
-            monitor: "/run/db.qmp".into(),
-        };
-        let report = cannot_start_qemu(&qemu, String::new(), ["kvm-a", "kvm-b"]);
-        let step = "on kvm-b, provide /etc/twinblk/guests/db as on kvm-a";
-        assert_eq!(report.next, [step]);
-        let db = GuestConfig {
-            domain: "db".to_owned(),
-            qemu: Some(qemu),
-            ..web.clone()
-        };
-        let said = starts_by_hand(&[web, db], "kvm-b");
-        let steps = ": web, db; on kvm-b: twinadm start web; twinadm start db";
-        assert!(said.ends_with(steps), "{said}");
-    }
 }

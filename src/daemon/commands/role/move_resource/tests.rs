@@ -65,6 +65,8 @@ fn a_move_to_the_primary_changes_nothing_whichever_host_is_asked() {
         let message = asked.run("move web kvm-a").assert_unchanged();
         assert_eq!(message, "web is Primary on kvm-a already");
     }
+    // The Secondary asks its controller, which has nothing to do.
+    assert_eq!(b.take_events(), ["kvm-b: order Move web"]);
     assert_undisturbed(&a);
 }
 
@@ -281,4 +283,40 @@ fn a_guest_that_ignores_the_shutdown_and_may_not_be_destroyed_keeps_its_resource
     moving.finish().assert_refused(Code::GuestStays);
     assert_eq!(a.take_events(), ["kvm-a: shut down guest"]);
     assert!(a.serves("web") && a.runs_guest());
+}
+
+mod advice {
+    use super::super::*;
+
+    /// Story: one guest has libvirt, and the other one is a script. Each is off after a move.
+    #[test]
+    fn a_guest_is_started_by_hand_with_what_its_host_has() {
+        let web = GuestConfig {
+            domain: "web".to_owned(),
+            target: None,
+            qemu: None,
+            service: None,
+            start_on_failover: false,
+            on_demote: Vec::new(),
+            migration: None,
+            replicate_state: false,
+            after: Vec::new(),
+            apart_from: Vec::new(),
+        };
+        let qemu = QemuConfig {
+            program: "/etc/twinblk/guests/db".into(),
+            monitor: "/run/db.qmp".into(),
+        };
+        let report = cannot_start_qemu(&qemu, String::new(), ["kvm-a", "kvm-b"]);
+        let step = "on kvm-b, provide /etc/twinblk/guests/db as on kvm-a";
+        assert_eq!(report.next, [step]);
+        let db = GuestConfig {
+            domain: "db".to_owned(),
+            qemu: Some(qemu),
+            ..web.clone()
+        };
+        let said = starts_by_hand(&[web, db], "kvm-b");
+        let steps = ": web, db; on kvm-b: twinadm start web; twinadm start db";
+        assert!(said.ends_with(steps), "{said}");
+    }
 }
