@@ -12,12 +12,13 @@ pub mod beacon_io {
 
 #[doc(hidden)]
 pub mod board {
+    pub use crate::daemon::state::board::released::Board;
     pub use crate::daemon::state::board::{
-        ActivationBoard, Board, BoardState, GuestBoard, GuestShown, Incoming, PlacementShown,
-        Presence, RateMeter, ResourceBoard, WayBackShown,
+        ActivationBoard, BoardState, GuestBoard, GuestShown, Incoming, PlacementShown, Presence,
+        RateMeter, ResourceBoard, WayBackShown,
     };
 
-    use crate::daemon::state::guest_requests::Stops;
+    use crate::daemon::state::workload_handle::Stops;
     use twinblk_control::controller::{Done, OrderId, OrderRefusal};
     use twinblk_control::guests::Stop;
 

@@ -27,6 +27,7 @@ use crate::daemon::runtime::running::{
     addresses_of_others, controller_settings, failed, make_controller,
 };
 use crate::daemon::runtime::start::{NodeFiles, log_warnings};
+use crate::daemon::state::board::{Publisher, subject};
 
 /// A cluster that is served.
 pub(super) struct Cluster {
@@ -42,6 +43,7 @@ pub(super) struct Cluster {
     pub(super) entrance: Entrance,
     /// Limits how often it is logged that its keys cannot be replaced.
     pub(super) keys_logged: LogRateLimiter,
+    pub(super) keys: Publisher<subject::Keys>,
     /// Only the first cluster has them: they take a port and a thread.
     metrics: Mutex<Option<Server>>,
     _run_lock: Flock<File>,
@@ -94,6 +96,7 @@ impl Cluster {
         let cluster = Self {
             key: node.settings.cluster(),
             further,
+            keys: node.monitor_publishers.take().keys,
             node,
             ports,
             store: Mutex::new(Watched::new(store)),
@@ -117,7 +120,7 @@ impl Cluster {
 
     /// Lets clients know that it is no longer served.
     pub(super) fn close(&self) {
-        self.node.board.update(|board| board.stopping = true);
+        self.node.shutdown.begin_stop();
         // The path is still this cluster's, by the lock on its run directory.
         fs::remove_file(self.node.settings.run_dir().join(CONTROL_SOCKET)).ok();
         drop(lock(&self.metrics).take());

@@ -224,7 +224,7 @@ impl Keeper {
                 if let Some(security) = &cluster.node.security {
                     key_rotation::check(
                         &cluster.node.settings,
-                        &cluster.node.board,
+                        &cluster.keys,
                         security,
                         &cluster.keys_logged,
                     );

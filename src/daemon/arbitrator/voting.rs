@@ -163,8 +163,7 @@ impl Voting {
 
     fn add(&mut self, cluster: Arc<Cluster>, beacon: Box<Beacon>) {
         let node = &cluster.node;
-        node.board
-            .update(|board| board.refused.clone_from(&self.refused));
+        node.process.note_refused(&self.refused);
         let ports = cluster.ports.iter();
         let mut new = ports.filter(|it| !self.ports.contains_key(&it.address));
         let added = new
@@ -212,15 +211,10 @@ impl Voter {
                 }
             })
         });
-        // To wait for a thread counts as writing: all threads may hang in other clusters' stores. Checked under the
-        // lock of the board, so a thread takes these records afterwards, and then clears the time.
-        let node = &cluster.node;
-        if !node.quorum.store().is_empty() {
-            node.board.update(|board| {
-                if !node.quorum.store().is_empty() {
-                    board.votes_since.get_or_insert_with(clock::now);
-                }
-            });
+        // To wait for a thread counts as writing: all threads may hang in other clusters' stores.
+        let are_queued = || !cluster.node.quorum.store().is_empty();
+        if are_queued() {
+            cluster.node.store_status.note_queued(are_queued);
         }
         self.deadline = beacon.next_deadline();
         goes_on

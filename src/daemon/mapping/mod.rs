@@ -21,7 +21,7 @@ use replicator::types::{ResourceId, Role, VolumeId};
 use crate::daemon::os::nbd_device::{self, Device, stable_path};
 use crate::daemon::os::nbd_driver::Driver;
 use crate::daemon::shard::api::{DeviceAction, DeviceRefusal, Shards};
-use crate::daemon::state::board::{Board, BoardState, Presence};
+use crate::daemon::state::board::{Board, BoardState, Presence, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::mapping::{Service, Step, Volume, next_step};
 use twinblk_host::config::OnNoQuorum;
@@ -59,6 +59,7 @@ pub(crate) enum MapError {
 pub(crate) struct Mapper {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Mappings>,
     shards: Arc<Shards>,
     /// Held while devices or claims change, and never while something waits for I/O on a device. Has the failed
     /// devices that this process has disconnected.
@@ -66,10 +67,16 @@ pub(crate) struct Mapper {
 }
 
 impl Mapper {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, shards: &Arc<Shards>) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::Mappings>,
+        shards: &Arc<Shards>,
+    ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             shards: Arc::clone(shards),
             changing: Mutex::default(),
         }
@@ -259,9 +266,10 @@ impl Mapper {
             known.all(|(id, it)| by_resource.get(id).unwrap_or(&BTreeMap::new()) == &it.mapped)
         });
         if !is_same {
-            self.board.update(|board| {
-                for (id, known) in &mut board.resources {
-                    known.mapped = by_resource.remove(id).unwrap_or_default();
+            self.publisher.publish(|step| {
+                let all: Vec<_> = step.resources.keys().copied().collect();
+                for id in all {
+                    *step.mapped(id) = by_resource.remove(&id).unwrap_or_default();
                 }
             });
         }

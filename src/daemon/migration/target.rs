@@ -95,7 +95,7 @@ impl TunnelTarget<'_> {
                     tracing::debug!(%error, ?stream, "a stream of a migration broke");
                 }
             })?;
-            let is_over = |board: &mut BoardState| (!is_awaited(board, id, ticket)).then_some(());
+            let is_over = |board: &BoardState| (!is_awaited(board, id, ticket)).then_some(());
             while !copying.is_finished() && self.board.wait(CHECK_INTERVAL, is_over).is_none() {}
             Ok(())
         })

@@ -16,7 +16,7 @@ use crate::daemon::commands::guest::state::{GuestState, Stamp, Transfer};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::guest_state::{StateCopy, is_heard, primary_of};
+use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::definition::{StateFiles, state_files};
@@ -35,6 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 pub(crate) struct GuestStateMonitor {
     settings: Arc<Settings>,
     board: Board,
+    copies: Arc<StateCopies>,
     peers: Arc<PeerClient>,
     history: Arc<History>,
     watches: BTreeMap<(ResourceId, String), Watch>,
@@ -65,12 +66,14 @@ impl GuestStateMonitor {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        copies: &Arc<StateCopies>,
         peers: &Arc<PeerClient>,
         history: &Arc<History>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            copies: Arc::clone(copies),
             peers: Arc::clone(peers),
             history: Arc::clone(history),
             watches: BTreeMap::new(),
@@ -106,7 +109,7 @@ impl Monitor for GuestStateMonitor {
                 let key = (resource.id(), transfer.domain.to_owned());
                 let mut watch = known.remove(&key).unwrap_or_default();
                 watch.report_failover(&transfer, &self.history);
-                watch.check(&transfer, &self.history);
+                watch.check(&transfer, &self.history, &self.copies);
                 self.watches.insert(key, watch);
             }
         }
@@ -114,7 +117,7 @@ impl Monitor for GuestStateMonitor {
 }
 
 impl Watch {
-    fn check(&mut self, transfer: &Transfer<'_>, history: &History) {
+    fn check(&mut self, transfer: &Transfer<'_>, history: &History, copies: &StateCopies) {
         let (settings, id) = (transfer.settings, transfer.resource.id());
         let (view, is_heard, is_migrating, mut copy) = transfer.board.read(|board| {
             let guest = board.resources.get(&id).map(|it| &it.guest);
@@ -143,7 +146,7 @@ impl Watch {
             let result = match primary == settings.node() {
                 true => transfer.send().map(drop),
                 false if local.capture().is_ok_and(|it| local.is_as_installed(&it)) => Ok(()),
-                false => transfer.pull(history).map(drop),
+                false => transfer.pull(history, copies).map(drop),
             };
             copy.error = result.err().map(|report| report.why);
             copy.is_current = copy.error.is_none();
@@ -159,14 +162,7 @@ impl Watch {
             (self.failing_since).is_some_and(|it| clock::now().since(it) >= OVERDUE_AFTER);
         let is_removed = copy.replaced.as_ref().is_some_and(|it| !it.exists());
         if copy != shown || is_removed {
-            transfer.board.update(|board| {
-                let known = &mut board.resource(id).guest.state_copy;
-                // A transfer may just have set it.
-                let replaced = known.replaced.take();
-                let replaced =
-                    replaced.filter(|it| !is_removed || Some(it) != shown.replaced.as_ref());
-                *known = StateCopy { replaced, ..copy };
-            });
+            copies.note_checked(id, copy, shown.replaced.as_ref().filter(|_| is_removed));
         }
     }
 

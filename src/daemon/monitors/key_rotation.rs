@@ -11,7 +11,7 @@ use replicator::io::clock;
 
 use super::scheduler::Monitor;
 use crate::daemon::net::security::{LogRateLimiter, Security};
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::identity::files::{self, KeysError};
 
@@ -24,16 +24,20 @@ const TELL_INTERVAL: Duration = Duration::from_secs(600);
 /// Follows a replacement of the keys.
 pub(crate) struct KeyMonitor {
     settings: Arc<Settings>,
-    board: Board,
+    publisher: Publisher<subject::Keys>,
     security: Arc<Security>,
     told: LogRateLimiter,
 }
 
 impl KeyMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, security: Arc<Security>) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        publisher: Publisher<subject::Keys>,
+        security: Arc<Security>,
+    ) -> Self {
         Self {
             settings: Arc::clone(settings),
-            board: board.clone(),
+            publisher,
             security,
             told: LogRateLimiter::new(),
         }
@@ -50,25 +54,29 @@ impl Monitor for KeyMonitor {
     }
 
     fn run(&mut self) {
-        check(&self.settings, &self.board, &self.security, &self.told);
+        check(&self.settings, &self.publisher, &self.security, &self.told);
     }
 }
 
 /// Checks once. `told` limits how often a failure is logged.
 pub(crate) fn check(
     settings: &Settings,
-    board: &Board,
+    publisher: &Publisher<subject::Keys>,
     security: &Security,
     told: &LogRateLimiter,
 ) {
-    if let Err(report) = look(settings, board, security)
+    if let Err(report) = look(settings, publisher, security)
         && told.is_due(clock::now(), TELL_INTERVAL)
     {
         tracing::error!(id = report.id, "{} ({})", report.what, report.why);
     }
 }
 
-fn look(settings: &Settings, board: &Board, security: &Security) -> Result<(), ErrorReport> {
+fn look(
+    settings: &Settings,
+    publisher: &Publisher<subject::Keys>,
+    security: &Security,
+) -> Result<(), ErrorReport> {
     if security.is_outdated() {
         security.reload(&settings.config().cluster)?;
         tracing::info!("{}", words(security));
@@ -84,8 +92,11 @@ fn look(settings: &Settings, board: &Board, security: &Security) -> Result<(), E
         tracing::info!("{}", words(security));
     }
     let missing = security.without_next_keys().unwrap_or_default();
-    if board.read(|board| board.without_next_keys != missing) {
-        board.update(|board| board.without_next_keys = missing);
+    if publisher
+        .board()
+        .read(|board| board.without_next_keys != missing)
+    {
+        publisher.publish(|step| *step.without_next_keys() = missing);
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use super::scheduler::{IDLE, Monitor};
 use crate::daemon::commands::guest::check::reaches_peer;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::{HostCheck, assess_all};
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::guest_state::primary_of;
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
@@ -31,6 +31,7 @@ const PAUSE_FACTOR: u32 = 20;
 pub(crate) struct ReadinessMonitor {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Readiness>,
     peers: Arc<PeerClient>,
     check: HostCheck,
     interval: Duration,
@@ -41,10 +42,16 @@ pub(crate) struct ReadinessMonitor {
 }
 
 impl ReadinessMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::Readiness>,
+        peers: &Arc<PeerClient>,
+    ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             peers: Arc::clone(peers),
             check: HostCheck::new(settings),
             interval: IDLE,
@@ -132,8 +139,7 @@ impl Monitor for ReadinessMonitor {
                 .board
                 .read(|board| Some(board.resources.get(&id)?.guest.readiness.clone()));
             if known.unwrap_or_default() != report {
-                self.board
-                    .update(|board| board.resource(id).guest.readiness = report);
+                self.publisher.publish(|step| *step.readiness(id) = report);
             }
         }
     }

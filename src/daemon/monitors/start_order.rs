@@ -11,7 +11,7 @@ use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use super::scheduler::{IDLE, Monitor};
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
@@ -21,6 +21,7 @@ use twinblk_host::config::{ResourceConfig, Workloads};
 pub(crate) struct StartOrderMonitor {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::StartOrder>,
     peers: Arc<PeerClient>,
     /// Since when each guest waits.
     waiting: BTreeMap<ResourceId, Instant>,
@@ -29,10 +30,16 @@ pub(crate) struct StartOrderMonitor {
 }
 
 impl StartOrderMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, peers: &Arc<PeerClient>) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::StartOrder>,
+        peers: &Arc<PeerClient>,
+    ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             peers: Arc::clone(peers),
             waiting: BTreeMap::new(),
             followed: None,
@@ -99,12 +106,11 @@ impl Monitor for StartOrderMonitor {
                 self.waiting.insert(id, since);
             }
             if waits_for.is_empty() || waits_for != shown {
-                self.board.update(|board| {
-                    let rules = &mut board.resource(id).guest.rules;
+                self.publisher.publish(|step| {
                     if waits_for.is_empty() {
-                        rules.released = activation;
+                        *step.released(id) = activation;
                     }
-                    rules.waits_for = waits_for;
+                    *step.waits_for(id) = waits_for;
                 });
             }
         }

@@ -28,7 +28,7 @@ use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file;
 use crate::daemon::os::threads::{STACK_LEN, are_gone, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::operations::Guarded;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
@@ -72,6 +72,7 @@ impl State {
 pub(crate) struct Notifier {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Notifications>,
     peers: Arc<PeerClient>,
     state: Mutex<State>,
     /// The text of the file, locked while that is written.
@@ -84,6 +85,7 @@ impl Notifier {
     pub(crate) fn open(
         settings: &Arc<Settings>,
         board: &Board,
+        publisher: Publisher<subject::Notifications>,
         peers: &Arc<PeerClient>,
     ) -> Arc<Self> {
         let stored = state_file::read(&settings.state_dir().join(STATE_FILE))
@@ -102,6 +104,7 @@ impl Notifier {
         Arc::new(Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             peers: Arc::clone(peers),
             saved: Mutex::new(state.text()),
             state: Mutex::new(state),
@@ -307,7 +310,8 @@ impl Notifier {
         };
         let problems: Vec<_> = self.receivers().iter().filter_map(problem).collect();
         if self.board.read(|board| board.notify_failures != problems) {
-            self.board.update(|board| board.notify_failures = problems);
+            self.publisher
+                .publish(|step| *step.notify_failures() = problems);
         }
     }
 

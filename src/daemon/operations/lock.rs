@@ -9,6 +9,7 @@ use super::store;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::guests::Stop;
 use twinblk_control::policy::operations::exclusion::lock_of;
 use twinblk_control::policy::operations::lifecycle;
@@ -96,12 +97,11 @@ pub(super) fn enforce_all(settings: &Settings, board: &Board, shards: &Shards) {
     for name in present.symmetric_difference(&wanted) {
         let (resource, locked) = (ResourceId::of_name(name), wanted.contains(name));
         shards.send(ShardCommand::Lock { resource, locked });
-        let guests = &settings.resources().guests;
-        if locked {
-            guests.begin_stop(board, resource, Stop::KeptOff);
-        } else {
-            guests.end_stop(board, resource);
-        }
+        let request = match locked {
+            true => WorkloadRequest::BeginStop(Stop::KeptOff),
+            false => WorkloadRequest::EndStop,
+        };
+        settings.workloads().send(resource, request);
     }
     *present = wanted;
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `store.rs` | keeps the records durable, and notices dead processes |
 //! | `admission.rs` | exclusion across both hosts |
+//! | `claims.rs` | locks that commands hold on a resource of this host |
 //! | `requests.rs` | serves `twinadm` and the peer |
 //! | `gate.rs` | makes an operation of a single request |
 //! | `reconcile.rs` | exchanges records with the peer |
@@ -16,6 +17,7 @@
 
 mod admission;
 mod background;
+pub(crate) mod claims;
 mod gate;
 mod lock;
 pub(crate) mod reconcile;

@@ -102,7 +102,7 @@ fn ask(
         _ => Err(PeerError::Older),
     };
     if is_peer_older(board) != answer.is_err() {
-        board.update(|board| board.operations.is_peer_older = answer.is_err());
+        settings.operations().note_peer_older(answer.is_err());
     }
     let theirs = answer.inspect_err(|_| note_peer_away(settings, board))?;
     store::learn(settings, board, theirs.version, |own| {
@@ -160,7 +160,7 @@ pub(crate) fn send_lock(it: Operations<'_>, name: &str) -> Result<(), PeerError>
 pub(super) fn share_lock(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
     let (id, now) = (ResourceId::of_name(name), replicator::io::clock::now);
     let deadline = now().plus(SHARE_TIMEOUT);
-    let is_out = |board: &mut BoardState| {
+    let is_out = |board: &BoardState| {
         let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
         let is_deciding = board.controller_state(id)?.proposal.is_some();
         (!is_connected && !is_deciding && !counts_on_peer(it.settings, board, id)).then_some(())
@@ -199,7 +199,7 @@ pub(crate) fn defer_add(
         .deferred_adds
         .lock()
         .insert(id, report);
-    board.update(|board| board.operations.news += 1);
+    settings.operations().add_news();
     None
 }
 

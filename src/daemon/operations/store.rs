@@ -146,7 +146,7 @@ fn save(settings: &Settings, board: &Board, new: &mut Vec<Operation>) -> Result<
     let error = write()
         .err()
         .map(|error| format!("{}: {error}", settings.state_dir().join(FILE).display()));
-    board.update(|board| board.operations.store_error.clone_from(&error));
+    settings.operations().note_saved(error.clone());
     error.map_or(Ok(()), |why| {
         let what = format!("{} cannot record the operation", settings.name());
         Err(ErrorReport::new(ErrorId::SystemRefused, what, why)
@@ -156,7 +156,7 @@ fn save(settings: &Settings, board: &Board, new: &mut Vec<Operation>) -> Result<
 
 fn announce(settings: &Settings, board: &Board, new: Vec<Operation>) {
     if publish(settings, board, new) {
-        board.update(|board| board.operations.news += 1);
+        settings.operations().add_news();
     }
 }
 
@@ -166,11 +166,7 @@ fn publish(settings: &Settings, board: &Board, new: Vec<Operation>) -> bool {
         return false;
     }
     let problems = text::problems(settings.name(), &new);
-    board.update(|board| {
-        board.operations.records = Arc::new(new);
-        board.operations.problems = problems;
-        board.operations.changes += 1;
-    });
+    settings.operations().show_records(new, problems);
     true
 }
 

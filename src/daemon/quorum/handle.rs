@@ -6,15 +6,17 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use replicator::admin::Problem;
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, OpId, ResourceId};
 
 use super::store::{STORE_REQUESTS_MAX, StoreRequest};
 use crate::daemon::os::mailbox::Mailbox;
+use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::outcomes::Outcomes;
 use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::controller::{
-    Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
+    Automation, Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
 };
 use twinblk_host::config::ResourceConfig;
 
@@ -83,10 +85,14 @@ pub(crate) struct QuorumHandle {
     outcomes: Mutex<Outcomes>,
     has_outcome: Condvar,
     shutdown: Arc<Shutdown>,
+    publisher: Publisher<subject::Automation>,
 }
 
 impl QuorumHandle {
-    pub(crate) fn new(shutdown: &Arc<Shutdown>) -> io::Result<Self> {
+    pub(crate) fn new(
+        shutdown: &Arc<Shutdown>,
+        publisher: Publisher<subject::Automation>,
+    ) -> io::Result<Self> {
         Ok(Self {
             requests: Mailbox::new(CONTROLLER_INPUTS_MAX)?,
             store: Arc::new(Mailbox::new(STORE_REQUESTS_MAX)?),
@@ -94,7 +100,23 @@ impl QuorumHandle {
             outcomes: Mutex::default(),
             has_outcome: Condvar::new(),
             shutdown: Arc::clone(shutdown),
+            publisher,
         })
+    }
+
+    /// Sets what this node may do automatically, for the controller and for `status`.
+    pub(crate) fn set_automation(&self, automation: Automation) {
+        self.publisher.publish(|step| {
+            *step.automation() = automation;
+            step.evacuation().take_if(|_| !automation.standby);
+        });
+        self.tell(Input::Automation(automation));
+    }
+
+    /// Shows why this node is in a standby that ends with this process; `None`: its standby lasts.
+    pub(crate) fn explain_standby(&self, evacuation: Option<Problem>) {
+        self.publisher
+            .publish(|step| *step.evacuation() = evacuation);
     }
 
     /// What waits for the controller's thread.

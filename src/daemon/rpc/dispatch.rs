@@ -43,15 +43,16 @@ use crate::daemon::commands::query::what_if::{as_asked_of, left_by, what_if};
 use crate::daemon::commands::resource::provision::{make_node_part, provide_disks};
 use crate::daemon::commands::resource::remove::{RemovePart, end_resource};
 use crate::daemon::commands::resource::reserve::reserve;
-use crate::daemon::commands::resync::control::target_elsewhere;
+use crate::daemon::commands::resync::control::{ResyncPriorities, target_elsewhere};
 use crate::daemon::commands::resync::invalidate::invalidate_remote;
 use crate::daemon::commands::resync::verify::primary_elsewhere;
-use crate::daemon::commands::role::accept_loss::accept_loss;
+use crate::daemon::commands::role::accept_loss::{AcceptedLosses, accept_loss};
 use crate::daemon::commands::role::first_primary::check_first_primary;
 use crate::daemon::commands::role::manual_placement::{begin_choice, end_choice, end_choice_by_up};
 use crate::daemon::commands::role::move_resource::{
     Mover, as_passed_on, as_promotion, node_that_moves, recheck_guest,
 };
+use crate::daemon::commands::role::pre_promote::PrePromoteCalls;
 use crate::daemon::commands::snapshot::{Subject, content};
 use crate::daemon::commands::volume::delete::report_volume_use;
 use crate::daemon::mapping::Mapper;
@@ -59,6 +60,7 @@ use crate::daemon::migration::target::TunnelTarget;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::notifications::Notifier;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::report::send_status;
 use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;
@@ -67,10 +69,13 @@ use crate::daemon::report::decisions::note_history;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
+use crate::daemon::state::fences::Fences;
+use crate::daemon::state::guest_state::StateCopies;
 use crate::daemon::state::history::History;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shutdown::Shutdown;
+use crate::daemon::state::snapshot_board::SnapshotWork;
 
 /// Longest timeout that a client may ask for, so that its connection slot becomes free some day.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
@@ -90,6 +95,13 @@ pub(crate) struct Dispatcher {
     pub(crate) placement_file: Arc<PlacementFile>,
     pub(crate) automation_file: Arc<AutomationFile>,
     pub(crate) shutdown: Arc<Shutdown>,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) fences: Arc<Fences>,
+    pub(crate) state_copies: Arc<StateCopies>,
+    pub(crate) pre_promote_calls: Arc<PrePromoteCalls>,
+    pub(crate) snapshots: Arc<SnapshotWork>,
+    pub(crate) losses: Arc<AcceptedLosses>,
+    pub(crate) resync_priorities: Arc<ResyncPriorities>,
     /// `None` on an arbitrator, whose program then lacks the code of those commands.
     pub(crate) resource_verbs: Option<ResourceVerbs>,
     pub(crate) operation_calls: Option<EntryPoints>,
@@ -180,7 +192,7 @@ impl Dispatcher {
                 );
             }
             Verb::Reexec => {
-                return reexec(settings, board, quorum, shutdown, answers);
+                return reexec(settings, board, &self.claims, quorum, shutdown, answers);
             }
             Verb::BenchNet { peer, time_ms } => {
                 return bench_net(settings, peers, peer, *time_ms, asker, answers);
@@ -297,6 +309,7 @@ impl Dispatcher {
             mover,
             reporter,
             automation_file,
+            claims,
             ..
         } = self;
         match verb {
@@ -315,7 +328,7 @@ impl Dispatcher {
             Verb::GuestCheck { requirements } => check_guest(settings, requirements, asker),
             Verb::WhatIf { kill } => what_if(settings, board, quorum, reporter, &kill),
             Verb::End { resource } => {
-                end_resource(settings, board, quorum, &resource, timeout, answers)
+                end_resource(settings, board, claims, quorum, &resource, timeout, answers)
             }
             Verb::VolumeUse {
                 resource,
@@ -329,16 +342,18 @@ impl Dispatcher {
             } => Apply {
                 settings,
                 board,
+                claims,
                 quorum,
                 shards,
                 peers,
             }
             .run(resource.as_deref(), dry_run, force),
             Verb::ListFiles => list_files(settings, asker),
-            Verb::FetchFiles => fetch_files(settings, board, quorum, shards, peers, asker),
+            Verb::FetchFiles => fetch_files(settings, board, claims, quorum, shards, peers, asker),
             Verb::Adjust { resource, dry_run } => adjust(
                 settings,
                 board,
+                claims,
                 quorum,
                 shards,
                 resource.as_deref(),
@@ -364,12 +379,14 @@ impl Dispatcher {
                 },
                 answers,
             ),
-            Verb::NodeResume => node_resume(settings, board, quorum, automation_file),
-            Verb::Maintenance { on } => maintenance(settings, board, quorum, automation_file, on),
+            Verb::NodeResume => node_resume(settings, quorum, automation_file),
+            Verb::Maintenance { on } => maintenance(settings, quorum, automation_file, on),
             Verb::FreezeAutomation { on } => {
-                freeze_automation(settings, board, quorum, automation_file, on)
+                freeze_automation(settings, quorum, automation_file, on)
             }
-            Verb::ConfirmFenced { dead } => confirm_fenced(settings, board, quorum, &dead),
+            Verb::ConfirmFenced { dead } => {
+                confirm_fenced(settings, board, &self.fences, quorum, &dead)
+            }
             Verb::DrillIsolate { isolated, time_ms } => drill_isolate(
                 settings,
                 peers,
@@ -457,8 +474,16 @@ impl Dispatcher {
             }
             Command::AcceptLoss { resource } => {
                 let (settings, board, peers) = (&self.settings, &self.board, &self.peers);
-                accept_loss(settings, board, peers, &self.history, &resource, asker)
-                    .map(Reply::Response)
+                accept_loss(
+                    settings,
+                    board,
+                    &self.losses,
+                    peers,
+                    &self.history,
+                    &resource,
+                    asker,
+                )
+                .map(Reply::Response)
             }
             Command::Replace(step) => {
                 answer_replace(&self.settings, &self.board, step, asker).map(Reply::Response)
@@ -467,6 +492,8 @@ impl Dispatcher {
                 let subject = Subject {
                     settings: &self.settings,
                     board: &self.board,
+                    claims: &self.claims,
+                    snapshots: &self.snapshots,
                     shards: &self.shards,
                     peers: &self.peers,
                     resource: &*find_resource(&self.settings, &resource)?,

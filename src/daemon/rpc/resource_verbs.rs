@@ -13,17 +13,17 @@ use crate::daemon::commands::checks::{check_peer, check_volume, find_resource};
 use crate::daemon::commands::disk::attach::{attach, detach};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::receive::release_guest;
-use crate::daemon::commands::guest::state::{Transfer, guest_state};
+use crate::daemon::commands::guest::state::{GuestStateSteps, Transfer};
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::query::history::show_history;
 use crate::daemon::commands::query::why::explain;
 use crate::daemon::commands::resource::connection::set_connected;
 use crate::daemon::commands::resource::suspend_io::{resume_io, suspend_io};
-use crate::daemon::commands::resource::up_down::{Down, up};
+use crate::daemon::commands::resource::up_down::{Down, Up};
 use crate::daemon::commands::resync::control::{pause_resync, resync_first, set_resync_rate};
 use crate::daemon::commands::resync::invalidate::invalidate;
 use crate::daemon::commands::resync::verify::{Compare, verify};
-use crate::daemon::commands::role::change_role::{Promote, secondary};
+use crate::daemon::commands::role::change_role::{Demote, Promote};
 use crate::daemon::commands::role::force_primary::ForcePrimary;
 use crate::daemon::commands::role::pre_promote::pre_promote;
 use crate::daemon::commands::snapshot::{Subject, snapshot};
@@ -33,6 +33,7 @@ use crate::daemon::commands::volume::map::{map, unmap};
 use crate::daemon::commands::volume::refresh_guest::refresh_guest;
 use crate::daemon::commands::volume::resize::{Resize, ResizeOrder, report_room};
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::Shards;
@@ -64,6 +65,8 @@ pub(crate) fn carry_out(
         reporter,
         history,
         placement_file,
+        claims,
+        snapshots,
         ..
     } = handles;
     let find = |name: &str| find_resource(settings, name);
@@ -81,12 +84,20 @@ pub(crate) fn carry_out(
             show_history(settings, history, &*find(&resource)?, count)
         }
         Verb::Up { resource } => {
-            let resource = resource_or_new(settings, board, quorum, shards, &resource)?;
-            up(settings, board, quorum, shards, &resource, timeout, answers)
+            let resource = resource_or_new(settings, board, claims, quorum, shards, &resource)?;
+            Up {
+                settings,
+                board,
+                claims,
+                quorum,
+                shards,
+            }
+            .run(&resource, timeout, answers)
         }
         Verb::Down { resource, force } => Down {
             settings,
             board,
+            claims,
             quorum,
             shards,
         }
@@ -94,12 +105,12 @@ pub(crate) fn carry_out(
         Verb::Attach { resource, volume } => {
             let resource = &*find(&resource)?;
             check_volume(resource, volume)?;
-            attach(settings, board, shards, resource, timeout)
+            attach(settings, board, claims, shards, resource, timeout)
         }
         Verb::Detach { resource, volume } => {
             let resource = &*find(&resource)?;
             check_volume(resource, volume)?;
-            detach(settings, board, quorum, shards, resource, timeout)
+            detach(settings, board, claims, quorum, shards, resource, timeout)
         }
         Verb::Connect { resource, peer } => {
             let resource = &*find(&resource)?;
@@ -145,6 +156,7 @@ pub(crate) fn carry_out(
         } => AddVolume {
             settings,
             board,
+            claims,
             quorum,
             shards,
             peers,
@@ -153,6 +165,8 @@ pub(crate) fn carry_out(
         Verb::VolumeDel { resource, volume } => DeleteVolume {
             settings,
             board,
+            claims,
+            snapshots,
             quorum,
             shards,
             peers,
@@ -176,16 +190,24 @@ pub(crate) fn carry_out(
             refresh_guest(settings, board, shards, &*find(&resource)?, volume)
         }
         Verb::SuspendIo { resource } => {
-            suspend_io(settings, board, shards, &*find(&resource)?, timeout)
+            suspend_io(settings, board, claims, shards, &*find(&resource)?, timeout)
         }
-        Verb::ResumeIo { resource } => {
-            resume_io(settings, board, shards, &*find(&resource)?, timeout, asker)
-        }
+        Verb::ResumeIo { resource } => resume_io(
+            settings,
+            board,
+            claims,
+            shards,
+            &*find(&resource)?,
+            timeout,
+            asker,
+        ),
         Verb::Snapshot { resource, step } => {
             let resource = &*find(&resource)?;
             let subject = Subject {
                 settings,
                 board,
+                claims,
+                snapshots,
                 shards,
                 peers,
                 resource,
@@ -200,7 +222,12 @@ pub(crate) fn carry_out(
             max_rate,
             timeout,
         ),
-        Verb::ResyncFirst { resource } => resync_first(settings, board, &*find(&resource)?),
+        Verb::ResyncFirst { resource } => resync_first(
+            settings,
+            board,
+            &handles.resync_priorities,
+            &*find(&resource)?,
+        ),
         Verb::Primary {
             resource,
             force,
@@ -259,7 +286,13 @@ pub(crate) fn carry_out(
         ),
         Verb::Secondary { resource, force } => {
             let resource = &*find(&resource)?;
-            let demoted = secondary(settings, board, quorum, resource, force, timeout, answers)?;
+            let demoted = Demote {
+                settings,
+                board,
+                claims,
+                quorum,
+            }
+            .run(resource, force, timeout, answers)?;
             if let Some(transfer) = Transfer::of(settings, board, peers, resource) {
                 transfer.after_demotion();
             }
@@ -267,7 +300,14 @@ pub(crate) fn carry_out(
         }
         Verb::GuestState { resource, step } => {
             let resource = &*find(&resource)?;
-            guest_state(settings, board, peers, history, resource, &step, asker)
+            GuestStateSteps {
+                settings,
+                board,
+                peers,
+                history,
+                copies: &handles.state_copies,
+            }
+            .run(resource, &step, asker)
         }
         Verb::BackupDone {
             resource,
@@ -289,6 +329,7 @@ pub(crate) fn carry_out(
         Verb::PrePromote { resource } => pre_promote(
             settings,
             board,
+            &handles.pre_promote_calls,
             quorum,
             reporter,
             history,
@@ -321,12 +362,13 @@ pub(super) fn misrouted() -> ErrorReport {
 fn resource_or_new(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     shards: &Shards,
     name: &str,
 ) -> Result<Arc<ResourceConfig>, ErrorReport> {
     if settings.resources().named(name).is_none() {
-        adjust(settings, board, quorum, shards, Some(name), false)?;
+        adjust(settings, board, claims, quorum, shards, Some(name), false)?;
     }
     find_resource(settings, name)
 }

@@ -8,13 +8,13 @@ use std::thread;
 use std::time::Duration;
 
 use crate::daemon::net::certificates::Certificates;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::process_status::ProcessStatus;
 
 /// How long after a failed attempt the files are read again.
 pub(crate) const RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// Reads the files at SIGHUP, and logs the result.
-pub(crate) fn read_again(board: &Board, certificates: &Certificates) {
+pub(crate) fn read_again(process: &ProcessStatus, certificates: &Certificates) {
     match certificates.reload() {
         Ok(None) => tracing::info!("SIGHUP: new NBD clients get the new certificates"),
         Ok(Some(doubt)) => {
@@ -28,26 +28,26 @@ pub(crate) fn read_again(board: &Board, certificates: &Certificates) {
             );
         }
     }
-    note_expiry(board, certificates);
+    note_expiry(process, certificates);
 }
 
 /// Records for `status` when the certificate in force expires.
-pub(crate) fn note_expiry(board: &Board, certificates: &Certificates) {
+pub(crate) fn note_expiry(process: &ProcessStatus, certificates: &Certificates) {
     let valid = certificates.valid();
-    board.update(|board| board.certificate_valid = valid);
+    process.note_certificate(valid);
 }
 
 /// Reads the files again if the last attempt has failed. This takes a thread of its own, since they may be on a disk
 /// that hangs.
-pub(crate) fn begin_retry(board: &Board, certificates: &Arc<Certificates>) {
+pub(crate) fn begin_retry(process: &Arc<ProcessStatus>, certificates: &Arc<Certificates>) {
     if !certificates.must_retry() {
         return;
     }
-    let (board, certificates) = (board.clone(), Arc::clone(certificates));
+    let (process, certificates) = (Arc::clone(process), Arc::clone(certificates));
     let retry = move || {
         if certificates.retry() {
             tracing::info!("new NBD clients get the new certificates, which were refused before");
-            note_expiry(&board, &certificates);
+            note_expiry(&process, &certificates);
         }
     };
     let thread = thread::Builder::new().name("adjust".to_owned());

@@ -6,12 +6,16 @@ use std::sync::Arc;
 
 use super::args::Flags;
 use crate::daemon::commands::query::status::Reporter;
+use crate::daemon::commands::resync::control::ResyncPriorities;
+use crate::daemon::commands::role::accept_loss::AcceptedLosses;
 use crate::daemon::commands::role::move_resource::Mover;
+use crate::daemon::commands::role::pre_promote::PrePromoteCalls;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::net::incoming::{INCOMING_CALLS_MAX, IncomingCall};
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
 use crate::daemon::notifications::Notifier;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::peer::relay::PeerClient;
@@ -20,12 +24,24 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::rpc::dispatch::Dispatcher;
 use crate::daemon::rpc::resource_verbs::ResourceVerbs;
 use crate::daemon::shard::api::Shards;
+use crate::daemon::state::attachments::Attachments;
 use crate::daemon::state::automation::AutomationFile;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, MonitorPublishers, Publisher, subject};
+use crate::daemon::state::engine_status::EngineStatus;
+use crate::daemon::state::fences::Fences;
+use crate::daemon::state::file_status::FileStatus;
+use crate::daemon::state::guest_moves::GuestMoves;
+use crate::daemon::state::guest_state::StateCopies;
 use crate::daemon::state::history::History;
+use crate::daemon::state::operations::{Guarded, OperationClaims};
 use crate::daemon::state::placement::PlacementFile;
+use crate::daemon::state::power::PowerState;
+use crate::daemon::state::process_status::ProcessStatus;
 use crate::daemon::state::settings::{Invocation, Settings};
 use crate::daemon::state::shutdown::Shutdown;
+use crate::daemon::state::snapshot_board::SnapshotWork;
+use crate::daemon::state::store_status::StoreStatus;
+use crate::daemon::state::workload_handle::WorkloadHandle;
 use crate::daemon::workloads::watchdog::Warden;
 use crate::daemon::{Program, operations, workloads};
 use twinblk_control::controller::{ControllerSettings, Timing};
@@ -48,6 +64,18 @@ pub(crate) struct Handles {
     pub(crate) automation_file: Arc<AutomationFile>,
     pub(crate) warden: Arc<Warden>,
     pub(crate) shutdown: Arc<Shutdown>,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) fences: Arc<Fences>,
+    pub(crate) state_copies: Arc<StateCopies>,
+    pub(crate) pre_promote_calls: Arc<PrePromoteCalls>,
+    pub(crate) snapshots: Arc<SnapshotWork>,
+    pub(crate) losses: Arc<AcceptedLosses>,
+    pub(crate) resync_priorities: Arc<ResyncPriorities>,
+    pub(crate) store_status: StoreStatus,
+    pub(crate) process: Arc<ProcessStatus>,
+    controller_publisher: HandOver<Publisher<subject::Controller>>,
+    pub(crate) workload_publisher: HandOver<Publisher<subject::Workloads>>,
+    pub(crate) monitor_publishers: HandOver<MonitorPublishers>,
     /// Keys by which the nodes know each other. `None` with `tls = "off"`.
     pub(crate) security: Option<Arc<Security>>,
     pub(crate) isolation: Arc<Isolation>,
@@ -55,6 +83,21 @@ pub(crate) struct Handles {
     pub(crate) kept_listeners: KeptListeners,
     /// Requests from other nodes, on their way from the shard to the control thread.
     pub(crate) incoming_calls: Arc<Mailbox<IncomingCall>>,
+}
+
+/// Keeps a publisher until its owner is created.
+pub(crate) struct HandOver<T>(Guarded<Option<T>>);
+
+impl<T> HandOver<T> {
+    pub(super) fn new(value: T) -> Self {
+        Self(Guarded::new(Some(value)))
+    }
+
+    /// # Panics
+    /// If it was taken before.
+    pub(crate) fn take(&self) -> T {
+        self.0.lock().take().expect("a subject has one owner")
+    }
 }
 
 impl Handles {
@@ -89,25 +132,48 @@ impl Handles {
             run_dir: flags.run_dir.clone(),
             state_dir: state_dir.clone(),
         };
-        let settings = Arc::new(Settings::new(invocation, controller.node, config));
-        let board = Board::default();
+        let (board, publishers, monitor_publishers) = Board::with_publishers();
+        let settings = Arc::new(Settings::new(
+            invocation,
+            controller.node,
+            config,
+            FileStatus::new(publishers.files),
+            OperationClaims::new(publishers.operations),
+            PowerState::new(publishers.power),
+            WorkloadHandle::new(publishers.workload_requests),
+        ));
         if program == Program::Daemon {
             operations::store::load(&settings, &board)?;
         }
-        let shutdown = Arc::new(Shutdown::new(&board)?);
-        let quorum = Arc::new(QuorumHandle::new(&shutdown)?);
-        let (shards, isolation) = (Arc::default(), Arc::default());
+        let shutdown = Arc::new(Shutdown::new(publishers.shutdown)?);
+        let quorum = Arc::new(QuorumHandle::new(&shutdown, publishers.automation)?);
+        let shards = Arc::new(Shards::new(
+            Attachments::new(publishers.attachments),
+            EngineStatus::new(publishers.engines),
+        ));
+        let isolation = Arc::default();
         let peers = Arc::new(PeerClient::new(
             &settings,
             &board,
+            publishers.peer_hooks,
             security.clone(),
             &isolation,
         ));
-        let mover = Mover::new(&settings, &board, &quorum, &shards, &peers, &placement_file);
+        let claims = Arc::new(Claims::new(publishers.claims));
+        let mover = Mover {
+            settings: Arc::clone(&settings),
+            board: board.clone(),
+            claims: Arc::clone(&claims),
+            moves: Arc::new(GuestMoves::new(publishers.moves, &placement_file)),
+            quorum: Arc::clone(&quorum),
+            shards: Arc::clone(&shards),
+            peers: Arc::clone(&peers),
+            placement_file: Arc::clone(&placement_file),
+        };
         let reporter = Reporter::new(&settings, &board, &placement_file, &warden);
         Ok(Self {
-            notifier: Notifier::open(&settings, &board, &peers),
-            mapper: Arc::new(Mapper::new(&settings, &board, &shards)),
+            notifier: Notifier::open(&settings, &board, publishers.notifications, &peers),
+            mapper: Arc::new(Mapper::new(&settings, &board, publishers.mappings, &shards)),
             settings,
             board,
             quorum,
@@ -120,17 +186,35 @@ impl Handles {
             automation_file: Arc::new(automation_file),
             warden,
             shutdown,
+            claims,
+            fences: Arc::new(Fences::new(publishers.fences)),
+            state_copies: Arc::new(StateCopies::new(publishers.state_copies)),
+            pre_promote_calls: Arc::new(PrePromoteCalls::new(publishers.pre_promote)),
+            snapshots: Arc::new(SnapshotWork::new(publishers.snapshots)),
+            losses: Arc::new(AcceptedLosses::new(publishers.losses)),
+            resync_priorities: Arc::new(ResyncPriorities::new(publishers.resync_priorities)),
+            store_status: StoreStatus::new(publishers.voter_store),
+            process: Arc::new(ProcessStatus::new(publishers.process)),
+            controller_publisher: HandOver::new(publishers.controller),
+            workload_publisher: HandOver::new(publishers.workloads),
+            monitor_publishers: HandOver::new(monitor_publishers),
             security,
             isolation,
             kept_listeners,
+
             incoming_calls: Arc::new(Mailbox::new(INCOMING_CALLS_MAX)?),
         })
     }
 
+    /// Can be called once, since a node has one controller.
     pub(crate) fn for_beacon(&self) -> BeaconHandles {
         BeaconHandles {
             settings: Arc::clone(&self.settings),
             board: self.board.clone(),
+            publisher: self.controller_publisher.take(),
+            fences: Arc::clone(&self.fences),
+            moves: Arc::clone(&self.mover.moves),
+            process: Arc::clone(&self.process),
             quorum: Arc::clone(&self.quorum),
             shards: Arc::clone(&self.shards),
             history: Arc::clone(&self.history),
@@ -160,6 +244,13 @@ impl Handles {
             placement_file: Arc::clone(&self.placement_file),
             automation_file: Arc::clone(&self.automation_file),
             shutdown: Arc::clone(&self.shutdown),
+            claims: Arc::clone(&self.claims),
+            fences: Arc::clone(&self.fences),
+            state_copies: Arc::clone(&self.state_copies),
+            pre_promote_calls: Arc::clone(&self.pre_promote_calls),
+            snapshots: Arc::clone(&self.snapshots),
+            losses: Arc::clone(&self.losses),
+            resync_priorities: Arc::clone(&self.resync_priorities),
             resource_verbs,
             operation_calls,
         }

@@ -19,20 +19,21 @@ use replicator::types::{Instant, NodeId, ResourceId};
 
 use super::args::Flags;
 use super::certificate_renewal;
-use super::handles::Handles;
+use super::handles::{HandOver, Handles};
 use super::leave_view::part_from_primaries;
 use super::sinks::NodeSink;
 use super::start::Failure;
 use crate::daemon::commands::node::adjust::{self, configured as configured_as};
-use crate::daemon::commands::node::maintenance::tell_automation;
 use crate::daemon::commands::resource::up_down::{
     claim_what_was_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all, up_again,
 };
+use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
 use crate::daemon::monitors::applied_files::AppliedFilesMonitor;
 use crate::daemon::monitors::backups::BackupMonitor;
 use crate::daemon::monitors::drift::DriftMonitor;
 use crate::daemon::monitors::drift::probe::ProbeMonitor;
 use crate::daemon::monitors::guest_state::GuestStateMonitor;
+use crate::daemon::monitors::hooks::fence::Fencer;
 use crate::daemon::monitors::hooks::{self, HooksThread};
 use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::mapping::MappingMonitor;
@@ -76,6 +77,7 @@ use crate::daemon::rpc::incoming_calls::{CallPolicy, IncomingCalls};
 use crate::daemon::rpc::join_issuer::Issuer;
 use crate::daemon::rpc::resource_verbs;
 use crate::daemon::shard::api::{InheritedSocket, NbdTcp, ShardCommand, ShardSetup, ShardSink};
+use crate::daemon::state::board::MonitorPublishers;
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::settings::timing;
 use crate::daemon::workloads::{self, GuestsThread};
@@ -130,6 +132,8 @@ pub(crate) struct Running {
     certificates: Option<Arc<Certificates>>,
     /// A SIGHUP has arrived, and the files have not been read since.
     hangups: Arc<AtomicBool>,
+    /// Until the monitors are created.
+    monitor_publishers: HandOver<MonitorPublishers>,
 }
 
 /// Threads of a node that holds data.
@@ -151,7 +155,7 @@ impl DataThreads {
             shards,
             guests: workloads::start(
                 &node.settings,
-                &node.board,
+                node.workload_publisher.take(),
                 &node.placement_file,
                 &node.warden,
                 &node.mapper,
@@ -163,9 +167,21 @@ impl DataThreads {
                 &node.settings,
                 &node.board,
                 &node.quorum,
-                &node.peers,
                 &node.reporter,
-                &node.history,
+                PrePromoteRunner::new(
+                    &node.settings,
+                    &node.board,
+                    &node.pre_promote_calls,
+                    &node.quorum,
+                    &node.history,
+                ),
+                Fencer::new(
+                    &node.settings,
+                    &node.board,
+                    &node.fences,
+                    &node.peers,
+                    &node.history,
+                ),
             )
             .map_err(failed("thread for the hooks"))?,
         })
@@ -214,12 +230,13 @@ impl Running {
         .map_err(failed("eventfd"))?;
         node.settings.set_extensions(extensions);
         let node = Arc::new(node);
-        note_marks(&node, &store);
-        node.board.update(|board| board.unused_files = unused_files);
+        node.store_status.note_loaded(id, store.records());
+        node.settings.files().note_unused(unused_files);
         note_without_file(&node, &store);
-        resync::recall(&node.settings, &node.board);
+        let monitor_publishers = node.monitor_publishers.take();
+        resync::recall(&node.settings, &monitor_publishers.differences);
         if let Some(certificates) = &certificates {
-            certificate_renewal::note_expiry(&node.board, certificates);
+            certificate_renewal::note_expiry(&node.process, certificates);
         }
         if let Some(nbd_tcp) = &nbd_tcp {
             node.kept_listeners.keep_tcp(&nbd_tcp.listener);
@@ -231,10 +248,10 @@ impl Running {
         inherited.close(&node.kept_listeners);
         // Before the controller's first turn. At first it takes nothing over anyway, because of grants of an
         // earlier run (R7).
-        tell_automation(&node.board, &node.quorum, node.automation_file.now());
+        node.quorum.set_automation(node.automation_file.now());
         let is_locked = lock_memory();
         if !is_locked {
-            node.board.update(|board| board.refused.push("memory"));
+            node.process.note_refused(&["memory"]);
         }
         let controller = make_controller(settings.clone())?;
         let peer = others[id.peer().index()].clone();
@@ -256,6 +273,7 @@ impl Running {
             data,
             certificates,
             hangups: Arc::default(),
+            monitor_publishers: HandOver::new(monitor_publishers),
         })
     }
 
@@ -267,7 +285,7 @@ impl Running {
         signals: &SignalFd,
     ) -> Result<End, Failure> {
         // They read the state directory, which must not delay a node that is ready.
-        let monitors = monitors(&self.node);
+        let monitors = monitors(&self.node, self.monitor_publishers.take());
         let source: Arc<dyn Source> = Arc::clone(&self.node.reporter) as _;
         let _metrics = metrics
             .map(|listen| Server::start(listen, source))
@@ -299,7 +317,7 @@ impl Running {
             self.node.notifier.announce_stop();
         }
         drop(control);
-        self.node.board.update(|board| board.stopping = true);
+        self.node.shutdown.begin_stop();
         for up in ups {
             up.join().ok();
         }
@@ -326,12 +344,23 @@ impl Running {
     fn start_what_was_up(&self) -> Vec<JoinHandle<()>> {
         let mut threads = Vec::new();
         for resource in self.node.settings.resources().all() {
-            if !claim_what_was_up(&self.node.settings, &self.node.board, &resource) {
+            if !claim_what_was_up(
+                &self.node.board,
+                &self.node.claims,
+                &self.node.shards,
+                &resource,
+            ) {
                 continue;
             }
             let (node, known) = (Arc::clone(&self.node), Arc::clone(&resource));
             match spawn_named("up", STACK_LEN, move || {
-                up_again(&node.settings, &node.board, &node.shards, &known)
+                up_again(
+                    &node.settings,
+                    &node.board,
+                    &node.claims,
+                    &node.shards,
+                    &known,
+                )
             }) {
                 Ok(thread) => threads.push(thread),
                 Err(error) => {
@@ -341,7 +370,7 @@ impl Running {
                         resource = name,
                         "no thread can be started that brings it up, so it stays down until: twinadm up {name}"
                     );
-                    leave_down(&self.node.settings, &self.node.board, &resource);
+                    leave_down(&self.node.claims, &self.node.shards, &resource);
                 }
             }
         }
@@ -359,7 +388,7 @@ impl Running {
             if clock::now() >= retry_at {
                 retry_at = clock::now().plus(certificate_renewal::RETRY_AFTER);
                 if let Some(certificates) = &self.certificates {
-                    certificate_renewal::begin_retry(&self.node.board, certificates);
+                    certificate_renewal::begin_retry(&self.node.process, certificates);
                 }
             }
             let (fatal, again) = self
@@ -393,7 +422,7 @@ impl Running {
         let adjust = move || {
             hangups.store(false, Ordering::Release);
             if let Some(certificates) = certificates {
-                certificate_renewal::read_again(&node.board, &certificates);
+                certificate_renewal::read_again(&node.process, &certificates);
             }
             read_files_again(&node);
         };
@@ -479,11 +508,12 @@ impl Running {
 }
 
 /// The monitors of a data node.
-fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
+fn monitors(node: &Handles, publishers: MonitorPublishers) -> Vec<Box<dyn Monitor>> {
     let mut all: Vec<Box<dyn Monitor>> = vec![
         Box::new(PlacementMonitor::new(
             &node.settings,
             &node.board,
+            publishers.placement,
             &node.peers,
             &node.mover,
             &node.history,
@@ -500,40 +530,57 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
         Box::new(ResyncMonitor::new(
             &node.settings,
             &node.board,
+            &node.resync_priorities,
+            publishers.differences,
             &node.shards,
             &node.peers,
         )),
         Box::new(SnapshotMonitor::new(
             &node.settings,
             &node.board,
+            publishers.resync_snapshots,
             &node.shards,
         )),
-        Box::new(SnapshotHealth::new(&node.settings, &node.board)),
+        Box::new(SnapshotHealth::new(
+            &node.settings,
+            &node.board,
+            publishers.snapshot_health,
+        )),
         Box::new(SnapshotPeer::new(
             &node.settings,
             &node.board,
+            &node.claims,
+            &node.snapshots,
             &node.shards,
             &node.peers,
         )),
         Box::new(DriftMonitor::new(
             &node.settings,
             &node.board,
+            publishers.drift,
             &node.peers,
             &node.placement_file,
         )),
         Box::new(ProbeMonitor::new(
             &node.settings,
             &node.board,
+            &node.losses,
+            publishers.probes,
             &node.peers,
             &node.reporter,
         )),
         Box::new(SelfCheck::new(
             &node.settings,
             &node.board,
+            publishers.self_check,
             &node.quorum,
             &node.reporter,
         )),
-        Box::new(DomainMonitor::new(&node.settings, &node.board)),
+        Box::new(DomainMonitor::new(
+            &node.settings,
+            &node.board,
+            publishers.domains,
+        )),
         Box::new(BackupMonitor::new(&node.settings, &node.board, &node.peers)),
         Box::new(AppliedFilesMonitor::new(
             &node.settings,
@@ -543,6 +590,7 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
         Box::new(GuestStateMonitor::new(
             &node.settings,
             &node.board,
+            &node.state_copies,
             &node.peers,
             &node.history,
         )),
@@ -557,11 +605,13 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
         Box::new(StartOrderMonitor::new(
             &node.settings,
             &node.board,
+            publishers.start_order,
             &node.peers,
         )),
         Box::new(ReadinessMonitor::new(
             &node.settings,
             &node.board,
+            publishers.readiness,
             &node.peers,
         )),
         Box::new(MappingMonitor::new(&node.board, &node.mapper)),
@@ -575,11 +625,11 @@ fn monitors(node: &Handles) -> Vec<Box<dyn Monitor>> {
     if let Some(security) = node.security.clone() {
         all.push(Box::new(KeyMonitor::new(
             &node.settings,
-            &node.board,
+            publishers.keys,
             security,
         )));
     }
-    if let Some(ping) = PingMonitor::new(&node.settings, &node.board) {
+    if let Some(ping) = PingMonitor::new(&node.settings, publishers.ping) {
         all.push(Box::new(ping));
     }
     all
@@ -603,6 +653,7 @@ pub(crate) fn read_files_again(node: &Handles) {
     match adjust::adjust(
         &node.settings,
         &node.board,
+        &node.claims,
         &node.quorum,
         &node.shards,
         None,
@@ -778,9 +829,7 @@ fn inherited_nbd_sockets(
             node.settings.run_dir(),
             &resource.name,
         );
-        let awaited = node
-            .board
-            .update(|board| board.resource(resource.id()).was_up);
+        let awaited = node.board.read(|board| board.known(resource.id()).was_up);
         // One of our own is wanted only if its resource was up.
         let wanted = |it: &Inherited| awaited || !it.own;
         if let Some(Inherited { fd, own }) = inherited.take_path(&path, wanted) {
@@ -840,17 +889,7 @@ fn note_without_file(node: &Handles, store: &VoterStore) {
             "{name} was up here, but no valid file defines it any more: it is not served"
         );
     }
-    node.board.update(|board| board.without_file = missing);
-}
-
-fn note_marks(node: &Handles, store: &VoterStore) {
-    node.board.update(|board| {
-        for (resource, record) in store.records() {
-            let known = board.resource(resource);
-            known.note_record(node.settings.node(), record);
-            known.was_up = record.up;
-        }
-    });
+    node.settings.files().note_missing(missing);
 }
 
 fn start_shards(node: &Arc<Handles>, setup: ShardSetup) -> io::Result<Vec<JoinHandle<()>>> {

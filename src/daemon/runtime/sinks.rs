@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::engine::Event;
-use replicator::io::clock;
 use replicator::types::{QuiesceId, ResourceId};
 
 use super::handles::Handles;
@@ -15,7 +14,6 @@ use crate::daemon::quorum::store::{Persisted, StoreRequest, StoreSink};
 use crate::daemon::report::decisions::note_transition;
 use crate::daemon::report::transitions::transitions;
 use crate::daemon::shard::api::{ShardEvent, ShardSink};
-use crate::daemon::state::board::Presence;
 use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
 use crate::daemon::state::shutdown::PanicGuard;
 use crate::daemon::state::snapshots;
@@ -47,8 +45,7 @@ impl NodeSink {
         }
         if let Event::Attached(result) = event {
             let result = result.clone().map_err(AttachFailure::Engine);
-            node.board
-                .update(|state| state.resource(resource).attach = Some(result));
+            node.shards.attachments.end_attach(resource, result);
         }
         if let Event::SnapshotWanted {
             asked,
@@ -61,19 +58,13 @@ impl NodeSink {
                 blocks,
                 view,
             };
-            node.board
-                .update(|state| state.resource(resource).snapshot_wanted = Some(question));
+            node.shards.engines.ask_for_snapshot(resource, question);
         }
         if *event == Event::Quiesced(QuiesceId::LAST) {
-            node.board
-                .update(|state| state.resource(resource).quiesced = true);
+            node.shards.engines.note_quiesced(resource);
         }
         if let Event::Connected { .. } = event {
-            node.board.update(|state| {
-                let known = state.resource(resource);
-                let view = known.controller.as_ref().and_then(|it| it.view.as_ref());
-                known.tally.note_connected(view);
-            });
+            node.shards.engines.count_connection(resource);
         }
         if let Some(report) = engine_adapter::report_of(event)
             && let Some(report) = defer_add(&node.settings, &node.board, resource, report)
@@ -100,8 +91,7 @@ impl ShardSink for NodeSink {
             ShardEvent::OpenFailed { resource, error } => {
                 tracing::warn!(resource = node.settings.resource_name(resource), %error, "attach failed");
                 let result = Err(AttachFailure::Open(error));
-                node.board
-                    .update(|state| state.resource(resource).attach = Some(result));
+                node.shards.attachments.end_attach(resource, result);
             }
             ShardEvent::Listening {
                 resource,
@@ -121,11 +111,9 @@ impl ShardSink for NodeSink {
                 for report in [EngineReport::Disconnected, EngineReport::Detached] {
                     node.quorum.tell(Input::Engine { resource, report });
                 }
-                node.board.update(|state| {
-                    let known = state.resource(resource);
-                    known.presence = Presence::Away;
-                    known.note_shard(None);
-                });
+                node.shards
+                    .attachments
+                    .end_removal(resource, &node.shards.engines);
             }
             ShardEvent::AddFailed { resource, error } => {
                 tracing::warn!(
@@ -133,11 +121,7 @@ impl ShardSink for NodeSink {
                     error,
                     "the NBD socket cannot be created"
                 );
-                node.board.update(|state| {
-                    let known = state.resource(resource);
-                    known.presence = Presence::Away;
-                    known.add_failed = Some(error);
-                });
+                node.shards.attachments.fail_add(resource, error);
             }
             ShardEvent::Call(call) => {
                 static TOLD: LogRateLimiter = LogRateLimiter::new();
@@ -153,18 +137,13 @@ impl ShardSink for NodeSink {
 
     fn publish(&self, news: Vec<(ResourceId, Option<ShardSnapshot>)>) {
         let node = &self.node;
-        let changed = node.board.update(|state| {
-            let mut changed = Vec::new();
-            for (resource, snapshot) in news {
-                let known = state.resource(resource);
-                if let (Some(old), Some(new)) = (&known.shard, &snapshot) {
-                    let transitions = transitions(old, new);
-                    changed.extend(transitions.into_iter().map(|it| (resource, it)));
-                }
-                known.note_shard(snapshot);
-            }
-            changed
-        });
+        let mut changed = Vec::new();
+        node.shards
+            .engines
+            .note_snapshots(news, |resource, old, new| {
+                let transitions = transitions(old, new).into_iter();
+                changed.extend(transitions.map(|transition| (resource, transition)));
+            });
         for (resource, transition) in changed {
             note_transition(&node.settings, resource, &transition);
         }
@@ -175,13 +154,11 @@ impl StoreSink for NodeSink {
     fn persisted(&self, answers: &[Persisted]) {
         // The arbitrator has no replicas, and no memory to spare.
         if self.node.settings.node().is_data() {
-            self.node.board.update(|state| {
-                for it in answers.iter().filter(|it| it.ok) {
-                    state
-                        .resource(it.resource)
-                        .note_record(self.node.settings.node(), &it.record);
-                }
-            });
+            let durable = answers.iter().filter(|answer| answer.ok);
+            let records = durable.map(|answer| (answer.resource, &*answer.record));
+            self.node
+                .store_status
+                .note_persisted(self.node.settings.node(), records);
         }
         let answers = answers.iter().map(|it| (it.op, it.ok)).collect();
         self.node.quorum.persisted(answers);
@@ -199,9 +176,7 @@ impl StoreSink for NodeSink {
             // node could take over, not even by order.
             self.node.shutdown.fatal(&why);
         }
-        self.node
-            .board
-            .update(|state| state.store_error = Some(why));
+        self.node.store_status.note_failed(why);
     }
 
     fn full(&self, why: Option<&io::Error>) {
@@ -214,15 +189,14 @@ impl StoreSink for NodeSink {
             None => tracing::info!("the voter store has room for new resources again"),
         }
         let why = why.map(io::Error::to_string);
-        self.node.board.update(|state| state.store_full = why);
+        self.node.store_status.note_full(why);
     }
 
     fn tried(&self, took: Duration) {
-        self.node.board.update(|state| state.vote_took = Some(took));
+        self.node.store_status.note_test(took);
     }
 
     fn writes(&self, begins: bool) {
-        let since = begins.then(clock::now);
-        self.node.board.update(|state| state.votes_since = since);
+        self.node.store_status.note_writing(begins);
     }
 }

@@ -32,6 +32,8 @@ use crate::daemon::net::incoming::IncomingCall;
 use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
+use crate::daemon::state::attachments::Attachments;
+use crate::daemon::state::engine_status::EngineStatus;
 use twinblk_host::config::{MetaPlace, NbdAllow, ResourceConfig};
 use twinblk_host::disk_identity::Identified;
 use twinblk_host::disk_owner::Neighbour;
@@ -477,13 +479,23 @@ pub trait ShardHandle: Send + Sync {
 }
 
 /// The data path of this node, as the other threads see it. The arbitrator's is empty.
-#[derive(Default)]
 pub(crate) struct Shards {
+    pub(crate) attachments: Attachments,
+    pub(crate) engines: EngineStatus,
     running: OnceLock<Arc<dyn ShardHandle>>,
     silent_paths: Arc<AtomicU8>,
 }
 
 impl Shards {
+    pub(crate) fn new(attachments: Attachments, engines: EngineStatus) -> Self {
+        Self {
+            attachments,
+            engines,
+            running: OnceLock::new(),
+            silent_paths: Arc::default(),
+        }
+    }
+
     /// Connects the shards, before the first resource. Returns `false` if that was done before.
     pub(crate) fn install(&self, handle: Arc<dyn ShardHandle>) -> bool {
         self.running.set(handle).is_ok()

@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use replicator::types::ResourceId;
 
-use super::board::{Board, BoardState};
+use super::board::BoardState;
 use super::settings::Settings;
 use crate::daemon::os::state_file;
 use twinblk_control::policy::workloads::Separation;
@@ -50,25 +50,17 @@ pub(crate) fn forget_departure(settings: &Settings, resource: &str) {
     fs::remove_file(directory(settings).join(file_name(resource))).ok();
 }
 
-/// Puts what earlier processes have recorded on the board.
-pub(crate) fn recall_departures(settings: &Settings, board: &Board) {
-    for resource in settings.resources().all() {
-        let text = state_file::read(&directory(settings).join(file_name(&resource.name)));
-        let text = text.unwrap_or_default();
-        if let Some((departure, _)) = WORDS.iter().find(|(_, word)| *word == text) {
-            board.update(|it| it.resource(resource.id()).guest.rules.departure = Some(*departure));
-        }
-    }
+pub(super) fn load_departure(settings: &Settings, resource: &str) -> Option<Departure> {
+    let text = state_file::read(&directory(settings).join(file_name(resource))).ok()?;
+    let (departure, _) = WORDS.iter().find(|(_, word)| *word == text)?;
+    Some(*departure)
 }
 
-/// Durable if possible: a full disk must not keep a guest from leaving.
-pub(crate) fn set_departure(
+pub(super) fn store_departure(
     settings: &Settings,
-    board: &Board,
     resource: &ResourceConfig,
     departure: Option<Departure>,
 ) {
-    board.update(|it| it.resource(resource.id()).guest.rules.departure = departure);
     let (directory, name) = (directory(settings), file_name(&resource.name));
     let written = match WORDS.iter().find(|(it, _)| Some(*it) == departure) {
         Some((_, word)) => fs::create_dir_all(&directory)

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use replicator::types::{NodeId, ResourceId, ViewNumber};
 
-use super::board::BoardState;
+use super::board::{BoardState, Publisher, subject};
 
 /// The result of the last transfer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +16,33 @@ pub(crate) struct StateCopy {
     pub(crate) is_overdue: bool,
     /// Directory with a definition that was changed here, and replaced by the Primary's.
     pub(crate) replaced: Option<PathBuf>,
+}
+
+/// Publishes the results of transfers.
+pub(crate) struct StateCopies(Publisher<subject::StateCopies>);
+
+impl StateCopies {
+    pub(crate) fn new(publisher: Publisher<subject::StateCopies>) -> Self {
+        Self(publisher)
+    }
+
+    /// A transfer has saved a definition that was changed here in the directory `backup`.
+    pub(crate) fn note_replaced(&self, id: ResourceId, backup: Option<PathBuf>) {
+        self.0.publish(|step| step.state_copy(id).replaced = backup);
+    }
+
+    /// Shows the result of a check. The saved definition stays as it is, since a transfer may just have set it, unless
+    /// it is the one that was `removed`.
+    pub(crate) fn note_checked(&self, id: ResourceId, copy: StateCopy, removed: Option<&PathBuf>) {
+        self.0.publish(|step| {
+            let known = step.state_copy(id);
+            let replaced = known
+                .replaced
+                .take()
+                .filter(|backup| Some(backup) != removed);
+            *known = StateCopy { replaced, ..copy };
+        });
+    }
 }
 
 /// Number and Primary of the newest view. After `secondary` it still names the node whose state is the newest.

@@ -11,6 +11,7 @@ use replicator::types::{GuestPhase, Instant, ResourceId};
 use super::board::ResourceBoard;
 use crate::daemon::state::board::{BoardState, GuestBoard};
 use twinblk_control::controller::Blocker;
+use twinblk_control::controller::promotion::consent::Question;
 use twinblk_control::guests::Fence;
 use twinblk_control::policy::fencing::{Fencing, Witness};
 use twinblk_control::policy::succession::Predecessor;
@@ -18,6 +19,9 @@ use twinblk_control::policy::succession::Predecessor;
 /// File names of the two hooks that can veto.
 pub(crate) const FENCE: &str = "fence";
 pub(crate) const PRE_PROMOTE: &str = "pre-promote";
+
+/// A guest that waits for a fence: its resource, and the number of the activation.
+pub(crate) type Waiting = (ResourceId, u64);
 
 /// Which hooks can prevent something, and what they are doing.
 #[derive(Debug, Default)]
@@ -109,6 +113,20 @@ impl BoardState {
             witness.release(&mut guest.fence);
         }
         released
+    }
+
+    /// Sets what a guest waits for, if it still owes the fence of that activation. Returns whether that is news.
+    pub(crate) fn settle(&mut self, (id, number): Waiting, fence: Fence) -> bool {
+        let guest = &mut self.resource(id).guest;
+        let is_same =
+            guest.fence.is_owed() && guest.activation.is_some_and(|it| it.number == number);
+        is_same && core::mem::replace(&mut guest.fence, fence) != guest.fence
+    }
+
+    /// Notes that the hook `pre-promote` is started for a question.
+    pub(crate) fn begin_question(&mut self, id: ResourceId, question: Question) {
+        self.hooks.asked.insert(id);
+        self.hooks.begun.insert(id, question.number);
     }
 
     /// Whether a guest owes a fence although it runs here.

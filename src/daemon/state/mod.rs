@@ -1,13 +1,16 @@
 //! What the threads of a node share: settings, the newest snapshots, the history, and small persistent records.
 
+pub(crate) mod attachments;
 pub(crate) mod automation;
 pub(crate) mod board;
-pub(crate) mod claims;
 pub(crate) mod counters;
+pub(crate) mod engine_status;
+pub(crate) mod fences;
 pub(crate) mod file_ledger;
+pub(crate) mod file_status;
 pub(crate) mod granted_timing;
 pub(crate) mod guardian_links;
-pub(crate) mod guest_requests;
+pub(crate) mod guest_moves;
 pub(crate) mod guest_rules;
 pub(crate) mod guest_state;
 pub(crate) mod health;
@@ -21,6 +24,7 @@ pub(crate) mod outcomes;
 pub(crate) mod passage;
 pub(crate) mod placement;
 pub(crate) mod power;
+pub(crate) mod process_status;
 pub(crate) mod readiness;
 pub(crate) mod replicas;
 pub(crate) mod resources;
@@ -29,4 +33,6 @@ pub(crate) mod shard_snapshot;
 pub(crate) mod shutdown;
 pub(crate) mod snapshot_board;
 pub(crate) mod snapshots;
+pub(crate) mod store_status;
 pub(crate) mod times;
+pub(crate) mod workload_handle;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use replicator::admin::{Operation, Problem};
 use replicator::types::ResourceId;
 
+use super::board::{Publisher, subject};
 use twinblk_control::controller::EngineReport;
 
 /// What other threads may read without waiting for a disk.
@@ -23,9 +24,9 @@ pub(crate) struct OperationBoard {
     pub(crate) is_peer_older: bool,
 }
 
-/// Locks and claims.
-#[derive(Debug, Default)]
+/// Locks and claims, and the owner of the [`OperationBoard`].
 pub(crate) struct OperationClaims {
+    publisher: Publisher<subject::Operations>,
     /// Held while the records are changed. It has the version of the peer's list that was merged last.
     pub(crate) writer: Guarded<(u64, u64)>,
     /// Ids of the records that a thread of this process works on.
@@ -38,11 +39,53 @@ pub(crate) struct OperationClaims {
     pub(crate) deferred_adds: Guarded<BTreeMap<ResourceId, EngineReport>>,
 }
 
+impl OperationClaims {
+    pub(crate) fn new(publisher: Publisher<subject::Operations>) -> Self {
+        Self {
+            publisher,
+            writer: Guarded::default(),
+            held: Guarded::default(),
+            starting: Guarded::default(),
+            locked: Guarded::default(),
+            deferred_adds: Guarded::default(),
+        }
+    }
+
+    pub(crate) fn show_records(&self, records: Vec<Operation>, problems: Vec<Problem>) {
+        self.publisher.publish(|step| {
+            let shown = step.operations();
+            shown.records = Arc::new(records);
+            shown.problems = problems;
+            shown.changes += 1;
+        });
+    }
+
+    /// `error`: why the records could not be saved.
+    pub(crate) fn note_saved(&self, error: Option<String>) {
+        self.publisher
+            .publish(|step| step.operations().store_error = error);
+    }
+
+    /// The peer has something to learn.
+    pub(crate) fn add_news(&self) {
+        self.publisher.publish(|step| step.operations().news += 1);
+    }
+
+    pub(crate) fn note_peer_older(&self, is_older: bool) {
+        self.publisher
+            .publish(|step| step.operations().is_peer_older = is_older);
+    }
+}
+
 /// A value that stays consistent if a thread panics.
 #[derive(Debug, Default)]
 pub(crate) struct Guarded<T>(Mutex<T>);
 
 impl<T> Guarded<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self(Mutex::new(value))
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -10,10 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use replicator::types::{Instant, ResourceId};
 
-use super::claims::Claims;
 use super::guardian_links::GuardLinks;
-use super::guest_requests::GuestRequests;
-use super::operations::Guarded;
 use twinblk_host::config::ResourceConfig;
 
 /// The configured resources and their leases. The lock is held only for lookups, since the beacon thread is among
@@ -25,10 +22,6 @@ pub(crate) struct Resources {
     pub(crate) lease_changes: Arc<AtomicU64>,
     /// Resources whose data on this node is being discarded by an `invalidate` that a client waits for.
     pub(crate) invalidating: Mutex<BTreeSet<ResourceId>>,
-    pub(crate) claims: Claims,
-    pub(crate) guests: GuestRequests,
-    /// Held while the file of stopped workloads is changed.
-    pub(crate) intent_writer: Guarded<()>,
 }
 
 #[derive(Debug, Default)]

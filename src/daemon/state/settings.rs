@@ -9,8 +9,11 @@ use replicator::io::clock;
 use replicator::types::{NodeId, ReplicationProtocol, ResourceId};
 
 use super::file_ledger::FileLedger;
+use super::file_status::FileStatus;
 use super::operations::OperationClaims;
+use super::power::PowerState;
 use super::resources::Resources;
+use super::workload_handle::WorkloadHandle;
 use twinblk_control::controller::Timing;
 use twinblk_host::config::{
     Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
@@ -68,13 +71,27 @@ pub(crate) struct Settings {
     adjusting: Mutex<()>,
     ledger: FileLedger,
     operations: OperationClaims,
+    files: FileStatus,
+    power: PowerState,
+    workloads: Arc<WorkloadHandle>,
 }
 
 impl Settings {
-    pub(crate) fn new(invocation: Invocation, node: NodeId, mut config: Config) -> Self {
+    pub(crate) fn new(
+        invocation: Invocation,
+        node: NodeId,
+        mut config: Config,
+        files: FileStatus,
+        operations: OperationClaims,
+        power: PowerState,
+        workloads: WorkloadHandle,
+    ) -> Self {
         Self {
             ledger: FileLedger::open(&invocation.state_dir),
-            operations: OperationClaims::default(),
+            operations,
+            files,
+            power,
+            workloads: Arc::new(workloads),
             invocation,
             started: Duration::from_millis(clock::unix_millis()).as_secs_f64(),
             node,
@@ -138,6 +155,19 @@ impl Settings {
 
     pub(crate) fn operations(&self) -> &OperationClaims {
         &self.operations
+    }
+
+    pub(crate) fn files(&self) -> &FileStatus {
+        &self.files
+    }
+
+    pub(crate) fn power(&self) -> &PowerState {
+        &self.power
+    }
+
+    /// The handle of the workload supervisor.
+    pub(crate) fn workloads(&self) -> &Arc<WorkloadHandle> {
+        &self.workloads
     }
 
     /// The applied files that other nodes still have to get, as tasks.

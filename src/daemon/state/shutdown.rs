@@ -3,19 +3,19 @@
 use std::io;
 use std::sync::Arc;
 
-use super::board::Board;
+use super::board::{Publisher, subject};
 use crate::daemon::os::mailbox::Mailbox;
 
-/// The only writer of the board's `fatal`.
+/// Decides whether and how this process ends.
 pub(crate) struct Shutdown {
-    board: Board,
+    publisher: Publisher<subject::Shutdown>,
     wakeups: Mailbox<()>,
 }
 
 impl Shutdown {
-    pub(crate) fn new(board: &Board) -> io::Result<Self> {
+    pub(crate) fn new(publisher: Publisher<subject::Shutdown>) -> io::Result<Self> {
         Ok(Self {
-            board: board.clone(),
+            publisher,
             wakeups: Mailbox::new(1)?,
         })
     }
@@ -24,10 +24,25 @@ impl Shutdown {
     /// clusters gives up only this one.
     pub(crate) fn fatal(&self, why: &str) {
         tracing::error!("{why}");
-        self.board.update(|state| {
-            state.fatal.get_or_insert_with(|| why.to_owned());
+        self.publisher.publish(|step| {
+            step.fatal().get_or_insert_with(|| why.to_owned());
         });
         self.wakeups.wake();
+    }
+
+    /// Tells all threads that the orderly stop has begun.
+    pub(crate) fn begin_stop(&self) {
+        self.publisher.publish(|step| *step.stopping() = true);
+    }
+
+    /// Asks for `reexec`, which the main thread notices when it is woken. Returns `false` if the process is already
+    /// about to stop.
+    pub(crate) fn request_restart(&self) -> bool {
+        self.publisher.publish(|step| {
+            let is_free = !step.stopping && !step.again;
+            *step.again() |= is_free;
+            is_free
+        })
     }
 
     /// Wakes the main thread, which then reads `fatal` and `again` from the board.
@@ -51,5 +66,22 @@ impl Drop for PanicGuard {
         if std::thread::panicking() {
             self.0.fatal("a thread of this daemon panicked");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::state::board::Board;
+
+    #[test]
+    fn a_restart_is_granted_once_and_not_during_a_stop() {
+        let fresh = || Shutdown::new(Board::with_publishers().1.shutdown).unwrap();
+        let shutdown = fresh();
+        assert!(shutdown.request_restart());
+        assert!(!shutdown.request_restart());
+        let shutdown = fresh();
+        shutdown.begin_stop();
+        assert!(!shutdown.request_restart());
     }
 }

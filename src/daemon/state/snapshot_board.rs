@@ -1,6 +1,11 @@
 //! What the board knows about the named snapshots of a resource, and who has reserved it.
 
+use std::time::Duration;
+
 use replicator::admin::{GuestStateReport, Problem};
+use replicator::types::ResourceId;
+
+use super::board::{Publisher, Step, subject};
 
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotBoard {
@@ -19,5 +24,65 @@ pub(crate) struct SnapshotBoard {
 impl SnapshotBoard {
     pub(crate) fn problems(&self) -> impl Iterator<Item = &Problem> {
         self.at_risk.iter()
+    }
+}
+
+/// Publishes what commands do with named snapshots. Each change has the monitors look at the records again.
+pub(crate) struct SnapshotWork(Publisher<subject::Snapshots>);
+
+impl SnapshotWork {
+    pub(crate) fn new(publisher: Publisher<subject::Snapshots>) -> Self {
+        Self(publisher)
+    }
+
+    pub(crate) fn note_records_changed(&self, id: ResourceId) {
+        self.change(id, |_| ());
+    }
+
+    /// Returns `false` if another snapshot of the resource is being taken.
+    pub(crate) fn begin_taking(&self, id: ResourceId) -> bool {
+        !self.change(id, |step| core::mem::replace(step.is_taking(id), true))
+    }
+
+    /// Keeps the guest's state for the snapshot `name`, until [`Self::end_taking`].
+    pub(crate) fn keep_guest_state(
+        &self,
+        id: ResourceId,
+        name: String,
+        state: Box<GuestStateReport>,
+    ) {
+        self.change(id, |step| *step.guest_state(id) = Some((name, state)));
+    }
+
+    pub(crate) fn end_taking(&self, id: ResourceId) {
+        self.change(id, |step| {
+            *step.is_taking(id) = false;
+            *step.guest_state(id) = None;
+        });
+    }
+
+    /// Reserves the resource for a process. Returns `false` if another one still has it after `timeout`.
+    pub(crate) fn reserve(&self, id: ResourceId, pid: i32, timeout: Duration) -> bool {
+        let reserved = self.0.wait_and_take(timeout, |step| {
+            let writer = step.writer(id);
+            writer.is_none().then(|| *writer = Some(pid))
+        });
+        reserved.is_some()
+    }
+
+    pub(crate) fn end_reservation(&self, id: ResourceId) {
+        self.change(id, |step| *step.writer(id) = None);
+    }
+
+    fn change<T>(
+        &self,
+        id: ResourceId,
+        change: impl FnOnce(&mut Step<'_, subject::Snapshots>) -> T,
+    ) -> T {
+        self.0.publish(|step| {
+            *step.snapshot_changes() += 1;
+            *step.changed(id) = step.snapshot_changes;
+            change(step)
+        })
     }
 }

@@ -198,7 +198,7 @@ impl Cluster {
 
         // The supervisor's start and `up` do this in a real daemon.
         let (settings, board) = (&handles.settings, &handles.board);
-        recall_intents(settings, board);
+        recall_intents(settings);
         for resource in &self.config.resources {
             operations::enforce(settings, board, &handles.shards, &resource.name);
         }

@@ -11,6 +11,7 @@ use crate::daemon::report::errors;
 use crate::daemon::runtime::handles::Handles;
 use crate::daemon::state::board::{BoardState, GuestShown};
 use twinblk_control::controller::Timing;
+use twinblk_control::guests::GuestInputs;
 use twinblk_control::guests::{
     self, ActivationFacts, DomainState, Ended, Fault, GuestSettings, GuestTiming, Order, OrderId,
     PauseReason, ProcessId, ResourceRole, Seen, Shortage, State, Stop, StopStep,
@@ -116,10 +117,8 @@ impl Supervisor {
     /// Feeds the machine the role and the requests of commands, carries out its orders, and publishes its state.
     pub(super) fn step(&mut self, handles: &Handles, events: &mut Vec<String>) {
         let (settings, id) = (&handles.settings, ResourceId::of_name(RESOURCE));
-        let read =
-            |board: &BoardState| (role(board, settings.node()), board.power.hold(id, RESOURCE));
-        let (requests, (role, hold)) =
-            (settings.resources().guests).receive(id, || handles.board.read(read));
+        let read = |board: &BoardState, hold| (role(board, settings.node()), hold);
+        let (requests, (role, hold)) = settings.workloads().receive(id, RESOURCE, read);
         let (now, mut orders) = (self.now, Vec::new());
         self.machine.set_hold(hold);
         self.machine.handle_role(now, role, &mut orders);

@@ -1,5 +1,5 @@
-//! The thread that runs every guest's state machine: facts come in from the board, the drivers and the kernel; signals
-//! and jobs go out.
+//! The thread that runs every guest's state machine: facts come in from the board, the drivers and the kernel, and
+//! requests through the `WorkloadHandle`; signals and jobs go out.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -39,7 +39,7 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::errors;
-use crate::daemon::state::board::{Board, BoardState, GuestShown};
+use crate::daemon::state::board::{Board, BoardState, GuestShown, Publisher, subject};
 use crate::daemon::state::guardian_links::{GuardLinks, guests_in};
 use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::placement::PlacementFile;
@@ -101,13 +101,14 @@ impl GuestsThread {
 /// thread is started.
 pub(crate) fn start(
     settings: &Arc<Settings>,
-    board: &Board,
+    publisher: Publisher<subject::Workloads>,
     placement_file: &Arc<PlacementFile>,
     warden: &Arc<Warden>,
     mapper: &Arc<Mapper>,
     shutdown: &Arc<Shutdown>,
     timing: &Timing,
 ) -> io::Result<GuestsThread> {
+    let board = publisher.board().clone();
     let mailbox = Arc::new(Mailbox::new(ANSWERS_MAX)?);
     let known = Arc::clone(settings);
     let domains = move || {
@@ -123,6 +124,7 @@ pub(crate) fn start(
         _essential: PanicGuard::new(shutdown),
         settings: Arc::clone(settings),
         board: board.clone(),
+        publisher,
         placement_file: Arc::clone(placement_file),
         warden: Arc::clone(warden),
         mapper: Arc::clone(mapper),
@@ -137,7 +139,7 @@ pub(crate) fn start(
         warden_process: None,
         followed: None,
     };
-    recall_intents(settings, board);
+    recall_intents(settings);
     run.release_unconfigured();
     run.follow_configuration(Since::DaemonStart);
     let waker = Arc::clone(&mailbox);
@@ -194,6 +196,7 @@ struct Guests {
     _essential: PanicGuard,
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Workloads>,
     placement_file: Arc<PlacementFile>,
     warden: Arc<Warden>,
     mapper: Arc<Mapper>,
@@ -327,8 +330,7 @@ impl Guests {
                 // The guardian of a guest that is replaced keeps its successor from being started beside it.
                 Some((_, Some(_))) | None => {}
             }
-            self.board
-                .update(|board| board.resource(*id).guest.shown = None);
+            self.publisher.publish(|step| *step.shown(*id) = None);
             false
         });
         for resource in &resources {
@@ -377,12 +379,13 @@ impl Guests {
         let until = one.links.until();
         let config = self.settings.resources().with_id(resource);
         let me = self.settings.node();
-        let read = |board: &BoardState| {
+        let name = &one.name;
+        let read = |board: &BoardState, hold| {
             one.guest.set_still(board.automation.frozen);
             one.guest.set_standby(board.automation.standby);
             one.guest
                 .set_held(is_held(board, resource, config.as_deref()));
-            one.guest.set_hold(board.power.hold(resource, &one.name));
+            one.guest.set_hold(hold);
             one.guest.set_moves(board.moves.is_some());
             if let Some(known) = board.resources.get(&one.resource) {
                 one.guest.set_fence(&known.guest.fence);
@@ -397,9 +400,9 @@ impl Guests {
                 shard.map(|it| Arc::clone(&it.nbd_clients)),
             )
         };
-        let guests = &self.settings.resources().guests;
+
         let (requests, (role, arrival, elsewhere, clients)) =
-            guests.receive(resource, || self.board.read(read));
+            self.settings.workloads().receive(resource, name, read);
         let (stop, wish) = (requests.stops.stop, requests.stops.serial);
         if requests.recheck {
             one.guest.recheck();
@@ -496,11 +499,13 @@ impl Guests {
         }
         let before = one.shown.replace(shown.clone());
         let is_news = before.is_none_or(|it| it.word != shown.word || it.why != shown.why);
-        self.board.update(|board| {
-            board.resource(resource).guest.shown = Some(shown);
-            board.power.news += u64::from(is_news);
+        self.publisher.publish(|step| {
+            *step.shown(resource) = Some(shown);
+            if is_news {
+                self.settings.power().add_news(step);
+            }
             if has_start {
-                board.power.starts.remove(&resource);
+                self.settings.workloads().acknowledge_start(step, resource);
             }
         });
     }

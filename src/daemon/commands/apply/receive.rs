@@ -9,6 +9,7 @@ use super::files::{self, CLUSTER_FILE, Texts};
 use crate::daemon::commands::node::adjust::{Selection, adjust_selected};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::Shards;
@@ -78,6 +79,7 @@ fn is_applied(theirs: &FileStates, name: &str, texts: &Texts) -> bool {
 pub(crate) fn fetch_files(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     shards: &Shards,
     peers: &PeerClient,
@@ -88,7 +90,15 @@ pub(crate) fn fetch_files(
     let (before, after) = take(settings, board, sender, &theirs)?;
     let offered = |name: &String| theirs.get(name).is_some_and(|it| it.offer.is_some());
     if after.keys().all(|name| is_applied(&theirs, name, &after)) {
-        return adjust_selected(settings, board, quorum, shards, &Selection::All, false);
+        return adjust_selected(
+            settings,
+            board,
+            claims,
+            quorum,
+            shards,
+            &Selection::All,
+            false,
+        );
     }
     // The other files may have edits that nobody has applied yet.
     let defined = |texts: &Texts| -> Vec<String> {
@@ -108,6 +118,7 @@ pub(crate) fn fetch_files(
     adjust_selected(
         settings,
         board,
+        claims,
         quorum,
         shards,
         &Selection::Only { cluster, resources },

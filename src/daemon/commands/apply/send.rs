@@ -14,6 +14,7 @@ use super::receive::conflict;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::shard::api::Shards;
@@ -29,6 +30,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) struct Apply<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
@@ -92,7 +94,16 @@ impl Apply<'_> {
         dry_run: bool,
     ) -> Result<Vec<ConfigChange>, ErrorReport> {
         let (quorum, shards) = (self.quorum, self.shards);
-        adjust(self.settings, self.board, quorum, shards, resource, dry_run).map(changes_in)
+        adjust(
+            self.settings,
+            self.board,
+            self.claims,
+            quorum,
+            shards,
+            resource,
+            dry_run,
+        )
+        .map(changes_in)
     }
 
     /// Refuses files that the other node would refuse, before any node takes them.
@@ -186,7 +197,7 @@ impl Apply<'_> {
         if !conflicts.is_empty() {
             let report = conflict(settings, other, &conflicts);
             if !dry_run {
-                publish_conflicts(self.board, conflicts);
+                settings.files().note_conflicts(conflicts);
             }
             return Err(report);
         }
@@ -366,13 +377,7 @@ fn settle(
         tracing::warn!(%error, "the versions of the configuration files cannot be recorded");
     }
     if other.is_data() {
-        publish_conflicts(board, conflicts);
+        settings.files().note_conflicts(conflicts);
     }
     Ok(())
-}
-
-fn publish_conflicts(board: &Board, names: Vec<String>) {
-    if board.read(|board| board.file_conflicts != names) {
-        board.update(|board| board.file_conflicts = names);
-    }
 }

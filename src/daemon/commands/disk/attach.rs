@@ -15,6 +15,7 @@ use crate::daemon::commands::role::catch_up::let_peer_catch_up;
 use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::commands::volume::resize::all_volumes;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::shard::api::Shards;
@@ -30,12 +31,13 @@ const PEER_PATIENCE: Duration = Duration::from_secs(4);
 pub(crate) fn attach(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     shards: &Shards,
     resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
     let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-    let _claim = claim_running(settings, board, resource, timeout)?;
+    let _claim = claim_running(settings, board, claims, resource, timeout)?;
     let attached = |disk| {
         !matches!(
             disk,
@@ -55,7 +57,7 @@ pub(crate) fn attach(
         let serves = board.engine(resource, |it| it.role == Role::Primary);
         or_another_disk(report, &resource.name, serves)
     })?;
-    board.update(|board| board.resource(resource.id()).retried = false);
+    shards.attachments.end_retries(resource.id());
     done(
         true,
         format!("{}{} is attached", resource.name, all_volumes(resource)),
@@ -64,12 +66,13 @@ pub(crate) fn attach(
 
 /// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
 fn claim_running<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    settings: &Settings,
+    board: &Board,
+    claims: &'a Claims,
     resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<Claim<'a>, ErrorReport> {
-    let claim = Claim::take(settings, board, resource, timeout)?;
+    let claim = Claim::take(settings, claims, resource, timeout)?;
     check_running(settings, board, resource)?;
     Ok(claim)
 }
@@ -89,7 +92,7 @@ pub(crate) fn make_whole(
     });
     if detached {
         attach_disk(settings, board, shards, resource, timeout)?;
-        board.update(|board| board.resource(resource.id()).retried = false);
+        shards.attachments.end_retries(resource.id());
     }
     // If the peer was refused, trying again does not help.
     let alone = board.engine(resource, |it| {
@@ -150,8 +153,8 @@ fn serves_from_peer(settings: &Settings, board: &Board, resource: &ResourceConfi
 
 /// Whether the newest view that is known here has only the replica of `node` in sync.
 pub(crate) fn counts_on_only(board: &Board, resource: &ResourceConfig, node: NodeId) -> bool {
-    board.update(|board| {
-        let controller = board.resource(resource.id()).controller.as_ref();
+    board.read(|board| {
+        let controller = board.controller_state(resource.id());
         let view = controller.and_then(|it| it.view.as_ref());
         view.is_some_and(|view| view.in_sync == InSync::only(node))
     })
@@ -222,18 +225,16 @@ pub(crate) fn check_disk_is_here(
 pub(crate) fn detach(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     shards: &Shards,
     resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
     let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-    let _claim = claim_running(settings, board, resource, timeout)?;
+    let _claim = claim_running(settings, board, claims, resource, timeout)?;
     let name = &resource.name;
-    let retried = board.update(|board| {
-        let known = board.resource(resource.id());
-        core::mem::replace(&mut known.retried, false)
-    });
+    let retried = shards.attachments.end_retries(resource.id());
     if board.engine(resource, |it| it.disk == DiskState::Diskless) {
         return match retried {
             true => done(true, format!("{name} is no longer attached automatically")),

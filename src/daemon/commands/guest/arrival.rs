@@ -13,6 +13,7 @@ use replicator::types::{GuestPhase, ResourceId};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_moves::GuestMoves;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -35,6 +36,7 @@ const SPEAKS_AFTER: Duration = Duration::from_secs(5);
 pub(crate) struct Awaited<'a> {
     settings: &'a Settings,
     board: &'a Board,
+    moves: &'a GuestMoves,
     resource: Arc<ResourceConfig>,
     /// Number of this node's newest activation before the move.
     activation: u64,
@@ -80,8 +82,7 @@ enum Fate {
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        self.board
-            .update(|board| board.resource(self.resource.id()).guest.awaited -= 1);
+        self.moves.end_awaiting(self.resource.id());
     }
 }
 
@@ -208,6 +209,7 @@ fn here(board: &BoardState, resource: ResourceId, before: u64) -> Option<Arrival
 pub(crate) fn await_guest<'a>(
     settings: &'a Settings,
     board: &'a Board,
+    moves: &'a GuestMoves,
     stop: Stop,
     resource: &ResourceConfig,
 ) -> Option<Awaited<'a>> {
@@ -221,14 +223,11 @@ pub(crate) fn await_guest<'a>(
     if !is_wanted {
         return None;
     }
-    let activation = board.update(|board| {
-        let guest = &mut board.resource(resource.id()).guest;
-        guest.awaited += 1;
-        guest.activation.map_or(0, |it| it.number)
-    });
+    let activation = moves.begin_awaiting(resource.id());
     Some(Awaited {
         settings,
         board,
+        moves,
         resource,
         activation,
         looks: 0,

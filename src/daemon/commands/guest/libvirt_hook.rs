@@ -14,6 +14,7 @@ use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::guests::definition::{Source, sources};
 use twinblk_control::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
 use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
@@ -47,7 +48,7 @@ pub(crate) fn answer_hook(
         }
         match decide(action.operation, facts) {
             Verdict::Allow => {}
-            Verdict::Guard => settings.resources().guests.note_started(board, id),
+            Verdict::Guard => _ = settings.workloads().send(id, WorkloadRequest::Started),
             Verdict::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
                 let text = format!("{}: {}", report.what, report.why);

@@ -36,6 +36,7 @@ use crate::daemon::report::errors;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_moves::GuestMoves;
 use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::readiness::FailedMigration;
 use crate::daemon::state::settings::Settings;
@@ -66,6 +67,7 @@ const ABORTED: &str = "operation aborted";
 struct Departure<'a> {
     settings: &'a Settings,
     board: &'a Board,
+    moves: &'a GuestMoves,
     quorum: &'a QuorumHandle,
     shards: &'a Shards,
     peers: &'a PeerClient,
@@ -118,6 +120,7 @@ impl Drop for Departure<'_> {
 pub(crate) struct Migrate<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
+    pub(crate) moves: &'a GuestMoves,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
@@ -182,6 +185,7 @@ impl Migrate<'_> {
         Ok(Departure {
             settings: self.settings,
             board: self.board,
+            moves: self.moves,
             quorum: self.quorum,
             shards: self.shards,
             peers: self.peers,
@@ -462,7 +466,7 @@ impl Departure<'_> {
                 self.settings,
                 self.board,
                 self.quorum,
-                self.placement_file,
+                self.moves,
                 resource,
                 timeout,
                 voice,

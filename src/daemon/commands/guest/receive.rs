@@ -19,8 +19,10 @@ use crate::daemon::commands::checks::find_resource;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::shard::api::{MigrationSide, Shards};
-use crate::daemon::state::board::{Board, BoardState, GuestBoard, Incoming, Presence};
+use crate::daemon::state::board::Incoming;
+use crate::daemon::state::board::{Board, BoardState, GuestBoard, Presence};
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::WorkloadHandle;
 use twinblk_control::controller::Automation;
 use twinblk_control::guests::{Arrival, Stop};
 use twinblk_host::config::ResourceConfig;
@@ -40,7 +42,7 @@ const SOURCE_LOOK: Duration = Duration::from_millis(100);
 
 /// While this value lives, a guest is awaited.
 struct Reception<'a> {
-    board: &'a Board,
+    workloads: &'a WorkloadHandle,
     shards: &'a Shards,
     resource: &'a ResourceConfig,
 }
@@ -49,9 +51,7 @@ impl Drop for Reception<'_> {
     fn drop(&mut self) {
         // The shard first: a process that it has let in is then there when the guest is checked.
         tell_of_migration(self.shards, self.resource, None);
-        let id = self.resource.id();
-        let board = self.board;
-        board.update(|board| board.resource(id).guest.incoming = None);
+        self.workloads.end_incoming(self.resource.id());
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn receive_guest(
         Err(report) => return answers.send(&Response::Error(report)),
     };
     let automation = board.read(|board| board.automation);
-    let _reception = match begin_reception(board, shards, &resource, ticket) {
+    let _reception = match begin_reception(board, settings.workloads(), shards, &resource, ticket) {
         Ok(reception) => reception,
         Err(why) => return answers.send(&Response::Error(not_received(settings, name, why))),
     };
@@ -92,8 +92,7 @@ pub(crate) fn receive_guest(
         serves_since: None,
     };
     while !answers.is_gone() {
-        let is_over =
-            |board: &mut BoardState| watch.is_hopeless(board, resource.id()).then_some(());
+        let is_over = |board: &BoardState| watch.is_hopeless(board, resource.id()).then_some(());
         if board.wait(SOURCE_LOOK, is_over).is_some() {
             break;
         }
@@ -102,7 +101,8 @@ pub(crate) fn receive_guest(
 }
 
 fn begin_reception<'a>(
-    board: &'a Board,
+    board: &Board,
+    workloads: &'a WorkloadHandle,
     shards: &'a Shards,
     resource: &'a ResourceConfig,
     ticket: u64,
@@ -114,25 +114,16 @@ fn begin_reception<'a>(
         return Err("it is no Secondary with an up-to-date disk".to_owned());
     }
     // What is left of a migration that has just failed may take a moment to end.
-    let is_free = |board: &mut BoardState| check_free(&board.resource(id).guest).ok();
+    let is_free = |board: &BoardState| check_free(&board.known(id).guest).ok();
     board.wait(NOTE_PATIENCE, is_free);
-    board.update(|board| {
-        let guest = &mut board.resource(id).guest;
-        check_free(guest)?;
-        guest.incoming = Some(Incoming {
-            ticket,
-            after: guest.activation.map_or(0, |it| it.number),
-            arrival: Arrival::Awaited,
-        });
-        Ok::<(), String>(())
-    })?;
+    workloads.expect_incoming(id, ticket, check_free)?;
     let reception = Reception {
-        board,
+        workloads,
         shards,
         resource,
     };
     let noted = board.wait(NOTE_PATIENCE, |board| {
-        let shown = board.resource(id).guest.shown.as_ref()?;
+        let shown = board.known(id).guest.shown.as_ref()?;
         shown.awaits_incoming.then_some(())
     });
     noted.ok_or("its thread for guests does not answer")?;
@@ -155,20 +146,14 @@ pub(crate) fn release_guest(
     let refused = |why: &str| not_received(settings, &resource.name, why.to_owned());
     let deadline = clock::now().plus(RELEASE_PATIENCE);
     let left = || deadline.since(clock::now());
-    let activation =
-        |board: &mut BoardState| activation_for(&board.resource(id).guest, ticket, view);
+    let activation = |board: &BoardState| activation_for(&board.known(id).guest, ticket, view);
     let number = board.wait(left(), activation);
     let number = number
         .unwrap_or(Err("it does not serve the volume"))
         .map_err(refused)?;
-    board.update(|board| {
-        let incoming = board.resource(id).guest.incoming.as_mut();
-        if let Some(incoming) = incoming.filter(|it| it.ticket == ticket) {
-            incoming.arrival = Arrival::Released { activation: number };
-        }
-    });
+    settings.workloads().release_incoming(id, ticket, number);
     let runs = board.wait(left(), |board| {
-        let guest = &board.resource(id).guest;
+        let guest = &board.known(id).guest;
         // Without the migration, a guest that runs has booted.
         let is_on = guest.incoming.is_some_and(|it| it.ticket == ticket);
         let runs = guest.shown.as_ref().is_some_and(|it| it.runs);

@@ -20,9 +20,10 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_state::{is_heard, primary_of};
+use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
 use crate::daemon::workloads::hypervisor::guest_state::{Installed, StateError};
 use twinblk_control::guests::definition::{check_disk, escaped};
@@ -44,42 +45,59 @@ pub(crate) struct Transfer<'a> {
     pub(crate) domain: &'a str,
 }
 
-/// Carries out a step of `guest-state`.
-pub(crate) fn guest_state(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    history: &History,
-    resource: &ResourceConfig,
-    step: &GuestStateStep,
-    asker: Asker,
-) -> Outcome {
-    let (GuestStateStep::Send { domain }
-    | GuestStateStep::Pull { domain }
-    | GuestStateStep::Fetch { domain }
-    | GuestStateStep::Define { domain, .. }
-    | GuestStateStep::Forget { domain }) = step;
-    let transfer = Transfer {
-        settings,
-        board,
-        peers,
-        resource,
-        domain,
-    };
-    if is_no_domain_name(domain) || domain.contains('/') {
-        return Err(transfer.refusal("that is not the name of a domain"));
-    }
-    let is_peer = settings.node().is_data() && asker.relayed_by == Some(settings.peer());
-    match step {
-        GuestStateStep::Send { .. } => transfer.send(),
-        GuestStateStep::Forget { .. } => transfer.forget(),
-        GuestStateStep::Define { file, .. } if asker.relayed_by.is_none() => transfer.define(file),
-        GuestStateStep::Pull { .. } if is_peer => transfer.pull(history),
-        GuestStateStep::Fetch { .. } if is_peer => {
-            transfer.check_private().and_then(|()| transfer.read())
+/// The command `guest-state`.
+pub(crate) struct GuestStateSteps<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) peers: &'a PeerClient,
+    pub(crate) history: &'a History,
+    pub(crate) copies: &'a StateCopies,
+}
+
+impl GuestStateSteps<'_> {
+    /// Carries out a step of `guest-state`.
+    pub(crate) fn run(
+        &self,
+        resource: &ResourceConfig,
+        step: &GuestStateStep,
+        asker: Asker,
+    ) -> Outcome {
+        let Self {
+            settings,
+            board,
+            peers,
+            history,
+            copies,
+        } = *self;
+        let (GuestStateStep::Send { domain }
+        | GuestStateStep::Pull { domain }
+        | GuestStateStep::Fetch { domain }
+        | GuestStateStep::Define { domain, .. }
+        | GuestStateStep::Forget { domain }) = step;
+        let transfer = Transfer {
+            settings,
+            board,
+            peers,
+            resource,
+            domain,
+        };
+        if is_no_domain_name(domain) || domain.contains('/') {
+            return Err(transfer.refusal("that is not the name of a domain"));
         }
-        GuestStateStep::Fetch { .. } if asker.relayed_by.is_none() => transfer.read(),
-        _ => Err(transfer.refusal("only the other data node may request this step")),
+        let is_peer = settings.node().is_data() && asker.relayed_by == Some(settings.peer());
+        match step {
+            GuestStateStep::Send { .. } => transfer.send(),
+            GuestStateStep::Forget { .. } => transfer.forget(),
+            GuestStateStep::Define { file, .. } if asker.relayed_by.is_none() => {
+                transfer.define(file)
+            }
+            GuestStateStep::Pull { .. } if is_peer => transfer.pull(history, copies),
+            GuestStateStep::Fetch { .. } if is_peer => {
+                transfer.check_private().and_then(|()| transfer.read())
+            }
+            GuestStateStep::Fetch { .. } if asker.relayed_by.is_none() => transfer.read(),
+            _ => Err(transfer.refusal("only the other data node may request this step")),
+        }
     }
 }
 
@@ -173,7 +191,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// Fetches the Primary's state, and installs it here.
-    pub(crate) fn pull(&self, history: &History) -> Outcome {
+    pub(crate) fn pull(&self, history: &History, copies: &StateCopies) -> Outcome {
         self.check_private()?;
         let table = self.resource.guest.as_ref();
         // A replaced host gets its first definition even so.
@@ -217,10 +235,15 @@ impl<'a> Transfer<'a> {
             tpm: report.tpm,
         };
         let installed = local.install(&lock, own, &incoming, report.is_unused);
-        Ok(self.announce(history, installed.map_err(failure)?))
+        Ok(self.announce(history, copies, installed.map_err(failure)?))
     }
 
-    fn announce(&self, history: &History, Installed { plan, backup }: Installed) -> Response {
+    fn announce(
+        &self,
+        history: &History,
+        copies: &StateCopies,
+        Installed { plan, backup }: Installed,
+    ) -> Response {
         let (id, domain, node) = (self.resource.id(), self.domain, self.settings.name());
         let mut message =
             format!("{node} has the definition, UEFI variables and TPM state of {domain}");
@@ -238,11 +261,10 @@ impl<'a> Transfer<'a> {
             );
         }
         if plan.definition != Step::Keep {
-            self.settings.resources().guests.recheck(self.board, id);
+            self.settings.workloads().send(id, WorkloadRequest::Recheck);
         }
         if plan.definition == Step::BackUpAndInstall {
-            self.board
-                .update(|board| board.resource(id).guest.state_copy.replaced = backup);
+            copies.note_replaced(id, backup);
         }
         let changed = plan != Plan::default();
         Response::Done { changed, message }

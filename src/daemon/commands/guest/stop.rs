@@ -1,5 +1,6 @@
 //! Stops a resource's guest before an order gives the resource away.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
@@ -9,8 +10,8 @@ use replicator::types::ResourceId;
 
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
-use crate::daemon::state::guest_requests::GuestRequests;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::{WorkloadHandle, WorkloadRequest};
 use twinblk_control::guests::Stop;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{DemoteStep, ResourceConfig};
@@ -20,7 +21,7 @@ const STOP_GRACE: Duration = Duration::from_secs(65);
 
 /// While this value lives, the guest stays stopped on this node.
 pub(crate) struct GuestStopped {
-    requests: GuestRequests,
+    workloads: Arc<WorkloadHandle>,
     board: Board,
     resource: Option<ResourceId>,
 }
@@ -29,7 +30,7 @@ impl Drop for GuestStopped {
     /// If the order came to nothing and this node still serves, the guest starts again.
     fn drop(&mut self) {
         if let Some(resource) = self.resource {
-            self.requests.end_stop(&self.board, resource);
+            self.workloads.send(resource, WorkloadRequest::EndStop);
         }
     }
 }
@@ -39,7 +40,7 @@ impl GuestStopped {
     pub(crate) fn is_off_within(&self, patience: Duration) -> bool {
         self.resource.is_none_or(|id| {
             let off = self.board.wait(patience, |board| {
-                let guest = &board.resource(id).guest;
+                let guest = &board.known(id).guest;
                 stop_end(guest, guest.wish).filter(|end| *end == StopEnd::Off)
             });
             off.is_some()
@@ -89,7 +90,7 @@ pub(crate) fn stop_guest(
 ) -> Result<GuestStopped, ErrorReport> {
     let Some(guest) = &resource.guest else {
         return Ok(GuestStopped {
-            requests: settings.resources().guests.clone(),
+            workloads: Arc::clone(settings.workloads()),
             board: board.clone(),
             resource: None,
         });
@@ -103,12 +104,11 @@ pub(crate) fn stop_guest(
             _ => time_to_shut_down(&guest.on_demote),
         },
         wish: settings
-            .resources()
-            .guests
-            .begin_stop(board, resource.id(), stop),
+            .workloads()
+            .send(resource.id(), WorkloadRequest::BeginStop(stop)),
     };
     let stopped = GuestStopped {
-        requests: settings.resources().guests.clone(),
+        workloads: Arc::clone(settings.workloads()),
         board: board.clone(),
         resource: Some(resource.id()),
     };
@@ -127,10 +127,12 @@ pub(crate) fn ask_guest(
 ) -> GuestStopped {
     let id = resource.guest.is_some().then(|| resource.id());
     if let Some(id) = id {
-        settings.resources().guests.begin_stop(board, id, stop);
+        settings
+            .workloads()
+            .send(id, WorkloadRequest::BeginStop(stop));
     }
     GuestStopped {
-        requests: settings.resources().guests.clone(),
+        workloads: Arc::clone(settings.workloads()),
         board: board.clone(),
         resource: id,
     }
@@ -144,7 +146,7 @@ fn await_stop(board: &Board, request: &StopRequest<'_>, voice: &mut Voice<'_>) -
     loop {
         let left = until.since(clock::now());
         let ended = board.wait(left.min(SPEAKS_EVERY), |board| {
-            let end = stop_end(&board.resource(id).guest, request.wish);
+            let end = stop_end(&board.known(id).guest, request.wish);
             end.or(board.stopping.then_some(StopEnd::Stays))
         });
         match ended {

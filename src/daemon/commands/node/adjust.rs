@@ -23,6 +23,7 @@ use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::volume::add::{
     effect_on_volumes, open_further, take_volumes, with_volumes_of,
 };
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::os::log;
 use crate::daemon::preflight::resource_files::{self, Record, log_unused};
 use crate::daemon::preflight::restart_changes::of_place;
@@ -120,6 +121,7 @@ impl Plan<'_> {
 pub(crate) fn adjust(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     shards: &Shards,
     resource: Option<&str>,
@@ -129,13 +131,14 @@ pub(crate) fn adjust(
         cluster: false,
         resources: [name.to_owned()].into(),
     });
-    adjust_selected(settings, board, quorum, shards, &selection, dry_run)
+    adjust_selected(settings, board, claims, quorum, shards, &selection, dry_run)
 }
 
 /// Like [`adjust`]. It reads the files once, however many resources are selected.
 pub(crate) fn adjust_selected(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     shards: &Shards,
     selection: &Selection,
@@ -145,7 +148,7 @@ pub(crate) fn adjust_selected(
     let files = read_usable(settings)?;
     let (in_force, new) = (config_in_force(settings), &files.checked.config);
     if !dry_run {
-        publish_unused(board, &files);
+        publish_unused(settings, board, &files);
     }
     if selection.has(None) {
         check_files(settings, &files, &in_force, None)?;
@@ -155,7 +158,7 @@ pub(crate) fn adjust_selected(
             check_files(settings, &files, &in_force, Some(name))?;
         }
     }
-    let plan = plan(settings, board, &in_force, new, selection);
+    let plan = plan(settings, board, claims, &in_force, new, selection);
     plan.check_devices(settings.node())?;
     let mut changes = changes_of(settings, board, &plan);
     let old = settings.extensions();
@@ -191,11 +194,11 @@ pub(crate) fn adjust_selected(
         .fold(report, ErrorReport::next))
 }
 
-fn publish_unused(board: &Board, files: &Usable) {
+fn publish_unused(settings: &Settings, board: &Board, files: &Usable) {
     let unused = resource_files::unused(files);
     if board.read(|board| board.unused_files != unused) {
         log_unused(&unused);
-        board.update(|board| board.unused_files = unused);
+        settings.files().note_unused(unused);
     }
 }
 
@@ -230,6 +233,7 @@ fn check_files(
 fn plan<'a>(
     settings: &'a Settings,
     board: &'a Board,
+    claims: &'a Claims,
     in_force: &'a Config,
     new: &'a Config,
     selection: &'a Selection,
@@ -255,7 +259,7 @@ fn plan<'a>(
             continue;
         };
         // Nobody can bring the resource up or down while its configuration is replaced.
-        let claim = Claim::take_unknown(settings, board, one, Duration::ZERO);
+        let claim = Claim::take_unknown(claims, one, Duration::ZERO);
         let claimed = claim.is_ok();
         let free = claimed && is_away(board, one, new.is_none());
         plan.claims.extend(claim);
@@ -492,7 +496,7 @@ fn put_in_force(
     }
     quorum.tell(Input::Configured(configured));
     shards.send(ShardCommand::NbdAccess(Box::new(access)));
-    board.update(|_| ());
+    board.announce();
 }
 
 pub(crate) fn configured_now(settings: &Settings, resource: &ResourceConfig) -> Configured {

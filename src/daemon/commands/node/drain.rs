@@ -55,13 +55,9 @@ pub(crate) struct Drain<'a> {
 impl Drain<'_> {
     /// Sets standby first, so that nothing comes back meanwhile; then moves one resource after the other.
     pub(crate) fn run(&self, timeout: Option<Duration>, answers: &mut dyn Answers) -> Outcome {
-        let standby = change_automation(
-            self.settings,
-            self.board,
-            self.quorum,
-            self.automation_file,
-            |now| now.standby = true,
-        );
+        let standby = change_automation(self.settings, self.quorum, self.automation_file, |now| {
+            now.standby = true
+        });
         let mut changed = standby.map_err(|report| or_move_each(self.settings, report))?;
         if self
             .peers
@@ -69,13 +65,9 @@ impl Drain<'_> {
             .is_some_and(|peer| needs_this_node(self.settings, self.board, &peer))
         {
             if changed {
-                change_automation(
-                    self.settings,
-                    self.board,
-                    self.quorum,
-                    self.automation_file,
-                    |now| now.standby = false,
-                )?;
+                change_automation(self.settings, self.quorum, self.automation_file, |now| {
+                    now.standby = false
+                })?;
             }
             return Err(nobody_left(self.settings));
         }
@@ -142,7 +134,8 @@ impl Drain<'_> {
                 voice.tell(format!("{place}: moving {name} to {peer}"));
                 let clients = clients_left_behind(self.settings, self.board, resource);
                 let stop = migrate_or(self.board, Stop::Asked, resource);
-                let guest = await_guest(self.settings, self.board, stop, resource);
+                let guest =
+                    await_guest(self.settings, self.board, &self.mover.moves, stop, resource);
                 let left_off = guest_left_off(self.board, stop, resource);
                 let drains = || {
                     check_unpinned(self.board, name)?;

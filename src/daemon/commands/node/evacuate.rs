@@ -10,14 +10,13 @@ use std::sync::Arc;
 use replicator::admin::{ErrorId, ErrorReport, Problem};
 
 use super::drain::{Drain, peer_is_drained};
-use super::maintenance::tell_automation;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::power::cluster::await_stop;
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::report::progress::Voice;
-use crate::daemon::state::guest_rules::{Departure, set_departure};
+use crate::daemon::state::guest_rules::Departure;
 use crate::daemon::state::replicas::serves;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::ResourceConfig;
@@ -25,10 +24,7 @@ use twinblk_host::config::service_of;
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());
-    let is_cluster_stop = node.board.update(|board| {
-        board.power.stop.note_host_shutdown();
-        board.power.stop.is_on()
-    });
+    let is_cluster_stop = node.settings.power().note_host_shutdown();
     if is_cluster_stop {
         await_stop(node.settings, node.board, &mut Voice::new(answers))?;
         return done(
@@ -40,7 +36,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         let why = "maintenance is on, or automation is frozen";
         return done(false, format!("{name} keeps its guests: {why}"));
     }
-    let told = |automation| tell_automation(node.board, node.quorum, automation);
+    let told = |automation| node.quorum.set_automation(automation);
     // The standby of `node drain` outlasts the reboot, and keeps its advice.
     if !node.automation_file.now().standby {
         let problem = Problem::new(
@@ -49,19 +45,16 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         )
         .why("it takes nothing over automatically")
         .steps(["none; the standby ends when its daemon starts again"]);
-        node.board.update(|board| board.evacuation = Some(problem));
+        node.quorum.explain_standby(Some(problem));
     }
     node.automation_file.set_transient_standby(true, told);
     let mut voice = Voice::new(answers);
     let (guests, mut moved, mut stay) = (guests_to_move(node), 0, Vec::new());
     // Also those that stay: they may fail over when the host is off.
     for resource in &guests {
-        set_departure(
-            node.settings,
-            node.board,
-            resource,
-            Some(Departure::Shutdown),
-        );
+        node.mover
+            .moves
+            .set_departure(node.settings, resource, Some(Departure::Shutdown));
     }
     for (index, resource) in guests.iter().enumerate() {
         if let Err(report) = check_peer_stays_up(node) {

@@ -15,26 +15,16 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{directory_refusal, names_of};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
+use crate::daemon::state::fences::Fences;
 use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::{Automation, Blocker, Input, Order};
-use twinblk_control::policy::fencing::Witness;
+use twinblk_control::controller::{Automation, Blocker, Order};
 use twinblk_host::config::ResourceConfig;
 
 /// How long a Primary may take to go on without a dead peer, if a majority of the voters is left.
 const LEASE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Sets what this node may do automatically, for the controller and for `status`.
-pub(crate) fn tell_automation(board: &Board, quorum: &QuorumHandle, automation: Automation) {
-    board.update(|board| {
-        board.automation = automation;
-        board.evacuation.take_if(|_| !automation.standby);
-    });
-    quorum.tell(Input::Automation(automation));
-}
-
 pub(crate) fn change_automation(
     settings: &Settings,
-    board: &Board,
     quorum: &QuorumHandle,
     automation_file: &AutomationFile,
     change: impl FnOnce(&mut Automation),
@@ -44,7 +34,7 @@ pub(crate) fn change_automation(
         let why = "it is the arbitrator: it serves nothing and takes nothing over";
         return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
     }
-    let told = |automation| tell_automation(board, quorum, automation);
+    let told = |automation| quorum.set_automation(automation);
     let mut is_drained = false;
     let change = |stored: &mut Automation| {
         change(stored);
@@ -52,19 +42,18 @@ pub(crate) fn change_automation(
     };
     let changed = automation_file.change(change, told);
     if is_drained && changed.is_ok() {
-        board.update(|board| board.evacuation = None);
+        quorum.explain_standby(None);
     }
     changed.map_err(|error| directory_refusal(settings.state_dir(), &error))
 }
 
 pub(crate) fn maintenance(
     settings: &Settings,
-    board: &Board,
     quorum: &QuorumHandle,
     automation_file: &AutomationFile,
     on: bool,
 ) -> Outcome {
-    let changed = change_automation(settings, board, quorum, automation_file, |now| {
+    let changed = change_automation(settings, quorum, automation_file, |now| {
         now.maintenance = on
     })?;
     let node = settings.name();
@@ -83,14 +72,11 @@ pub(crate) fn maintenance(
 
 pub(crate) fn freeze_automation(
     settings: &Settings,
-    board: &Board,
     quorum: &QuorumHandle,
     automation_file: &AutomationFile,
     on: bool,
 ) -> Outcome {
-    let changed = change_automation(settings, board, quorum, automation_file, |now| {
-        now.frozen = on
-    })?;
+    let changed = change_automation(settings, quorum, automation_file, |now| now.frozen = on)?;
     let node = settings.name();
     let already = if changed { "" } else { " already" };
     done(
@@ -106,14 +92,11 @@ pub(crate) fn freeze_automation(
 
 pub(crate) fn node_resume(
     settings: &Settings,
-    board: &Board,
     quorum: &QuorumHandle,
     automation_file: &AutomationFile,
 ) -> Outcome {
-    let changed = change_automation(settings, board, quorum, automation_file, |now| {
-        now.standby = false
-    })?;
-    let told = |automation| tell_automation(board, quorum, automation);
+    let changed = change_automation(settings, quorum, automation_file, |now| now.standby = false)?;
+    let told = |automation| quorum.set_automation(automation);
     let changed = automation_file.set_transient_standby(false, told) || changed;
     let node = settings.name();
     match changed {
@@ -126,6 +109,7 @@ pub(crate) fn node_resume(
 pub(crate) fn confirm_fenced(
     settings: &Settings,
     board: &Board,
+    fences: &Fences,
     quorum: &QuorumHandle,
     dead: &str,
 ) -> Outcome {
@@ -180,7 +164,7 @@ pub(crate) fn confirm_fenced(
     }
     // Only now is it certain that no resource has heard the peer. A guest may wait by now because of its order.
     let now = clock::now();
-    let released = board.update(|it| it.note_dead(Witness::Operator, now));
+    let released = fences.confirm_by_operator(now);
     let shortened = shortened.max(released);
     if shortened == 0 {
         check_none_waits(settings, board, &resources, dead)?;

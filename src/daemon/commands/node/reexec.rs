@@ -31,6 +31,7 @@ use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::role::majority::votes_seen;
 use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::preflight::prepare::held_ports;
 use crate::daemon::preflight::restart_changes::{Harm, Runs, harms};
@@ -70,20 +71,16 @@ const REHEARSAL_WORDS_MAX: usize = 4096;
 pub(crate) fn reexec(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     shutdown: &Shutdown,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let passings = match check_reexec(settings, board, quorum) {
+    let passings = match check_reexec(settings, board, claims, quorum) {
         Ok(passings) => passings,
         Err(report) => return answers.send(&Response::Error(report)),
     };
-    let taken = board.update(|board| {
-        let free = !board.stopping && !board.again;
-        board.again |= free;
-        free
-    });
-    if !taken {
+    if !shutdown.request_restart() {
         let why = "the daemon is already about to stop";
         let report = ErrorReport::new(ErrorId::OrderUnderWay, not_again(settings), why);
         return answers.send(&Response::Error(report));
@@ -112,13 +109,14 @@ fn not_again(settings: &Settings) -> String {
 fn check_reexec<'a>(
     settings: &'a Settings,
     board: &'a Board,
+    claims: &'a Claims,
     quorum: &'a QuorumHandle,
 ) -> Result<Vec<Passing<'a>>, ErrorReport> {
     let resources = settings.resources().all();
     // Snapshots that an operator is taking depend on the writes that are held here.
     let passings = resources
         .iter()
-        .map(|resource| check_not_suspended(settings, board, resource, false))
+        .map(|resource| check_not_suspended(settings, board, claims, resource, false))
         .collect::<Result<_, _>>()?;
     check_no_migration(settings, board)?;
     check_disks(settings, board)?;

@@ -15,7 +15,6 @@ use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use twinblk_control::policy::cluster_stop::ClusterStop;
 use twinblk_host::config::ResourceConfig;
 
 /// How long after the deadline the reports of both hosts are waited for.
@@ -83,9 +82,9 @@ pub(super) fn stop(
         return done(changes, step);
     }
     record(&step);
-    let begin =
-        |stop: &mut ClusterStop| stop.begin(began, clock::unix_millis(), within, resume_after);
-    board.update(|board| board.power.change_stop(begin));
+    settings
+        .power()
+        .begin_cluster_stop(began, within, resume_after);
     done(changes, await_stop(settings, board, voice)?)
 }
 
@@ -230,8 +229,7 @@ pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> 
         return done(false, "the cluster is not stopped");
     }
     record(STEP);
-    it.board
-        .update(|board| board.power.change_stop(ClusterStop::end));
+    it.settings.power().end_cluster_stop();
     let has_peer = exchange(it).is_ok() && !it.board.read(has_peer_stopped);
     it.board.wait(ORDER_TIMEOUT, |board| {
         (!board.power.is_stopped()).then_some(())

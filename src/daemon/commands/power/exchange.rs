@@ -73,21 +73,12 @@ fn ask(it: Power<'_>, request: PowerRequest, timeout: Duration) -> Result<(), Pe
             return Err(PeerError::NoAnswer(report.what));
         }
         _ => {
-            it.board
-                .update(|board| board.power.peer = PowerReport::default());
+            it.settings.power().forget_peer_report();
             return Err(PeerError::Older);
         }
     };
     // Before the write, so that a cluster stop needs no disk.
-    it.board.update(|board| {
-        let (process, serial) = board.power.peer.version;
-        if process != theirs.version.0 || serial <= theirs.version.1 {
-            board
-                .power
-                .change_stop(|stop| stop.merge(clock::now(), &theirs.stop));
-            board.power.peer.clone_from(&theirs);
-        }
-    });
+    it.settings.power().merge_peer_report(&theirs);
     merge_intents(it.settings, it.board, &theirs.intents)
         .map_err(|error| PeerError::NoAnswer(error.to_string()))
 }

@@ -21,9 +21,11 @@ use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::operations::{check_unpinned, incomplete};
 use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
-use crate::daemon::state::board::{Board, BoardState, GuestShown};
+use crate::daemon::state::board::{BoardState, GuestShown};
 use crate::daemon::state::power::{clear_intent, set_intent};
 use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::controller::Order;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
@@ -48,14 +50,11 @@ pub(super) struct Workload<'a> {
 }
 
 /// Excludes other such commands on the resource.
-struct Turn<'a>(&'a Board, ResourceId);
+struct Turn<'a>(&'a Settings, ResourceId);
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.0.update(|board| {
-            board.power.commands.remove(&self.1);
-            board.power.news += 1;
-        });
+        self.0.workloads().end_turn(self.1, self.0.power());
     }
 }
 
@@ -166,17 +165,14 @@ impl<'a> Workload<'a> {
         if self.force && board.read(|board| board.power.commands.get(&id) == Some(&true)) {
             ask_guest(settings, board, self.resource, Stop::Forced).is_off_within(ORDER_TIMEOUT);
         }
-        let taken = board.wait(SPEAKS_EVERY, |board| {
-            let commands = &mut board.power.commands;
-            (!commands.contains_key(&id)).then(|| commands.insert(id, false))
-        });
+        let has_turn = settings.workloads().begin_turn(id, SPEAKS_EVERY);
         let busy = || {
             self.refusal(
                 ErrorId::OrderUnderWay,
                 "another command is starting or stopping it",
             )
         };
-        taken.map(|_| Turn(board, id)).ok_or_else(busy)
+        has_turn.then(|| Turn(settings, id)).ok_or_else(busy)
     }
 
     fn check(&self) -> Result<(), ErrorReport> {
@@ -341,7 +337,7 @@ impl<'a> Workload<'a> {
         };
         let timeout = self.timeout.unwrap_or(timeout);
         let deadline = clock::now().plus(timeout);
-        board.update(|board| board.power.commands.insert(id, true));
+        settings.workloads().send(id, WorkloadRequest::HoldOff);
         let request = ask_guest(settings, board, self.resource, stop);
         while !request.is_off_within(deadline.since(clock::now()).min(SPEAKS_EVERY)) {
             let left = deadline.since(clock::now());
@@ -383,11 +379,7 @@ impl<'a> Workload<'a> {
         let (name, domain) = (&self.resource.name, &self.guest.domain);
         clear_intent(settings, board, name)
             .map_err(|error| directory_refusal(settings.state_dir(), &error))?;
-        board.update(|board| {
-            board.power.commands.insert(id, false);
-            board.power.starts.insert(id);
-        });
-        settings.resources().guests.start(board, id);
+        settings.workloads().send(id, WorkloadRequest::Start);
         let deadline = clock::now().plus(self.timeout.unwrap_or(START_TIMEOUT));
         loop {
             let left = deadline.since(clock::now());

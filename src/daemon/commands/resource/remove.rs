@@ -19,6 +19,7 @@ use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::snapshot::generations;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, backup, done};
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::{self, worker};
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::errors::{self, names_for};
@@ -97,6 +98,7 @@ impl RemovePart<'_> {
 pub(crate) fn end_resource(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     quorum: &QuorumHandle,
     name: &str,
     timeout: Option<Duration>,
@@ -114,7 +116,7 @@ pub(crate) fn end_resource(
     // Keeps other orders from bringing it up meanwhile.
     let _claim = match &resource {
         Some(resource) => {
-            let claim = Claim::take(settings, board, resource, timeout)?;
+            let claim = Claim::take(settings, claims, resource, timeout)?;
             check_unused(settings, board, resource)?;
             Some(claim)
         }

@@ -11,9 +11,9 @@ use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::claims::Claims;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::preconditions;
@@ -22,15 +22,13 @@ use twinblk_host::config::ResourceConfig;
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
     claims: &'a Claims,
-    board: &'a Board,
     resource: ResourceId,
     way: Way,
 }
 
 impl Drop for Passing<'_> {
     fn drop(&mut self) {
-        self.claims
-            .passage(self.board, self.resource, |it| it.end(self.way));
+        self.claims.passage(self.resource, |it| it.end(self.way));
     }
 }
 
@@ -39,6 +37,7 @@ impl Drop for Passing<'_> {
 pub(crate) fn suspend_io(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     shards: &Shards,
     resource: &ResourceConfig,
     timeout: Option<Duration>,
@@ -46,7 +45,7 @@ pub(crate) fn suspend_io(
     check_running(settings, board, resource)?;
     check_serves(settings, board, resource)?;
     let name = &resource.name;
-    let mut passing = pass(settings, board, resource, Way::Suspending, false).ok_or_else(|| {
+    let mut passing = pass(claims, resource, Way::Suspending, false).ok_or_else(|| {
         let what = format!("writes to {name} are not suspended");
         let why = "a command is running that ends an earlier suspension or the role as Primary";
         ErrorReport::new(ErrorId::OrderUnderWay, what, why)
@@ -58,11 +57,11 @@ pub(crate) fn suspend_io(
     shards.admin(resource, AdminRequest::SuspendIo);
     board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_settled);
     // Decided in one step: another order may just have been told that writes are suspended.
-    let given_up = passing.claims.passage(board, resource.id(), |passage| {
+    let given_up = claims.passage(resource.id(), |passage| {
         if !board.engine(resource, is_settled) {
             return Some(passage.give_up());
         }
-        board.update(|board| board.resource(resource.id()).resumed_by = None);
+        claims.note_resumed_by(resource.id(), None);
         None
     });
     let Some(is_last) = given_up else {
@@ -117,6 +116,7 @@ fn suspended_words(settings: &Settings, board: &Board, resource: &ResourceConfig
 pub(crate) fn resume_io(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     shards: &Shards,
     resource: &ResourceConfig,
     timeout: Option<Duration>,
@@ -135,9 +135,9 @@ pub(crate) fn resume_io(
         return Err(not_suspended(resource, board.read(known)));
     }
     // Until this has ended, no `suspend-io` may find that writes are suspended already.
-    let _passing = pass(settings, board, resource, Way::Leaving, true);
+    let _passing = pass(claims, resource, Way::Leaving, true);
     let by = asker_words(settings, asker);
-    board.update(|board| board.resource(resource.id()).resumed_by = Some(by));
+    claims.note_resumed_by(resource.id(), Some(by));
     shards.admin(resource, AdminRequest::ResumeIo);
     // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
     let is_proven = |it: &Snapshot| it.resumes > before;
@@ -183,19 +183,16 @@ fn no_longer_primary(settings: &Settings, board: &Board, resource: &ResourceConf
 }
 
 pub(crate) fn pass<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    claims: &'a Claims,
     resource: &ResourceConfig,
     way: Way,
     force: bool,
 ) -> Option<Passing<'a>> {
     let id = resource.id();
-    let claims = &settings.resources().claims;
-    let is_begun = claims.passage(board, id, |it| it.begin(way, force));
+    let is_begun = claims.passage(id, |it| it.begin(way, force));
     // Made only if it was begun: dropping it ends it.
     is_begun.then(|| Passing {
         claims,
-        board,
         resource: id,
         way,
     })
@@ -204,12 +201,13 @@ pub(crate) fn pass<'a>(
 /// Refuses if writes are suspended: the operator who did that relies on it. While the result is kept nobody can
 /// suspend them, since a guest may take its time to stop before the role is given up.
 pub(crate) fn check_not_suspended<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    settings: &Settings,
+    board: &Board,
+    claims: &'a Claims,
     resource: &ResourceConfig,
     force: bool,
 ) -> Result<Passing<'a>, ErrorReport> {
-    let passing = pass(settings, board, resource, Way::Leaving, force);
+    let passing = pass(claims, resource, Way::Leaving, force);
     if let Some(passing) = passing
         // Without an engine there is no suspension: the resource may be halfway up or down.
         && (force || !board.engine(resource, |it| it.suspension.is_some()))

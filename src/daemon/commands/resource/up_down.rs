@@ -25,12 +25,12 @@ use crate::daemon::commands::snapshot::compat;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
 use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::shard::api::{AttachSetup, ResourceSetup, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState, Presence};
-use crate::daemon::state::claims::Claims;
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::{AttachFailure, NbdClient, ShardSnapshot};
@@ -96,7 +96,6 @@ const LIFTED_PATIENCE: Duration = Duration::from_secs(4);
 /// The exclusive right to bring one resource up or down.
 pub(crate) struct Claim<'a> {
     claims: &'a Claims,
-    board: &'a Board,
     resource: ResourceId,
 }
 
@@ -104,12 +103,12 @@ impl<'a> Claim<'a> {
     /// Takes the claim, waiting at most `patience` while another order has it. Refuses if `adjust` has changed or
     /// removed the resource since it was looked up.
     pub(crate) fn take(
-        settings: &'a Settings,
-        board: &'a Board,
+        settings: &Settings,
+        claims: &'a Claims,
         resource: &ResourceConfig,
         patience: Duration,
     ) -> Result<Self, ErrorReport> {
-        let claim = Self::take_unknown(settings, board, resource, patience)?;
+        let claim = Self::take_unknown(claims, resource, patience)?;
         match settings.resources().with_id(resource.id()) {
             Some(known) if resource.with_live_values_of(&known).is_none() => Ok(claim),
             Some(_) => {
@@ -123,13 +122,12 @@ impl<'a> Claim<'a> {
 
     /// Like [`Self::take`], for a resource that need not be configured.
     pub(crate) fn take_unknown(
-        settings: &'a Settings,
-        board: &'a Board,
+        claims: &'a Claims,
         resource: &ResourceConfig,
         patience: Duration,
     ) -> Result<Self, ErrorReport> {
-        if (settings.resources().claims).take(board, resource.id(), patience) {
-            return Ok(Self::inherited(settings, board, resource));
+        if claims.take(resource.id(), patience) {
+            return Ok(Self::inherited(claims, resource));
         }
         let what = format!("another command is changing {}", resource.name);
         let why = "only one command at a time can bring a resource up or down";
@@ -137,10 +135,9 @@ impl<'a> Claim<'a> {
     }
 
     /// Takes over a claim that is already set, as by [`claim_what_was_up`].
-    fn inherited(settings: &'a Settings, board: &'a Board, resource: &ResourceConfig) -> Self {
+    fn inherited(claims: &'a Claims, resource: &ResourceConfig) -> Self {
         Self {
-            claims: &settings.resources().claims,
-            board,
+            claims,
             resource: resource.id(),
         }
     }
@@ -148,7 +145,7 @@ impl<'a> Claim<'a> {
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
-        self.claims.release(self.board, self.resource);
+        self.claims.release(self.resource);
     }
 }
 
@@ -156,6 +153,7 @@ impl Drop for Claim<'_> {
 pub(crate) struct Down<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) shards: &'a Shards,
 }
@@ -170,8 +168,9 @@ impl Down<'_> {
     ) -> Outcome {
         let mut voice = Voice::new(answers);
         let timeout = timeout.unwrap_or(DOWN_TIMEOUT);
-        let _claim = Claim::take(self.settings, self.board, resource, timeout)?;
-        let _passing = check_not_suspended(self.settings, self.board, resource, force)?;
+        let _claim = Claim::take(self.settings, self.claims, resource, timeout)?;
+        let _passing =
+            check_not_suspended(self.settings, self.board, self.claims, resource, force)?;
         if !force {
             check_no_guests_live_here(self.settings, self.board, resource, "up", "down")?;
         }
@@ -220,8 +219,7 @@ impl Down<'_> {
             });
             remove(self.settings, self.board, self.shards, resource, timeout)?;
         } else {
-            self.board
-                .update(|board| board.resource(resource.id()).retried = false);
+            self.shards.attachments.end_retries(resource.id());
         }
         match was_there || !ended.already {
             true => done(true, format!("{} is down", resource.name)),
@@ -230,52 +228,67 @@ impl Down<'_> {
     }
 }
 
-pub(crate) fn up(
-    settings: &Settings,
-    board: &Board,
-    quorum: &QuorumHandle,
-    shards: &Shards,
-    resource: &ResourceConfig,
-    timeout: Option<Duration>,
-    asker: &dyn Answers,
-) -> Outcome {
-    let timeout = timeout.unwrap_or(UP_TIMEOUT);
-    let claim = Claim::take(settings, board, resource, timeout)?;
-    let changed;
-    wait_left(settings, board, resource, timeout)?;
-    if check_running(settings, board, resource).is_err() {
-        changed = true;
-        add(settings, board, shards, resource)?;
-        if let Err(report) = attach_disk(settings, board, shards, resource, timeout) {
-            // Otherwise the daemon goes on trying, as it did before this order.
-            if !is_retried(board, resource.id()) {
-                remove(settings, board, shards, resource, DOWN_TIMEOUT)?;
+/// The command `up`.
+pub(crate) struct Up<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) shards: &'a Shards,
+}
+
+impl Up<'_> {
+    pub(crate) fn run(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Option<Duration>,
+        asker: &dyn Answers,
+    ) -> Outcome {
+        let Self {
+            settings,
+            board,
+            claims,
+            quorum,
+            shards,
+        } = *self;
+        let timeout = timeout.unwrap_or(UP_TIMEOUT);
+        let claim = Claim::take(settings, claims, resource, timeout)?;
+        let changed;
+        wait_left(settings, board, resource, timeout)?;
+        if check_running(settings, board, resource).is_err() {
+            changed = true;
+            add(settings, board, shards, resource)?;
+            if let Err(report) = attach_disk(settings, board, shards, resource, timeout) {
+                // Otherwise the daemon goes on trying, as it did before this order.
+                if !is_retried(board, resource.id()) {
+                    remove(settings, board, shards, resource, DOWN_TIMEOUT)?;
+                }
+                return Err(report);
             }
-            return Err(report);
+        } else {
+            changed = make_whole(settings, board, shards, resource, timeout)?;
         }
-    } else {
-        changed = make_whole(settings, board, shards, resource, timeout)?;
+        let held_by = held_by(board, resource);
+        let outcome = quorum.order(resource, Order::Up, timeout, || !asker.is_gone());
+        if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
+            // The voter store has no room for this resource: remove what was just added.
+            remove(settings, board, shards, resource, DOWN_TIMEOUT)?;
+        }
+        // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
+        // recorded as up. Or it would be refused, because the controller carries out one order at a time.
+        drop(claim);
+        let ended = order_result(settings, board, resource, Order::Up, timeout, outcome)?;
+        let name = &resource.name;
+        let word = if changed || !ended.already {
+            "is up"
+        } else {
+            "is already up"
+        };
+        let hold = held_by.map_or_else(String::new, |node| {
+            tell_of_hold(settings, board, resource, node)
+        });
+        done(changed || !ended.already, format!("{name} {word}{hold}"))
     }
-    let held_by = held_by(board, resource);
-    let outcome = quorum.order(resource, Order::Up, timeout, || !asker.is_gone());
-    if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
-        // The voter store has no room for this resource: remove what was just added.
-        remove(settings, board, shards, resource, DOWN_TIMEOUT)?;
-    }
-    // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
-    // recorded as up. Or it would be refused, because the controller carries out one order at a time.
-    drop(claim);
-    let ended = order_result(settings, board, resource, Order::Up, timeout, outcome)?;
-    let name = &resource.name;
-    let word = if changed || !ended.already {
-        "is up"
-    } else {
-        "is already up"
-    };
-    let hold = held_by.map_or_else(String::new, |node| {
-        tell_of_hold(settings, board, resource, node)
-    });
-    done(changed || !ended.already, format!("{name} {word}{hold}"))
 }
 
 /// The end of the answer to `up`: what has become of an operator's hold on `holder`, and what ends it.
@@ -318,7 +331,7 @@ pub(crate) fn held_by(board: &Board, resource: &ResourceConfig) -> Option<NodeId
 /// Whether the voters record, within `LIFTED_PATIENCE`, that the hold is over.
 fn is_lifted(board: &Board, resource: &ResourceConfig) -> bool {
     let lifted = board.wait(LIFTED_PATIENCE, |board| {
-        let view = board.resource(resource.id()).controller.as_ref()?.view?;
+        let view = board.known(resource.id()).controller.as_ref()?.view?;
         (!view.held).then_some(())
     });
     lifted.is_some()
@@ -327,23 +340,24 @@ fn is_lifted(board: &Board, resource: &ResourceConfig) -> bool {
 /// Marks a resource that was up as running and claimed, before the control socket appears: an early order then
 /// waits for [`up_again`] and is not refused because the resource is down. Returns whether it was up.
 pub(crate) fn claim_what_was_up(
-    settings: &Settings,
     board: &Board,
+    claims: &Claims,
+    shards: &Shards,
     resource: &ResourceConfig,
 ) -> bool {
     let id = resource.id();
     let was_up = board.read(|board| board.resources.get(&id).is_some_and(|it| it.was_up));
     if was_up {
-        settings.resources().claims.take(board, id, Duration::ZERO);
-        board.update(|board| board.resource(id).presence = Presence::Running);
+        claims.take(id, Duration::ZERO);
+        shards.attachments.expect(id);
     }
     was_up
 }
 
 /// Undoes [`claim_what_was_up`], because nothing brings the resource up: orders would wait for that in vain.
-pub(crate) fn leave_down(settings: &Settings, board: &Board, resource: &ResourceConfig) {
-    let _claim = Claim::inherited(settings, board, resource);
-    board.update(|board| board.resource(resource.id()).presence = Presence::Away);
+pub(crate) fn leave_down(claims: &Claims, shards: &Shards, resource: &ResourceConfig) {
+    let _claim = Claim::inherited(claims, resource);
+    shards.attachments.stop_expecting(resource.id());
 }
 
 /// Brings a resource up again that was up when the daemon stopped. If its disk is missing or does not answer
@@ -352,10 +366,11 @@ pub(crate) fn leave_down(settings: &Settings, board: &Board, resource: &Resource
 pub(crate) fn up_again(
     settings: &Settings,
     board: &Board,
+    claims: &Claims,
     shards: &Shards,
     resource: &ResourceConfig,
 ) {
-    let claim = Claim::inherited(settings, board, resource);
+    let claim = Claim::inherited(claims, resource);
     // The engine connects on its own. An explicit order to connect would clear a refusal by the peer.
     let Err(failure) = add_and_attach(settings, board, shards, resource) else {
         return tracing::info!(resource = resource.name, "is up");
@@ -363,9 +378,9 @@ pub(crate) fn up_again(
     let (name, what, why) = (&resource.name, &failure.what, &failure.why);
     tracing::error!(id = failure.id, resource = name, "{what} ({why})");
     if may_be_there_later(board, resource) {
-        board.update(|board| board.resource(resource.id()).retried = true);
+        shards.attachments.begin_retries(resource.id());
         drop(claim);
-        attach_again(settings, board, shards, resource);
+        attach_again(settings, board, claims, shards, resource);
     }
 }
 
@@ -397,12 +412,18 @@ fn may_be_there_later(board: &Board, resource: &ResourceConfig) -> bool {
 }
 
 /// Retries until the resource is attached, an operator takes over, or the daemon stops.
-fn attach_again(settings: &Settings, board: &Board, shards: &Shards, resource: &ResourceConfig) {
+fn attach_again(
+    settings: &Settings,
+    board: &Board,
+    claims: &Claims,
+    shards: &Shards,
+    resource: &ResourceConfig,
+) {
     let id = resource.id();
     let mut pause = RETRY_PAUSE_MIN;
     loop {
         let ended = board.wait(pause, |board| {
-            let given_up = !board.resource(id).retried;
+            let given_up = !board.known(id).retried;
             (board.stopping || given_up).then_some(())
         });
         if ended.is_some() {
@@ -415,7 +436,7 @@ fn attach_again(settings: &Settings, board: &Board, shards: &Shards, resource: &
         };
         let resource = &*resource;
         // An order that holds the claim goes first.
-        let Ok(_claim) = Claim::take(settings, board, resource, Duration::ZERO) else {
+        let Ok(_claim) = Claim::take(settings, claims, resource, Duration::ZERO) else {
             continue;
         };
         // The order that had the claim until now may have been `down`.
@@ -434,7 +455,7 @@ fn attach_again(settings: &Settings, board: &Board, shards: &Shards, resource: &
             Some(_) => true,
         };
         if over || !may_be_there_later(board, resource) {
-            board.update(|board| board.resource(id).retried = false);
+            shards.attachments.end_retries(id);
             return;
         }
     }
@@ -459,12 +480,7 @@ fn add(
 ) -> Result<(), ErrorReport> {
     let id = resource.id();
     let terms = terms_of(settings, resource);
-    board.update(|board| {
-        let known = board.resource(id);
-        known.presence = Presence::Running;
-        known.add_failed = None;
-        known.attach = None;
-    });
+    shards.attachments.begin_add(id);
     // Held until the command is sent, so that a change of these settings reaches the new engine.
     let resync = settings.resync();
     let setup = setup_of(settings, resource, terms, &resync);
@@ -488,7 +504,7 @@ fn add(
     let waits = ResyncOrder::Wait(resyncs_take_turns(settings));
     shards.admin(resource, AdminRequest::Resync(waits));
     let added = board.wait(DOWN_TIMEOUT, |board| {
-        let known = board.resource(id);
+        let known = board.known(id);
         match &known.add_failed {
             Some(error) => Some(Err(error.clone())),
             None => known.shard.is_some().then_some(Ok(())),
@@ -627,7 +643,7 @@ fn attach_once(
     };
     let disk = |volume: &VolumeConfig| volume.replica(settings.node()).disk.clone();
     let others = settings.resources().all();
-    board.update(|board| board.resource(id).attach = None);
+    shards.attachments.begin_attach(id);
     shards.send(ShardCommand::Attach {
         resource: id,
         setup: Box::new(AttachSetup {
@@ -642,12 +658,8 @@ fn attach_once(
             ),
         }),
     });
-    let ended = board.wait(timeout, |board| {
-        let ended = board.resource(id).attach.take().map(Some);
-        // An orderly stop does not wait for a disk.
-        ended.or(board.stopping.then_some(None))
-    });
-    let ended = ended.flatten().map(|result| result.map(|_| ()));
+    let ended = shards.attachments.await_attach(id, timeout);
+    let ended = ended.map(|result| result.map(|_| ()));
     ended.ok_or_else(|| {
         let what = format!("{} is not attached on {}", resource.name, settings.name());
         let why = "opening the disk and reading its metadata takes too long";
@@ -665,7 +677,7 @@ fn remove(
 ) -> Result<(), ErrorReport> {
     let begun = clock::now();
     let detached_by = begun.plus(DETACH_PATIENCE.min(timeout));
-    begin_to_leave(board, shards, resource, false);
+    begin_to_leave(shards, resource, false);
     end_leaving(
         settings,
         board,
@@ -686,7 +698,7 @@ fn wait_left(
 ) -> Result<(), ErrorReport> {
     let id = resource.id();
     let left = board.wait(timeout, |board| {
-        (board.resource(id).presence != Presence::Leaving).then_some(())
+        (board.known(id).presence != Presence::Leaving).then_some(())
     });
     left.ok_or_else(|| still_leaving(settings, resource))
 }
@@ -702,8 +714,8 @@ fn still_leaving(settings: &Settings, resource: &ResourceConfig) -> ErrorReport 
 /// Makes the engine step down, if it is still Primary, and release its replica: one that is left open would
 /// count as having lost writes when the host boots next. The requests are sent in this order, whatever the
 /// engine's newest snapshot says.
-fn begin_to_leave(board: &Board, shards: &Shards, resource: &ResourceConfig, comes_back: bool) {
-    board.update(|board| board.resource(resource.id()).retried = false);
+fn begin_to_leave(shards: &Shards, resource: &ResourceConfig, comes_back: bool) {
+    shards.attachments.end_retries(resource.id());
     // If the peer left this replica out of the view, a resync would be needed instead of a quick comparison.
     let parting = match comes_back {
         true => AdminRequest::Interrupt,
@@ -736,7 +748,7 @@ fn end_leaving(
                 "the disk was not released in time"
             );
         }
-        board.update(|board| board.resource(id).presence = Presence::Leaving);
+        shards.attachments.begin_removal(id);
         shards.send(ShardCommand::Remove { resource: id });
     }
     wait_left(settings, board, resource, gone_by.since(clock::now()))
@@ -823,7 +835,7 @@ pub(crate) fn quiesce_all(settings: &Settings, board: &Board, shards: &Shards) {
 pub(crate) fn remove_all(settings: &Settings, board: &Board, shards: &Shards, comes_back: bool) {
     let running = running_resources(settings, board);
     for resource in &running {
-        begin_to_leave(board, shards, resource, comes_back);
+        begin_to_leave(shards, resource, comes_back);
     }
     let detached_by = clock::now().plus(DETACH_PATIENCE);
     let gone_by = detached_by.plus(LEAVE_PATIENCE);

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, MaxRate, Request, Verb};
 use replicator::engine::{AdminRequest, ResyncOrder};
-use replicator::types::{DiskState, ReplicationState, ResyncRate, Role};
+use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
 
 use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, size_text};
@@ -119,6 +119,7 @@ pub(crate) fn target_elsewhere(
 pub(crate) fn resync_first(
     settings: &Settings,
     board: &Board,
+    priorities: &ResyncPriorities,
     resource: &ResourceConfig,
 ) -> Outcome {
     check_running(settings, board, resource)?;
@@ -126,10 +127,7 @@ pub(crate) fn resync_first(
     if !board.engine(resource, is_target) {
         return done(false, format!("no resync of {name} is running"));
     }
-    let changed = board.update(|board| {
-        let first = &mut board.resource(resource.id()).sync_first;
-        !core::mem::replace(first, true)
-    });
+    let changed = priorities.put_first(resource.id());
     done(
         changed,
         format!("the resync of {name} now goes before others"),
@@ -158,4 +156,25 @@ fn order_resync(
 pub(crate) fn resyncs_take_turns(settings: &Settings) -> bool {
     let parallel = usize::try_from(settings.resync().parallel).unwrap_or(usize::MAX);
     settings.resources().all().len() > parallel
+}
+
+/// Remembers which resyncs into this node go before the others.
+pub(crate) struct ResyncPriorities(Publisher<subject::ResyncPriorities>);
+
+impl ResyncPriorities {
+    pub(crate) fn new(publisher: Publisher<subject::ResyncPriorities>) -> Self {
+        Self(publisher)
+    }
+
+    /// Returns whether that is a change.
+    fn put_first(&self, id: ResourceId) -> bool {
+        !self
+            .0
+            .publish(|step| core::mem::replace(step.sync_first(id), true))
+    }
+
+    /// The priority ends with the resync.
+    pub(crate) fn end(&self, id: ResourceId) {
+        self.0.publish(|step| *step.sync_first(id) = false);
+    }
 }

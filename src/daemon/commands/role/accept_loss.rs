@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use replicator::admin::{Command, ErrorId, ErrorReport, Reply};
-use replicator::types::{ResourceId, Role};
+use replicator::types::{ResourceId, Role, ViewNumber};
 
 use crate::daemon::commands::checks::{asker_words, find_resource};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::history::History;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
@@ -23,6 +23,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn accept_loss(
     settings: &Settings,
     board: &Board,
+    losses: &AcceptedLosses,
     peers: &PeerClient,
     history: &History,
     name: &str,
@@ -47,7 +48,7 @@ pub(crate) fn accept_loss(
     match lossy {
         None => done(false, format!("{name} is not marked lossy")),
         Some((view, true)) => {
-            board.update(|board| board.resource(id).loss_accepted = Some(view.number));
+            losses.accept(id, view.number);
             let text = format!("{name} is no longer marked lossy");
             let by = Some(asker_words(settings, asker));
             note_history(
@@ -64,7 +65,7 @@ pub(crate) fn accept_loss(
         Some((view, false)) if view.primary == settings.peer() && asker.relayed_by.is_none() => {
             let resource = name.to_owned();
             let reply = peers.ask_peer(Command::AcceptLoss { resource }, PEER_TIMEOUT)?;
-            follow_accepted_losses(settings, board, peers);
+            follow_accepted_losses(settings, board, losses, peers);
             match reply {
                 Reply::Response(response) => Ok(response),
                 _ => Err(not_served()),
@@ -86,7 +87,12 @@ pub(crate) fn accept_loss(
 }
 
 /// Learns which losses were accepted on the peer. Asks only while a view of the peer is shown as lossy here.
-pub(crate) fn follow_accepted_losses(settings: &Settings, board: &Board, peers: &PeerClient) {
+pub(crate) fn follow_accepted_losses(
+    settings: &Settings,
+    board: &Board,
+    losses: &AcceptedLosses,
+    peers: &PeerClient,
+) {
     let lossy: Vec<_> = board.read(|board| {
         let views = board
             .resources
@@ -110,7 +116,20 @@ pub(crate) fn follow_accepted_losses(settings: &Settings, board: &Board, peers: 
         if shown.is_some_and(|it| {
             it.role == Some(Role::Primary) && it.view == Some(view.number.0) && !it.lossy
         }) {
-            board.update(|board| board.resource(id).loss_accepted = Some(view.number));
+            losses.accept(id, view.number);
         }
+    }
+}
+
+/// Remembers in which lossy view of each resource an operator has accepted the loss.
+pub(crate) struct AcceptedLosses(Publisher<subject::Losses>);
+
+impl AcceptedLosses {
+    pub(crate) fn new(publisher: Publisher<subject::Losses>) -> Self {
+        Self(publisher)
+    }
+
+    fn accept(&self, id: ResourceId, view: ViewNumber) {
+        self.0.publish(|step| *step.loss_accepted(id) = Some(view));
     }
 }

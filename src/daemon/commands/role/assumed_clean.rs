@@ -108,7 +108,7 @@ pub(crate) fn check_compared(
 }
 
 fn meet(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Equality> {
-    let over = |board: &mut BoardState| match meeting(settings, board, resource) {
+    let over = |board: &BoardState| match meeting(settings, board, resource) {
         Meeting::Over(equality) => Some(equality),
         Meeting::Awaited | Meeting::Unlikely => None,
     };

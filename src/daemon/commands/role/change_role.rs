@@ -20,6 +20,7 @@ use crate::daemon::commands::resource::suspend_io::check_not_suspended;
 use crate::daemon::commands::volume::map::check_not_mapped;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
 use crate::daemon::net::request::Answers;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::report::progress::Voice;
@@ -162,46 +163,60 @@ fn waiting_for(settings: &Settings, board: &Board, resource: &ResourceConfig) ->
     })
 }
 
-pub(crate) fn secondary(
-    settings: &Settings,
-    board: &Board,
-    quorum: &QuorumHandle,
-    resource: &ResourceConfig,
-    force: bool,
-    timeout: Option<Duration>,
-    answers: &mut dyn Answers,
-) -> Outcome {
-    let mut voice = Voice::new(answers);
-    check_running(settings, board, resource)?;
-    let _passing = check_not_suspended(settings, board, resource, force)?;
-    check_majority(settings, board, resource, Order::Secondary)?;
-    // Dropped at the end of this function: if the order failed, the guest then starts again.
-    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-    tools_leave(settings, board, resource, Order::Secondary, force, timeout)?;
-    let _stopped = stop_guest(settings, board, resource, Stop::ordered(force), &mut voice)?;
-    clients_leave(settings, board, resource, Order::Secondary, force, timeout)?;
-    let outcome = quorum.order(resource, Order::Secondary, timeout, || {
-        voice.remind(|| errors::waits_for_demotion(resource));
-        !voice.is_unheard()
-    });
-    let ended = order_result(
-        settings,
-        board,
-        resource,
-        Order::Secondary,
-        timeout,
-        outcome,
-    )?;
-    board.wait_engine(resource, ORDER_TIMEOUT, |engine| {
-        engine.role != Role::Primary
-    });
-    let (name, node) = (&resource.name, settings.name());
-    match ended.already {
-        true => done(false, format!("{name} is Secondary on {node} already")),
-        false => done(
-            true,
-            format!("{name} is Secondary on {node}, and is not promoted automatically"),
-        ),
+/// The command `secondary`.
+pub(crate) struct Demote<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
+    pub(crate) quorum: &'a QuorumHandle,
+}
+
+impl Demote<'_> {
+    pub(crate) fn run(
+        &self,
+        resource: &ResourceConfig,
+        force: bool,
+        timeout: Option<Duration>,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let Self {
+            settings,
+            board,
+            claims,
+            quorum,
+        } = *self;
+        let mut voice = Voice::new(answers);
+        check_running(settings, board, resource)?;
+        let _passing = check_not_suspended(settings, board, claims, resource, force)?;
+        check_majority(settings, board, resource, Order::Secondary)?;
+        // Dropped at the end of this function: if the order failed, the guest then starts again.
+        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        tools_leave(settings, board, resource, Order::Secondary, force, timeout)?;
+        let _stopped = stop_guest(settings, board, resource, Stop::ordered(force), &mut voice)?;
+        clients_leave(settings, board, resource, Order::Secondary, force, timeout)?;
+        let outcome = quorum.order(resource, Order::Secondary, timeout, || {
+            voice.remind(|| errors::waits_for_demotion(resource));
+            !voice.is_unheard()
+        });
+        let ended = order_result(
+            settings,
+            board,
+            resource,
+            Order::Secondary,
+            timeout,
+            outcome,
+        )?;
+        board.wait_engine(resource, ORDER_TIMEOUT, |engine| {
+            engine.role != Role::Primary
+        });
+        let (name, node) = (&resource.name, settings.name());
+        match ended.already {
+            true => done(false, format!("{name} is Secondary on {node} already")),
+            false => done(
+                true,
+                format!("{name} is Secondary on {node}, and is not promoted automatically"),
+            ),
+        }
     }
 }
 

@@ -218,24 +218,6 @@ pub(crate) struct Choice {
     is_new: bool,
 }
 
-/// Records that the resource left by order. `ran`: its guest ran here until then.
-pub(crate) fn note_left(
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    ran: bool,
-) {
-    if resource.guest.is_none() {
-        return;
-    }
-    let trial = Trial {
-        ran,
-        ..placement_file.trial(&resource.name)
-    };
-    placement_file.note_trial(&resource.name, &trial);
-    board.update(|board| board.resource(resource.id()).guest.trial = Some(trial));
-}
-
 /// Which of the addresses that both nodes ping this node reaches.
 pub(crate) fn reached(board: &Board) -> Vec<Seen> {
     let now = clock::now();

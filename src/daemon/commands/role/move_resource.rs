@@ -20,7 +20,6 @@ use replicator::types::{NodeId, Role};
 use super::assumed_clean::check_compared;
 use super::catch_up::let_peer_catch_up;
 use super::change_role::client_names;
-use super::manual_placement::note_left;
 use super::pre_promote::check_peer_agrees;
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
@@ -37,6 +36,7 @@ use crate::daemon::commands::resource::up_down::held_by;
 use crate::daemon::commands::volume::map::check_not_mapped;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
@@ -44,10 +44,12 @@ use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::guest_rules::{Departure, set_departure};
+use crate::daemon::state::guest_moves::GuestMoves;
+use crate::daemon::state::guest_rules::Departure;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas;
 use crate::daemon::state::settings::{Settings, timing};
+use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use twinblk_control::guests::Stop;
 use twinblk_host::config::service_of;
@@ -90,33 +92,17 @@ pub(crate) fn as_passed_on(mut request: Request, mover: &str) -> Request {
 
 /// Hands resources to the peer, for `move`, `node drain` and automatic placement.
 pub(crate) struct Mover {
-    settings: Arc<Settings>,
-    board: Board,
-    quorum: Arc<QuorumHandle>,
-    shards: Arc<Shards>,
-    peers: Arc<PeerClient>,
-    placement_file: Arc<PlacementFile>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) board: Board,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) moves: Arc<GuestMoves>,
+    pub(crate) quorum: Arc<QuorumHandle>,
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) peers: Arc<PeerClient>,
+    pub(crate) placement_file: Arc<PlacementFile>,
 }
 
 impl Mover {
-    pub(crate) fn new(
-        settings: &Arc<Settings>,
-        board: &Board,
-        quorum: &Arc<QuorumHandle>,
-        shards: &Arc<Shards>,
-        peers: &Arc<PeerClient>,
-        placement_file: &Arc<PlacementFile>,
-    ) -> Self {
-        Self {
-            settings: Arc::clone(settings),
-            board: board.clone(),
-            quorum: Arc::clone(quorum),
-            shards: Arc::clone(shards),
-            peers: Arc::clone(peers),
-            placement_file: Arc::clone(placement_file),
-        }
-    }
-
     /// Moves the resource, and waits until its guest runs on the other node. `stop`: what happens to the guest here.
     pub(crate) fn move_resource(
         &self,
@@ -126,14 +112,15 @@ impl Mover {
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
     ) -> Outcome {
-        let awaited = await_guest(&self.settings, &self.board, stop, resource);
+        let awaited = await_guest(&self.settings, &self.board, &self.moves, stop, resource);
         let mut outcome = self.move_volume(stop, resource, to, timeout, voice, || Ok(()));
         if let (Ok(Response::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest)
         {
             let all = self.settings.resources().all();
             let partners = Workloads::of(all.iter().map(|it| &**it)).partners(&guest.domain);
             let departure = (!partners.is_empty()).then_some(Departure::ByHand);
-            set_departure(&self.settings, &self.board, resource, departure);
+            self.moves
+                .set_departure(&self.settings, resource, departure);
         }
         if let (Ok(Response::Done { changed, message }), Some(awaited)) = (&mut outcome, awaited)
             && *changed
@@ -229,7 +216,8 @@ impl Mover {
         }
         check_running(&self.settings, &self.board, resource)?;
         check_not_mapped(&self.settings, &self.board, resource)?;
-        let _passing = check_not_suspended(&self.settings, &self.board, resource, false)?;
+        let _passing =
+            check_not_suspended(&self.settings, &self.board, &self.claims, resource, false)?;
         wait_until_thawed(&self.settings, &self.board, &resource.name)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
         check_movable(
@@ -264,6 +252,7 @@ impl Mover {
             return Migrate {
                 settings: &self.settings,
                 board: &self.board,
+                moves: &self.moves,
                 quorum: &self.quorum,
                 shards: &self.shards,
                 peers: &self.peers,
@@ -280,7 +269,7 @@ impl Mover {
             &self.settings,
             &self.board,
             &self.quorum,
-            &self.placement_file,
+            &self.moves,
             resource,
             timeout,
             voice,
@@ -580,7 +569,7 @@ pub(crate) fn recheck_guest(settings: &Settings, board: &Board, name: &str) {
         shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
     });
     if cannot_start {
-        settings.resources().guests.recheck(board, id);
+        settings.workloads().send(id, WorkloadRequest::Recheck);
     }
 }
 
@@ -629,7 +618,7 @@ pub(crate) fn hand_over(
     settings: &Settings,
     board: &Board,
     quorum: &QuorumHandle,
-    placement_file: &PlacementFile,
+    moves: &GuestMoves,
     resource: &ResourceConfig,
     timeout: Duration,
     voice: &mut Voice<'_>,
@@ -652,7 +641,7 @@ pub(crate) fn hand_over(
         true
     });
     let ended = order_result(settings, board, resource, Order::Move, timeout, outcome)?;
-    note_left(board, placement_file, resource, ran);
+    moves.note_left(resource, ran);
     Ok(HandedOver { ended, differs })
 }
 

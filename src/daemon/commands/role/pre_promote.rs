@@ -20,7 +20,7 @@ use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::decisions::note_hook;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::PRE_PROMOTE;
 use crate::daemon::state::settings::Settings;
@@ -58,10 +58,31 @@ impl BoardState {
         due.truncate(RUNNING_MAX.saturating_sub(hooks.asked.len()));
         due
     }
+}
 
-    fn begin_question(&mut self, id: ResourceId, question: Question) {
-        self.hooks.asked.insert(id);
-        self.hooks.begun.insert(id, question.number);
+/// Keeps track of the calls of the hook, for the controller and for moves.
+pub(crate) struct PrePromoteCalls(Publisher<subject::PrePromote>);
+
+impl PrePromoteCalls {
+    pub(crate) fn new(publisher: Publisher<subject::PrePromote>) -> Self {
+        Self(publisher)
+    }
+
+    fn begin(&self, id: ResourceId, question: Question) {
+        self.0.publish(|step| step.begin_question(id, question));
+    }
+
+    fn end(&self, id: ResourceId) {
+        self.0.publish(|step| step.asked().remove(&id));
+    }
+
+    /// Keeps the words with which the hook has refused. Returns whether they are news.
+    fn note_refusal(&self, id: ResourceId, words: &str) -> bool {
+        self.0.publish(|step| {
+            let is_news = step.known(id).hook_refusal() != Some(words);
+            words.clone_into(step.hook_said(id));
+            is_news
+        })
     }
 }
 
@@ -69,6 +90,7 @@ impl BoardState {
 pub(crate) struct PrePromoteRunner {
     settings: Arc<Settings>,
     board: Board,
+    calls: Arc<PrePromoteCalls>,
     quorum: Arc<QuorumHandle>,
     history: Arc<History>,
 }
@@ -77,12 +99,14 @@ impl PrePromoteRunner {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        calls: &Arc<PrePromoteCalls>,
         quorum: &Arc<QuorumHandle>,
         history: &Arc<History>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            calls: Arc::clone(calls),
             quorum: Arc::clone(quorum),
             history: Arc::clone(history),
         }
@@ -91,12 +115,11 @@ impl PrePromoteRunner {
     /// Starts the hook for the controller's open questions.
     pub(crate) fn ask_pre_promote(self: &Arc<Self>, status: &Arc<Status>) {
         for (id, question) in self.board.read(BoardState::due_questions) {
-            self.board
-                .update(|board| board.begin_question(id, question));
+            self.calls.begin(id, question);
             let answer = move |node: &Self, agrees| {
                 let question = question.number;
                 reply(&node.quorum, id, Reply::Answer { question, agrees });
-                node.board.update(|board| board.hooks.asked.remove(&id));
+                node.calls.end(id);
             };
             let (node, status) = (Arc::clone(self), Arc::clone(status));
             let run = move || {
@@ -104,7 +127,7 @@ impl PrePromoteRunner {
                     &node,
                     refusal(
                         &node.settings,
-                        &node.board,
+                        &node.calls,
                         &node.history,
                         id,
                         question.occasion,
@@ -130,6 +153,7 @@ impl PrePromoteRunner {
 pub(crate) fn pre_promote(
     settings: &Settings,
     board: &Board,
+    calls: &PrePromoteCalls,
     quorum: &QuorumHandle,
     reporter: &Reporter,
     history: &History,
@@ -141,7 +165,7 @@ pub(crate) fn pre_promote(
     }
     let refusal = refusal(
         settings,
-        board,
+        calls,
         history,
         id,
         Occasion::Move,
@@ -224,7 +248,7 @@ fn reply(quorum: &QuorumHandle, resource: ResourceId, reply: Reply) {
 /// Runs the hook. Returns its words if it refuses.
 fn refusal(
     settings: &Settings,
-    board: &Board,
+    calls: &PrePromoteCalls,
     history: &History,
     id: ResourceId,
     occasion: Occasion,
@@ -247,13 +271,7 @@ fn refusal(
             return None;
         }
     };
-    let is_news = board.update(|board| {
-        let known = board.resource(id);
-        let is_news = known.hook_refusal() != Some(words.as_str());
-        known.hook_said.clone_from(&words);
-        is_news
-    });
-    if is_news {
+    if calls.note_refusal(id, &words) {
         let text = format!("the hook {NAME} refuses ({reason}): {words}");
         tracing::warn!(resource, "{text}");
         note_hook(settings, history, id, text);

@@ -41,7 +41,7 @@ pub(super) fn create(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    if it.update(|known| core::mem::replace(&mut known.is_taking, true)) {
+    if !it.snapshots.begin_taking(it.resource.id()) {
         let why = "another one is being taken";
         return Err(refusal(it, ErrorId::OrderUnderWay, why));
     }
@@ -56,7 +56,7 @@ pub(super) fn create(
         let created = creation.run(&id, &mut Voice::new(answers));
         created.inspect_err(|_| creation.undo(&id))
     });
-    it.update(|known| (known.is_taking, known.guest_state) = (false, None));
+    it.snapshots.end_taking(it.resource.id());
     outcome
 }
 
@@ -93,7 +93,7 @@ impl Creation<'_> {
         info.has_guest_state = self.keep_guest_state(&before, voice);
 
         // A guest must not be migrated while it is frozen.
-        let passing = pass(it.settings, it.board, it.resource, Way::Suspending, false)
+        let passing = pass(it.claims, it.resource, Way::Suspending, false)
             .ok_or_else(|| refusal(it, ErrorId::OrderUnderWay, "it is changing hosts"))?;
         let began = clock::now();
         info.unix_millis = clock::unix_millis().max(last_removal);
@@ -207,7 +207,8 @@ impl Creation<'_> {
             nbd_socket: it.report().nbd_socket,
             vhost_socket: vhost_socket.display().to_string(),
         };
-        it.update(|known| known.guest_state = Some((self.new.name.clone(), Box::new(state))));
+        it.snapshots
+            .keep_guest_state(it.resource.id(), self.new.name.clone(), Box::new(state));
         true
     }
 
@@ -215,12 +216,19 @@ impl Creation<'_> {
     fn take(&self, info: &SnapshotInfo, before: &Snapshot) -> Result<(), ErrorReport> {
         let (it, timeout) = (self.it, Some(self.timeout));
         // `suspend_io` takes this command's `Passing` for another one that still waits, and withdraws nothing itself.
-        let suspended = suspend_io(it.settings, it.board, it.shards, it.resource, timeout)
-            .map_err(|report| {
-                withdraw_suspension(it.board, it.shards, it.resource);
-                let what = format!("no snapshot of {} is taken", it.resource.name);
-                ErrorReport { what, ..report }
-            })?;
+        let suspended = suspend_io(
+            it.settings,
+            it.board,
+            it.claims,
+            it.shards,
+            it.resource,
+            timeout,
+        )
+        .map_err(|report| {
+            withdraw_suspension(it.board, it.shards, it.resource);
+            let what = format!("no snapshot of {} is taken", it.resource.name);
+            ErrorReport { what, ..report }
+        })?;
         if matches!(suspended, Response::Done { changed: false, .. }) {
             return Err(suspended_by_other(it));
         }
@@ -243,7 +251,15 @@ impl Creation<'_> {
             })
         });
         let asker = Asker::DAEMON;
-        let resumed = resume_io(it.settings, it.board, it.shards, it.resource, None, asker);
+        let resumed = resume_io(
+            it.settings,
+            it.board,
+            it.claims,
+            it.shards,
+            it.resource,
+            None,
+            asker,
+        );
         taken?;
         let after = newest(it.board, it.resource);
         let is_proven = settled.zip(after).is_some_and(|(settled, after)| {

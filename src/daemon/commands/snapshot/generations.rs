@@ -46,7 +46,7 @@ pub(super) fn merge(it: Subject<'_>, other: &Generations) -> Result<Generations,
     new.merge(other);
     if new != old {
         records.set_generations(Some(&new))?;
-        it.update(|_| ());
+        it.note_records_changed();
     }
     Ok(new)
 }

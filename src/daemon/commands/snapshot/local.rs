@@ -41,7 +41,7 @@ pub(crate) fn inspect(
 pub(super) fn list(it: Subject<'_>, timeout: Duration) -> Result<Vec<SnapshotInfo>, ErrorReport> {
     let all = inspect(it.settings, &it.resource.name, timeout)?;
     if all.iter().any(|it| it.state == SnapshotState::Invalid) {
-        it.update(|_| ());
+        it.note_records_changed();
     }
     Ok(all)
 }
@@ -78,7 +78,7 @@ pub(super) fn prepare(
         it.records().set_snapshot(info)?;
     }
     drop(lock);
-    it.update(|_| ());
+    it.note_records_changed();
     let mut volumes = planned.iter().flat_map(|it| &it.volumes);
     if volumes.any(|it| it.kind == SnapshotKind::Reflink) {
         let step = StorageStep::Stage;
@@ -125,7 +125,7 @@ pub(super) fn commit(it: Subject<'_>, info: SnapshotInfo) -> Outcome {
         volumes,
         ..info
     })?;
-    it.update(|_| ());
+    it.note_records_changed();
     step_done()
 }
 
@@ -186,7 +186,7 @@ pub(super) fn remove(it: Subject<'_>, name: &str, id: Option<&str>, timeout: Dur
             _ => Ok(()),
         }
     });
-    it.update(|_| ());
+    it.note_records_changed();
     removed.and_then(|()| done(true, format!("the snapshot {name} is removed")))
 }
 

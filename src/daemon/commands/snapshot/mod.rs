@@ -34,13 +34,14 @@ use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Ro
 use self::records::Records;
 use super::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::progress::Nobody;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::state::snapshot_board::SnapshotBoard;
+use crate::daemon::state::snapshot_board::{SnapshotBoard, SnapshotWork};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// Time for LVM where no guest waits for it.
@@ -51,6 +52,8 @@ pub(crate) const STORAGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Subject<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
+    pub(crate) snapshots: &'a SnapshotWork,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
     pub(crate) resource: &'a ResourceConfig,
@@ -153,15 +156,9 @@ impl<'a> Subject<'a> {
             })
     }
 
-    /// Changes the board, and has the monitors look at the records again.
-    fn update<T>(self, change: impl FnOnce(&mut SnapshotBoard) -> T) -> T {
-        self.board.update(|board| {
-            board.snapshot_changes += 1;
-            let changes = board.snapshot_changes;
-            let known = &mut board.resource(self.resource.id()).snapshots;
-            known.changed = changes;
-            change(known)
-        })
+    /// Has the monitors look at the records again.
+    fn note_records_changed(self) {
+        self.snapshots.note_records_changed(self.resource.id());
     }
 
     /// The resource's guest, if it is one of libvirt.

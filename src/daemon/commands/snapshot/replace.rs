@@ -74,13 +74,21 @@ fn prepare_peer(it: Subject<'_>, needs_lock: bool) -> Outcome {
 pub(super) fn sync(it: Subject<'_>) -> Outcome {
     let timeout = Some(super::STORAGE_TIMEOUT);
     let is_operators = it.board.engine(it.resource, |it| it.suspension.is_some());
-    suspend_io(it.settings, it.board, it.shards, it.resource, timeout)?;
+    suspend_io(
+        it.settings,
+        it.board,
+        it.claims,
+        it.shards,
+        it.resource,
+        timeout,
+    )?;
     if is_operators {
         return step_done();
     }
     resume_io(
         it.settings,
         it.board,
+        it.claims,
         it.shards,
         it.resource,
         None,

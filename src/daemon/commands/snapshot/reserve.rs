@@ -84,11 +84,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         let why = "its guest is starting, or the hypervisor does not answer";
         return Err(refusal(it, ErrorId::NotReplaced, why));
     }
-    let claimed = board.wait(LEAVE_TIMEOUT, |board| {
-        let writer = &mut board.resource(id).snapshots.writer;
-        writer.is_none().then(|| *writer = Some(pid))
-    });
-    if claimed.is_none() {
+    if !it.snapshots.reserve(id, pid, LEAVE_TIMEOUT) {
         let why = "another process has reserved it, for a rollback, a restore or a backup";
         return Err(refusal(it, ErrorId::NotReplaced, why).next(format!("twinadm status {name}")));
     }
@@ -101,7 +97,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
     }
     it.shards.send(ShardCommand::Free { resource: id, pid });
     drop((guest, service));
-    it.update(|known| known.writer = None);
+    it.snapshots.end_reservation(id);
     match is_reserved {
         true => step_done(),
         false => Err(refusal(
@@ -133,7 +129,7 @@ fn reserve_shard(it: Subject<'_>, pid: i32) -> bool {
 /// Refuses if a process of this host has the resource, although it may have no connection now.
 pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
     let (id, node) = (it.resource.id(), it.settings.name());
-    let is_off = |board: &mut BoardState| (!has_guest(board, id)).then_some(());
+    let is_off = |board: &BoardState| (!has_guest(board, id)).then_some(());
     if let Some(guest) = &it.resource.guest
         && it.board.wait(LEAVE_TIMEOUT, is_off).is_none()
     {

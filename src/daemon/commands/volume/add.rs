@@ -24,6 +24,7 @@ use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::{Kept, PeerClient};
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
@@ -47,6 +48,7 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct AddVolume<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
@@ -70,6 +72,7 @@ impl AddVolume<'_> {
         let adjusted = adjust(
             self.settings,
             self.board,
+            self.claims,
             self.quorum,
             self.shards,
             Some(name),

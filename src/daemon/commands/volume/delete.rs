@@ -26,6 +26,7 @@ use crate::daemon::commands::resync::verify::until_in_sync;
 use crate::daemon::commands::snapshot::{Subject, generations};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::{Kept, PeerClient};
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{self, names_of};
@@ -33,6 +34,7 @@ use crate::daemon::shard;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::snapshot_board::SnapshotWork;
 use crate::daemon::workloads::hypervisor;
 use twinblk_control::controller::Order;
 use twinblk_host::config::ResourceConfig;
@@ -84,6 +86,8 @@ impl Leaving<'_> {
 pub(crate) struct DeleteVolume<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
+    pub(crate) snapshots: &'a SnapshotWork,
     pub(crate) quorum: &'a QuorumHandle,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
@@ -101,7 +105,7 @@ impl DeleteVolume<'_> {
         let resource = &*find_resource(self.settings, name)?;
         let leaving = leaving(self.settings, resource, volume)?;
         let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        let claim = Claim::take(self.settings, self.board, resource, timeout)?;
+        let claim = Claim::take(self.settings, self.claims, resource, timeout)?;
         check_attached(self.settings, self.board, resource)?;
         // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
         // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
@@ -143,6 +147,8 @@ impl DeleteVolume<'_> {
         let subject = Subject {
             settings: self.settings,
             board: self.board,
+            claims: self.claims,
+            snapshots: self.snapshots,
             shards: self.shards,
             peers: self.peers,
             resource,
@@ -154,6 +160,7 @@ impl DeleteVolume<'_> {
         let adjusted = adjust(
             self.settings,
             self.board,
+            self.claims,
             self.quorum,
             self.shards,
             Some(name),

@@ -17,7 +17,7 @@ use super::placement::newer_there::look_for_newer_data;
 use super::scheduler::Monitor;
 use crate::daemon::commands::query::version::config_digest;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 
@@ -52,6 +52,7 @@ fn heard_since(ago: f64, silent_for: Duration) -> bool {
 pub(crate) struct DriftMonitor {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Drift>,
     peers: Arc<PeerClient>,
     placement_file: Arc<PlacementFile>,
     compare_at: Instant,
@@ -66,6 +67,7 @@ impl DriftMonitor {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        publisher: Publisher<subject::Drift>,
         peers: &Arc<PeerClient>,
         placement_file: &Arc<PlacementFile>,
     ) -> Self {
@@ -73,6 +75,7 @@ impl DriftMonitor {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             peers: Arc::clone(peers),
             placement_file: Arc::clone(placement_file),
             compare_at: first,
@@ -104,6 +107,7 @@ impl Monitor for DriftMonitor {
         ask_witness(
             &self.settings,
             &self.board,
+            &self.publisher,
             &self.peers,
             &mut self.never_heard,
         );
@@ -117,10 +121,11 @@ impl Monitor for DriftMonitor {
             self.guests_at = clock::now().plus(GUESTS_EVERY);
         }
         if clock::now() >= self.compare_at {
-            compare_files(&self.settings, &self.board, &self.peers);
+            compare_files(&self.settings, &self.board, &self.publisher, &self.peers);
             self.two_arbitrators = count_arbitrators(
                 &self.settings,
                 &self.board,
+                &self.publisher,
                 &self.peers,
                 self.two_arbitrators,
             );
@@ -152,7 +157,13 @@ fn peer_silence(settings: &Settings, board: &BoardState) -> Option<Duration> {
 
 /// Asks the arbitrator about a silent peer. People first want to know whether the peer is dead, or only the link
 /// to it. `never_heard`: whether its last answer was that it has not heard the peer since its own start.
-fn ask_witness(settings: &Settings, board: &Board, peers: &PeerClient, never_heard: &mut bool) {
+fn ask_witness(
+    settings: &Settings,
+    board: &Board,
+    publisher: &Publisher<subject::Drift>,
+    peers: &PeerClient,
+    never_heard: &mut bool,
+) {
     let said_so_before = core::mem::take(never_heard);
     let silent = board.read(|board| peer_is_silent(settings, board));
     let peer = settings.peer_name();
@@ -175,14 +186,20 @@ fn ask_witness(settings: &Settings, board: &Board, peers: &PeerClient, never_hea
     };
     let hears = silent.then(answer).flatten();
     if board.read(|board| board.witness) != hears {
-        board.update(|board| board.witness = hears);
+        publisher.publish(|step| *step.witness() = hears);
     }
 }
 
 /// Finds out whether a second copy of the arbitrator runs, for example a clone of its virtual machine. Each host
 /// may then reach another one, and get a majority with it. Returns what was found; that counts only if it was the
 /// same `before`, since nodes that have just lost each other look alike.
-fn count_arbitrators(settings: &Settings, board: &Board, peers: &PeerClient, before: bool) -> bool {
+fn count_arbitrators(
+    settings: &Settings,
+    board: &Board,
+    publisher: &Publisher<subject::Drift>,
+    peers: &PeerClient,
+    before: bool,
+) -> bool {
     let ask = |node, resource| match peers.ask(node, Verb::Status { resource }, PATIENCE)? {
         Response::Status(status) => Some(status.cluster),
         _ => None,
@@ -202,12 +219,17 @@ fn count_arbitrators(settings: &Settings, board: &Board, peers: &PeerClient, bef
     let now = are_two() == Some(true);
     let found = now && before;
     if board.read(|board| board.two_arbitrators) != found {
-        board.update(|board| board.two_arbitrators = found);
+        publisher.publish(|step| *step.two_arbitrators() = found);
     }
     now
 }
 
-fn compare_files(settings: &Settings, board: &Board, peers: &PeerClient) {
+fn compare_files(
+    settings: &Settings,
+    board: &Board,
+    publisher: &Publisher<subject::Drift>,
+    peers: &PeerClient,
+) {
     let own = config_digest(settings);
     let known = board.read(|board| board.config_drift.clone());
     let others = NodeId::ALL.into_iter().filter(|it| {
@@ -227,7 +249,7 @@ fn compare_files(settings: &Settings, board: &Board, peers: &PeerClient) {
         );
     }
     if differ != known {
-        board.update(|board| board.config_drift = differ);
+        publisher.publish(|step| *step.config_drift() = differ);
     }
 }
 

@@ -12,10 +12,10 @@ use replicator::types::{Failover, Instant, NodeId, Role};
 
 use super::PATIENCE;
 use crate::daemon::commands::query::status::Reporter;
-use crate::daemon::commands::role::accept_loss::follow_accepted_losses;
+use crate::daemon::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::board::{Board, Probed};
+use crate::daemon::state::board::{Board, Probed, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 
 /// Time between passes, and the time between probes that confirm a finding.
@@ -64,6 +64,8 @@ impl Series {
 pub(crate) struct ProbeMonitor {
     settings: Arc<Settings>,
     board: Board,
+    losses: Arc<AcceptedLosses>,
+    publisher: Publisher<subject::Probes>,
     peers: Arc<PeerClient>,
     reporter: Arc<Reporter>,
     others: Vec<(NodeId, Series)>,
@@ -73,6 +75,8 @@ impl ProbeMonitor {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        losses: &Arc<AcceptedLosses>,
+        publisher: Publisher<subject::Probes>,
         peers: &Arc<PeerClient>,
         reporter: &Arc<Reporter>,
     ) -> Self {
@@ -82,6 +86,8 @@ impl ProbeMonitor {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            losses: Arc::clone(losses),
+            publisher,
             peers: Arc::clone(peers),
             reporter: Arc::clone(reporter),
             others: others.map(|id| (id, Series::default())).collect(),
@@ -99,46 +105,44 @@ impl Monitor for ProbeMonitor {
     }
 
     fn run(&mut self) {
-        for (other, series) in &mut self.others {
-            probe_if_due(
-                &self.settings,
-                &self.board,
-                &self.peers,
-                &self.reporter,
-                *other,
-                series,
-            );
+        let mut others = core::mem::take(&mut self.others);
+        for (other, series) in &mut others {
+            self.probe_if_due(*other, series);
         }
+        self.others = others;
     }
 }
 
-fn probe_if_due(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    reporter: &Reporter,
-    other: NodeId,
-    series: &mut Series,
-) {
-    let seen = is_seen(board, other);
-    let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
-    if !has_changed && clock::now() < series.next_at {
-        return;
-    }
-    if seen && other.is_data() && settings.node().is_data() {
-        follow_accepted_losses(settings, board, peers);
-    }
-    let is_confirmed = series.confirms(probe(settings, board, peers, reporter, other));
-    let pause = match other.is_data() {
-        _ if !is_confirmed => Duration::ZERO,
-        _ if !seen || !series.is_clean() => SUSPECT_INTERVAL,
-        true => PEER_INTERVAL,
-        false => ARBITRATOR_INTERVAL,
-    };
-    series.next_at = clock::now().plus(pause);
-    let (at, newest) = (other.index(), &series.newest);
-    if is_confirmed && board.read(|board| board.probed[at] != *newest) {
-        board.update(|board| board.probed[at].clone_from(newest));
+impl ProbeMonitor {
+    fn probe_if_due(&self, other: NodeId, series: &mut Series) {
+        let Self {
+            settings,
+            board,
+            peers,
+            reporter,
+            ..
+        } = self;
+        let seen = is_seen(board, other);
+        let has_changed = std::mem::replace(&mut series.was_seen, seen) != seen;
+        if !has_changed && clock::now() < series.next_at {
+            return;
+        }
+        if seen && other.is_data() && settings.node().is_data() {
+            follow_accepted_losses(settings, board, &self.losses, peers);
+        }
+        let is_confirmed = series.confirms(probe(settings, board, peers, reporter, other));
+        let pause = match other.is_data() {
+            _ if !is_confirmed => Duration::ZERO,
+            _ if !seen || !series.is_clean() => SUSPECT_INTERVAL,
+            true => PEER_INTERVAL,
+            false => ARBITRATOR_INTERVAL,
+        };
+        series.next_at = clock::now().plus(pause);
+        let (at, newest) = (other.index(), &series.newest);
+        if is_confirmed && board.read(|board| board.probed[at] != *newest) {
+            self.publisher
+                .publish(|step| step.probed()[at].clone_from(newest));
+        }
     }
 }
 

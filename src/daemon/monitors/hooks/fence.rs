@@ -8,27 +8,25 @@ use std::time::Duration;
 
 use replicator::admin::Status;
 use replicator::io::clock;
-use replicator::types::{Instant, NodeId, ResourceId};
+use replicator::types::{Instant, NodeId};
 
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_hook;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::fences::Fences;
 use crate::daemon::state::history::History;
-use crate::daemon::state::hook_state::FENCE;
+use crate::daemon::state::hook_state::{FENCE, Waiting};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Fence;
-use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step, Witness};
+use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step};
 
 /// Name of its file.
 const NAME: &str = FENCE;
 
 /// How long it may run: an agent asks for the host's power and then switches it, and has a minute for each.
 const PATIENCE: Duration = Duration::from_secs(180);
-
-/// A guest that waits: its resource, and the number of the activation.
-type Waiting = (ResourceId, u64);
 
 impl BoardState {
     fn guests_that_wait(&self) -> Vec<Waiting> {
@@ -70,34 +68,29 @@ impl BoardState {
         let both = self.contact(peer).zip(self.node_at);
         both.is_none_or(|(contact, at)| contact.was_silent_for(at.since(then)))
     }
-
-    /// Sets what a guest waits for, if it still owes the fence of that activation. Returns whether that is news.
-    fn settle(&mut self, (id, number): Waiting, fence: Fence) -> bool {
-        let guest = &mut self.resource(id).guest;
-        let is_same =
-            guest.fence.is_owed() && guest.activation.is_some_and(|it| it.number == number);
-        is_same && core::mem::replace(&mut guest.fence, fence) != guest.fence
-    }
 }
 
 /// Ends the wait of guests that owe a fence.
-pub(super) struct Fencer {
+pub(crate) struct Fencer {
     settings: Arc<Settings>,
     board: Board,
+    pub(super) fences: Arc<Fences>,
     peers: Arc<PeerClient>,
     history: Arc<History>,
 }
 
 impl Fencer {
-    pub(super) fn new(
+    pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        fences: &Arc<Fences>,
         peers: &Arc<PeerClient>,
         history: &Arc<History>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            fences: Arc::clone(fences),
             peers: Arc::clone(peers),
             history: Arc::clone(history),
         }
@@ -105,20 +98,15 @@ impl Fencer {
 
     /// Starts a try if guests wait for one.
     pub(super) fn look_at_fence(self: &Arc<Self>, status: &Arc<Status>) {
-        if self.board.read(BoardState::has_void_debts) {
-            self.board.update(BoardState::end_void_debts);
-        }
+        self.fences.end_void_debts();
         let (peer, now) = (self.settings.peer(), clock::now());
         let (method, waiting) = match self.board.read(|board| board.next_step(peer, now)) {
             None | Some((Step::Wait, _)) => return,
             Some((Step::Spare, waiting)) => return self.note_spared(&waiting),
             Some((Step::Attempt(method), waiting)) => (method, waiting),
         };
-        self.board.update(|board| board.hooks.fencing.begin(method));
-        let end = move |node: &Self, has_failed| {
-            node.board
-                .update(|board| board.hooks.fencing.end(method, has_failed, clock::now()));
-        };
+        self.fences.begin_attempt(method);
+        let end = move |node: &Self, has_failed| node.fences.end_attempt(method, has_failed);
         let (node, status) = (Arc::clone(self), Arc::clone(status));
         let run = move || match method {
             Method::Hook => end(&node, !node.call_fence(&waiting, &status, now)),
@@ -143,22 +131,12 @@ impl Fencer {
             reason: "takeover",
         };
         tracing::warn!(peer, "guests wait for the hook {NAME}");
-        self.board.update(|board| {
-            // What was said of the arbitrator is over. The failure of an earlier call stays.
-            if !board.hooks.fencing.has_hook_failed() {
-                for one in waiting {
-                    board.settle(*one, Fence::Owed { failure: None });
-                }
-            }
-        });
+        self.fences.begin_hook(waiting);
         let why = match ask_hook(&self.settings, subject, status, PATIENCE) {
             Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
             Said::Yes => {
-                self.board.update(|board| {
-                    if board.was_silent_since(self.settings.peer(), begun) {
-                        board.note_dead(Witness::Hook, clock::now());
-                    }
-                });
+                self.fences
+                    .confirm_by_hook(|board| board.was_silent_since(self.settings.peer(), begun));
                 let text = format!("the hook {NAME} reports that {peer} is fenced");
                 tracing::info!(peer, "{text}");
                 for (id, _) in waiting {
@@ -188,7 +166,7 @@ impl Fencer {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
                 self.note_unfenced(*one, why);
-            } else if self.board.update(|board| board.settle(*one, Fence::Proved)) {
+            } else if self.fences.settle(*one, Fence::Proved) {
                 note_hook(
                     &self.settings,
                     &self.history,
@@ -222,10 +200,7 @@ impl Fencer {
 
     fn note_unfenced(&self, one: Waiting, why: String) {
         let failure = Some(why.clone());
-        if self
-            .board
-            .update(|board| board.settle(one, Fence::Owed { failure }))
-        {
+        if self.fences.settle(one, Fence::Owed { failure }) {
             note_hook(&self.settings, &self.history, one.0, why);
         }
     }
@@ -242,7 +217,7 @@ fn lacks_guest(status: &Status, resource: &str, successor: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use replicator::admin::GuestStatus;
-    use replicator::types::ViewNumber;
+    use replicator::types::{ResourceId, ViewNumber};
 
     use super::*;
     use crate::daemon::report::status::tests::of_a_serving_primary;

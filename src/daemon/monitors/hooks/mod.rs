@@ -8,7 +8,7 @@
 //! Only two hooks are asked, and may say no: `pre_promote` and `fence`. The thread that watches starts a thread for each
 //! of their calls (`hooks::ask`); what they need to know is on the board (`state::hook_state`). No hook can delay a write.
 
-mod fence;
+pub(crate) mod fence;
 mod triggers;
 
 use std::io;
@@ -29,10 +29,9 @@ use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
 use crate::daemon::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::history::History;
+use crate::daemon::state::fences::Fences;
 use crate::daemon::state::hook_state::Installed;
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::controller::Input;
@@ -148,12 +147,13 @@ pub(crate) fn start(
     settings: &Arc<Settings>,
     board: &Board,
     quorum: &Arc<QuorumHandle>,
-    peers: &Arc<PeerClient>,
     reporter: &Arc<Reporter>,
-    history: &Arc<History>,
+    pre_promote: PrePromoteRunner,
+    fencer: Fencer,
 ) -> io::Result<HooksThread> {
     note_installed(
         board,
+        &fencer.fences,
         quorum,
         Installed::within(&settings.config_dir().join(DIRECTORY)),
     );
@@ -190,8 +190,8 @@ pub(crate) fn start(
         board: board.clone(),
         quorum: Arc::clone(quorum),
         reporter: Arc::clone(reporter),
-        pre_promote: Arc::new(PrePromoteRunner::new(settings, board, quorum, history)),
-        fencer: Arc::new(Fencer::new(settings, board, peers, history)),
+        pre_promote: Arc::new(pre_promote),
+        fencer: Arc::new(fencer),
     };
     let ends = Arc::clone(&ending);
     spawn_named("hooks-look", STACK_LEN, move || {
@@ -233,7 +233,7 @@ impl HooksThread {
     pub(crate) fn stop(self, with_guests: bool) {
         self.barrier.set(false);
         self.ending.store(true, Ordering::Release);
-        self.board.update(|_| ());
+        self.board.announce();
         let patience = match with_guests {
             true => STOP_PATIENCE_WITH_GUESTS,
             false => STOP_PATIENCE,
@@ -267,11 +267,21 @@ impl HookWatcher {
             let found = std::fs::metadata(&directory).map_err(|error| error.kind());
             if found.map_or_else(|kind| kind == io::ErrorKind::NotFound, |it| !it.is_dir()) {
                 observer = None;
-                note_installed(&self.board, &self.quorum, Installed::default());
+                note_installed(
+                    &self.board,
+                    &self.fencer.fences,
+                    &self.quorum,
+                    Installed::default(),
+                );
                 // Without hooks no call is ever due.
                 queues.progress.seen.store(u64::MAX, Ordering::Release);
             } else {
-                note_installed(&self.board, &self.quorum, Installed::within(&directory));
+                note_installed(
+                    &self.board,
+                    &self.fencer.fences,
+                    &self.quorum,
+                    Installed::within(&directory),
+                );
                 // Read before the status: a change in between is only seen twice.
                 seen = self.board.read(|board| board.generation);
                 let status = Arc::new(self.reporter.status(None));
@@ -309,13 +319,10 @@ impl HookWatcher {
 }
 
 /// Tells the controller and the board which of the hooks that may say no are there, if that has changed.
-fn note_installed(board: &Board, quorum: &QuorumHandle, installed: Installed) {
+fn note_installed(board: &Board, fences: &Fences, quorum: &QuorumHandle, installed: Installed) {
     if board.read(|board| board.hooks.installed) != installed {
         quorum.tell(Input::Asks(installed.pre_promote));
-        board.update(|board| {
-            board.hooks.installed = installed;
-            board.end_void_debts();
-        });
+        fences.note_installed(installed);
     }
 }
 

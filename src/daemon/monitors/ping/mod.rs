@@ -16,14 +16,14 @@ use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::scheduler::Monitor;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use echo::{Echo, Token};
 use twinblk_control::controller::placement::reach::{ROUND, Seen, Target};
 
 /// Pings all addresses once in each round.
 pub(crate) struct PingMonitor {
-    board: Board,
+    publisher: Publisher<subject::Ping>,
     watch: Watch,
     /// What is left of the last round.
     rest: Duration,
@@ -31,7 +31,10 @@ pub(crate) struct PingMonitor {
 
 impl PingMonitor {
     /// `None` if there is nothing to ping, or this process may not.
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Option<Self> {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        publisher: Publisher<subject::Ping>,
+    ) -> Option<Self> {
         let addresses = &settings.config().quorum.ping;
         if addresses.is_empty() {
             return None;
@@ -48,7 +51,7 @@ impl PingMonitor {
             }
         };
         Some(Self {
-            board: board.clone(),
+            publisher,
             watch,
             rest: Duration::ZERO,
         })
@@ -67,7 +70,7 @@ impl Monitor for PingMonitor {
     fn run(&mut self) {
         let begin = clock::now();
         if self.watch.round(begin) {
-            self.watch.tell(&self.board);
+            self.watch.tell(&self.publisher);
         }
         self.rest = ROUND.saturating_sub(clock::now().since(begin));
     }
@@ -154,7 +157,7 @@ impl Watch {
         }
     }
 
-    fn tell(&self, board: &Board) {
+    fn tell(&self, publisher: &Publisher<subject::Ping>) {
         let now = clock::now();
         for seen in self.targets.iter().filter_map(|it| it.seen(now)) {
             let address = seen.address;
@@ -163,7 +166,7 @@ impl Watch {
                 false => tracing::warn!("{address} of `ping` does not answer"),
             }
         }
-        board.update(|board| board.reach.clone_from(&self.targets));
+        publisher.publish(|step| step.reach().clone_from(&self.targets));
     }
 }
 

@@ -18,7 +18,8 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::{Board, BoardState, WayBackShown};
+use crate::daemon::state::board::{Board, BoardState, Publisher, WayBackShown, subject};
+use crate::daemon::state::guest_moves::GuestMoves;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
@@ -66,8 +67,14 @@ impl Placer<'_> {
                 continue;
             }
             let seen = trials.0.entry(resource.id()).or_default();
-            let Some(why) = note_attempt(self.board, self.placement_file, &resource, seen) else {
-                show_way_back(self.board, &resource, None);
+            let Some(why) = note_attempt(
+                self.board,
+                &self.mover.moves,
+                self.placement_file,
+                &resource,
+                seen,
+            ) else {
+                show_way_back(self.publisher, &resource, None);
                 continue;
             };
             let obstacle = obstacle(
@@ -80,7 +87,7 @@ impl Placer<'_> {
                 seen,
             );
             show_way_back(
-                self.board,
+                self.publisher,
                 &resource,
                 tell(obstacle.as_ref(), &names_of(self.settings, &resource)),
             );
@@ -135,6 +142,7 @@ impl Placer<'_> {
 /// Records how far the guest is. Returns why it was given up here, if it was.
 fn note_attempt(
     board: &Board,
+    moves: &GuestMoves,
     placement_file: &PlacementFile,
     resource: &ResourceConfig,
     seen: &mut Seen,
@@ -174,8 +182,7 @@ fn note_attempt(
         known.is_some_and(|it| it.guest.trial.as_ref() == Some(&trial))
     };
     if !board.read(shown) {
-        let trial = trial.clone();
-        board.update(|board| board.resource(id).guest.trial = Some(trial));
+        moves.show_trial(id, trial.clone());
     }
     match look {
         Some((_, Attempt::GivenUp(why))) => Some(why),
@@ -272,14 +279,18 @@ fn check_still_off(
 }
 
 /// Puts the way back on the board, if it is news.
-fn show_way_back(board: &Board, resource: &ResourceConfig, fresh: Option<WayBackShown>) {
+fn show_way_back(
+    publisher: &Publisher<subject::Placement>,
+    resource: &ResourceConfig,
+    fresh: Option<WayBackShown>,
+) {
     let id = resource.id();
-    let is_news = board.read(|board| {
+    let is_news = publisher.board().read(|board| {
         let known = board.resources.get(&id);
         known.and_then(|it| it.guest.way_back.as_ref()) != fresh.as_ref()
     });
     if is_news {
-        board.update(|board| board.resource(id).guest.way_back = fresh);
+        publisher.publish(|step| *step.way_back(id) = fresh);
     }
 }
 

@@ -28,8 +28,9 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::placement;
 use crate::daemon::report::progress::{Nobody, Voice};
-use crate::daemon::state::board::{Board, BoardState, GuestShown, PlacementShown, ResourceBoard};
-use crate::daemon::state::guest_rules::recall_departures;
+use crate::daemon::state::board::{
+    Board, BoardState, GuestShown, PlacementShown, Publisher, ResourceBoard, subject,
+};
 use crate::daemon::state::history::History;
 use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::replicas::{self, serves};
@@ -59,6 +60,7 @@ const CLOCK_MIN: u64 = 1_700_000_000;
 pub(crate) struct PlacementMonitor {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Placement>,
     peers: Arc<PeerClient>,
     mover: Arc<Mover>,
     history: Arc<History>,
@@ -73,12 +75,13 @@ impl PlacementMonitor {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        publisher: Publisher<subject::Placement>,
         peers: &Arc<PeerClient>,
         mover: &Arc<Mover>,
         history: &Arc<History>,
         placement_file: &Arc<PlacementFile>,
     ) -> Self {
-        recall_departures(settings, board);
+        mover.moves.recall_departures(settings);
         let mut placement = Placement::default();
         for resource in settings.resources().all() {
             mend_clock(placement_file, &resource, &mut placement, clocks());
@@ -89,6 +92,7 @@ impl PlacementMonitor {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             peers: Arc::clone(peers),
             mover: Arc::clone(mover),
             history: Arc::clone(history),
@@ -114,6 +118,7 @@ impl Monitor for PlacementMonitor {
         let placer = Placer {
             settings: &self.settings,
             board: &self.board,
+            publisher: &self.publisher,
             peers: &self.peers,
             mover: &self.mover,
             history: &self.history,
@@ -124,6 +129,7 @@ impl Monitor for PlacementMonitor {
         let next = look_at_places(
             &self.settings,
             &self.board,
+            &self.publisher,
             &self.placement_file,
             &mut self.placement,
         );
@@ -148,6 +154,7 @@ fn clocks() -> Clocks {
 struct Placer<'a> {
     settings: &'a Settings,
     board: &'a Board,
+    publisher: &'a Publisher<subject::Placement>,
     peers: &'a PeerClient,
     mover: &'a Mover,
     history: &'a History,
@@ -212,7 +219,7 @@ impl Placer<'_> {
         let mut nobody = Nobody;
         let mut voice = Voice::new(&mut nobody);
         // Guests that shut down late wait for their turn.
-        self.board.update(|board| board.moves = Some(id));
+        self.publisher.publish(|step| *step.moves() = Some(id));
         let outcome = self
             .mover
             .move_stopping(stop, resource, peer, None, &mut voice, || {
@@ -224,7 +231,7 @@ impl Placer<'_> {
                 }
                 Ok(())
             });
-        self.board.update(|board| board.moves = None);
+        self.publisher.publish(|step| *step.moves() = None);
         let ended = match &outcome {
             Ok(Response::Done { changed: true, .. }) => Ended::Home,
             Ok(_) => Ended::Idle,
@@ -251,6 +258,7 @@ impl Placer<'_> {
 fn look_at_places(
     settings: &Settings,
     board: &Board,
+    publisher: &Publisher<subject::Placement>,
     placement_file: &PlacementFile,
     placement: &mut Placement,
 ) -> Option<Arc<ResourceConfig>> {
@@ -281,7 +289,7 @@ fn look_at_places(
         if state == PlacementState::Due {
             due.push((resource.id(), resource.priority));
         }
-        show_place(board, resource, state, clocks);
+        show_place(publisher, resource, state, clocks);
     }
     let next = placement.next(due.into_iter(), clock::now());
     resources.into_iter().find(|it| Some(it.id()) == next)
@@ -458,18 +466,23 @@ fn end_mark(
 }
 
 /// Puts the state on the board, if it is news.
-fn show_place(board: &Board, resource: &ResourceConfig, state: PlacementState, clocks: Clocks) {
+fn show_place(
+    publisher: &Publisher<subject::Placement>,
+    resource: &ResourceConfig,
+    state: PlacementState,
+    clocks: Clocks,
+) {
     let id = resource.id();
     let fresh = PlacementShown {
         state,
         at: clocks.now,
     };
-    let is_news = board.read(|board| {
+    let is_news = publisher.board().read(|board| {
         let shown = board.resources.get(&id).and_then(|it| it.placement);
         shown.is_none_or(|old| !old.still_tells(&fresh))
     });
     if is_news {
-        board.update(|board| board.resource(id).placement = Some(fresh));
+        publisher.publish(|step| *step.placement(id) = Some(fresh));
     }
 }
 

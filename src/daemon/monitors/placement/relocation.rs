@@ -17,7 +17,7 @@ use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::role::manual_placement::{reached, wish_of};
 use crate::daemon::monitors::ping;
 use crate::daemon::report::decisions::note_history;
-use crate::daemon::state::guest_rules::{Departure, RulesBoard, set_departure};
+use crate::daemon::state::guest_rules::{Departure, RulesBoard};
 use crate::daemon::state::replicas::serves;
 use twinblk_control::controller::placement::Placement;
 use twinblk_control::controller::placement::reach::may_go_back;
@@ -76,8 +76,8 @@ impl Placer<'_> {
                 plan.unwrap_or(Separation::AwaitsPeer)
             });
             if self.rules(resource).separation != separation {
-                self.board
-                    .update(|it| it.resource(id).guest.rules.separation = separation);
+                self.publisher
+                    .publish(|step| *step.separation(id) = separation);
             }
             let Some(since) = since.filter(|_| self.runs_here(resource)) else {
                 continue;
@@ -140,7 +140,9 @@ impl Placer<'_> {
             }
         };
         if is_over {
-            set_departure(self.settings, self.board, resource, None);
+            self.mover
+                .moves
+                .set_departure(self.settings, resource, None);
         }
     }
 

@@ -13,7 +13,6 @@ use replicator::types::{ConnectionState, DiskState, InSync, Instant, Role};
 
 use super::workloads::Shutdowns;
 use crate::daemon::commands::guest::state::Transfer;
-use crate::daemon::commands::node::maintenance::tell_automation;
 use crate::daemon::commands::power::cluster::is_on_here;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
@@ -81,15 +80,14 @@ impl ClusterStopMonitor {
     }
 
     fn set_maintenance(&self, on: bool) {
-        let told = |automation| tell_automation(&self.board, &self.quorum, automation);
+        let told = |automation| self.quorum.set_automation(automation);
         self.automation_file.set_transient_maintenance(on, told);
     }
 
     fn advance(&mut self, stop: &ClusterStop) {
         if self.shutdowns.is_none() {
             tracing::info!("the cluster is being stopped");
-            self.board
-                .update(|board| board.power.is_failover_off = true);
+            self.settings.power().note_failover_off(true);
             self.set_maintenance(true);
         }
         let shutdowns = self.shutdowns.get_or_insert_default();
@@ -128,14 +126,13 @@ impl ClusterStopMonitor {
             false => StopPhase::Stopping,
         };
         let mut unmirrored = self.settings.resources().all();
-        self.board.update(|board| {
-            unmirrored.retain(|it| board.resource(it.id()).guest.left_out().is_some());
-            leftovers.unmirrored = unmirrored.iter().map(|it| it.name.clone()).collect();
-            board.power.leftovers = leftovers;
-            board
-                .power
-                .change_stop(|it| it.advance(clock::now(), stop, phase));
-        });
+        self.settings
+            .power()
+            .advance_cluster_stop(stop, phase, |board| {
+                unmirrored.retain(|it| board.known(it.id()).guest.left_out().is_some());
+                leftovers.unmirrored = unmirrored.iter().map(|it| it.name.clone()).collect();
+                leftovers
+            });
     }
 
     fn served(&self) -> Vec<Arc<ResourceConfig>> {
@@ -222,8 +219,7 @@ impl ClusterStopMonitor {
         });
         if !self.board.read(|board| board.power.stop.is_on()) {
             self.set_maintenance(false);
-            self.board
-                .update(|board| board.power.is_failover_off = false);
+            self.settings.power().note_failover_off(false);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::daemon::commands::guest::lost_domains::LostDomains;
 use crate::daemon::monitors::scheduler::Monitor;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -13,14 +13,20 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) struct DomainMonitor {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::Domains>,
     lost: LostDomains,
 }
 
 impl DomainMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::Domains>,
+    ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             lost: LostDomains::default(),
         }
     }
@@ -39,7 +45,7 @@ impl Monitor for DomainMonitor {
         if let Some(found) = self.lost.check(&self.settings, &self.board)
             && self.board.read(|board| board.lost_domains != found)
         {
-            self.board.update(|board| board.lost_domains = found);
+            self.publisher.publish(|step| *step.lost_domains() = found);
         }
     }
 }

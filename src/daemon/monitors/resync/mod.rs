@@ -23,12 +23,12 @@ use self::first_verify::Proofs;
 use self::queue::{Resync, Turns};
 use self::verify_schedule::{Looked, Rounds};
 use super::scheduler::Monitor;
-use crate::daemon::commands::resync::control::resyncs_take_turns;
+use crate::daemon::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
 use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::status::{Moment, last_verify};
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::granted_timing::Answered;
 use crate::daemon::state::replicas::{Copies, copies, is_finding_unrecorded, is_target, learnt_at};
 use crate::daemon::state::settings::Settings;
@@ -41,6 +41,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct ResyncMonitor {
     settings: Arc<Settings>,
     board: Board,
+    priorities: Arc<ResyncPriorities>,
+    publisher: Publisher<subject::Differences>,
     shards: Arc<Shards>,
     peers: Arc<PeerClient>,
     turns: Turns,
@@ -59,12 +61,16 @@ impl ResyncMonitor {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        priorities: &Arc<ResyncPriorities>,
+        publisher: Publisher<subject::Differences>,
         shards: &Arc<Shards>,
         peers: &Arc<PeerClient>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            priorities: Arc::clone(priorities),
+            publisher,
             shards: Arc::clone(shards),
             peers: Arc::clone(peers),
             turns: Turns::default(),
@@ -99,8 +105,20 @@ impl Monitor for ResyncMonitor {
             self.board.read(has_other_timing),
             clock::now().since(self.begin),
         );
-        look_at_resyncs(&self.settings, &self.board, &self.shards, &mut self.turns);
-        look_at_findings(&self.settings, &self.board, &self.peers, &mut self.found);
+        look_at_resyncs(
+            &self.settings,
+            &self.board,
+            &self.priorities,
+            &self.shards,
+            &mut self.turns,
+        );
+        look_at_findings(
+            &self.settings,
+            &self.board,
+            &self.publisher,
+            &self.peers,
+            &mut self.found,
+        );
         look_at_rounds(
             &self.settings,
             &self.board,
@@ -114,11 +132,11 @@ impl Monitor for ResyncMonitor {
 
 /// Puts the differences found in earlier runs on the board, before the first pass: the other node may be
 /// Primary now, and asks only once.
-pub(crate) fn recall(settings: &Settings, board: &Board) {
+pub(crate) fn recall(settings: &Settings, publisher: &Publisher<subject::Differences>) {
     let found = Found::open(settings.state_dir());
-    board.update(|board| {
+    publisher.publish(|step| {
         for name in found.names() {
-            board.resource(ResourceId::of_name(&name)).found = found.of(&name).cloned();
+            *step.found(ResourceId::of_name(&name)) = found.of(&name).cloned();
         }
     });
 }
@@ -145,7 +163,13 @@ fn is_held(engine: &Snapshot) -> bool {
     engine.sync_paused || engine.peer_sync_paused
 }
 
-fn look_at_resyncs(settings: &Settings, board: &Board, shards: &Shards, turns: &mut Turns) {
+fn look_at_resyncs(
+    settings: &Settings,
+    board: &Board,
+    priorities: &ResyncPriorities,
+    shards: &Shards,
+    turns: &mut Turns,
+) {
     let resources = settings.resources().all();
     let engines: Vec<_> = board.read(|board| {
         let engine = |id| {
@@ -189,7 +213,7 @@ fn look_at_resyncs(settings: &Settings, board: &Board, shards: &Shards, turns: &
             false => engine.sync_waits,
         };
         if *first && !is_target(engine) {
-            board.update(|board| board.resource(resource.id()).sync_first = false);
+            priorities.end(resource.id());
         }
         if engine.sync_waits != waits {
             shards.admin(resource, AdminRequest::Resync(ResyncOrder::Wait(waits)));
@@ -197,13 +221,19 @@ fn look_at_resyncs(settings: &Settings, board: &Board, shards: &Shards, turns: &
     }
 }
 
-fn look_at_findings(settings: &Settings, board: &Board, peers: &PeerClient, found: &mut Found) {
+fn look_at_findings(
+    settings: &Settings,
+    board: &Board,
+    publisher: &Publisher<subject::Differences>,
+    peers: &PeerClient,
+    found: &mut Found,
+) {
     forget_removed(board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
     let said = OnceCell::new();
     let ask = || said.get_or_init(|| peers.peer_status(None)).as_deref();
     for resource in settings.resources().all() {
-        look_at_finding(board, &resource, found, ask);
+        look_at_finding(board, publisher, &resource, found, ask);
     }
 }
 
@@ -223,6 +253,7 @@ fn forget_removed(board: &Board, found: &mut Found) {
 /// Updates what is known about differences of one resource. `ask` returns the peer's status, if it answers.
 fn look_at_finding<'s>(
     board: &Board,
+    publisher: &Publisher<subject::Differences>,
     resource: &ResourceConfig,
     found: &mut Found,
     ask: impl Fn() -> Option<&'s Status>,
@@ -241,9 +272,9 @@ fn look_at_finding<'s>(
         && ask().is_some_and(|said| is_settled(said, name, found.of(name)))
     {
         found.note(name, None);
-        board.update(|board| {
-            board.resource(id).settled = Some(now);
-            board.resource(id).peer_found_at = None;
+        publisher.publish(|step| {
+            *step.settled(id) = Some(now);
+            *step.peer_found_at(id) = None;
         });
         return;
     }
@@ -254,12 +285,12 @@ fn look_at_finding<'s>(
         if let Some(there) = found_there(said, name) {
             found.note(name, Some(there));
             told = Some(now);
-            board.update(|board| board.resource(id).peer_found_at = told);
+            publisher.publish(|step| *step.peer_found_at(id) = told);
         }
     }
     let is_newer = learnt_at(&engine) > told;
     if is_newer && told.is_some() {
-        board.update(|board| board.resource(id).peer_found_at = None);
+        publisher.publish(|step| *step.peer_found_at(id) = None);
     }
     if is_newer || told.is_none() {
         match copies(&engine, settled) {
@@ -278,7 +309,7 @@ fn look_at_finding<'s>(
     let fresh = found.of(name);
     if board.read(|board| board.resources.get(&id).and_then(|it| it.found.as_ref()) != fresh) {
         let fresh = fresh.cloned();
-        board.update(|board| board.resource(id).found = fresh);
+        publisher.publish(|step| *step.found(id) = fresh);
     }
 }
 

@@ -10,7 +10,7 @@ use replicator::types::Instant;
 use crate::daemon::commands::snapshot::local::inspect;
 use crate::daemon::commands::snapshot::records::Records;
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -21,6 +21,7 @@ const TAKING_MAX: Duration = Duration::from_secs(900);
 pub(crate) struct SnapshotHealth {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::SnapshotHealth>,
     /// `snapshot_changes` of the board at the last pass.
     seen: Option<u64>,
     has_snapshots: bool,
@@ -29,10 +30,15 @@ pub(crate) struct SnapshotHealth {
 }
 
 impl SnapshotHealth {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::SnapshotHealth>,
+    ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             seen: None,
             has_snapshots: false,
             all_due: Instant::ZERO,
@@ -102,7 +108,7 @@ impl Monitor for SnapshotHealth {
                 known.map_or(&[][..], |it| &it.snapshots.at_risk) == found
             });
             if !is_known {
-                (self.board).update(|board| board.resource(id).snapshots.at_risk = found);
+                self.publisher.publish(|step| *step.at_risk(id) = found);
             }
         }
         if are_all_due {

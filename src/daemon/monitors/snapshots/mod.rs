@@ -24,7 +24,7 @@ use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
 use super::scheduler::Monitor;
 use crate::daemon::operations::worker;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshots::{Kept, KeptFile, Question};
@@ -44,6 +44,7 @@ const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct SnapshotMonitor {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::ResyncSnapshots>,
     shards: Arc<Shards>,
     file: KeptFile,
     /// A `twinadm` that did not end in time. It is not killed: LVM may have suspended a volume just then.
@@ -69,11 +70,7 @@ impl Monitor for SnapshotMonitor {
     }
 
     fn run(&mut self) {
-        let wanted = self.board.wait(Duration::ZERO, |board| {
-            let mut all = board.resources.iter_mut();
-            all.find_map(|(id, known)| Some((*id, known.snapshot_wanted.take()?)))
-        });
-        match wanted {
+        match self.shards.engines.take_snapshot_question() {
             Some((id, question)) => self.answer(id, question),
             None => self.look(),
         }
@@ -81,10 +78,16 @@ impl Monitor for SnapshotMonitor {
 }
 
 impl SnapshotMonitor {
-    pub(crate) fn new(settings: &Arc<Settings>, board: &Board, shards: &Arc<Shards>) -> Self {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::ResyncSnapshots>,
+        shards: &Arc<Shards>,
+    ) -> Self {
         let monitor = Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             shards: Arc::clone(shards),
             file: KeptFile::open(settings.state_dir()),
             late: None,
@@ -235,9 +238,9 @@ impl SnapshotMonitor {
 
     /// Puts the records on the board, for `status`.
     fn show(&self) {
-        self.board.update(|board| {
+        self.publisher.publish(|step| {
             for resource in self.settings.resources().all() {
-                board.resource(resource.id()).snapshot = self.file.all.get(&resource.name).cloned();
+                *step.snapshot(resource.id()) = self.file.all.get(&resource.name).cloned();
             }
         });
     }

@@ -9,17 +9,21 @@ use replicator::types::{ConnectionState, ResourceId, Role};
 
 use crate::daemon::commands::snapshot::{Subject, compat, generations};
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
+use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::{self, is_peer_older};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
+use crate::daemon::state::snapshot_board::SnapshotWork;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct SnapshotPeer {
     settings: Arc<Settings>,
     board: Board,
+    claims: Arc<Claims>,
+    snapshots: Arc<SnapshotWork>,
     shards: Arc<Shards>,
     peers: Arc<PeerClient>,
     /// The [`news`] of the last pass.
@@ -33,12 +37,16 @@ impl SnapshotPeer {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        claims: &Arc<Claims>,
+        snapshots: &Arc<SnapshotWork>,
         shards: &Arc<Shards>,
         peers: &Arc<PeerClient>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            claims: Arc::clone(claims),
+            snapshots: Arc::clone(snapshots),
             shards: Arc::clone(shards),
             peers: Arc::clone(peers),
             seen: None,
@@ -81,6 +89,8 @@ impl Monitor for SnapshotPeer {
             let it = Subject {
                 settings: &self.settings,
                 board: &self.board,
+                claims: &self.claims,
+                snapshots: &self.snapshots,
                 shards: &self.shards,
                 peers: &self.peers,
                 resource: &resource,

@@ -27,7 +27,7 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::daemon::net::wire::Wire;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::hook_state::PRE_PROMOTE;
 use crate::daemon::state::settings::Settings;
 
@@ -120,6 +120,7 @@ impl Answers for Asked<'_> {
 pub(crate) struct PeerClient {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::PeerHooks>,
     security: Option<Arc<Security>>,
     isolation: Arc<Isolation>,
     /// How many requests are being passed on.
@@ -137,12 +138,14 @@ impl PeerClient {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        publisher: Publisher<subject::PeerHooks>,
         security: Option<Arc<Security>>,
         isolation: &Arc<Isolation>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             security,
             isolation: Arc::clone(isolation),
             relays: Arc::default(),
@@ -250,7 +253,7 @@ impl PeerClient {
     fn note_hooks_of(&self, other: NodeId, status: &Status) {
         let asks = status.cluster.veto_hooks.iter().any(|it| it == PRE_PROMOTE);
         if other.is_data() && self.board.read(|board| board.hooks.peer_asks) != asks {
-            self.board.update(|board| board.hooks.peer_asks = asks);
+            self.publisher.publish(|step| *step.peer_asks() = asks);
         }
     }
 

@@ -26,11 +26,13 @@ use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::report::decisions::{note_alive, note_event};
 use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::counters::Tally;
+use crate::daemon::state::board::{Board, Publisher, subject};
+use crate::daemon::state::fences::Fences;
+use crate::daemon::state::guest_moves::GuestMoves;
 use crate::daemon::state::health;
 use crate::daemon::state::history::History;
 use crate::daemon::state::lease_margin::LeaseMargin;
+use crate::daemon::state::process_status::ProcessStatus;
 use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::shutdown::{PanicGuard, Shutdown};
 use crate::daemon::workloads::watchdog::Warden;
@@ -59,6 +61,10 @@ const STORE_PATIENCE: Duration = Duration::from_secs(120);
 pub(crate) struct BeaconHandles {
     pub(crate) settings: Arc<Settings>,
     pub(crate) board: Board,
+    pub(crate) publisher: Publisher<subject::Controller>,
+    pub(crate) fences: Arc<Fences>,
+    pub(crate) moves: Arc<GuestMoves>,
+    pub(crate) process: Arc<ProcessStatus>,
     pub(crate) quorum: Arc<QuorumHandle>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) history: Arc<History>,
@@ -79,7 +85,7 @@ pub(crate) fn start(
 ) -> io::Result<JoinHandle<()>> {
     spawn_named("beacon", STACK_LEN, move || {
         if !take_priority() {
-            handles.board.update(|board| board.refused.push("priority"));
+            handles.process.note_refused(&["priority"]);
         }
         let _essential = PanicGuard::new(&handles.shutdown);
         Beacon::new(handles, controller, carrier).run();
@@ -289,7 +295,9 @@ impl Beacon {
         if core::mem::replace(&mut self.cut_off, cut_off) == cut_off {
             return;
         }
-        self.handles.board.update(|board| board.cut_off = cut_off);
+        self.handles
+            .publisher
+            .publish(|step| *step.cut_off() = cut_off);
         tracing::warn!(
             "drill: {}",
             match cut_off {
@@ -521,20 +529,17 @@ impl Beacon {
 
     fn count(&self, event: &ControllerEvent) {
         let now = clock::now();
-        let tally = |resource, change: &dyn Fn(&mut Tally)| {
-            let board = &self.handles.board;
-            board.update(|board| change(&mut board.resource(resource).tally));
-        };
+        let engines = &self.handles.shards.engines;
         match event {
             ControllerEvent::Sealed {
                 resource, evidence, ..
             } => {
                 let peer = self.handles.settings.peer();
                 let silent = self.controller.node_snapshot(now).voters[peer.index()].last_seen;
-                tally(*resource, &|it| it.begin_takeover(*evidence, silent, now));
+                engines.count_takeover(*resource, *evidence, silent, now);
             }
             ControllerEvent::Activated { resource, view } => {
-                tally(*resource, &|it| it.note_activated(view, now));
+                engines.count_activation(*resource, view, now);
             }
             _ => {}
         }
@@ -555,11 +560,19 @@ impl Beacon {
     /// Notes for the resource's guest how the Primary changes with this activation. Called before the engine serves.
     fn begin_activation(&mut self, resource: ResourceId, view: &View) {
         let (came, predecessor) = self.successions.activate(resource, view);
-        self.handles.board.update(|board| {
-            board.note_predecessor(resource, predecessor, clock::now());
-            let guest = &mut board.resource(resource).guest;
+        let handles = &self.handles;
+        handles.publisher.publish(|step| {
+            handles.fences.note_predecessor(step, resource, predecessor);
             // After a lossy view a running guest may rely on writes that are lost, so it is restarted (R17).
-            guest.begin_activation(view.number, came.change, came.follows_another, came.lossy);
+            if step.record_activation(
+                resource,
+                view.number,
+                came.change,
+                came.follows_another,
+                came.lossy,
+            ) {
+                handles.moves.note_taken_over(step, resource);
+            }
         });
     }
 
@@ -647,16 +660,17 @@ impl Beacon {
             }
         }
         let text = |all: Vec<String>| (!all.is_empty()).then(|| all.join("; "));
-        let refuted = self.handles.board.update(|board| {
-            board.node = Some(node);
-            board.node_at = Some(now);
-            board.lease_margin.clone_from(&self.margin);
-            (board.version_mismatch, board.tls_mismatch) = (text(of_version), text(of_tls));
+        let refuted = self.handles.publisher.publish(|step| {
+            *step.node() = Some(node);
+            *step.node_at() = Some(now);
+            step.lease_margin().clone_from(&self.margin);
+            *step.version_mismatch() = text(of_version);
+            *step.tls_mismatch() = text(of_tls);
             for (resource, snapshot) in resources {
-                board.resource(resource).controller = Some(snapshot);
+                *step.controller(resource) = Some(snapshot);
             }
             let (life, at) = self.peer_life?;
-            board.hooks.fencing.note_heard(life, at)
+            self.handles.fences.note_heard(step, life, at)
         });
         if let Some(witness) = refuted {
             note_alive(&self.handles.settings, &self.handles.history, witness);

@@ -13,7 +13,7 @@ use replicator::types::{NodeId, ReplicaId, Role, ViewNumber, VoterId};
 use super::*;
 use crate::daemon::commands::disk::attach::detach;
 use crate::daemon::commands::resource::suspend_io::suspend_io;
-use crate::daemon::commands::resource::up_down::{Claim, claim_what_was_up, leave_down, up};
+use crate::daemon::commands::resource::up_down::{Claim, Up, claim_what_was_up, leave_down};
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::quorum::store;
 use crate::daemon::report::current::board_status;
@@ -56,6 +56,16 @@ impl ShardHandle for Told {
 
     fn turns(&self) -> u64 {
         self.turns.load(Ordering::Relaxed)
+    }
+}
+
+fn up(node: &Handles) -> Up<'_> {
+    Up {
+        settings: &node.settings,
+        board: &node.board,
+        claims: &node.claims,
+        quorum: &node.quorum,
+        shards: &node.shards,
     }
 }
 
@@ -243,7 +253,7 @@ fn three_fresh_nodes_found_a_register_and_lease_it_over_real_sockets() {
     let both = |node: &Arc<Handles>| {
         let resource = node.settings.resources().all()[0].id();
         node.board.wait(PATIENCE, |board| {
-            let view = board.resource(resource).controller.as_ref()?.view?;
+            let view = board.known(resource).controller.as_ref()?.view?;
             (view.in_sync.a && view.in_sync.b).then_some(view.number)
         })
     };
@@ -327,7 +337,7 @@ fn the_other_nodes_hear_of_a_voter_store_that_is_full() {
     let why = Some("no space".to_owned());
     lab.nodes[2].board.update(|board| board.store_full = why);
     for node in &lab.nodes[..2] {
-        let heard = |board: &mut BoardState| board.node.as_ref()?.voters[2].store;
+        let heard = |board: &BoardState| board.node.as_ref()?.voters[2].store;
         assert!(node.board.wait(PATIENCE, heard).is_some());
         let status = node.reporter.status(None);
         let said = &status.cluster.described_troubles(&status.node)[0].what;
@@ -370,10 +380,15 @@ fn what_the_start_does_not_bring_up_is_left_to_orders() {
     let resource = Arc::clone(&node.settings.resources().all()[0]);
     node.board
         .update(|board| board.resource(resource.id()).was_up = true);
-    assert!(claim_what_was_up(&node.settings, &node.board, &resource));
-    assert!(Claim::take(&node.settings, &node.board, &resource, Duration::ZERO).is_err());
-    leave_down(&node.settings, &node.board, &resource);
-    assert!(Claim::take(&node.settings, &node.board, &resource, Duration::ZERO).is_ok());
+    assert!(claim_what_was_up(
+        &node.board,
+        &node.claims,
+        &node.shards,
+        &resource
+    ));
+    assert!(Claim::take(&node.settings, &node.claims, &resource, Duration::ZERO).is_err());
+    leave_down(&node.claims, &node.shards, &resource);
+    assert!(Claim::take(&node.settings, &node.claims, &resource, Duration::ZERO).is_ok());
     assert_eq!(node.board.presence(&resource), Presence::Away);
 }
 
@@ -407,6 +422,7 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
             suspend_io(
                 &node.settings,
                 &node.board,
+                &node.claims,
                 &node.shards,
                 &resource,
                 Some(PATIENCE),
@@ -417,6 +433,7 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
         suspend_io(
             &node.settings,
             &node.board,
+            &node.claims,
             &node.shards,
             &resource,
             Some(Duration::ZERO),
@@ -454,7 +471,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
     node.settings.resources().put(vec![Arc::new(with)]);
     let thread = workloads::start(
         &node.settings,
-        &node.board,
+        node.workload_publisher.take(),
         &node.placement_file,
         &node.warden,
         &node.mapper,
@@ -466,7 +483,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         // Wakes that thread.
         node.board.update(|_| ());
         let seen = node.board.wait(PATIENCE, |board| {
-            let shown = &board.resource(without.id()).guest.shown;
+            let shown = &board.known(without.id()).guest.shown;
             (shown.is_some() == known).then_some(())
         });
         seen.is_some()
@@ -489,16 +506,9 @@ fn an_up_that_comes_too_early_does_not_end_the_retries() {
         // The event loop adds it at once, and opens no disk.
         (known.retried, known.shard) = (true, Some(serving()));
     });
-    up(
-        &node.settings,
-        &node.board,
-        &node.quorum,
-        &node.shards,
-        &resource,
-        Some(Duration::ZERO),
-        &Nobody,
-    )
-    .unwrap_err();
+    up(node)
+        .run(&resource, Some(Duration::ZERO), &Nobody)
+        .unwrap_err();
     assert_eq!(node.board.presence(&resource), Presence::Running);
     let is_retried = |board: &BoardState| board.resources[&resource.id()].retried;
     assert!(node.board.read(is_retried));
@@ -533,16 +543,7 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
             begun.get_or_init(|| node.quorum.begin_order(&about, Order::Down, PATIENCE));
         }
     }));
-    up(
-        &node.settings,
-        &node.board,
-        &node.quorum,
-        &node.shards,
-        &resource,
-        Some(PATIENCE),
-        &Nobody,
-    )
-    .unwrap();
+    up(node).run(&resource, Some(PATIENCE), &Nobody).unwrap();
     let down = *down.get().expect("the claim was released");
     let ended = node.quorum.end_order(down, || true).expect("an answer");
     let done = ended.expect("`up` has ended");
@@ -564,6 +565,7 @@ fn guests_that_run_are_not_left_to_a_copy_that_differs() {
     let refused = detach(
         &node.settings,
         &node.board,
+        &node.claims,
         &node.quorum,
         &node.shards,
         &resource,

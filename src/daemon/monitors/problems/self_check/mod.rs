@@ -28,7 +28,7 @@ use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::net::security::Security;
 use crate::daemon::preflight::prepare;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{
     self, Config, Diagnostic, Earlier, RefusedFile, TimingProfile, Usable, WatchdogMode,
@@ -56,6 +56,7 @@ const LEGACY_WATCHDOG: &str = "/dev/watchdog";
 pub(crate) struct SelfCheck {
     settings: Arc<Settings>,
     board: Board,
+    publisher: Publisher<subject::SelfCheck>,
     quorum: Arc<QuorumHandle>,
     reporter: Arc<Reporter>,
     service: Option<Service>,
@@ -69,6 +70,7 @@ impl SelfCheck {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        publisher: Publisher<subject::SelfCheck>,
         quorum: &Arc<QuorumHandle>,
         reporter: &Arc<Reporter>,
     ) -> Self {
@@ -76,6 +78,7 @@ impl SelfCheck {
         Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            publisher,
             quorum: Arc::clone(quorum),
             reporter: Arc::clone(reporter),
             host_name: HostName::of_this_process(service.is_some()),
@@ -105,7 +108,7 @@ impl Monitor for SelfCheck {
             found.retain(|it| again.contains(it));
         }
         if found != known {
-            self.board.update(|board| board.self_check = found);
+            self.publisher.publish(|step| *step.self_check() = found);
         }
     }
 }
@@ -118,7 +121,7 @@ fn forget_removed(settings: &Settings, board: &Board, quorum: &QuorumHandle) {
             _ => false,
         };
         if has_ended || settings.resources().with_id(id).is_some() {
-            board.update(|board| board.without_file.retain(|(other, _)| *other != id));
+            settings.files().stop_missing(id);
         }
     }
 }

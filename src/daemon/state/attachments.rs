@@ -1,0 +1,131 @@
+//! The steps by which a resource is added to the shard, attached, and removed again.
+//!
+//! A command that holds the resource's claim begins a step, and the shard's sink ends it.
+
+use std::time::Duration;
+
+use replicator::types::{ReplicaId, ResourceId};
+
+use super::board::{Presence, Publisher, subject};
+use super::engine_status::EngineStatus;
+use super::shard_snapshot::AttachFailure;
+
+type Attached = Result<ReplicaId, AttachFailure>;
+
+/// Tracks these steps for all resources.
+pub(crate) struct Attachments(Publisher<subject::Attachments>);
+
+impl Attachments {
+    pub(crate) fn new(publisher: Publisher<subject::Attachments>) -> Self {
+        Self(publisher)
+    }
+
+    /// Shows a resource as running before it is added, because it was up before this process started.
+    pub(crate) fn expect(&self, id: ResourceId) {
+        self.0
+            .publish(|step| *step.presence(id) = Presence::Running);
+    }
+
+    /// Undoes [`Self::expect`].
+    pub(crate) fn stop_expecting(&self, id: ResourceId) {
+        self.0.publish(|step| *step.presence(id) = Presence::Away);
+    }
+
+    /// Precedes `ShardCommand::Add`.
+    pub(crate) fn begin_add(&self, id: ResourceId) {
+        self.0.publish(|step| {
+            *step.presence(id) = Presence::Running;
+            *step.add_failed(id) = None;
+            *step.attach(id) = None;
+        });
+    }
+
+    pub(crate) fn fail_add(&self, id: ResourceId, error: String) {
+        self.0.publish(|step| {
+            *step.presence(id) = Presence::Away;
+            *step.add_failed(id) = Some(error);
+        });
+    }
+
+    /// Precedes `ShardCommand::Attach`, so that the result of an earlier one is not mistaken for its own.
+    pub(crate) fn begin_attach(&self, id: ResourceId) {
+        self.0.publish(|step| *step.attach(id) = None);
+    }
+
+    pub(crate) fn end_attach(&self, id: ResourceId, result: Attached) {
+        self.0.publish(|step| *step.attach(id) = Some(result));
+    }
+
+    /// Takes the result of the attach. `None` after `timeout`, or if the node stops: that does not wait for a disk.
+    pub(crate) fn await_attach(&self, id: ResourceId, timeout: Duration) -> Option<Attached> {
+        let ended = self.0.wait_and_take(timeout, |step| {
+            let ended = step.attach(id).take().map(Some);
+            ended.or(step.stopping.then_some(None))
+        });
+        ended.flatten()
+    }
+
+    /// Precedes `ShardCommand::Remove`. No other instance may be added until the removal has ended (R14).
+    pub(crate) fn begin_removal(&self, id: ResourceId) {
+        self.0
+            .publish(|step| *step.presence(id) = Presence::Leaving);
+    }
+
+    /// The engine's snapshot goes in the same step, or the next instance would seem to have been added already.
+    pub(crate) fn end_removal(&self, id: ResourceId, engines: &EngineStatus) {
+        self.0.publish(|step| {
+            *step.presence(id) = Presence::Away;
+            engines.forget(step, id);
+        });
+    }
+
+    /// Records that the daemon keeps trying to bring the resource up.
+    pub(crate) fn begin_retries(&self, id: ResourceId) {
+        self.0.publish(|step| *step.retried(id) = true);
+    }
+
+    /// Returns whether the daemon was still trying.
+    pub(crate) fn end_retries(&self, id: ResourceId) -> bool {
+        self.0.publish(|step| core::mem::take(step.retried(id)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::report::status::tests::serving;
+    use crate::daemon::state::board::Board;
+
+    const VM: ResourceId = ResourceId(1);
+
+    #[test]
+    fn the_result_of_an_attach_is_taken_once_and_not_by_the_next_attach() {
+        let attachments = Attachments::new(Board::with_publishers().1.attachments);
+        attachments.end_attach(VM, Ok(ReplicaId(1)));
+        attachments.begin_attach(VM);
+        assert!(attachments.await_attach(VM, Duration::ZERO).is_none());
+        attachments.end_attach(VM, Ok(ReplicaId(2)));
+        assert!(matches!(
+            attachments.await_attach(VM, Duration::ZERO),
+            Some(Ok(ReplicaId(2)))
+        ));
+        assert!(attachments.await_attach(VM, Duration::ZERO).is_none());
+    }
+
+    #[test]
+    fn a_resource_and_its_snapshot_go_in_one_step() {
+        let (board, publishers, _) = Board::with_publishers();
+        let attachments = Attachments::new(publishers.attachments);
+        let engines = EngineStatus::new(publishers.engines);
+        attachments.begin_add(VM);
+        engines.note_snapshots(vec![(VM, Some(serving()))], |_, _, _| ());
+        attachments.begin_removal(VM);
+        let before = board.read(|state| state.generation);
+        attachments.end_removal(VM, &engines);
+        board.read(|state| {
+            assert_eq!(state.generation, before + 1);
+            assert_eq!(state.known(VM).presence, Presence::Away);
+            assert!(state.shard_state(VM).is_none());
+        });
+    }
+}

@@ -1,0 +1,292 @@
+//! What the board knows about the guest or service of a resource.
+
+use replicator::types::{GuestPhase, ViewNumber};
+
+use crate::daemon::state::guest_rules::RulesBoard;
+use crate::daemon::state::guest_state::StateCopy;
+use twinblk_control::guests::definition::Build;
+use twinblk_control::guests::{Arrival, Fence, PrimaryChange, Shortage, Stop, Trial};
+
+/// What is known and wanted of a resource's guest.
+#[derive(Debug, Default)]
+pub struct GuestBoard {
+    /// This node's newest activation.
+    pub activation: Option<ActivationBoard>,
+    /// What is known in that activation about the guest on the other host.
+    pub fence: Fence,
+    /// What the orders under way want: whether and how the guest must stop.
+    pub stop: Stop,
+    /// Number of orders under way that want the guest stopped.
+    pub stoppers: usize,
+    /// Grows with each new wish to stop the guest.
+    pub wish: u64,
+    /// Unused; released programs may name it.
+    pub recheck: bool,
+    /// The guest was on this node, or about to start here, when one of these orders began.
+    pub ran: bool,
+    /// State of the guest on this node; `None` without a guest, and before the first look.
+    pub shown: Option<GuestShown>,
+    /// What this node remembers of earlier attempts to run the guest; `None` before the first look.
+    pub trial: Option<Trial>,
+    /// Whether the resource goes back to the peer because the guest does not start here; `None`: that is not the
+    /// question.
+    pub way_back: Option<WayBackShown>,
+    /// Number of orders that moved the resource away and wait until its guest runs there.
+    pub awaited: usize,
+    /// The live migration to this node, while there is one.
+    pub incoming: Option<Incoming>,
+    /// Whether both hosts have its definition, UEFI variables and TPM state.
+    pub(crate) state_copy: StateCopy,
+    /// How it stands to other guests, and why it has left this host.
+    pub(crate) rules: RulesBoard,
+    /// Whether this host could run it.
+    pub(crate) readiness: replicator::admin::ReadinessReport,
+}
+
+/// A live migration of a guest to this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Incoming {
+    /// The number that the other node has given it.
+    pub ticket: u64,
+    /// Number of this node's newest activation when it began.
+    pub after: u64,
+    /// How far it is.
+    pub arrival: Arrival,
+}
+
+/// What happens to a resource whose guest this node has given up starting.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WayBackShown {
+    /// The resource goes back to the peer, now or later, without an order.
+    pub goes: bool,
+    /// Why the resource goes back to the peer, or what prevents that.
+    pub text: String,
+}
+
+/// One activation of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ActivationBoard {
+    /// Grows with each activation.
+    pub number: u64,
+    /// The view with which it began.
+    pub view: ViewNumber,
+    /// Number of the newest activation that followed the peer's, or was lossy.
+    pub taken: u64,
+    /// Acknowledged writes may have been lost before it.
+    pub lossy: bool,
+    /// How the Primary changed with it.
+    pub change: PrimaryChange,
+}
+
+impl GuestShown {
+    pub(crate) fn phase(&self) -> GuestPhase {
+        GuestPhase::of_word(self.word)
+    }
+}
+
+/// A guest as `status` shows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GuestShown {
+    /// Its state in a word.
+    pub word: &'static str,
+    /// Why it is in this state, if that needs an explanation.
+    pub why: Option<String>,
+    /// A process of the guest is on this node.
+    pub here: bool,
+    /// Process id of the guest.
+    pub pid: Option<i32>,
+    /// How that process is frozen, in a word.
+    pub freezer: Option<&'static str>,
+    /// Somebody switched the guest off by hand, so it stays off.
+    pub off_by_hand: bool,
+    /// The [`GuestBoard::wish`] after which it was seen that the guest neither runs here nor is about to; `None`: it
+    /// may run.
+    pub stopped: Option<u64>,
+    /// The request to stop that the guest did not follow: its [`GuestBoard::wish`], and what was wanted. This says
+    /// nothing about a later or a stronger request.
+    pub stop_failed: Option<(u64, Stop)>,
+    /// The guest runs here.
+    pub runs: bool,
+    /// A process of it that appears is taken for the target of a migration, by the next daemon process, too.
+    pub awaits_incoming: bool,
+    /// It would be started if the other host were known to be off.
+    pub awaits_fence: bool,
+    /// libvirt is starting it, and has its disks open.
+    pub is_made: bool,
+    /// The guest shut down as an order had asked, but only after the order had given up, and is about to be started
+    /// again.
+    pub went_late: bool,
+    /// Its memory, processors and network cards.
+    pub build: Build,
+    /// The guest could be started here.
+    pub can_start: bool,
+    /// It could not, only because this host has no memory left for it.
+    pub shortage: Option<Shortage>,
+    /// Why the guest's disk is not this resource, or would not be if it were started.
+    pub astray: Option<String>,
+    /// That is because a file of this host is in front of the volume, as after an external snapshot.
+    pub past_mirror: bool,
+    /// The guest was checked since the daemon started.
+    pub looked: bool,
+    /// Number of the activation that this state belongs to.
+    pub activation: u64,
+    /// Why the guest is no longer started in this activation.
+    pub given_up: Option<String>,
+}
+
+impl GuestBoard {
+    /// Why the volume lacks what the guest wrote last on this node; `None`: it has everything.
+    pub fn left_out(&self) -> Option<&str> {
+        let shown = self.shown.as_ref()?;
+        // The file of a guest that is off may be older than the volume, unless the guest ran here since that came.
+        let ran = self.trial.as_ref().is_some_and(|it| it.ran);
+        let wrote = shown.here || shown.went_late || shown.past_mirror && ran;
+        shown.astray.as_deref().filter(|_| wrote)
+    }
+
+    /// Whether the guest is on this node or about to start here, as after an order that stopped it and was refused.
+    pub fn is_wanted(&self) -> bool {
+        let starts = [
+            GuestPhase::Starting,
+            GuestPhase::WaitingForFence,
+            GuestPhase::WaitingForDisk,
+        ];
+        let shown = self.shown.as_ref();
+        shown.is_some_and(|it| it.here || it.went_late || starts.contains(&it.phase()))
+    }
+
+    /// Records that this node was activated.
+    pub fn begin_activation(
+        &mut self,
+        view: ViewNumber,
+        change: PrimaryChange,
+        follows_another: bool,
+        lossy: bool,
+    ) {
+        if self.record_activation(view, change, follows_another, lossy) {
+            self.forget_run();
+        }
+    }
+
+    /// Returns whether the other node may have run the guest since the last activation.
+    pub(super) fn record_activation(
+        &mut self,
+        view: ViewNumber,
+        change: PrimaryChange,
+        follows_another: bool,
+        lossy: bool,
+    ) -> bool {
+        let old = self.activation;
+        let number = old.map_or(0, |it| it.number) + 1;
+        let taken = match follows_another || lossy {
+            true => number,
+            false => old.map_or(0, |it| it.taken),
+        };
+        self.activation = Some(ActivationBoard {
+            number,
+            view,
+            taken,
+            lossy,
+            change,
+        });
+        taken == number
+    }
+
+    /// The other node may have run the guest. Then a file that it wrote here before is out of date, and must not be
+    /// merged into the volume.
+    pub(super) fn forget_run(&mut self) {
+        if let Some(trial) = &mut self.trial {
+            trial.ran = false;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinblk_control::guests::State;
+
+    /// Story: a guest has a snapshot's file for its disk, and is off. If the other host has run it since, that file is
+    /// old, and the guest may go there. Otherwise it would boot there without what is in the file.
+    #[test]
+    fn the_file_of_a_guest_that_ran_here_last_has_what_the_volume_lacks() {
+        for (here, ran, past_mirror, lacks) in [
+            (true, false, true, true),
+            (false, true, true, true),
+            (false, false, true, false),
+            // One of its disks is not on this host.
+            (false, true, false, false),
+        ] {
+            let shown = GuestShown {
+                here,
+                past_mirror,
+                astray: Some("vda is /images/web.b".to_owned()),
+                ..GuestShown::default()
+            };
+            let trial = Trial {
+                ran,
+                ..Trial::default()
+            };
+            let mut guest = GuestBoard {
+                shown: Some(shown),
+                trial: Some(trial),
+                ..GuestBoard::default()
+            };
+            assert_eq!(guest.left_out().is_some(), lacks, "{guest:?}");
+            // Nothing else may have looked at the guest since the takeover.
+            guest.begin_activation(ViewNumber(3), PrimaryChange::Unplanned, true, false);
+            assert_eq!(guest.left_out().is_some(), here, "{guest:?}");
+        }
+    }
+
+    /// Story: several guests were asked to shut down at the same time, and their volumes moved one after the other.
+    /// Those that were off by then must not count as switched off by people: this node would not take them back.
+    #[test]
+    fn a_guest_that_was_asked_before_its_turn_still_counts_as_running_until_then() {
+        let shown = |here| {
+            Some(GuestShown {
+                here,
+                ..GuestShown::default()
+            })
+        };
+        let mut guest = GuestBoard {
+            shown: shown(true),
+            ..GuestBoard::default()
+        };
+        let early = guest.begin_stop(Stop::Asked);
+        guest.shown = shown(false);
+        assert_eq!(guest.begin_stop(Stop::Asked), early, "not asked again");
+        guest.end_stop();
+        assert!(guest.ran && guest.stop == Stop::Asked);
+        guest.end_stop();
+        assert_eq!(guest.stop, Stop::No);
+        assert!(guest.begin_stop(Stop::KeptOff) > early && !guest.ran);
+        // Somebody starts it all the same, and another order stops it.
+        guest.shown = shown(true);
+        guest.begin_stop(Stop::Asked);
+        assert!(guest.ran);
+    }
+
+    /// Story: a `move` shut the guest down and was refused. It was repeated while libvirt started the guest again. The
+    /// other host could not start it, and this one did not take it back, as if somebody had switched it off.
+    #[test]
+    fn a_guest_that_is_about_to_start_is_not_one_that_was_off() {
+        for (state, counts) in [
+            (State::Starting, true),
+            (State::WaitingForDisk, true),
+            (State::Off, false),
+            (State::OffByHand, false),
+        ] {
+            let shown = GuestShown {
+                word: state.word(),
+                ..GuestShown::default()
+            };
+            let mut guest = GuestBoard {
+                shown: Some(shown),
+                ..GuestBoard::default()
+            };
+            guest.begin_stop(Stop::Asked);
+            assert_eq!(guest.ran, counts, "{state:?}");
+        }
+    }
+}

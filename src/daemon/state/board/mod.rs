@@ -1,0 +1,194 @@
+//! The board: the newest state of each subject of a node, for all threads to read and to wait for.
+//!
+//! A [`Board`] only reads. Each subject has one [`Publisher`], which is created with the board, cannot be cloned, and
+//! reaches only the fields that [`subject`] lists for it. One owner holds it, and everybody else calls that owner.
+//!
+//! All subjects share one lock, so a reader sees a consistent snapshot, and an owner can check any subject and change
+//! its own in one step. Owners whose changes must appear together use [`Step::join`].
+//!
+//! | subject | owner |
+//! |---|---|
+//! | `Controller` | `Beacon` |
+//! | `Automation` | `QuorumHandle` |
+//! | `VoterStore` | `StoreStatus`, called by the sink of the store |
+//! | `Attachments` | `Attachments`, a part of `Shards` |
+//! | `Engines` | `EngineStatus`, a part of `Shards` |
+//! | `Mappings` | `Mapper` |
+//! | `Workloads` | the workload supervisor |
+//! | `WorkloadRequests` | `WorkloadHandle` |
+//! | `Power` | `PowerState` |
+//! | `Moves` | `GuestMoves` |
+//! | `StateCopies` | `StateCopies` |
+//! | `Fences` | `Fences` |
+//! | `PrePromote` | `PrePromoteCalls` |
+//! | `PeerHooks` | `PeerClient` |
+//! | `Operations` | `OperationClaims` |
+//! | `Claims` | `Claims` in `operations`, which has the locks themselves |
+//! | `Snapshots` | `SnapshotWork` |
+//! | `Losses` | `AcceptedLosses` |
+//! | `ResyncPriorities` | `ResyncPriorities` |
+//! | `Files` | `FileStatus`, a part of `Settings` |
+//! | `Notifications` | `Notifier` |
+//! | `Process` | `ProcessStatus` |
+//! | `Shutdown` | `Shutdown` |
+//! | those of [`MonitorPublishers`] | one monitor each |
+
+mod guest;
+mod publisher;
+mod rate;
+pub(crate) mod released;
+mod state;
+pub(crate) mod subject;
+
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use replicator::engine::Snapshot;
+use replicator::types::ResourceId;
+
+pub use self::guest::{ActivationBoard, GuestBoard, GuestShown, Incoming, WayBackShown};
+pub(crate) use self::publisher::{Publisher, Step};
+pub use self::rate::RateMeter;
+pub(crate) use self::state::Probed;
+pub use self::state::{BoardState, PlacementShown, Presence, ResourceBoard};
+pub(crate) use self::subject::{MonitorPublishers, Publishers};
+use super::shard_snapshot::StoredMarks;
+use twinblk_host::config::ResourceConfig;
+
+/// Read access to the board. Clones share one board.
+#[derive(Clone)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct Board(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<BoardState>,
+    changed: Condvar,
+    watcher: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl Board {
+    /// Creates a board, and the only publishers that it will ever have.
+    pub(crate) fn with_publishers() -> (Self, Publishers, MonitorPublishers) {
+        let board = Self::empty();
+        let (publishers, monitors) = (Publishers::new(&board), MonitorPublishers::new(&board));
+        (board, publishers, monitors)
+    }
+
+    fn empty() -> Self {
+        Self(Arc::default())
+    }
+
+    /// Lets a test change any subject.
+    #[cfg(test)]
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut BoardState) -> T) -> T {
+        self.change(change)
+    }
+
+    /// Starts a new generation and wakes everybody, because something beside the board has changed.
+    pub(crate) fn announce(&self) {
+        self.change(|_| ());
+    }
+
+    /// Changes something and wakes all threads that wait.
+    fn change<T>(&self, change: impl FnOnce(&mut BoardState) -> T) -> T {
+        let mut state = self.lock();
+        let result = change(&mut state);
+        state.generation += 1;
+        drop(state);
+        self.0.changed.notify_all();
+        if let Some(wake) = self.0.watcher.get() {
+            wake();
+        }
+        result
+    }
+
+    /// Has `wake` called after each change, for a thread that waits for other things, too. It must not block. There
+    /// is one watcher: a second one is ignored.
+    pub(crate) fn watch(&self, wake: Box<dyn Fn() + Send + Sync>) {
+        debug_assert!(self.0.watcher.get().is_none());
+        self.0.watcher.get_or_init(|| wake);
+    }
+
+    /// Reads from the board.
+    pub(crate) fn read<T>(&self, look: impl FnOnce(&BoardState) -> T) -> T {
+        look(&self.lock())
+    }
+
+    /// Waits until `look` finds something, at most `timeout`.
+    pub(crate) fn wait<T>(
+        &self,
+        timeout: Duration,
+        mut look: impl FnMut(&BoardState) -> Option<T>,
+    ) -> Option<T> {
+        self.wait_and_change(timeout, |state| look(state))
+    }
+
+    /// Like [`Self::wait`], but `look` may take what it finds. That wakes nobody.
+    fn wait_and_change<T>(
+        &self,
+        timeout: Duration,
+        mut look: impl FnMut(&mut BoardState) -> Option<T>,
+    ) -> Option<T> {
+        let mut found = None;
+        let waited = self
+            .0
+            .changed
+            .wait_timeout_while(self.lock(), timeout, |state| {
+                found = look(state);
+                found.is_none()
+            });
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        found
+    }
+
+    /// Has all waiting threads check their conditions again, for one that also waits for something beside the board.
+    pub(crate) fn wake_waiters(&self) {
+        // A waiter is then either asleep, or has not checked its condition yet.
+        drop(self.lock());
+        self.0.changed.notify_all();
+    }
+
+    /// Whether the shard has the resource.
+    pub(crate) fn presence(&self, resource: &ResourceConfig) -> Presence {
+        let id = resource.id();
+        self.read(|board| {
+            let known = board.resources.get(&id);
+            known.map_or(Presence::Away, |it| it.presence)
+        })
+    }
+
+    /// Whether the newest snapshot of the engine satisfies `is_so`.
+    pub(crate) fn engine(
+        &self,
+        resource: &ResourceConfig,
+        is_so: impl Fn(&Snapshot) -> bool,
+    ) -> bool {
+        self.wait_engine(resource, Duration::ZERO, is_so)
+    }
+
+    /// Waits until the engine's snapshot satisfies `is_so`; `false` if it does not within `timeout`.
+    pub(crate) fn wait_engine(
+        &self,
+        resource: &ResourceConfig,
+        timeout: Duration,
+        is_so: impl Fn(&Snapshot) -> bool,
+    ) -> bool {
+        let found = self.wait(timeout, |board| {
+            let shard = board.shard_state(resource.id());
+            shard.filter(|it| is_so(&it.engine)).map(|_| ())
+        });
+        found.is_some()
+    }
+
+    /// What the voter store has recorded about the replica here: whether it failed, and which one it was.
+    pub(crate) fn marks(&self, resource: ResourceId) -> StoredMarks {
+        self.read(|state| state.resources.get(&resource).map(|it| it.marks))
+            .unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BoardState> {
+        // A panic elsewhere ends the process; until then snapshots are whole values.
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

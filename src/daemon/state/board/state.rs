@@ -1,0 +1,280 @@
+//! What the board knows about the node and about each resource.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use replicator::admin::{LastVerify, MappedDevice, Problem, UnusedFile};
+use replicator::engine::HeldReason;
+use replicator::types::{DiskError, Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
+
+use super::{GuestBoard, RateMeter};
+use crate::daemon::state::counters::Tally;
+use crate::daemon::state::hook_state::HookBoard;
+use crate::daemon::state::lease_margin::LeaseMargin;
+use crate::daemon::state::operations::OperationBoard;
+use crate::daemon::state::outcomes::Outcomes;
+use crate::daemon::state::passage::Passage;
+use crate::daemon::state::power::PowerBoard;
+use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot, StoredMarks};
+use crate::daemon::state::snapshot_board::SnapshotBoard;
+use crate::daemon::state::snapshots::{Kept, Question};
+use crate::daemon::state::times::StateTimes;
+use twinblk_control::controller::placement::PlacementState;
+use twinblk_control::controller::placement::reach::Target;
+use twinblk_control::controller::{self, Automation, NodeSnapshot};
+
+/// Everything on the board.
+#[derive(Debug, Default)]
+pub struct BoardState {
+    /// Grows with each change.
+    pub generation: u64,
+    /// The node and its voters; `None` before the controller's first turn.
+    pub node: Option<NodeSnapshot>,
+    /// When `node` was recorded.
+    pub node_at: Option<Instant>,
+    /// How close the leases of this node came to expiring.
+    pub lease_margin: LeaseMargin,
+    /// What is known of each resource.
+    pub resources: BTreeMap<ResourceId, ResourceBoard>,
+    /// Why the voter store can no longer be written; `None`: it can. Only a restart clears this.
+    pub store_error: Option<String>,
+    /// Why the voter store has no room for another resource; `None`: it has.
+    pub store_full: Option<String>,
+    /// How long the voter store last needed to write all records; `None` before its first test.
+    pub vote_took: Option<Duration>,
+    /// Since when this node writes to its voter store; `None`: it does not.
+    pub votes_since: Option<Instant>,
+    /// Which automatic decisions an operator has switched off on this node.
+    pub automation: Automation,
+    /// Which nodes send datagrams that are refused because their keys or their `[net] tls` differ, in words.
+    pub tls_mismatch: Option<String>,
+    /// Which nodes send datagrams that are refused because their version differs, in words.
+    pub version_mismatch: Option<String>,
+    /// While the keys are replaced: the nodes that have not used the new ones lately.
+    pub without_next_keys: Vec<NodeId>,
+    /// Whether the arbitrator hears the other data node; asked only while this node does not.
+    pub witness: Option<bool>,
+    /// Two copies of the arbitrator run: it answers both data nodes, but hears only one of them.
+    pub two_arbitrators: bool,
+    /// When the certificate for NBD over TCP is valid, in seconds since 1970-01-01 UTC.
+    pub certificate_valid: Option<Range<u64>>,
+    /// A drill cuts this node off from the others.
+    pub cut_off: bool,
+    /// Explains a standby that ends with this process.
+    pub(crate) evacuation: Option<Problem>,
+    /// What the kernel refused although the daemon needs it to be on time on a busy machine: `priority`, `memory`.
+    pub refused: Vec<&'static str>,
+    /// The addresses of `[quorum] ping`, and whether they answer.
+    pub reach: Vec<Target>,
+    /// Nodes whose configuration differs from this node's, by their last answer.
+    pub config_drift: Vec<NodeId>,
+    /// Configuration files that cannot be applied, since they were edited on both data nodes.
+    pub(crate) file_conflicts: Vec<String>,
+    /// What calls by TCP have shown about each other node, by [`NodeId`].
+    pub(crate) probed: [Probed; 3],
+    /// What the daemon found wrong with its own host.
+    pub(crate) self_check: Vec<Problem>,
+    /// The operations of both hosts.
+    pub(crate) operations: OperationBoard,
+    /// Stopped workloads, and the cluster stop.
+    pub(crate) power: PowerBoard,
+    /// Managed guests that were renamed or undefined in libvirt.
+    pub(crate) lost_domains: Vec<Problem>,
+    /// Receivers that this node cannot notify.
+    pub(crate) notify_failures: Vec<Problem>,
+    /// Grows whenever the records of named snapshots may have changed.
+    pub(crate) snapshot_changes: u64,
+    /// Resources that were up before this process started, but had no configuration file then: id and name.
+    pub without_file: Vec<(ResourceId, String)>,
+    /// Configuration files that were refused or ignored when the configuration was last loaded.
+    pub unused_files: Vec<UnusedFile>,
+    /// The resource that this node is moving to the peer automatically.
+    pub moves: Option<ResourceId>,
+    /// Which hooks can prevent something, and what they are doing.
+    pub hooks: HookBoard,
+    /// The process is in an orderly stop.
+    pub stopping: bool,
+    /// `reexec` was ordered: the process starts its program again in its place.
+    pub again: bool,
+    /// Why the process must end, if it must.
+    pub fatal: Option<String>,
+    /// Only for the released methods in `compat`: the daemon's replies go through the quorum's handle.
+    pub(crate) outcomes: Outcomes,
+}
+
+/// Whether the shard has a resource.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Presence {
+    /// The shard does not have it.
+    #[default]
+    Away,
+    /// The shard has it or is about to: from `ShardCommand::Add` on.
+    Running,
+    /// The shard is removing it, and operations on its devices may be in flight: until `ShardEvent::Removed`. No
+    /// other instance may begin before (R14).
+    Leaving,
+}
+
+/// What is known of one resource.
+#[derive(Debug, Default)]
+pub struct ResourceBoard {
+    /// Whether the shard has it.
+    pub presence: Presence,
+    /// It was up before a restart and could not be attached since, or not even be added. The daemon tries again and
+    /// again, until an order attaches it, detaches it or takes it down.
+    pub retried: bool,
+    /// A command is bringing it up or down, attaching or detaching it. This only shows a lock of `operations`.
+    pub claimed: bool,
+    /// The commands that suspend writes or end the role of Primary. This only shows a lock of `operations`.
+    pub passage: Passage,
+    /// Who ended the newest suspension of writes with `resume-io`; `None`: nobody did.
+    pub resumed_by: Option<String>,
+    /// The controller's newest snapshot.
+    pub controller: Option<controller::ResourceSnapshot>,
+    /// The shard's newest snapshot.
+    pub shard: Option<ShardSnapshot>,
+    /// How the newest attach ended; cleared before the next.
+    pub attach: Option<Result<ReplicaId, AttachFailure>>,
+    /// It was up when the daemon stopped or died.
+    pub was_up: bool,
+    /// What the voter store says of the replica here.
+    pub marks: StoredMarks,
+    /// The newest view in the voter store has removed the resource.
+    pub has_ended: bool,
+    /// That view names the replica that was attached here last: none was attached for a new resource of this name.
+    pub had_ended_replica: bool,
+    /// By order, its resync into this node comes before those of other resources, until it ends.
+    pub sync_first: bool,
+    /// The engine answered the last `Quiesce` of this process: everything acknowledged is durable.
+    pub quiesced: bool,
+    /// Why the shard could not add it; cleared before the next try.
+    pub add_failed: Option<String>,
+    /// The engine asks for a snapshot of its replica, and waits for it before the resync begins.
+    pub snapshot_wanted: Option<Question>,
+    /// The LVM snapshot of the replica as it was before a resync, or why there is none.
+    pub snapshot: Option<Kept>,
+    /// Its named snapshots, and the replacement of its content.
+    pub(crate) snapshots: SnapshotBoard,
+    /// Differences that a verify found and nobody has repaired, also from before a restart.
+    pub found: Option<LastVerify>,
+    /// When the peer, then Primary, last reported differences. Older verify results of this node are ignored.
+    pub peer_found_at: Option<Instant>,
+    /// When the peer last reported that both copies are equal, or were repaired. Differences that this node found
+    /// earlier no longer count.
+    pub settled: Option<Instant>,
+    /// The lossy view in which an operator has accepted the loss.
+    pub(crate) loss_accepted: Option<ViewNumber>,
+    /// How fast the running resync or verify is.
+    pub rate: RateMeter,
+    /// Since when it is unserved, degraded or unchanged.
+    pub(crate) times: StateTimes,
+    /// What is known of its guest.
+    pub guest: GuestBoard,
+    /// The block devices of its mapped volumes.
+    pub(crate) mapped: BTreeMap<VolumeId, MappedDevice>,
+    /// What the hook `pre-promote` said when it last refused.
+    pub hook_said: String,
+    /// Counters that last as long as this process.
+    pub tally: Tally,
+    /// Whether its preferred node serves it, and if not, why; `None` before the first look.
+    pub placement: Option<PlacementShown>,
+}
+
+/// Whether a resource's preferred node served it at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlacementShown {
+    /// The result.
+    pub state: PlacementState,
+    /// When that was found.
+    pub at: Instant,
+}
+
+impl BoardState {
+    /// What is known of a resource. An empty entry is made if there is none.
+    pub fn resource(&mut self, resource: ResourceId) -> &mut ResourceBoard {
+        self.resources.entry(resource).or_default()
+    }
+
+    /// What is known of a resource: the defaults, if nothing is.
+    pub(crate) fn known(&self, resource: ResourceId) -> &ResourceBoard {
+        static UNKNOWN: LazyLock<ResourceBoard> = LazyLock::new(ResourceBoard::default);
+        self.resources.get(&resource).unwrap_or(&UNKNOWN)
+    }
+
+    /// The controller's newest snapshot of a resource.
+    pub fn controller_state(&self, resource: ResourceId) -> Option<&controller::ResourceSnapshot> {
+        self.resources.get(&resource)?.controller.as_ref()
+    }
+
+    /// The shard's newest snapshot of a resource.
+    pub fn shard_state(&self, resource: ResourceId) -> Option<&ShardSnapshot> {
+        self.resources.get(&resource)?.shard.as_ref()
+    }
+}
+
+impl ResourceBoard {
+    /// Takes over what the voter store of `node` has of the resource.
+    pub(crate) fn note_record(&mut self, node: NodeId, record: &controller::VoterRecord) {
+        self.marks = StoredMarks::of(node, record);
+        let end = record.newest().filter(|it| it.is_end());
+        let named = end.and_then(|it| *it.replicas.get(node.index())?);
+        self.has_ended = end.is_some();
+        self.had_ended_replica = named.is_some() && named == record.replica;
+    }
+
+    /// Whether the replica here is of a removed resource. That may not attach: only a view says that a volume, which the
+    /// metadata still name, is gone, and its disks may be gone, too.
+    pub(crate) fn is_left_over(&self) -> bool {
+        let has_failed = (self.shard.as_ref()).is_some_and(|it| it.attach_error.is_some());
+        self.controller.as_ref().is_some_and(|it| it.removed)
+            || self.had_ended_replica && has_failed
+    }
+
+    /// The newest view, if it is lossy, and no operator has accepted that in it or earlier in the present activation.
+    pub(crate) fn unaccepted_loss(&self) -> Option<replicator::types::View> {
+        let controller = self.controller.as_ref()?;
+        let view = controller.view.filter(|it| it.lossy)?;
+        let activation = self.guest.activation.filter(|_| controller.activated);
+        let since = activation.map_or(view.number, |it| it.view);
+        self.loss_accepted
+            .is_none_or(|it| it < since)
+            .then_some(view)
+    }
+
+    /// Records a new snapshot of the shard; `None`: the shard no longer has the resource.
+    pub fn note_shard(&mut self, snapshot: Option<ShardSnapshot>) {
+        if let Some(snapshot) = &snapshot {
+            let engine = &snapshot.engine;
+            let resync = engine.resync.filter(|progress| progress.ended.is_none());
+            let resync = resync.map(|it| (it.began, it.done_blocks));
+            let verify = engine.verify.as_ref().filter(|it| it.end.is_none());
+            let verify = verify.map(|it| (it.began, it.checked_blocks));
+            self.rate.note(snapshot.at, resync.or(verify));
+        }
+        let view = self.controller.as_ref().and_then(|it| it.view.as_ref());
+        let is_held = view.is_some_and(|it| it.held);
+        self.times.note(snapshot.as_ref(), is_held);
+        // A disk that hangs and is given up then has hung once, not twice.
+        let hangs = |it: &ShardSnapshot| {
+            it.engine.held == Some(HeldReason::Disk) || it.disk_failure == Some(DiskError::Timeout)
+        };
+        let hung = self.shard.as_ref().is_some_and(hangs);
+        self.tally.disk_hangs += u64::from(!hung && snapshot.as_ref().is_some_and(hangs));
+        self.shard = snapshot;
+    }
+}
+
+/// What probes have shown about another node. The fields are those of [`replicator::admin::NodeStatus`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Probed {
+    pub(crate) udp_blocked: bool,
+    pub(crate) ignores_this_node: bool,
+    pub(crate) tcp_error: Option<String>,
+    pub(crate) tcp_error_there: Option<String>,
+    pub(crate) takeover_blockers: Vec<Problem>,
+    /// Its findings about readiness that this node repeats.
+    pub(crate) readiness: Vec<Problem>,
+    pub(crate) serves: Vec<String>,
+}

@@ -1,0 +1,352 @@
+//! Which fields of the board belong to which subject. No field belongs to two.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use replicator::admin::{
+    GuestStateReport, LastVerify, MappedDevice, PowerReport, Problem, ReadinessReport,
+    StopLeftovers, UnusedFile,
+};
+use replicator::types::{Instant, NodeId, ReplicaId, ResourceId, ViewNumber, VolumeId};
+
+use super::{
+    Board, GuestShown, Incoming, PlacementShown, Presence, Probed, Publisher, Step, WayBackShown,
+};
+use crate::daemon::state::counters::Tally;
+use crate::daemon::state::guest_rules::Departure;
+use crate::daemon::state::guest_state::StateCopy;
+use crate::daemon::state::hook_state::{Installed, Waiting};
+use crate::daemon::state::lease_margin::LeaseMargin;
+use crate::daemon::state::operations::OperationBoard;
+use crate::daemon::state::passage::Passage;
+use crate::daemon::state::power::Intents;
+use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
+use crate::daemon::state::snapshots::{Kept, Question};
+use crate::daemon::state::workload_handle::Stops;
+use twinblk_control::controller::placement::reach::Target;
+use twinblk_control::controller::{self, NodeSnapshot, ResourceSnapshot, VoterRecord};
+use twinblk_control::guests::{Fence, PrimaryChange, Stop, Trial};
+use twinblk_control::policy::cluster_stop::ClusterStop;
+use twinblk_control::policy::fencing::{Fencing, Witness};
+use twinblk_control::policy::succession::Predecessor;
+use twinblk_control::policy::workloads::Separation;
+
+/// Declares subjects, and a struct with the publisher of each. A line `node` gives the subject's [`Step`] a method that
+/// returns a field of [`BoardState`](super::BoardState) for writing. A line `each` does so for a field of
+/// [`ResourceBoard`](super::ResourceBoard), and the method takes the resource.
+macro_rules! subjects {
+    ($(#[$doc:meta])* struct $all:ident; $(
+        $(#[$subject_doc:meta])*
+        $publisher:ident: $subject:ident {
+            $(node $node_method:ident: $node_type:ty = $($node_field:ident).+;)*
+            $(each $each_method:ident: $each_type:ty = $($each_field:ident).+;)*
+        }
+    )*) => {
+        $(#[$doc])*
+        pub(crate) struct $all {
+            $(pub(crate) $publisher: Publisher<$subject>,)*
+        }
+
+        impl $all {
+            pub(super) fn new(board: &Board) -> Self {
+                Self { $($publisher: Publisher::new(board),)* }
+            }
+        }
+
+        $(
+            $(#[$subject_doc])*
+            pub(crate) enum $subject {}
+
+            impl Step<'_, $subject> {
+                $(pub(crate) fn $node_method(&mut self) -> &mut $node_type {
+                    &mut self.state.$($node_field).+
+                })*
+                $(pub(crate) fn $each_method(&mut self, resource: ResourceId) -> &mut $each_type {
+                    &mut self.state.resource(resource).$($each_field).+
+                })*
+            }
+        )*
+    };
+}
+
+subjects! {
+    /// The publishers of all subjects but those of monitors.
+    struct Publishers;
+
+    /// The controller's snapshots, and this node's activations.
+    controller: Controller {
+        node node: Option<NodeSnapshot> = node;
+        node node_at: Option<Instant> = node_at;
+        node lease_margin: LeaseMargin = lease_margin;
+        node tls_mismatch: Option<String> = tls_mismatch;
+        node version_mismatch: Option<String> = version_mismatch;
+        node cut_off: bool = cut_off;
+        each controller: Option<ResourceSnapshot> = controller;
+    }
+    /// What this node may do without a command.
+    automation: Automation {
+        node automation: controller::Automation = automation;
+        node evacuation: Option<Problem> = evacuation;
+    }
+    /// The health of the voter store, and its records.
+    voter_store: VoterStore {
+        node store_error: Option<String> = store_error;
+        node store_full: Option<String> = store_full;
+        node vote_took: Option<Duration> = vote_took;
+        node votes_since: Option<Instant> = votes_since;
+        each was_up: bool = was_up;
+    }
+    /// How far each resource is with being added to the shard, attached or removed.
+    attachments: Attachments {
+        each presence: Presence = presence;
+        each retried: bool = retried;
+        each add_failed: Option<String> = add_failed;
+        each attach: Option<Result<ReplicaId, AttachFailure>> = attach;
+    }
+    /// The shard's snapshots, the events of its engines, and counters.
+    engines: Engines {
+        each quiesced: bool = quiesced;
+        each snapshot_wanted: Option<Question> = snapshot_wanted;
+        each tally: Tally = tally;
+    }
+    /// Volumes that are block devices of this host.
+    mappings: Mappings {
+        each mapped: BTreeMap<VolumeId, MappedDevice> = mapped;
+    }
+    /// The state of each guest or service.
+    workloads: Workloads {
+        each shown: Option<GuestShown> = guest.shown;
+    }
+    /// What commands want of guests and services.
+    workload_requests: WorkloadRequests {
+        node commands: BTreeMap<ResourceId, bool> = power.commands;
+        node starts: BTreeSet<ResourceId> = power.starts;
+        each incoming: Option<Incoming> = guest.incoming;
+    }
+    /// Stopped workloads and the cluster stop, which both hosts share.
+    power: Power {
+        node intents: Intents = power.intents;
+        node cluster_stop: ClusterStop = power.stop;
+        node is_failover_off: bool = power.is_failover_off;
+        node leftovers: StopLeftovers = power.leftovers;
+        node peer: PowerReport = power.peer;
+        node news: u64 = power.news;
+    }
+    /// How guests have come to this host, and why they have left.
+    moves: Moves {
+        each trial: Option<Trial> = guest.trial;
+        each departure: Option<Departure> = guest.rules.departure;
+        each awaited: usize = guest.awaited;
+    }
+    /// Whether both hosts have a guest's definition, UEFI variables and TPM state.
+    state_copies: StateCopies {
+        each state_copy: StateCopy = guest.state_copy;
+    }
+    /// The installed hooks, and which guests wait until the peer is fenced.
+    fences: Fences {
+        node installed: Installed = hooks.installed;
+        node fencing: Fencing = hooks.fencing;
+    }
+    /// The calls of the hook `pre-promote`.
+    pre_promote: PrePromote {
+        node asked: BTreeSet<ResourceId> = hooks.asked;
+        each hook_said: String = hook_said;
+    }
+    /// The hooks of the peer.
+    peer_hooks: PeerHooks {
+        node peer_asks: bool = hooks.peer_asks;
+    }
+    /// The records of long changes.
+    operations: Operations {
+        node operations: OperationBoard = operations;
+    }
+    /// The locks that commands hold on resources.
+    claims: Claims {
+        each claimed: bool = claimed;
+        each passage: Passage = passage;
+        each resumed_by: Option<String> = resumed_by;
+    }
+    /// Work on named snapshots.
+    snapshots: Snapshots {
+        node snapshot_changes: u64 = snapshot_changes;
+        each changed: u64 = snapshots.changed;
+        each is_taking: bool = snapshots.is_taking;
+        each guest_state: Option<(String, Box<GuestStateReport>)> = snapshots.guest_state;
+        each writer: Option<i32> = snapshots.writer;
+    }
+    /// Lossy views that an operator has accepted.
+    losses: Losses {
+        each loss_accepted: Option<ViewNumber> = loss_accepted;
+    }
+    /// Resyncs that go first.
+    resync_priorities: ResyncPriorities {
+        each sync_first: bool = sync_first;
+    }
+    /// Configuration files that are missing or not in force.
+    files: Files {
+        node unused_files: Vec<UnusedFile> = unused_files;
+        node without_file: Vec<(ResourceId, String)> = without_file;
+        node file_conflicts: Vec<String> = file_conflicts;
+    }
+    /// Receivers that cannot be notified.
+    notifications: Notifications {
+        node notify_failures: Vec<Problem> = notify_failures;
+    }
+    /// What this process has got from its host.
+    process: Process {
+        node refused: Vec<&'static str> = refused;
+        node certificate_valid: Option<Range<u64>> = certificate_valid;
+    }
+    /// Whether and how this process ends.
+    shutdown: Shutdown {
+        node stopping: bool = stopping;
+        node again: bool = again;
+        node fatal: Option<String> = fatal;
+    }
+}
+
+subjects! {
+    /// The publishers that belong to monitors.
+    struct MonitorPublishers;
+
+    /// Owned by `DriftMonitor`.
+    drift: Drift {
+        node witness: Option<bool> = witness;
+        node two_arbitrators: bool = two_arbitrators;
+        node config_drift: Vec<NodeId> = config_drift;
+    }
+    /// Owned by `ProbeMonitor`.
+    probes: Probes {
+        node probed: [Probed; 3] = probed;
+    }
+    /// Owned by `KeyMonitor`; on an arbitrator, by the `Cluster`.
+    keys: Keys {
+        node without_next_keys: Vec<NodeId> = without_next_keys;
+    }
+    /// Owned by `PingMonitor`.
+    ping: Ping {
+        node reach: Vec<Target> = reach;
+    }
+    /// Owned by `PlacementMonitor`.
+    placement: Placement {
+        node moves: Option<ResourceId> = moves;
+        each placement: Option<PlacementShown> = placement;
+        each way_back: Option<WayBackShown> = guest.way_back;
+        each separation: Option<Separation> = guest.rules.separation;
+    }
+    /// Owned by `StartOrderMonitor`.
+    start_order: StartOrder {
+        each released: u64 = guest.rules.released;
+        each waits_for: Vec<String> = guest.rules.waits_for;
+    }
+    /// Owned by `ReadinessMonitor`.
+    readiness: Readiness {
+        each readiness: ReadinessReport = guest.readiness;
+    }
+    /// Owned by `DomainMonitor`.
+    domains: Domains {
+        node lost_domains: Vec<Problem> = lost_domains;
+    }
+    /// Owned by `SelfCheck`.
+    self_check: SelfCheck {
+        node self_check: Vec<Problem> = self_check;
+    }
+    /// Owned by `ResyncMonitor`.
+    differences: Differences {
+        each found: Option<LastVerify> = found;
+        each peer_found_at: Option<Instant> = peer_found_at;
+        each settled: Option<Instant> = settled;
+    }
+    /// Owned by `SnapshotMonitor`.
+    resync_snapshots: ResyncSnapshots {
+        each snapshot: Option<Kept> = snapshot;
+    }
+    /// Owned by `SnapshotHealth`.
+    snapshot_health: SnapshotHealth {
+        each at_risk: Vec<Problem> = snapshots.at_risk;
+    }
+}
+
+// The fields below change only by rules of the state itself.
+
+impl Step<'_, Controller> {
+    /// Sets `guest.activation`. Returns whether the other node may have run the guest since the last one.
+    pub(crate) fn record_activation(
+        &mut self,
+        resource: ResourceId,
+        view: ViewNumber,
+        change: PrimaryChange,
+        follows_another: bool,
+        lossy: bool,
+    ) -> bool {
+        let guest = &mut self.state.resource(resource).guest;
+        guest.record_activation(view, change, follows_another, lossy)
+    }
+}
+
+impl Step<'_, VoterStore> {
+    /// Sets `marks`, `has_ended` and `had_ended_replica`.
+    pub(crate) fn note_record(&mut self, resource: ResourceId, node: NodeId, record: &VoterRecord) {
+        self.state.resource(resource).note_record(node, record);
+    }
+}
+
+impl Step<'_, Engines> {
+    /// Sets `shard`, `rate` and `times`.
+    pub(crate) fn note_shard(&mut self, resource: ResourceId, snapshot: Option<ShardSnapshot>) {
+        self.state.resource(resource).note_shard(snapshot);
+    }
+}
+
+/// These set `stop`, `stoppers`, `wish` and `ran` of the guest.
+impl Step<'_, WorkloadRequests> {
+    pub(crate) fn begin_stop(&mut self, resource: ResourceId, stops: &mut Stops, stop: Stop) {
+        stops.begin(stop, &mut self.state.resource(resource).guest);
+    }
+
+    pub(crate) fn end_stop(&mut self, resource: ResourceId, stops: &mut Stops) {
+        stops.end(&mut self.state.resource(resource).guest);
+    }
+}
+
+impl Step<'_, Moves> {
+    pub(crate) fn forget_run(&mut self, resource: ResourceId) {
+        self.state.resource(resource).guest.forget_run();
+    }
+}
+
+/// These set `fence` of guests.
+impl Step<'_, Fences> {
+    pub(crate) fn note_predecessor(
+        &mut self,
+        resource: ResourceId,
+        predecessor: Predecessor,
+        now: Instant,
+    ) {
+        self.state.note_predecessor(resource, predecessor, now);
+    }
+
+    pub(crate) fn note_dead(&mut self, witness: Witness, now: Instant) -> usize {
+        self.state.note_dead(witness, now)
+    }
+
+    pub(crate) fn end_void_debts(&mut self) {
+        self.state.end_void_debts();
+    }
+
+    pub(crate) fn settle(&mut self, guest: Waiting, fence: Fence) -> bool {
+        self.state.settle(guest, fence)
+    }
+}
+
+impl Step<'_, PrePromote> {
+    /// Sets `hooks.asked` and `hooks.begun`.
+    pub(crate) fn begin_question(
+        &mut self,
+        resource: ResourceId,
+        question: controller::promotion::consent::Question,
+    ) {
+        self.state.begin_question(resource, question);
+    }
+}

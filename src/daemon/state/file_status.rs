@@ -1,0 +1,37 @@
+//! What the board knows about configuration files that are missing or not in force.
+
+use replicator::admin::UnusedFile;
+use replicator::types::ResourceId;
+
+use super::board::{Publisher, subject};
+
+/// Publishes what the start, `adjust` and `apply` have found out about the files.
+pub(crate) struct FileStatus(Publisher<subject::Files>);
+
+impl FileStatus {
+    pub(crate) fn new(publisher: Publisher<subject::Files>) -> Self {
+        Self(publisher)
+    }
+
+    /// The files that were refused or ignored.
+    pub(crate) fn note_unused(&self, files: Vec<UnusedFile>) {
+        self.0.publish(|step| *step.unused_files() = files);
+    }
+
+    /// The resources that were up before this process started, and have no file: id and name.
+    pub(crate) fn note_missing(&self, resources: Vec<(ResourceId, String)>) {
+        self.0.publish(|step| *step.without_file() = resources);
+    }
+
+    pub(crate) fn stop_missing(&self, id: ResourceId) {
+        self.0
+            .publish(|step| step.without_file().retain(|(other, _)| *other != id));
+    }
+
+    /// The files that were edited on both data nodes.
+    pub(crate) fn note_conflicts(&self, names: Vec<String>) {
+        if self.0.board().read(|board| board.file_conflicts != names) {
+            self.0.publish(|step| *step.file_conflicts() = names);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! What this host remembers of guests that come and go.
+
+use std::sync::Arc;
+
+use replicator::types::ResourceId;
+
+use super::board::{Publisher, Step, subject};
+use super::guest_rules::{Departure, load_departure, store_departure};
+use super::placement::PlacementFile;
+use super::settings::Settings;
+use twinblk_control::guests::Trial;
+use twinblk_host::config::ResourceConfig;
+
+/// Told by commands that move a resource, by the placement monitor, and at each activation.
+pub(crate) struct GuestMoves {
+    publisher: Publisher<subject::Moves>,
+    placement_file: Arc<PlacementFile>,
+}
+
+impl GuestMoves {
+    pub(crate) fn new(
+        publisher: Publisher<subject::Moves>,
+        placement_file: &Arc<PlacementFile>,
+    ) -> Self {
+        Self {
+            publisher,
+            placement_file: Arc::clone(placement_file),
+        }
+    }
+
+    /// Records that a command has moved the resource away. `ran`: its guest ran here until then.
+    pub(crate) fn note_left(&self, resource: &ResourceConfig, ran: bool) {
+        if resource.guest.is_none() {
+            return;
+        }
+        let trial = Trial {
+            ran,
+            ..self.placement_file.trial(&resource.name)
+        };
+        self.placement_file.note_trial(&resource.name, &trial);
+        self.show_trial(resource.id(), trial);
+    }
+
+    /// Shows what the placement file remembers of attempts to run the guest.
+    pub(crate) fn show_trial(&self, id: ResourceId, trial: Trial) {
+        self.publisher.publish(|step| *step.trial(id) = Some(trial));
+    }
+
+    /// Notes that the other node may have run the guest, in the step that records the activation.
+    pub(crate) fn note_taken_over<S>(&self, step: &mut Step<'_, S>, id: ResourceId) {
+        step.join(&self.publisher).forget_run(id);
+    }
+
+    /// Counts a command that waits until the guest runs on the other node. Returns the number of the newest activation.
+    pub(crate) fn begin_awaiting(&self, id: ResourceId) -> u64 {
+        self.publisher.publish(|step| {
+            *step.awaited(id) += 1;
+            let activation = step.known(id).guest.activation;
+            activation.map_or(0, |activation| activation.number)
+        })
+    }
+
+    pub(crate) fn end_awaiting(&self, id: ResourceId) {
+        self.publisher.publish(|step| *step.awaited(id) -= 1);
+    }
+
+    /// Shows the departures that earlier processes have recorded.
+    pub(crate) fn recall_departures(&self, settings: &Settings) {
+        for resource in settings.resources().all() {
+            if let Some(departure) = load_departure(settings, &resource.name) {
+                self.publisher
+                    .publish(|step| *step.departure(resource.id()) = Some(departure));
+            }
+        }
+    }
+
+    /// Durable if possible: a full disk must not keep a guest from leaving.
+    pub(crate) fn set_departure(
+        &self,
+        settings: &Settings,
+        resource: &ResourceConfig,
+        departure: Option<Departure>,
+    ) {
+        self.publisher
+            .publish(|step| *step.departure(resource.id()) = departure);
+        store_departure(settings, resource, departure);
+    }
+}

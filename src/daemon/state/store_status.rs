@@ -1,0 +1,74 @@
+//! What the board knows about the voter store.
+
+use std::time::Duration;
+
+use replicator::io::clock;
+use replicator::types::{NodeId, ResourceId};
+
+use super::board::{Publisher, subject};
+use twinblk_control::controller::VoterRecord;
+
+/// Publishes the records and the health of the voter store.
+pub(crate) struct StoreStatus(Publisher<subject::VoterStore>);
+
+impl StoreStatus {
+    pub(crate) fn new(publisher: Publisher<subject::VoterStore>) -> Self {
+        Self(publisher)
+    }
+
+    /// The records with which the process of `node` starts.
+    pub(crate) fn note_loaded<'a>(
+        &self,
+        node: NodeId,
+        records: impl Iterator<Item = (ResourceId, &'a VoterRecord)>,
+    ) {
+        self.0.publish(|step| {
+            for (id, record) in records {
+                step.note_record(id, node, record);
+                *step.was_up(id) = record.up;
+            }
+        });
+    }
+
+    /// Records of `node` that have become durable.
+    pub(crate) fn note_persisted<'a>(
+        &self,
+        node: NodeId,
+        records: impl Iterator<Item = (ResourceId, &'a VoterRecord)>,
+    ) {
+        self.0.publish(|step| {
+            for (id, record) in records {
+                step.note_record(id, node, record);
+            }
+        });
+    }
+
+    pub(crate) fn note_failed(&self, why: String) {
+        self.0.publish(|step| *step.store_error() = Some(why));
+    }
+
+    /// `None`: the store has room again.
+    pub(crate) fn note_full(&self, why: Option<String>) {
+        self.0.publish(|step| *step.store_full() = why);
+    }
+
+    pub(crate) fn note_test(&self, took: Duration) {
+        self.0.publish(|step| *step.vote_took() = Some(took));
+    }
+
+    /// A write begins or has ended.
+    pub(crate) fn note_writing(&self, begins: bool) {
+        let since = begins.then(clock::now);
+        self.0.publish(|step| *step.votes_since() = since);
+    }
+
+    /// Counts records that wait for a thread as being written. `are_queued` is asked while the board is locked, so a
+    /// thread takes these records afterwards, and then clears the time.
+    pub(crate) fn note_queued(&self, are_queued: impl FnOnce() -> bool) {
+        self.0.publish(|step| {
+            if are_queued() {
+                step.votes_since().get_or_insert_with(clock::now);
+            }
+        });
+    }
+}

@@ -1,0 +1,266 @@
+//! The way from a command to the workload supervisor, which runs guests and services.
+//!
+//! A command calls [`WorkloadHandle::send`] with a [`WorkloadRequest`]. That wakes the supervisor, which calls
+//! [`WorkloadHandle::receive`] for each workload, and publishes the outcome as `GuestBoard::shown`.
+//!
+//! The lock of the requests is taken before the board's.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use replicator::types::ResourceId;
+
+use super::board::{BoardState, GuestBoard, Incoming, Publisher, Step, subject};
+use super::operations::Guarded;
+use super::power::PowerState;
+use twinblk_control::guests::{Arrival, Hold, Stop};
+
+/// What a command can ask of the supervisor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WorkloadRequest {
+    /// Start it, however it has ended or failed before. Only during a turn; ends [`Self::HoldOff`].
+    Start,
+    /// Do not start it until the turn ends, also when no stop is in force any more. Only during a turn.
+    HoldOff,
+    /// Stop it, and keep it stopped until the matching [`Self::EndStop`].
+    BeginStop(Stop),
+    EndStop,
+    /// Repeat at once a check that it could not start here.
+    Recheck,
+    /// libvirt's hook has reported a start.
+    Started,
+}
+
+/// The requests for one workload, merged. The flags are cleared when the supervisor receives them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PendingRequests {
+    pub(crate) stops: Stops,
+    pub(crate) start: bool,
+    pub(crate) recheck: bool,
+    pub(crate) has_started: bool,
+}
+
+/// The commands that want a guest stopped.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Stops {
+    /// The strongest of their requests.
+    pub(crate) stop: Stop,
+    holders: usize,
+    /// Grows whenever a first one begins.
+    pub(crate) serial: u64,
+}
+
+impl Stops {
+    pub(crate) fn shown_on(guest: &GuestBoard) -> Self {
+        Self {
+            stop: guest.stop,
+            holders: guest.stoppers,
+            serial: guest.wish,
+        }
+    }
+
+    pub(crate) fn begin(&mut self, stop: Stop, guest: &mut GuestBoard) -> u64 {
+        let is_first = self.stop == Stop::No;
+        self.holders += 1;
+        self.serial += u64::from(is_first);
+        self.stop = self.stop.and(stop);
+        guest.ran = guest.is_wanted() || guest.ran && !is_first;
+        self.show(guest);
+        self.serial
+    }
+
+    pub(crate) fn end(&mut self, guest: &mut GuestBoard) {
+        self.holders -= 1;
+        if self.holders == 0 {
+            self.stop = Stop::No;
+        }
+        self.show(guest);
+    }
+
+    fn show(self, guest: &mut GuestBoard) {
+        (guest.stop, guest.stoppers, guest.wish) = (self.stop, self.holders, self.serial);
+    }
+}
+
+/// The handle of the workload supervisor.
+pub(crate) struct WorkloadHandle {
+    pending: Guarded<BTreeMap<ResourceId, PendingRequests>>,
+    publisher: Publisher<subject::WorkloadRequests>,
+}
+
+impl WorkloadHandle {
+    pub(crate) fn new(publisher: Publisher<subject::WorkloadRequests>) -> Self {
+        Self {
+            pending: Guarded::default(),
+            publisher,
+        }
+    }
+
+    /// Returns the serial of the newest stop, by which the supervisor reports its outcome.
+    pub(crate) fn send(&self, id: ResourceId, request: WorkloadRequest) -> u64 {
+        let mut all = self.pending.lock();
+        let pending = all.entry(id).or_default();
+        // Each step wakes the supervisor, even one that changes nothing on the board.
+        self.publisher.publish(|step| match request {
+            WorkloadRequest::Start => {
+                step.commands().insert(id, false);
+                step.starts().insert(id);
+                pending.start = true;
+            }
+            WorkloadRequest::HoldOff => _ = step.commands().insert(id, true),
+            WorkloadRequest::BeginStop(stop) => step.begin_stop(id, &mut pending.stops, stop),
+            WorkloadRequest::EndStop => step.end_stop(id, &mut pending.stops),
+            WorkloadRequest::Recheck => pending.recheck = true,
+            WorkloadRequest::Started => pending.has_started = true,
+        });
+        pending.stops.serial
+    }
+
+    /// Takes the requests for the resource `name`. `read` gets the board, and what holds the workload off. No request
+    /// begins or ends meanwhile: a stop that has ended after a demotion is never seen together with the role of
+    /// Primary.
+    pub(crate) fn receive<T>(
+        &self,
+        id: ResourceId,
+        name: &str,
+        read: impl FnOnce(&BoardState, Hold) -> T,
+    ) -> (PendingRequests, T) {
+        let mut all = self.pending.lock();
+        let pending = all.entry(id).or_default();
+        let taken = *pending;
+        (pending.recheck, pending.has_started, pending.start) = (false, false, false);
+        let board = self.publisher.board();
+        (
+            taken,
+            board.read(|board| read(board, board.power.hold(id, name))),
+        )
+    }
+
+    /// Notes that the state which the supervisor shows in this step follows the last [`WorkloadRequest::Start`].
+    pub(crate) fn acknowledge_start<S>(&self, step: &mut Step<'_, S>, id: ResourceId) {
+        step.join(&self.publisher).starts().remove(&id);
+    }
+
+    /// Begins the turn of a `start`, `stop` or `restart`. Returns `false` if that of another lasts beyond `timeout`.
+    pub(crate) fn begin_turn(&self, id: ResourceId, timeout: Duration) -> bool {
+        let taken = self.publisher.wait_and_take(timeout, |step| {
+            let commands = step.commands();
+            (!commands.contains_key(&id)).then(|| commands.insert(id, false))
+        });
+        taken.is_some()
+    }
+
+    pub(crate) fn end_turn(&self, id: ResourceId, power: &PowerState) {
+        self.publisher.publish(|step| {
+            step.commands().remove(&id);
+            power.add_news(step);
+        });
+    }
+
+    /// Has the supervisor expect the live migration `ticket`, if `check` agrees in the same step.
+    pub(crate) fn expect_incoming<E>(
+        &self,
+        id: ResourceId,
+        ticket: u64,
+        check: impl FnOnce(&GuestBoard) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.publisher.publish(|step| {
+            let guest = &step.known(id).guest;
+            check(guest)?;
+            let after = guest.activation.map_or(0, |activation| activation.number);
+            *step.incoming(id) = Some(Incoming {
+                ticket,
+                after,
+                arrival: Arrival::Awaited,
+            });
+            Ok(())
+        })
+    }
+
+    /// Lets the guest of the migration `ticket` run in that activation, unless the migration is over.
+    pub(crate) fn release_incoming(&self, id: ResourceId, ticket: u64, activation: u64) {
+        self.publisher.publish(|step| {
+            if let Some(incoming) = step.incoming(id)
+                && incoming.ticket == ticket
+            {
+                incoming.arrival = Arrival::Released { activation };
+            }
+        });
+    }
+
+    pub(crate) fn end_incoming(&self, id: ResourceId) {
+        self.publisher.publish(|step| *step.incoming(id) = None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::state::board::Board;
+
+    const VM: ResourceId = ResourceId(1);
+
+    fn handle() -> (Board, WorkloadHandle, PowerState) {
+        let (board, publishers, _) = Board::with_publishers();
+        (
+            board,
+            WorkloadHandle::new(publishers.workload_requests),
+            PowerState::new(publishers.power),
+        )
+    }
+
+    fn receive(handle: &WorkloadHandle) -> (PendingRequests, Hold) {
+        handle.receive(VM, "vm", |_, hold| hold)
+    }
+
+    #[test]
+    fn a_restart_holds_the_workload_off_until_its_start_which_is_received_once() {
+        let (board, handle, _) = handle();
+        assert!(handle.begin_turn(VM, Duration::ZERO));
+        handle.send(VM, WorkloadRequest::HoldOff);
+        assert_eq!(receive(&handle).1, Hold::Temporary);
+        handle.send(VM, WorkloadRequest::Start);
+        let (requests, hold) = receive(&handle);
+        assert!(requests.start && hold == Hold::None);
+        assert!(!receive(&handle).0.start);
+        assert!(board.read(|board| board.power.starts.contains(&VM)));
+    }
+
+    #[test]
+    fn a_stop_lasts_until_its_last_holder_ends_it() {
+        let (board, handle, _) = handle();
+        let first = handle.send(VM, WorkloadRequest::BeginStop(Stop::Asked));
+        assert_eq!(
+            handle.send(VM, WorkloadRequest::BeginStop(Stop::Forced)),
+            first
+        );
+        handle.send(VM, WorkloadRequest::EndStop);
+        assert_eq!(receive(&handle).0.stops.stop, Stop::Forced);
+        assert_eq!(board.read(|board| board.known(VM).guest.stop), Stop::Forced);
+        handle.send(VM, WorkloadRequest::EndStop);
+        assert_eq!(receive(&handle).0.stops.stop, Stop::No);
+    }
+
+    #[test]
+    fn commands_take_turns_and_the_peer_learns_of_each_end() {
+        let (board, handle, power) = handle();
+        assert!(handle.begin_turn(VM, Duration::ZERO));
+        assert!(!handle.begin_turn(VM, Duration::ZERO));
+        handle.end_turn(VM, &power);
+        assert_eq!(board.read(|board| board.power.news), 1);
+        assert!(handle.begin_turn(VM, Duration::ZERO));
+    }
+
+    #[test]
+    fn only_the_expected_migration_is_released() {
+        let (board, handle, _) = handle();
+        let arrival = || board.read(|board| Some(board.known(VM).guest.incoming?.arrival));
+        assert!(handle.expect_incoming(VM, 7, |_| Err(())).is_err());
+        assert_eq!(arrival(), None);
+        handle.expect_incoming(VM, 7, |_| Ok::<(), ()>(())).unwrap();
+        handle.release_incoming(VM, 8, 1);
+        assert_eq!(arrival(), Some(Arrival::Awaited));
+        handle.release_incoming(VM, 7, 1);
+        assert_eq!(arrival(), Some(Arrival::Released { activation: 1 }));
+    }
+}
