@@ -5,5 +5,5 @@ mod compat;
 #[cfg(feature = "daemon")]
 pub mod daemon;
 
-pub use compat::control::*;
-pub use compat::host::*;
+pub use compat::from_control::*;
+pub use compat::from_host::*;

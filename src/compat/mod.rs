@@ -4,5 +4,5 @@
 
 #![allow(missing_docs, reason = "each module is documented where it is defined")]
 
-pub(crate) mod control;
-pub(crate) mod host;
+pub(crate) mod from_control;
+pub(crate) mod from_host;

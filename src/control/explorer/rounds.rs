@@ -7,9 +7,9 @@
 //! 1. `begin`: B picks a *ballot*, the number of its round.
 //! 2. `prepare`: voters promise to refuse lower ballots, and report the view that they accepted last.
 //! 3. `decide`: B reads the current view from a majority of promises. It finishes an undecided proposal if it finds
-//! one, and otherwise tries a change of its own.
+//!    one, and otherwise tries a change of its own.
 //! 4. `drained`, only when it succeeds the peer: B has waited until its *grant* of A's lease expired, has *sealed*
-//! (refused for good) the old view, and has written its queued writes.
+//!    (refused for good) the old view, and has written its queued writes.
 //! 5. `accept`: voters accept the new view. With a majority it is *chosen*.
 //! 6. `commit`: B learns that, and is *activated*: it may serve.
 //!

@@ -107,7 +107,7 @@ pub(crate) fn refusal_report(
     order: Order,
     names: Names<'_>,
 ) -> ErrorReport {
-    let explanation = names.explain(&refusal, order);
+    let explanation = names.explain(refusal, order);
     let id = id_of(refusal);
     let mut report = ErrorReport::new(id, explanation.what, explanation.why.join("; "));
     let steps = match (id, order) {

@@ -19,7 +19,6 @@ use crate::daemon::commands::checks::find_resource;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::shard::api::{MigrationSide, Shards};
-use crate::daemon::state::board::Incoming;
 use crate::daemon::state::board::{Board, BoardState, GuestBoard, Presence};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadHandle;
@@ -253,6 +252,7 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::state::board::Incoming;
     use twinblk_control::guests::PrimaryChange;
 
     /// Story: the target did not take the volume, so the source served again and booted the guest. Then it died, the

@@ -11,8 +11,8 @@
 //! 1. The newcomer waits a few iterations (*turns*) of the event loop, so that every socket is polled.
 //! 2. The other clients that may have unread data are listed. If there are none, the newcomer is served.
 //! 3. Each of them gets a [`Verdict`], again and again, until none is awaited. A disconnected client is read up to its
-//! DISC or EOF. It is *cut off* (dropped, with its unread requests) only if `suspend-io` blocks it, if it makes no
-//! progress for 1 s, or after 10 s in all.
+//!    DISC or EOF. It is *cut off* (dropped, with its unread requests) only if `suspend-io` blocks it, if it makes no
+//!    progress for 1 s, or after 10 s in all.
 //!
 //! Over TCP a busy client can look like a disconnected one, since an EOF may be queued behind data that were not
 //! received yet. After a timeout the newcomer *overtakes* such a client, which is not read again until it proves to be
