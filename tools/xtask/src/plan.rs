@@ -124,7 +124,7 @@ pub(crate) fn write_back() -> Outcome {
 /// Lints all targets; with `--rest` only those that no test needs, by a build.
 pub(crate) fn clippy(arguments: &[String]) -> Outcome {
     if arguments.iter().any(|it| it == "--rest") {
-        let rest = run::cargo("build --locked --workspace --examples --benches");
+        let rest = targets::cargo("build", &["benches", "campaigns"], "--examples --benches");
         return run::passes(&mut targets::compiled_by_clippy(rest));
     }
     run::passes(&mut run::cargo(

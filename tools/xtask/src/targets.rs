@@ -30,6 +30,14 @@ pub(crate) fn build_product() -> Command {
     cargo("build", &PRODUCT, "--bins")
 }
 
+/// Replaces daemon and arbitrator in `target/debug` by ones at optimisation level 1, until the next usual build. All
+/// other crates are shared with that build.
+pub(crate) fn build_optimised_daemon() -> Command {
+    let mut command = cargo("build", &["twinblk"], "--bins");
+    command.args(["--config", "profile.dev.package.twinblk.opt-level=1"]);
+    command
+}
+
 /// Builds a driver of trials, and the programs that it starts.
 pub(crate) fn build_example(name: &str) -> Command {
     let packages = [&PRODUCT[..], &["campaigns", "sim"]].concat();

@@ -20,7 +20,7 @@ mod session;
 mod suite;
 mod tiers;
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use self::session::{Group, Session, build_exactly, build_packages};
 use self::suite::{Selection, Suite};
@@ -28,7 +28,7 @@ use self::tiers::Tier;
 use crate::plan::{self, is_ci};
 use crate::share::Share;
 use crate::synopsis::words;
-use crate::{Outcome, beside, cockpit, deb, deny, run, shellcheck};
+use crate::{Outcome, beside, cockpit, deb, deny, run, shellcheck, targets};
 
 pub(crate) use self::proofs::FRESH_FROM;
 
@@ -106,7 +106,13 @@ fn matching(filters: &[String], flags: Vec<String>) -> Outcome {
     let mut session = Session::new(&suite, selection)?;
     session.harness.flags = flags;
     let started = suite.started_packages(selection);
-    if session.build("build", build_exactly(&programs, &started)) {
+    let mut builds = build_exactly(&programs, &started);
+    builds.extend(
+        suite
+            .needs_optimised_daemon(selection)
+            .then(targets::build_optimised_daemon),
+    );
+    if session.build("build", builds) {
         session.run("unit", Group::Other);
         session.run("process", Group::Process);
     }
@@ -135,11 +141,15 @@ fn slow_tier() -> Outcome {
     let mut session = Session::new(&suite, Selection::Tier(Tier::Slow))?;
     // All of them, so that each program's own list of tests is compared with the scan.
     let programs = suite.all_programs();
-    // Begins while packages are downloaded. The step `build` waits for it, and says what is wrong.
-    let early = build_packages(&programs)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
+    // The optimised daemon comes last, so that it is the one that stays in `target/debug`.
+    let builds = || vec![build_packages(&programs), targets::build_optimised_daemon()];
+    // Begins while packages are downloaded. The step `build` repeats it, and says what is wrong.
+    let early = builds();
+    let early = std::thread::spawn(move || {
+        for mut build in early {
+            run::output(&mut build);
+        }
+    });
     // Already now: neither the installation nor the build of a large crate uses both cores.
     let proofs = beside::start(proofs::steps());
     session.report.check("packages", || {
@@ -148,8 +158,10 @@ fn slow_tier() -> Outcome {
     });
     session.report.check("deny", deny::check);
     session.report.check("shellcheck", shellcheck::check);
-    let is_built = session.build("build", vec![build_packages(&programs)]);
-    early.and_then(|mut build| build.wait()).ok();
+    session
+        .report
+        .build("early build", || Ok(early.join().is_ok()));
+    let is_built = session.build("build", builds());
     let mut share = Share::new();
     let proof_times = ("TWINBLK_TEST_PROOF_TIMES", share.tests.clone().into());
     session.harness.variables.push(proof_times);

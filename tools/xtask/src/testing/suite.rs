@@ -21,6 +21,12 @@ const STARTED_BY: [(&str, &[&str]); 4] = [
     ("tools/verb-model/", &["twinblk", "twinblk-tools"]),
 ];
 
+/// Tests that bound the resident memory of the programs. Unoptimised code alone would exceed their bounds.
+const MEASURE_MEMORY: [&str; 2] = [
+    "admin::daemon_startup::the_arbitrator_stays_below_ten_mebibytes",
+    "costs::idle::an_idle_terabyte_costs_its_bitmap_and_little_more",
+];
+
 pub(super) struct Suite {
     tiers: Tiers,
     programs: Vec<(Program, Vec<Test>)>,
@@ -83,6 +89,11 @@ impl Suite {
         packages.sort_unstable();
         packages.dedup();
         packages
+    }
+
+    pub(super) fn needs_optimised_daemon(&self, selection: Selection<'_>) -> bool {
+        self.selected(selection)
+            .any(|(_, test)| MEASURE_MEMORY.contains(&test.name.as_str()))
     }
 
     /// Whether the scan has found this test. If not, no tier and no filter is sure to run it.
@@ -154,6 +165,15 @@ mod tests {
             let packages = suite.started_packages(Selection::Matching(&words));
             assert_eq!(packages.join(" "), started);
         }
+    }
+
+    #[test]
+    fn only_a_test_of_memory_needs_an_optimised_daemon() {
+        let mut suite = suite();
+        let words = ["::".to_owned()];
+        assert!(!suite.needs_optimised_daemon(Selection::Matching(&words)));
+        suite.programs[1].1[0].name = MEASURE_MEMORY[0].to_owned();
+        assert!(suite.needs_optimised_daemon(Selection::Matching(&words)));
     }
 
     #[test]
