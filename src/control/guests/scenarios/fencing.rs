@@ -7,6 +7,9 @@
 //! `Host` wraps one `Guest` state machine in a fake clock and hypervisor: `becomes` sets the node's role, `wait`
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
 //! pending and completes it. `Order::Look` is a probe of the guest's state.
+//!
+//! `Fence::Bound` is the usual case: the old guest has ended once the start delay is over. `Proved` needs no wait, and
+//! `Owed` waits for a fence agent.
 
 use super::*;
 
@@ -35,7 +38,7 @@ fn a_guest_that_is_known_to_have_ended_is_not_waited_for() {
     host.starts();
 }
 
-/// Row 82 of the failure model.
+/// Row 82 of `tests/sim/rows.txt`.
 #[test]
 fn a_guest_is_not_started_while_the_fence_agent_fails() {
     let mut host = taken_over(&OWED);

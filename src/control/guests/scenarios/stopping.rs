@@ -7,6 +7,8 @@
 //! advances time, `ends` ends the guest's process, and `answers` asserts which order (an action for the hypervisor) is
 //! pending and completes it. `Order::Look` is a probe of the guest's state. A "Scenario" comment describes the
 //! situation, and often the wrong outcome that the test rules out.
+//!
+//! `Ended::ByHand` means that the guest shut down cleanly, and `Ended::ByOthers` that somebody destroyed or saved it.
 
 use super::*;
 

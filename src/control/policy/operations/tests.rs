@@ -5,6 +5,12 @@
 //! simulated nodes through random [`Event`]s, such as starts, kills, failovers and the replacement of a host. After
 //! each event, no conflicting operations may run, and the Primary must know exactly which volumes are half written. In
 //! the end both nodes must have the same records.
+//!
+//! A record belongs to the node that runs the operation. Its list of half-written (*incomplete*) volumes locks them
+//! against clients, and follows the data instead: a node keeps its own list (`Authority::Own`) while it gets no data from
+//! its peer, takes the Primary's (`Peer`) once it is in sync, and otherwise keeps both (`Both`). `covers` tells whether
+//! the peer already lists all of this node's incomplete volumes. `Change::TakeOver` closes the interrupted operations
+//! that a new one resumes.
 
 use proptest::prelude::*;
 use proptest::sample::select;
