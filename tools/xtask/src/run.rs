@@ -6,8 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
-use crate::counts::Counts;
-use crate::report::TestOutput;
 use crate::version;
 
 /// The top of the work tree.
@@ -74,29 +72,25 @@ pub(crate) fn passes(command: &mut Command) -> Result<bool, String> {
     Ok(status.success())
 }
 
-/// Runs the command, and prints its stdout line by line while counting tests in it and noting why they failed.
-pub(crate) fn counted(
+/// Runs the command, and hands each line of its stdout to `on_line`; returns whether it exited with 0.
+pub(crate) fn by_lines(
     command: &mut Command,
-    output: &mut TestOutput,
-) -> Result<(bool, Counts), String> {
+    mut on_line: impl FnMut(&str),
+) -> Result<bool, String> {
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| cannot_start(command, &error))?;
-    let mut counts = Counts::default();
     if let Some(stdout) = child.stdout.take() {
         for line in BufReader::new(stdout).split(b'\n') {
             let line = line.map_err(|error| format!("output of {}: {error}", shown(command)))?;
-            let line = String::from_utf8_lossy(&line);
-            println!("{line}");
-            counts.note_line(&line);
-            output.note_line(&line);
+            on_line(&String::from_utf8_lossy(&line));
         }
     }
     let status = child
         .wait()
         .map_err(|error| format!("{}: {error}", shown(command)))?;
-    Ok((status.success(), counts))
+    Ok(status.success())
 }
 
 /// Runs the command silently; returns its stdout if it exited with 0.

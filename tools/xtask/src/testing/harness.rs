@@ -5,9 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::programs::Program;
-use crate::counts::Counts;
-use crate::report::TestOutput;
-use crate::{kernel, run};
+use crate::{Outcome, kernel, run};
 
 /// The program that starts daemons and guests, and mostly waits for them.
 pub(super) const PROCESS: &str = "tests/process/main.rs";
@@ -47,33 +45,32 @@ impl Harness {
         }
     }
 
-    /// Runs the tests with these exact names.
+    /// Runs the tests with these exact names, and hands each line of their output to `on_line`.
     pub(super) fn run(
         &self,
         program: &Program,
         executable: &Path,
         names: Vec<String>,
-        output: &mut TestOutput,
-    ) -> Result<(bool, Counts), String> {
+        mut on_line: impl FnMut(&str),
+    ) -> Outcome {
         let (alone, shared): (Vec<_>, Vec<_>) =
             names.into_iter().partition(|name| name.starts_with(ALONE));
-        let (mut all_passed, mut sum) = (true, Counts::default());
+        let mut all_passed = true;
         for (names, threads) in [(shared, THREADS), (alone, "1")] {
             // Without names, all tests would run.
             if names.is_empty() {
                 continue;
             }
-            println!("\n-- {}", program.source);
+            on_line(&format!("\n-- {}", program.source));
             let mut command = launcher(program, executable);
             command.args(["-Zunstable-options", "--report-time", "--exact"]);
             command.args(&self.flags).args(names);
             command.envs(self.variables.iter().cloned());
             command.env("RUST_TEST_THREADS", threads);
             run::name_commit(&mut command);
-            let (passed, counts) = run::counted(command.current_dir(&program.dir), output)?;
-            (all_passed, sum) = (all_passed && passed, sum.plus(counts));
+            all_passed &= run::by_lines(command.current_dir(&program.dir), &mut on_line)?;
         }
-        Ok((all_passed, sum))
+        Ok(all_passed)
     }
 }
 

@@ -7,12 +7,14 @@
 //! | `tiers` | assigns each test to a tier |
 //! | `suite` | selects tests by tier or by name |
 //! | `harness` | runs one test program |
+//! | `lanes` | runs two of them at a time |
 //! | `session` | builds and runs a selection |
 //! | `proofs` | the explorer, the simulator and clippy, which run beside the slow tier |
 //! | `feature_set` | checks that all builds get the same features |
 
 mod feature_set;
 mod harness;
+mod lanes;
 mod programs;
 mod proofs;
 mod scan;

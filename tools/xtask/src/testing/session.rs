@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use super::harness::{self, Harness, PROCESS};
+use super::lanes;
 use super::programs::{self, Program};
 use super::suite::{Selection, Suite};
 use crate::counts::Counts;
@@ -65,20 +66,29 @@ impl<'a> Session<'a> {
         if built.is_empty() {
             return;
         }
-        self.report.tests(name, |output| {
-            let mut all_passed = !is_process || plan::write_back()?;
-            let mut sum = Counts::default();
-            for (program, executable) in built {
-                let mut names = harness::list(&executable)?;
-                for name in names.iter().filter(|name| !self.suite.knows(program, name)) {
-                    println!("{name} belongs to no tier: xtask does not find it in the source");
-                    all_passed = false;
-                }
-                names.retain(|name| self.suite.selects(self.selection, program, name));
-                let (passed, counts) = self.harness.run(program, &executable, names, output)?;
-                (all_passed, sum) = (all_passed && passed, sum.plus(counts));
+        let (suite, selection, harness) = (self.suite, self.selection, &self.harness);
+        let run_one = |(program, executable): &(&Program, PathBuf),
+                       on_line: &mut dyn FnMut(&str)| {
+            let mut names = harness::list(executable)?;
+            let mut all_known = true;
+            for name in names.iter().filter(|name| !suite.knows(program, name)) {
+                on_line(&format!(
+                    "{name} belongs to no tier: xtask does not find it in the source"
+                ));
+                all_known = false;
             }
-            Ok((all_passed, sum))
+            names.retain(|name| suite.selects(selection, program, name));
+            Ok(harness.run(program, executable, names, on_line)? && all_known)
+        };
+        self.report.tests(name, |output| {
+            let is_synced = !is_process || plan::write_back()?;
+            let mut counts = Counts::default();
+            let passed = lanes::run(&built, run_one, |line| {
+                println!("{line}");
+                counts.note_line(line);
+                output.note_line(line);
+            })?;
+            Ok((passed && is_synced, counts))
         });
     }
 
