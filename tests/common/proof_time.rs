@@ -1,4 +1,4 @@
-//! Tells `cargo xtask test` how long a test took that belongs to the proofs: its summary adds these times up.
+//! Tells the slow tier how long a test took that belongs to the proofs: its summary adds these times up.
 
 use std::fs::File;
 use std::io::Write;

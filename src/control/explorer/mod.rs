@@ -110,7 +110,7 @@ impl Scope {
     /// Searched completely by a test, in seconds even without optimisation.
     pub const TINY: Self = Self::of(Start::Both, [1, 1, 1, 0, 0, 0]);
 
-    /// Searched exhaustively by `cargo xtask test`, in seconds. They cover two rounds with any crashes and disconnects,
+    /// Searched exhaustively by the slow tier, in seconds. They cover two rounds with any crashes and disconnects,
     /// from both initial states; three rounds, and the steps after a takeover; voters that lose their stores, are
     /// replaced and come back; a demotion by an operator, followed by a promotion of the peer; a forced promotion;
     /// protocols A and B, a failed disk and a handover; reads, and writes that hang.
@@ -139,7 +139,7 @@ impl Scope {
         Self::of(Start::Both, [1, 2, Self::ANY, Self::ANY, 0, 0]).with_io(),
     ];
 
-    /// A small scope in which every shortcut applies. `cargo xtask test` searches it with and without shortcuts;
+    /// A small scope in which every shortcut applies. The slow tier searches it with and without shortcuts;
     /// `cargo xtask explore` does that with all of [`Self::SMALL`].
     pub const COMPARED: Self = Self::of(Start::Both, [2, 1, Self::ANY, Self::ANY, 0, 0]);
 

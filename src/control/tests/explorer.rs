@@ -5,7 +5,7 @@
 //! the *mutants*, each of which disables one safety rule, and expect a violation. The last test checks that every rule
 //! of docs/rules.md has a mutant.
 //!
-//! Only searches that take seconds without optimisation are here. Optimised builds do the rest: `cargo xtask test`
+//! Only searches that take seconds without optimisation are here. Optimised builds do the rest: the slow tier
 //! exhausts the small scopes, `cargo xtask explore` the large ones, and both must detect every mutant.
 
 use std::path::Path;

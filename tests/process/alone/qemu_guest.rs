@@ -76,7 +76,7 @@ pub(crate) struct Kernel {
     modules: Vec<PathBuf>,
 }
 
-/// The kernel that `cargo xtask test` unpacks; without it the test cannot run.
+/// The kernel that the slow tier unpacks; without it the test cannot run.
 pub(crate) fn kernel() -> Option<Kernel> {
     if !have(&["qemu-system-x86_64", "busybox"]) {
         return None;

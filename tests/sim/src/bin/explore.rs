@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! explore [--report FILE]                    the large scopes, the shortcuts, all mutants; figures into a file
-//! explore --small                            the same with the small scopes: what `cargo xtask test` runs
+//! explore --small                            the same with the small scopes: what the slow tier runs
 //! explore --mutants [WORD]                   only these, or those with the word in their names
 //! explore --scope 3,1,any,0,0,0              rounds,writes,crashes,cuts,wipes,orders[,forces[,failed disks,handovers,A|B|C]]
 //! explore --scope 2,2,any,any,0,0+io         the same with reads, and disk writes that outlive their process
