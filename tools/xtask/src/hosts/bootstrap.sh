@@ -25,6 +25,9 @@ apt-config dump --format '%f "%v";%n' Acquire::http Acquire::https > "$tree/etc/
 echo 'Acquire::Languages "none";' >> "$tree/etc/apt/apt.conf.d/bootstrap"
 cp /etc/hosts /etc/resolv.conf "$tree/etc/"
 inside apt-get -q update
+# Debian 13 has split the support for /etc/crypttab off systemd.
+unlocker=systemd-cryptsetup
+[ "$suite" != bookworm ] || unlocker=systemd
 inside apt-get -qy --no-install-recommends install \
     linux-image-cloud-amd64 systemd-sysv udev dbus kmod e2fsprogs procps iproute2 \
     apparmor lvm2 openssh-server openssh-client netcat-openbsd \
@@ -32,10 +35,11 @@ inside apt-get -qy --no-install-recommends install \
     ovmf swtpm swtpm-tools virtinst dnsmasq-base nftables iptables nfs-kernel-server \
     samba smbclient postgresql pacemaker pacemaker-cli-utils corosync pcs resource-agents psmisc \
     rsync fdisk nbd-client fio iputils-arping thin-provisioning-tools systemd-container xfsprogs \
-    exim4-daemon-light nut-server nut-client curl locales libvirt-l10n busybox-static qemu-guest-agent
+    exim4-daemon-light nut-server nut-client curl locales libvirt-l10n busybox-static qemu-guest-agent \
+    cryptsetup "$unlocker" clevis clevis-luks clevis-systemd tang
 # A story starts those that it needs.
 inside systemctl disable nfs-server nfs-blkmap rpcbind rpcbind.socket nfs-client.target smbd nmbd postgresql pacemaker corosync pcsd pcsd-ruby fio \
-    exim4 nut.target nut-server nut-monitor nut-driver.target nut-driver-enumerator.service nut-driver-enumerator.path
+    exim4 nut.target nut-server nut-monitor nut-driver.target nut-driver-enumerator.service nut-driver-enumerator.path tangd.socket
 inside apt-get clean
 rm -rf "$tree"/var/lib/apt/lists/*_* "$tree/usr/sbin/policy-rc.d" \
     "$tree/etc/apt/apt.conf.d/bootstrap" "$tree/etc/dpkg/dpkg.cfg.d/bootstrap"
