@@ -1,0 +1,294 @@
+//! The result of a run: what is printed, stored, and shown by the console. Pure.
+//!
+//! A verdict of a stage or of the whole run is computed from its parts, so that a stage in which nothing could be
+//! checked never counts as passed.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::hardware::Hardware;
+
+/// The result of `twinadm qualify`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Qualification {
+    /// The worst verdict of the stages; `skipped` if none but the cleanup has run.
+    pub verdict: Verdict,
+    /// Name of the cluster.
+    pub cluster: String,
+    /// The host on which the command ran.
+    pub node: String,
+    /// When it began, in milliseconds since 1970.
+    pub started_unix_millis: u64,
+    /// How long it took.
+    pub seconds: f64,
+    /// Hardware and versions of the hosts.
+    pub hosts: Vec<Hardware>,
+    /// The stages, in the order in which they ran.
+    pub stages: Vec<Stage>,
+    /// Settings that the measurements suggest.
+    pub suggestions: Vec<Suggestion>,
+}
+
+impl Qualification {
+    pub(crate) fn new(
+        cluster: String,
+        node: String,
+        started_unix_millis: u64,
+        seconds: f64,
+        hosts: Vec<Hardware>,
+        stages: Vec<Stage>,
+        suggestions: Vec<Suggestion>,
+    ) -> Self {
+        // A cleanup can spoil a run, but proves nothing about the cluster.
+        let counted = stages
+            .iter()
+            .filter(|stage| stage.name != StageName::Cleanup || stage.verdict != Verdict::Passed);
+        Self {
+            verdict: Verdict::worst(counted.map(|stage| stage.verdict)),
+            cluster,
+            node,
+            started_unix_millis,
+            seconds,
+            hosts,
+            stages,
+            suggestions,
+        }
+    }
+}
+
+/// A part of the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum StageName {
+    Readiness,
+    Speed,
+    Guest,
+    Failures,
+    PowerCut,
+    Cleanup,
+}
+
+impl StageName {
+    /// The name in the output and in `--only`.
+    pub(crate) const fn word(self) -> &'static str {
+        match self {
+            Self::Readiness => "readiness",
+            Self::Speed => "speed",
+            Self::Guest => "guest",
+            Self::Failures => "failures",
+            Self::PowerCut => "power-cut",
+            Self::Cleanup => "cleanup",
+        }
+    }
+}
+
+/// The result of one stage.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Stage {
+    pub name: StageName,
+    /// The worst verdict of the checks; `skipped` if none has run.
+    pub verdict: Verdict,
+    /// How long it took.
+    pub seconds: f64,
+    pub checks: Vec<Check>,
+}
+
+impl Stage {
+    pub(crate) fn new(name: StageName, seconds: f64, checks: Vec<Check>) -> Self {
+        Self {
+            name,
+            verdict: Verdict::worst(checks.iter().map(|check| check.verdict)),
+            seconds,
+            checks,
+        }
+    }
+}
+
+/// How a check, a stage or the run has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Verdict {
+    Passed,
+    Warning,
+    Failed,
+    Skipped,
+}
+
+impl Verdict {
+    pub(crate) const fn word(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Warning => "warning",
+            Self::Failed => "failed",
+            Self::Skipped => "skipped",
+        }
+    }
+
+    fn worst(all: impl Iterator<Item = Self>) -> Self {
+        let rank = |verdict: &Self| match verdict {
+            Self::Skipped => 0,
+            Self::Passed => 1,
+            Self::Warning => 2,
+            Self::Failed => 3,
+        };
+        all.max_by_key(rank).unwrap_or(Self::Skipped)
+    }
+}
+
+/// One thing that was tried or measured.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Check {
+    /// A stable name, such as `live-migration`.
+    pub id: String,
+    /// The host, path or disk, such as `kvm-a to kvm-b, path 1`.
+    pub subject: Option<String>,
+    pub verdict: Verdict,
+    /// What was seen, with the cause of a failure or the reason for skipping.
+    pub message: String,
+    /// What to do about it.
+    pub next: Option<String>,
+    pub figures: Vec<Figure>,
+}
+
+impl Check {
+    pub(crate) fn passed(id: &str, message: impl Into<String>) -> Self {
+        Self::new(id, Verdict::Passed, message.into())
+    }
+
+    pub(crate) fn warning(id: &str, message: impl Into<String>) -> Self {
+        Self::new(id, Verdict::Warning, message.into())
+    }
+
+    pub(crate) fn failed(id: &str, message: impl Into<String>) -> Self {
+        Self::new(id, Verdict::Failed, message.into())
+    }
+
+    pub(crate) fn skipped(id: &str, message: impl Into<String>) -> Self {
+        Self::new(id, Verdict::Skipped, message.into())
+    }
+
+    fn new(id: &str, verdict: Verdict, message: String) -> Self {
+        Self {
+            id: id.to_owned(),
+            subject: None,
+            verdict,
+            message,
+            next: None,
+            figures: Vec::new(),
+        }
+    }
+
+    pub(crate) fn about(mut self, subject: impl Into<String>) -> Self {
+        self.subject = Some(subject.into());
+        self
+    }
+
+    pub(crate) fn next(mut self, advice: impl Into<String>) -> Self {
+        self.next = Some(advice.into());
+        self
+    }
+
+    /// Adds a figure, unless it comes from a division by zero: JSON has no such number, so the stored result could
+    /// not be read again.
+    pub(crate) fn with(mut self, figure: Figure) -> Self {
+        if figure.value.is_finite() {
+            self.figures.push(figure);
+        }
+        self
+    }
+}
+
+/// A measured number.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Figure {
+    pub name: String,
+    pub value: f64,
+    pub unit: Unit,
+    /// The bound against which the value was judged.
+    pub limit: Option<f64>,
+}
+
+impl Figure {
+    pub(crate) fn new(name: impl Into<String>, value: f64, unit: Unit) -> Self {
+        Self {
+            name: name.into(),
+            value,
+            unit,
+            limit: None,
+        }
+    }
+
+    pub(crate) fn limit(mut self, limit: f64) -> Self {
+        self.limit = limit.is_finite().then_some(limit);
+        self
+    }
+}
+
+/// The unit of a figure and of its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Unit {
+    Seconds,
+    BytesPerSecond,
+    PerSecond,
+    Bytes,
+    Count,
+}
+
+/// A change that the measurements suggest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Suggestion {
+    /// A whole command line.
+    pub command: String,
+    pub reason: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(stages: Vec<(StageName, Vec<Check>)>) -> Verdict {
+        let stages = stages
+            .into_iter()
+            .map(|(name, checks)| Stage::new(name, 1.0, checks));
+        let (cluster, node) = ("lab".to_owned(), "kvm-a".to_owned());
+        Qualification::new(cluster, node, 0, 1.0, vec![], stages.collect(), vec![]).verdict
+    }
+
+    #[test]
+    fn the_worst_check_decides_and_a_cleanup_alone_passes_nothing() {
+        use StageName::{Cleanup, Guest, Speed};
+        let passed = || Check::passed("a", "");
+        let skipped = || Check::skipped("b", "");
+        let warning = || Check::warning("c", "");
+        let failed = || Check::failed("d", "");
+        for (stages, expected) in [
+            (vec![(Guest, vec![])], Verdict::Skipped),
+            (
+                vec![(Guest, vec![skipped()]), (Cleanup, vec![passed()])],
+                Verdict::Skipped,
+            ),
+            (
+                vec![(Speed, vec![passed()]), (Guest, vec![skipped()])],
+                Verdict::Passed,
+            ),
+            (vec![(Speed, vec![warning(), passed()])], Verdict::Warning),
+            (
+                vec![(Speed, vec![warning()]), (Cleanup, vec![failed()])],
+                Verdict::Failed,
+            ),
+        ] {
+            assert_eq!(verdict(stages), expected);
+        }
+    }
+
+    #[test]
+    fn a_check_with_a_rate_over_no_time_can_be_read_again() {
+        let check = Check::passed("disk", "")
+            .with(Figure::new("rate", f64::NAN, Unit::PerSecond))
+            .with(Figure::new("pause", 0.5, Unit::Seconds).limit(f64::INFINITY));
+        let stored = serde_json::to_string(&check).unwrap();
+        assert_eq!(serde_json::from_str::<Check>(&stored).unwrap(), check);
+        assert_eq!(check.figures.len(), 1);
+    }
+}
