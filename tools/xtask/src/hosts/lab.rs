@@ -186,6 +186,15 @@ impl Lab {
         Ok([a?, b?])
     }
 
+    /// Grows with each report of the guest, and is much cheaper to get than its journals.
+    pub(super) fn journal_len(&self) -> Result<u64> {
+        let len = |host| {
+            let path = self.machine(host).guest_log();
+            fs::metadata(&path).map(|it| it.len()).map_err(at(&path))
+        };
+        HOSTS.into_iter().map(len).sum()
+    }
+
     /// Forgets the writes of an earlier guest.
     pub(super) fn clear_journals(&self) -> Result<()> {
         each(&HOSTS, |host| {

@@ -12,7 +12,7 @@ use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
     backups, container, conversion, daily, defaults, disaster, kvm, nfs, pacemaker, protection,
-    recovery, services,
+    qualify, recovery, services,
 };
 
 pub(super) struct Step {
@@ -126,6 +126,13 @@ pub(super) const STEPS: &[Step] = &[
     step("restore", "restore the first backups", backups::restore),
     step("backup-timer", "the timers of both hosts fire, and make one backup", backups::schedule),
     step("rollback-cut", "cut the Primary's power in the middle of a rollback", backups::roll_back),
+    step("qualify-pool", "make a volume group on a disk with a volatile cache", qualify::pool),
+    check("qualify", "`qualify` passes in ten minutes, and does not hold the guest up", qualify::pass),
+    check("qualify-packets", "it names a link that drops large packets", qualify::drop_large_packets),
+    check("qualify-qemu", "it names a host whose QEMU has no firmware", qualify::break_qemu),
+    check("qualify-voter", "it names the arbitrator's slow disk", qualify::slow_voter),
+    step("qualify-cut", "`qualify --power-cut` passes with an honest disk", qualify::honest_disk),
+    step("qualify-lie", "it names a disk that acknowledges flushes which it has not made", qualify::lying_disk),
     check("doctor", "`twinadm doctor` finds nothing", doctor),
     check("demo", "`twinadm demo` runs with the packages of a host", demo),
     step("stop", "power everything off", Lab::stop),
@@ -153,6 +160,11 @@ pub(super) const STORIES: &[(&str, &str)] = &[
         "daily",
         "boot daily-site defaults-guest install init daily-relax defaults-protect daily-set daily-notify \
          daily-backup daily-migrate daily-cut daily-mail daily-wipe daily-replace daily-ups daily-return",
+    ),
+    (
+        "qualify",
+        "boot defaults-guest install init daily-relax defaults-protect qualify-pool qualify qualify-packets \
+         qualify-qemu qualify-voter qualify-cut qualify-lie",
     ),
     (
         "kvm",

@@ -1,0 +1,31 @@
+//! How long the guest goes without an acknowledged write, on the clock of the machine that runs the test.
+
+use std::time::Duration;
+
+use super::error::Result;
+use super::lab::Lab;
+use crate::report::now;
+
+const RESOLUTION: Duration = Duration::from_millis(50);
+
+/// Does `action`, and measures the longest pause meanwhile.
+pub(super) fn longest_pause<T: Send>(
+    lab: &Lab,
+    action: impl FnOnce() -> Result<T> + Send,
+) -> Result<(T, Duration)> {
+    std::thread::scope(|scope| {
+        let action = scope.spawn(action);
+        let (mut known, mut since, mut longest) = (0, now(), Duration::ZERO);
+        while !action.is_finished() {
+            std::thread::park_timeout(RESOLUTION);
+            longest = longest.max(since.elapsed());
+            let writes = lab.journal_len()?;
+            if writes != known {
+                (known, since) = (writes, now());
+            }
+        }
+        let result = action.join();
+        let value = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        Ok((value, longest))
+    })
+}
