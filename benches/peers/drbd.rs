@@ -33,7 +33,7 @@ const TARGETS: [(&str, Option<f64>); 5] = [
     ("read-1", None),
     ("read-32", None),
     ("write-1", Some(1.0)),
-    ("flush", Some(1.0)),
+    ("flush", Some(0.9)),
     ("write-32", Some(1.5)),
 ];
 /// Longer than on real hardware: the emulator translates code when it first runs.
