@@ -43,6 +43,12 @@ pub(super) fn parse(line: &str) -> Call {
         ["start", resource] => power(PowerAction::Start, resource),
         ["stop", resource] => power(PowerAction::Stop, resource),
         ["restart", resource] => power(PowerAction::Restart, resource),
+        ["cluster", "stop"] => Command::Power(PowerRequest::ClusterStop {
+            within_ms: 60_000,
+            resume_after_ms: 600_000,
+            dry_run,
+        }),
+        ["cluster", "start"] => Command::Power(PowerRequest::ClusterStart { dry_run }),
         ["tasks"] => tasks(OperationRequest::Refresh),
         ["tasks", "--abandon", id] => tasks(OperationRequest::Abandon {
             id: id.to_owned(),

@@ -78,6 +78,12 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         kills.extend(watch.kill().map(|kill| (Arc::clone(resource), kill)));
     }
     let count = format!("{moved} of {} guests moved to {peer}", guests.len());
+    // The peer's battery may have run low meanwhile. The host must stay until the guests that it has kept are off.
+    if node.settings.power().note_host_shutdown() {
+        let stopped = await_stop(node.settings, node.board, &mut voice);
+        let outcome = stopped.and_then(|summary| done(true, format!("{count}; {summary}")));
+        return name_kills(outcome, &kills);
+    }
     let outcome = match stay.is_empty() {
         true => done(
             true,

@@ -119,6 +119,24 @@ fn both_hosts_know_the_stop_before_the_guest_is_asked_to_shut_down() {
     stopping.finish().assert_changed();
 }
 
+/// Each host has its own UPS, and the second battery runs low while the first host hands its guests over.
+#[test]
+fn a_host_that_shuts_down_waits_for_a_cluster_stop_that_begins_while_it_moves_its_guests() {
+    let (a, _b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let mut leaving = a.spawn("node evacuate");
+    a.wait_for("kvm-a: shut down guest");
+    let mut stopping = a.spawn("cluster stop");
+    stopping.progress();
+
+    a.set_guest(Guest::ShutDown);
+
+    while !leaving.progress().starts_with("waiting for the replicas") {}
+    a.run("cluster start").assert_changed();
+    leaving.finish().assert_refused(Code::PowerRefused);
+    stopping.finish().assert_refused(Code::PowerRefused);
+}
+
 #[test]
 fn an_unreachable_peer_learns_of_a_stop_later() {
     for condition in [Peer::Away, Peer::Silent] {
