@@ -3,6 +3,8 @@
 //! Each wraps its predecessor, and has the same form on the socket. A new request or answer is a variant here. A daemon
 //! that does not know a request answers with E1004.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupEvent;
@@ -59,6 +61,8 @@ pub enum Command {
         resource: String,
         query: ContentQuery,
     },
+    /// Asks which of a host's replicas are on encrypted disks.
+    Encryption,
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
     /// Between daemons: announces the intent of the asking host, and asks what this node reports.
@@ -144,6 +148,11 @@ pub enum Reply {
     },
     /// The answer to [`Command::Content`].
     Content(ContentReport),
+    /// The answer to [`Command::Encryption`].
+    Encryption {
+        /// Whether dm-crypt is below each volume, by names such as `vm-web/0`. `None` if the kernel does not say.
+        volumes: BTreeMap<String, Option<bool>>,
+    },
     /// A guest, for the other host.
     GuestDescription(GuestDescription),
     /// The answer to [`ReadinessStep::MigrationSource`].

@@ -781,6 +781,8 @@ catalogue! {
     MigrationBlocked = "W0330", exit::DEGRADED, ["fix what the message names, or remove `migrate-to` from the guest's table"];
     /// A guest has a writable disk that is not replicated, so a failover or a restore loses what is on it.
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
+    /// A volume is encrypted on one host only, so the other host's disk has the same data in clear text.
+    EncryptionDiffers = "W0425", exit::OK, ["to encrypt it, on the other host: twinadm replace-disk RES --pool POOL, with a pool on LUKS"];
     /// A backup has met damage in earlier ones, or could not freeze the guest.
     BackupDegraded = "W0326", exit::DEGRADED, ["fix what the message names; twinadm backup verify DIR shows which backups are good"];
     /// A resource was restored from a directory that belongs to another one of its name.

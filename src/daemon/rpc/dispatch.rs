@@ -34,7 +34,7 @@ use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
 use crate::daemon::commands::power::{self, Power};
 use crate::daemon::commands::query::events::stream_events;
-use crate::daemon::commands::query::host::describe_host;
+use crate::daemon::commands::query::host::{describe_host, encryption};
 use crate::daemon::commands::query::quorum::show_quorum;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::query::version::version;
@@ -497,6 +497,7 @@ impl Dispatcher {
                 };
                 content::answer(subject, query).map(Reply::Content)
             }
+            Command::Encryption => Ok(encryption::describe(&self.settings)),
             Command::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
             Command::NotifyRelay { receiver, message } => {
                 Ok(self.notifier.answer_relay(&receiver, &message))

@@ -140,6 +140,7 @@ fn doctor_asks_every_node() {
         "versions   ok",
         "files      ok",
         "clocks     ok",
+        "encryption ok",
     ] {
         assert_contains!(said.stdout, wanted);
     }

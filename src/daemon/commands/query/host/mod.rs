@@ -1,5 +1,6 @@
 //! Describes this machine for `doctor`: read when asked, never remembered. Nothing is decided by it.
 
+pub(crate) mod encryption;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};

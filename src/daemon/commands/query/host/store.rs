@@ -42,7 +42,7 @@ pub(super) fn report(dir: &Path) -> Option<StoreReport> {
 }
 
 /// The kernel's number for the mount that has `dir`.
-fn mount_id(dir: &Path) -> Option<u64> {
+pub(super) fn mount_id(dir: &Path) -> Option<u64> {
     let opened = File::open(dir).ok()?;
     let said = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
     let id = said.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;

@@ -4,6 +4,7 @@
 
 mod capacity;
 mod cluster;
+mod encryption;
 mod freezers;
 mod judge;
 mod look;
@@ -40,6 +41,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     };
     let mut checks = judge(&facts);
     checks.extend(programs::checks(context, &facts));
+    checks.extend(encryption::check(context, &facts));
     match context.output {
         Output::Plain => context.put(&text(&checks))?,
         Output::Json => context.put_json(&json!({ "checks": as_json(&checks) }), false)?,
