@@ -1,5 +1,6 @@
 //! The client's side of the control socket.
 
+pub(crate) mod bench;
 pub(crate) mod foreseen;
 pub(crate) mod keys;
 pub(crate) mod local;

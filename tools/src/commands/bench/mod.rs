@@ -10,8 +10,6 @@
 //! Existing data never change: on an existing path only reads are measured, writes go to a file that the
 //! command creates and unlinks at once, and a volume is written with the bytes that it already holds.
 
-pub(crate) mod export;
-mod load;
 mod net;
 mod report;
 mod volume;
@@ -21,14 +19,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb, exit};
-use replicator::types::Compression;
-use twinblk_host::config::{Extensions, read_sources};
 
 use crate::cli;
+use crate::client::bench::is_compression_on;
+use crate::client::bench::load::{Job, Kind, Target};
 use crate::client::orders::unexpected;
 use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure, Output};
-use load::{Job, Kind, Target};
 use report::{Case, Machine, Report};
 pub(crate) use volume::volume;
 
@@ -101,11 +98,6 @@ pub(crate) fn net(context: &Context, arguments: &cli::BenchNet) -> Result<u8, Fa
         &arguments.export,
     )?;
     Ok(exit::OK)
-}
-
-fn is_compression_on(context: &Context) -> bool {
-    let files = read_sources(&context.config_dir).unwrap_or_default();
-    !files.is_empty() && Extensions::of(&files).compression != Compression::Off
 }
 
 /// Prints the result as text or JSON, and writes it to the files that were asked for.

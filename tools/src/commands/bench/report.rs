@@ -6,7 +6,7 @@ use std::fs;
 
 use serde::{Deserialize, Serialize};
 
-use super::load::Measured;
+use crate::client::bench::load::Measured;
 
 /// Version of the JSON format; within a version, fields are only added.
 pub(super) const SCHEMA: &str = "twinblk.bench/1";

@@ -15,12 +15,13 @@ use replicator::admin::{
 };
 use replicator::types::{ConnectionState, Role};
 
-use super::export::{Export, REGION_LEN};
-use super::load::{Job, Kind, Target};
 use super::report::{Case, Machine, Report};
 use super::{put, unusable};
 use crate::cli;
 use crate::cli::selector::VolumeName;
+use crate::client::bench::export::{Export, REGION_LEN};
+use crate::client::bench::load::{Job, Kind, Measured, Target};
+use crate::client::bench::{RESERVING, bottleneck, export_of, reserve};
 use crate::client::orders::{put_plan, snapshot, status_report, unexpected};
 use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::clock::{Deadline, POLL, pause};
@@ -61,9 +62,6 @@ impl Leg {
         }
     }
 }
-
-/// How long a reservation may take: the daemon's own orders take 15 s at most.
-const RESERVING: Duration = Duration::from_secs(20);
 
 /// How long the peer may take to be in sync again: only what was written meanwhile is copied.
 const RETURN_MAX: Duration = Duration::from_secs(60);
@@ -193,13 +191,6 @@ fn plan(name: &str, peer: &str) -> Vec<String> {
     ]
 }
 
-/// The path of the NBD socket and the export name of a volume.
-fn export_of(volume: &VolumeStatus) -> Option<(String, String)> {
-    let uri = volume.export.as_deref()?;
-    let (export, socket) = uri.strip_prefix("nbd+unix:///")?.split_once("?socket=")?;
-    Some((socket.to_owned(), export.to_owned()))
-}
-
 /// A new file on the filesystem of the volume's backing file. `None` if the volume is on a device, where
 /// nothing else may be written, or if the file cannot be made.
 fn disk_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
@@ -218,29 +209,9 @@ fn disk_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
     target.map_err(|error| told(&error.to_string())).ok()
 }
 
-fn case(leg: Leg, job: &Job, measured: &super::load::Measured) -> Case {
+fn case(leg: Leg, job: &Job, measured: &Measured) -> Case {
     let name = format!("{}/{}", leg.word(), job.name);
     Case::of(&name, job.block_len, job.depth, measured)
-}
-
-/// Reserves the volume for this process until the returned value is dropped. With `alone` it is disconnected
-/// from its peer for that time.
-fn reserve(context: &Context, name: &str, alone: bool) -> Result<Conversation, ErrorReport> {
-    let resource = name.to_owned();
-    let request = Request {
-        node: context.node.clone(),
-        ..Verb::Reserve { resource, alone }.into()
-    };
-    let mut conversation = Conversation::begin(
-        &context.run_dir,
-        CONNECT_PATIENCE,
-        &request,
-        Some(RESERVING),
-    )?;
-    match conversation.next_answer()? {
-        Response::Progress { .. } => Ok(conversation),
-        _ => Err(unexpected()),
-    }
 }
 
 fn await_peer(context: &Context, name: &str) -> Result<(), ErrorReport> {
@@ -315,8 +286,6 @@ fn rate(cases: &[Case], leg: Leg, job: &str) -> Option<f64> {
 /// Names what limits large replicated writes: the link or the local disk, if they come close to what it
 /// achieves alone.
 fn verdict(cases: &[Case], link: Option<f64>) -> String {
-    /// From this share of a limit on, the limit explains the rate.
-    const NEAR: f64 = 0.7;
     let job = JOBS[3].name;
     let Some(replicated) = rate(cases, Leg::Replicated, job) else {
         return "nothing was measured".to_owned();
@@ -327,13 +296,12 @@ fn verdict(cases: &[Case], link: Option<f64>) -> String {
         Some((what, replicated / limit))
     });
     let shares: Vec<(&str, f64)> = shares.collect();
-    let nearest = shares.iter().copied().max_by(|a, b| a.1.total_cmp(&b.1));
-    match nearest {
-        Some((what, share)) if share >= NEAR => format!(
+    match bottleneck(shares.iter().copied()) {
+        Some((what, share)) => format!(
             "the {what} is the limit of large writes: they reach {:.0} % of what it gives alone",
             share * 100.0
         ),
-        _ => {
+        None => {
             let each = shares
                 .iter()
                 .map(|(what, share)| format!("{:.0} % of the {what}", share * 100.0));

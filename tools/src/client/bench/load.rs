@@ -21,7 +21,7 @@ const FILL_LEN: usize = 1 << 20;
 
 /// What one request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Read,
     Write,
     /// Each write is made durable before the next one begins.
@@ -30,15 +30,15 @@ pub(super) enum Kind {
 
 /// One case to measure: which requests, of what size, and how many at once.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Job {
-    pub(super) name: &'static str,
+pub(crate) struct Job {
+    pub(crate) name: &'static str,
     kind: Kind,
-    pub(super) block_len: usize,
-    pub(super) depth: usize,
+    pub(crate) block_len: usize,
+    pub(crate) depth: usize,
 }
 
 impl Job {
-    pub(super) const fn new(
+    pub(crate) const fn new(
         name: &'static str,
         kind: Kind,
         block_len: usize,
@@ -52,16 +52,16 @@ impl Job {
         }
     }
 
-    pub(super) fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         self.kind != Kind::Read
     }
 
-    pub(super) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> Kind {
         self.kind
     }
 
     /// Byte offset of request `turn` of thread `nr` on a target of `len` bytes; the same in every run.
-    pub(super) fn place(&self, nr: u64, turn: u64, len: u64) -> u64 {
+    pub(crate) fn place(&self, nr: u64, turn: u64, len: u64) -> u64 {
         let blocks = (len / self.block_len as u64).max(1);
         let block = if self.is_sequential() {
             turn
@@ -96,14 +96,14 @@ impl fmt::Display for Job {
 
 /// Latencies of all requests of one case, and how long it was measured.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Measured {
-    pub(super) latencies: Histogram,
-    pub(super) time: Duration,
+pub(crate) struct Measured {
+    pub(crate) latencies: Histogram,
+    pub(crate) time: Duration,
 }
 
 /// The file or device that is measured.
 #[derive(Debug)]
-pub(super) struct Target {
+pub(crate) struct Target {
     file: File,
     len: u64,
     /// The file was created for the measurement, so it may be written. It is unlinked already, and disappears
@@ -113,7 +113,7 @@ pub(super) struct Target {
 
 impl Target {
     /// Opens an existing path for reading only; if there is none, creates a file of `size` bytes.
-    pub(super) fn open(path: &Path, size: u64) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, size: u64) -> io::Result<Self> {
         let direct = OFlag::O_DIRECT.bits();
         let existing = OpenOptions::new()
             .read(true)
@@ -151,7 +151,7 @@ impl Target {
         }
     }
 
-    pub(super) fn may_write(&self) -> bool {
+    pub(crate) fn may_write(&self) -> bool {
         self.made
     }
 
@@ -167,7 +167,7 @@ impl Target {
     }
 
     /// Keeps `job.depth` requests under way for `time`.
-    pub(super) fn run(&self, job: &Job, time: Duration) -> io::Result<Measured> {
+    pub(crate) fn run(&self, job: &Job, time: Duration) -> io::Result<Measured> {
         let began = now();
         let end = began + time;
         let results: Vec<io::Result<Histogram>> = thread::scope(|scope| {

@@ -13,14 +13,14 @@ use crate::client::nbd::Nbd;
 use crate::context::clock::now;
 
 /// Size of the region at the beginning of the volume that is read, kept in memory and written again.
-pub(super) const REGION_LEN: u64 = 64 << 20;
+pub(crate) const REGION_LEN: u64 = 64 << 20;
 
 /// How long the server may stay silent: after that it is gone, or holds writes for longer than a measurement
 /// can wait.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The only NBD client of a volume, with a copy of the region at its beginning.
-pub(super) struct Export {
+pub(crate) struct Export {
     nbd: Nbd,
     region: Vec<u8>,
 }
@@ -37,7 +37,7 @@ struct Slot {
 
 impl Export {
     /// Attaches, and reads the region that will be written.
-    pub(super) fn open(socket: &Path, name: &str) -> io::Result<Self> {
+    pub(crate) fn open(socket: &Path, name: &str) -> io::Result<Self> {
         let mut nbd = Nbd::connect(socket, name, SILENCE_MAX)?;
         let len = usize::try_from(nbd.size().min(REGION_LEN)).map_err(io::Error::other)?;
         let mut region = vec![0; len];
@@ -46,7 +46,7 @@ impl Export {
     }
 
     /// Keeps `job.depth` requests under way for `time`.
-    pub(super) fn run(&mut self, job: &Job, time: Duration) -> io::Result<Measured> {
+    pub(crate) fn run(&mut self, job: &Job, time: Duration) -> io::Result<Measured> {
         let began = now();
         let end = began + time;
         let mut latencies = Histogram::default();
