@@ -17,7 +17,7 @@ pub(crate) const REGION_LEN: u64 = 64 << 20;
 
 /// How long the server may stay silent: after that it is gone, or holds writes for longer than a measurement
 /// can wait.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The only NBD client of a volume, with a copy of the region at its beginning.
 pub(crate) struct Export {
@@ -27,6 +27,8 @@ pub(crate) struct Export {
 
 /// One of the requests that are under way at the same time.
 struct Slot {
+    /// Index of its job.
+    job: usize,
     nr: u64,
     turn: u64,
     cookie: u64,
@@ -38,8 +40,13 @@ struct Slot {
 impl Export {
     /// Attaches, and reads the region that will be written.
     pub(crate) fn open(socket: &Path, name: &str) -> io::Result<Self> {
+        Self::open_first(socket, name, REGION_LEN)
+    }
+
+    /// Like [`Self::open`], with a region of at most `len_max` bytes.
+    pub(crate) fn open_first(socket: &Path, name: &str, len_max: u64) -> io::Result<Self> {
         let mut nbd = Nbd::connect(socket, name, SILENCE_MAX)?;
-        let len = usize::try_from(nbd.size().min(REGION_LEN)).map_err(io::Error::other)?;
+        let len = usize::try_from(nbd.size().min(len_max)).map_err(io::Error::other)?;
         let mut region = vec![0; len];
         nbd.read_at(0, &mut region)?;
         Ok(Self { nbd, region })
@@ -47,20 +54,33 @@ impl Export {
 
     /// Keeps `job.depth` requests under way for `time`.
     pub(crate) fn run(&mut self, job: &Job, time: Duration) -> io::Result<Measured> {
+        let [measured] = self.run_together([job], time)?;
+        Ok(measured)
+    }
+
+    /// Like [`Self::run`], for several jobs at once on the one connection, as of a guest that commits while it copies.
+    pub(crate) fn run_together<const N: usize>(
+        &mut self,
+        jobs: [&Job; N],
+        time: Duration,
+    ) -> io::Result<[Measured; N]> {
         let began = now();
         let end = began + time;
-        let mut latencies = Histogram::default();
+        let mut latencies = jobs.map(|_| Histogram::default());
         let mut slots = Vec::new();
-        for nr in 0..job.depth as u64 {
-            let mut slot = Slot {
-                nr,
-                turn: 0,
-                cookie: 0,
-                asked: began,
-                flushing: false,
-            };
-            self.ask(job, &mut slot)?;
-            slots.push(slot);
+        for (index, job) in jobs.into_iter().enumerate() {
+            for nr in 0..job.depth as u64 {
+                let mut slot = Slot {
+                    job: index,
+                    nr,
+                    turn: 0,
+                    cookie: 0,
+                    asked: began,
+                    flushing: false,
+                };
+                self.ask(job, &mut slot)?;
+                slots.push(slot);
+            }
         }
         while !slots.is_empty() {
             let cookie = self.nbd.success()?;
@@ -68,6 +88,7 @@ impl Export {
                 return Err(io::Error::other("an answer without a request"));
             };
             let slot = &mut slots[at];
+            let job = jobs[slot.job];
             if job.kind() == Kind::WriteFlush && !slot.flushing {
                 slot.flushing = true;
                 slot.cookie = self.nbd.submit(ClientCommand::Flush)?;
@@ -75,7 +96,7 @@ impl Export {
             }
             let now = now();
             let nanos = now.duration_since(slot.asked).as_nanos();
-            latencies.add(u64::try_from(nanos).unwrap_or(u64::MAX));
+            latencies[slot.job].add(u64::try_from(nanos).unwrap_or(u64::MAX));
             if now < end {
                 self.ask(job, slot)?;
             } else {
@@ -83,7 +104,7 @@ impl Export {
             }
         }
         let time = now().duration_since(began);
-        Ok(Measured { latencies, time })
+        Ok(latencies.map(|latencies| Measured { latencies, time }))
     }
 
     fn ask(&mut self, job: &Job, slot: &mut Slot) -> io::Result<()> {

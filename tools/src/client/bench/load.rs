@@ -64,7 +64,8 @@ impl Job {
     pub(crate) fn place(&self, nr: u64, turn: u64, len: u64) -> u64 {
         let blocks = (len / self.block_len as u64).max(1);
         let block = if self.is_sequential() {
-            turn
+            // The threads of a stream take turns, so that none writes what another has just put into a cache.
+            turn * self.depth as u64 + nr
         } else {
             SplitMix64::first(nr << 40 | turn)
         };
@@ -106,9 +107,17 @@ pub(crate) struct Measured {
 pub(crate) struct Target {
     file: File,
     len: u64,
-    /// The file was created for the measurement, so it may be written. It is unlinked already, and disappears
-    /// with the process.
-    made: bool,
+    writes: Writes,
+}
+
+/// What may be written to a [`Target`].
+#[derive(Debug)]
+enum Writes {
+    Nothing,
+    /// The file was created for the measurement. It is unlinked already, and disappears with the process.
+    Anything,
+    /// The bytes that are there already, of which this is a copy.
+    Same(Buffer),
 }
 
 impl Target {
@@ -128,7 +137,7 @@ impl Target {
                 Ok(Self {
                     file,
                     len,
-                    made: false,
+                    writes: Writes::Nothing,
                 })
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -142,7 +151,7 @@ impl Target {
                 let target = Self {
                     file,
                     len: size - size % FILL_LEN as u64,
-                    made: true,
+                    writes: Writes::Anything,
                 };
                 target.fill()?;
                 Ok(target)
@@ -151,8 +160,35 @@ impl Target {
         }
     }
 
+    /// Opens an existing path, whose first `len` bytes are written again as they are. Nobody else may write them
+    /// meanwhile.
+    pub(crate) fn rewriting(path: &Path, len: usize) -> io::Result<Self> {
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .custom_flags(OFlag::O_DIRECT.bits())
+            .open(path)?;
+        let mut region = Buffer::new(len);
+        file.read_exact_at(region.bytes_mut(), 0)?;
+        Ok(Self {
+            file,
+            len: len as u64,
+            writes: Writes::Same(region),
+        })
+    }
+
     pub(crate) fn may_write(&self) -> bool {
-        self.made
+        !matches!(self.writes, Writes::Nothing)
+    }
+
+    fn write(&self, noise: &Buffer, at: u64) -> io::Result<()> {
+        let bytes = match &self.writes {
+            Writes::Same(region) => (usize::try_from(at).ok())
+                .and_then(|start| region.bytes().get(start..start + noise.len))
+                .ok_or(io::ErrorKind::InvalidInput)?,
+            Writes::Nothing | Writes::Anything => noise.bytes(),
+        };
+        self.file.write_all_at(bytes, at)
     }
 
     /// Writes the whole file once: blocks that were never written are slower to write and faster to read than
@@ -199,38 +235,40 @@ impl Target {
             let at = job.place(nr, turn, self.len);
             turn += 1;
             let asked = now();
-            if asked >= end {
-                return Ok(latencies);
-            }
             match job.kind {
                 Kind::Read => self.file.read_exact_at(buffer.bytes_mut(), at)?,
-                Kind::Write => self.file.write_all_at(buffer.bytes(), at)?,
+                Kind::Write => self.write(&buffer, at)?,
                 Kind::WriteFlush => {
-                    self.file.write_all_at(buffer.bytes(), at)?;
+                    self.write(&buffer, at)?;
                     self.file.sync_data()?;
                 }
             }
-            let nanos = now().duration_since(asked).as_nanos();
+            let done = now();
+            let nanos = done.duration_since(asked).as_nanos();
             latencies.add(u64::try_from(nanos).unwrap_or(u64::MAX));
+            if done >= end {
+                return Ok(latencies);
+            }
         }
     }
 }
 
 /// Memory aligned for direct I/O.
-struct Buffer {
+#[derive(Debug)]
+pub(crate) struct Buffer {
     memory: Vec<u8>,
     start: usize,
     len: usize,
 }
 
 impl Buffer {
-    fn new(len: usize) -> Self {
+    pub(crate) fn new(len: usize) -> Self {
         let memory = vec![0; len + ALIGN];
         let start = memory.as_ptr().align_offset(ALIGN);
         Self { memory, start, len }
     }
 
-    fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.memory[self.start..self.start + self.len]
     }
 
@@ -239,9 +277,41 @@ impl Buffer {
     }
 
     /// Fills the buffer with bytes that a disk can neither compress nor take for zeroes.
-    fn scramble(&mut self, seed: u64) {
+    pub(crate) fn scramble(&mut self, seed: u64) {
         for (nr, word) in (0_u64..).zip(self.bytes_mut().chunks_exact_mut(8)) {
             word.copy_from_slice(&SplitMix64::first(seed << 32 | nr).to_le_bytes());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn the_requests_of_a_stream_are_in_order_and_do_not_overlap() {
+        let job = Job::new("stream", Kind::Write, 1 << 20, 2);
+        let mebibyte = |(nr, turn)| job.place(nr, turn, 3 << 20) >> 20;
+        assert_eq!([(0, 0), (1, 0), (0, 1), (1, 1)].map(mebibyte), [0, 1, 2, 0]);
+    }
+
+    #[test]
+    fn a_disk_that_is_rewritten_keeps_its_data() {
+        // Direct I/O needs a disk, and /tmp may be memory.
+        let dir = TestDir::under(Path::new("/var/tmp"), "rewriting");
+        let path = dir.join("disk");
+        let mut data = Buffer::new(256 << 10);
+        data.scramble(7);
+        std::fs::write(&path, data.bytes()).unwrap();
+        let target = Target::rewriting(&path, 128 << 10).unwrap();
+        for (kind, block_len) in [(Kind::WriteFlush, 4096), (Kind::Write, 64 << 10)] {
+            let measured = target.run(&Job::new("job", kind, block_len, 4), Duration::ZERO);
+            assert!(measured.unwrap().latencies.total() >= 4);
+        }
+        let beyond = Job::new("job", Kind::Write, 256 << 10, 1);
+        target.run(&beyond, Duration::ZERO).unwrap_err();
+        assert!(std::fs::read(&path).unwrap() == data.bytes());
     }
 }
