@@ -6,7 +6,22 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+
+use nix::sys::stat::{major, minor};
+
+/// Where the kernel describes devices.
+const SYS: &str = "/sys";
+
+/// Mount options with which `fsync` does not flush the disk: those of ext4, btrfs and f2fs, and of overlays.
+const UNFLUSHED: [&str; 5] = [
+    "nobarrier",
+    "barrier=0",
+    "fsync_mode=nobarrier",
+    "volatile",
+    "fsync=volatile",
+];
 
 /// Deeper than anybody stacks devices.
 const DEPTH_MAX: usize = 16;
@@ -45,6 +60,85 @@ pub fn driver_has_cache(place: &Path) -> bool {
     let mut places = scsi.iter().map(PathBuf::as_path).chain([place]);
     let mode = places.find_map(|it| line_of(&it.join("cache_type")));
     mode.is_some_and(|it| it.starts_with("write back"))
+}
+
+/// The mount option among `options` with which `fsync` does not flush the disk.
+#[must_use]
+pub fn option_without_flushes(options: &[String]) -> Option<&str> {
+    let mut options = options.iter().map(String::as_str);
+    options.find(|it| UNFLUSHED.contains(it))
+}
+
+/// Whether a filesystem of this type on these disks loses its data at a reboot.
+#[must_use]
+pub fn is_in_memory(filesystem: &str, disks: &[String]) -> bool {
+    let is_ram = |disk: &String| disk.starts_with("ram") || disk.starts_with("zram");
+    ["tmpfs", "ramfs"].contains(&filesystem) || disks.iter().any(is_ram)
+}
+
+/// Where the kernel describes the device with this number.
+#[must_use]
+pub fn place_of(device: u64) -> PathBuf {
+    let place = format!("dev/block/{}:{}", major(device), minor(device));
+    Path::new(SYS).join(place)
+}
+
+/// Where the kernel describes the device `path`, or that below the filesystem of a file.
+#[must_use]
+pub fn place_below(path: &Path) -> Option<PathBuf> {
+    let found = fs::metadata(path).ok()?;
+    Some(place_of(match found.file_type().is_block_device() {
+        true => found.rdev(),
+        false => found.dev(),
+    }))
+}
+
+/// The disks below a device, or below the filesystem of a file.
+#[must_use]
+pub fn disks_of(path: &Path) -> Vec<String> {
+    let mut disks = Vec::new();
+    if let Some(place) = place_below(path) {
+        push_disks(&place, &mut disks, 0);
+    }
+    disks
+}
+
+/// Adds the physical disks below `place`, through volumes, mirrors and partitions.
+fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
+    let Ok(mut place) = fs::canonicalize(place) else {
+        return;
+    };
+    if place.join("partition").exists() {
+        place.pop();
+    }
+    let below = entries(&place.join("slaves"));
+    if below.is_empty() || depth == DEPTH_MAX {
+        disks.extend(
+            place
+                .file_name()
+                .map(|it| it.to_string_lossy().into_owned()),
+        );
+    }
+    for place in below.iter().filter(|_| depth < DEPTH_MAX) {
+        push_disks(place, disks, depth + 1);
+    }
+}
+
+/// Whether there are disks, and all have platters: then a sync cannot be faster than they turn.
+#[must_use]
+pub fn all_rotate(disks: &[String]) -> bool {
+    !disks.is_empty() && disks.iter().all(|it| rotates(Path::new(SYS), it))
+}
+
+/// Whether the disk has platters. Virtual disks say so, whatever is below them.
+fn rotates(sys: &Path, disk: &str) -> bool {
+    let place = sys.join("block").join(disk);
+    let vendor = line_of(&place.join("device/vendor")).unwrap_or_default();
+    let model = line_of(&place.join("device/model")).unwrap_or_default();
+    let name = format!("{vendor} {model}").to_lowercase();
+    let marks = ["qemu", "vbox", "vmware", "virtual", "google"];
+    let is_real = disk.starts_with("sd") && !marks.iter().any(|it| name.contains(it));
+    is_real && line_of(&place.join("queue/rotational")).as_deref() == Some("1")
 }
 
 fn descend(
@@ -95,6 +189,26 @@ mod tests {
     use test_common::TestDir;
 
     use super::*;
+
+    #[test]
+    fn only_a_real_disk_is_believed_to_rotate() {
+        let sys = TestDir::new("rotating");
+        let disk = |name: &str, model: &str, rotational: &str| {
+            let place = sys.join("block").join(name);
+            for (dir, file, text) in [
+                ("queue", "rotational", rotational),
+                ("device", "model", model),
+            ] {
+                fs::create_dir_all(place.join(dir)).unwrap();
+                fs::write(place.join(dir).join(file), format!("{text}\n")).unwrap();
+            }
+            rotates(&sys, name)
+        };
+        assert!(disk("sda", "WDC WD40EFRX", "1"));
+        assert!(!disk("sdb", "Samsung SSD 870", "0"));
+        assert!(!disk("sdc", "QEMU HARDDISK", "1"));
+        assert!(!disk("vda", "", "1"));
+    }
 
     #[test]
     fn a_cache_is_unflushed_while_any_device_above_it_says_write_through() {

@@ -7,6 +7,7 @@
 use std::ffi::OsString;
 use std::fs;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -70,6 +71,16 @@ pub fn parse(table: &[u8]) -> Vec<MountEntry> {
 #[must_use]
 pub fn topmost_at<'a>(table: &'a [MountEntry], mount_point: &Path) -> Option<&'a MountEntry> {
     table.iter().rfind(|mount| mount.mount_point == mount_point)
+}
+
+/// The mount that has `path`. Unlike the rest of this module, it opens that path.
+#[must_use]
+pub fn holding(path: &Path) -> Option<MountEntry> {
+    let opened = fs::File::open(path).ok()?;
+    let said = fs::read_to_string(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())).ok()?;
+    let id = said.lines().find_map(|it| it.strip_prefix("mnt_id:"))?;
+    let id: u64 = id.trim().parse().ok()?;
+    read().ok()?.into_iter().find(|mount| mount.id == id)
 }
 
 /// Reads `/etc/fstab`.

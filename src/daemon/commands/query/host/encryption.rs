@@ -9,7 +9,6 @@ use nix::sys::stat::major;
 use replicator::admin::Reply;
 use twinblk_host::mounts;
 
-use super::store::mount_id;
 use super::{SYS, line_of, place_of};
 use crate::daemon::state::settings::Settings;
 
@@ -87,8 +86,7 @@ fn of_all(devices: &[PathBuf], depth: usize) -> Option<bool> {
 
 /// The place in sysfs of the device that was mounted for the filesystem of `file`.
 fn mounted_device(file: &Path) -> Option<PathBuf> {
-    let id = mount_id(file)?;
-    let mount = mounts::read().ok()?.into_iter().find(|it| it.id == id)?;
+    let mount = mounts::holding(file)?;
     let source = fs::metadata(mount.source).ok()?;
     fs::canonicalize(place_of(source.rdev())).ok()
 }

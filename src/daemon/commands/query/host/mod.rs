@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
-use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::statvfs;
 use replicator::admin::{
     AddressReport, ErrorId, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Response,
@@ -32,7 +31,7 @@ use crate::daemon::workloads::memory::guest_memory;
 use twinblk_control::controller::Timing;
 use twinblk_control::guests::GuestTiming;
 use twinblk_control::guests::definition::build_of;
-use twinblk_host::disk_cache::driver_has_cache;
+use twinblk_host::disk_cache::{disks_of, driver_has_cache, place_of};
 use twinblk_host::disk_users::Holders;
 
 /// Where the kernel describes devices.
@@ -245,55 +244,6 @@ fn interface_with(address: IpAddr) -> Option<String> {
         four.or(six) == Some(address)
     });
     found.map(|it| it.interface_name)
-}
-
-/// The disks below a device, or below the filesystem of a file.
-fn disks_of(path: &Path) -> Vec<String> {
-    let Ok(found) = fs::metadata(path) else {
-        return Vec::new();
-    };
-    let device = match found.file_type().is_block_device() {
-        true => found.rdev(),
-        false => found.dev(),
-    };
-    let mut disks = Vec::new();
-    push_disks(&place_of(device), &mut disks, 0);
-    disks
-}
-
-/// Where the kernel describes the device with this number.
-fn place_of(device: u64) -> PathBuf {
-    let place = format!("dev/block/{}:{}", major(device), minor(device));
-    Path::new(SYS).join(place)
-}
-
-/// Adds the physical disks below `place`, through volumes, mirrors and partitions.
-fn push_disks(place: &Path, disks: &mut Vec<String>, depth: usize) {
-    // Deeper than anybody stacks devices; the kernel allows no circles.
-    const DEPTH_MAX: usize = 16;
-    let Ok(mut place) = fs::canonicalize(place) else {
-        return;
-    };
-    if place.join("partition").exists() {
-        place.pop();
-    }
-    let below = fs::read_dir(place.join("slaves"));
-    let below: Vec<PathBuf> = below
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|it| it.path())
-        .collect();
-    if below.is_empty() || depth == DEPTH_MAX {
-        disks.extend(
-            place
-                .file_name()
-                .map(|it| it.to_string_lossy().into_owned()),
-        );
-    }
-    for place in below.iter().filter(|_| depth < DEPTH_MAX) {
-        push_disks(place, disks, depth + 1);
-    }
 }
 
 /// Whether the disk says that it has a write cache, and the kernel does not flush it.

@@ -1,17 +1,9 @@
 //! Checks whether each voter keeps the votes that it reports as recorded.
 
 use replicator::admin::{ErrorId, ErrorReport, StoreReport, exit};
+use twinblk_host::disk_cache::{is_in_memory, option_without_flushes};
 
 use super::judge::{Answer, Check};
-
-/// Mount options with which `fsync` does not flush the disk: those of ext4, btrfs and f2fs, and of overlays.
-const UNFLUSHED: [&str; 5] = [
-    "nobarrier",
-    "barrier=0",
-    "fsync_mode=nobarrier",
-    "volatile",
-    "fsync=volatile",
-];
 
 const MAY_VOTE_TWICE: &str =
     "after a power cut it may have forgotten a vote and give another one, so that two nodes serve";
@@ -40,13 +32,11 @@ fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
         ..report
     };
     let filesystem = store.filesystem.as_str();
-    let is_ram = |disk: &String| disk.starts_with("ram") || disk.starts_with("zram");
-    if ["tmpfs", "ramfs"].contains(&filesystem) || store.disks.iter().any(is_ram) {
+    if is_in_memory(filesystem, &store.disks) {
         let why = "at each reboot that node loses its vote; if a copy is put back then, it may vote twice";
         return Some(report(format!("{place} is in memory"), why));
     }
-    let mut options = store.options.iter();
-    if let Some(option) = options.find(|it| UNFLUSHED.contains(&it.as_str())) {
+    if let Some(option) = option_without_flushes(&store.options) {
         let what = format!("{place} is mounted with {option}");
         return Some(report(what, MAY_VOTE_TWICE).next(format!("mount it without {option}")));
     }
