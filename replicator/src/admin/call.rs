@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::BackupEvent;
 use super::content::{ContentQuery, ContentReport};
 use super::libvirt_hook::LibvirtAction;
+use super::measurement::{Measurement, PathProbe, VoteTimes};
 use super::notify::{NodeIntent, NotifyDigest, TestDelivery};
 use super::operation::{OperationList, OperationRequest};
 use super::power::{PowerReport, PowerRequest};
@@ -65,6 +66,8 @@ pub enum Command {
     Encryption,
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
+    /// Measure a node's paths or its voter store.
+    Measure(Measurement),
     /// Between daemons: announces the intent of the asking host, and asks what this node reports.
     #[allow(missing_docs, reason = "explained above")]
     NotifySync { intent: NodeIntent },
@@ -153,6 +156,13 @@ pub enum Reply {
         /// Whether dm-crypt is below each volume, by names such as `vm-web/0`. `None` if the kernel does not say.
         volumes: BTreeMap<String, Option<bool>>,
     },
+    /// The answer to [`Measurement::Paths`].
+    Paths {
+        /// One for each address of the other nodes.
+        paths: Vec<PathProbe>,
+    },
+    /// The answer to [`Measurement::Votes`].
+    Votes(VoteTimes),
     /// A guest, for the other host.
     GuestDescription(GuestDescription),
     /// The answer to [`ReadinessStep::MigrationSource`].

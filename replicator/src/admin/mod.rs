@@ -31,6 +31,7 @@ mod host;
 mod job;
 mod latency;
 mod libvirt_hook;
+mod measurement;
 mod metrics;
 mod net_bench;
 mod notify;
@@ -71,6 +72,7 @@ pub use host::{AddressReport, GuestReport, HOST_SCHEMA, HostReport, StoreReport,
 pub use job::{Job, ResyncSnapshotStep};
 pub use latency::{LatencyStatus, WaitsStatus};
 pub use libvirt_hook::{LibvirtAction, LibvirtOperation};
+pub use measurement::{Measurement, Passage, PathProbe, VoteTimes};
 pub use metrics::{METRICS, Metric, MetricKind};
 pub use net_bench::{NetCase, NetEnd, NetReport};
 pub use notify::{NodeIntent, NotifyDigest, TestDelivery, Topic, Urgency};

@@ -9,6 +9,7 @@ pub(crate) mod forward;
 pub(crate) mod incoming;
 pub(crate) mod isolation;
 pub(crate) mod origin;
+pub(crate) mod path_probe;
 pub(crate) mod request;
 pub(crate) mod security;
 pub(crate) mod udp;

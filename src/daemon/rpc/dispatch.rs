@@ -29,6 +29,7 @@ use crate::daemon::commands::node::evacuate::evacuate;
 use crate::daemon::commands::node::maintenance::{
     confirm_fenced, freeze_automation, maintenance, node_resume,
 };
+use crate::daemon::commands::node::measure::measure;
 use crate::daemon::commands::node::reexec::reexec;
 use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
@@ -498,6 +499,10 @@ impl Dispatcher {
                 content::answer(subject, query).map(Reply::Content)
             }
             Command::Encryption => Ok(encryption::describe(&self.settings)),
+            Command::Measure(subject) => {
+                let (settings, quorum, peers) = (&self.settings, &self.quorum, &self.peers);
+                measure(settings, quorum, peers, &subject, asker, answers)
+            }
             Command::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
             Command::NotifyRelay { receiver, message } => {
                 Ok(self.notifier.answer_relay(&receiver, &message))

@@ -245,6 +245,11 @@ impl UnjudgedCall {
             None => Origin::of(wire.socket()).is_ok_and(Origin::speaks_for_its_node),
         };
         let preamble = match call {
+            // A probe of the path expects a refusal, which is no news for the log.
+            Call::Relay(probe) if probe.from == probe.to => {
+                let version = VersionRange::RELAY.max;
+                return wire.write_all(&PreambleReply { status, version }.encode());
+            }
             Call::Relay(preamble) => preamble,
             Call::Forward(preamble) => {
                 if status == PreambleStatus::Accepted && !believed {

@@ -27,7 +27,7 @@ use crate::daemon::net::forward::forget_at_the_end;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::state::settings::Settings;
+use crate::daemon::state::settings::{Settings, timing};
 
 /// Connections that together use the full bandwidth: a single one is limited by one core on each side, or by its
 /// window.
@@ -37,6 +37,7 @@ const STREAMS: usize = 4;
 const ECHO: Load = Load {
     message_len: 4096,
     window: 1,
+    latency_max: None,
 };
 
 /// Load for measuring throughput: 4 MiB in flight on each connection, 16 MiB in total. Enough for 10 Gbit/s with 13
@@ -44,6 +45,14 @@ const ECHO: Load = Load {
 const FLOOD: Load = Load {
     message_len: MESSAGE_LEN_MAX,
     window: 16,
+    latency_max: None,
+};
+
+/// The same in smaller messages, for a flood that is paced: one on each connection must not fill a slow link's queue.
+const PACED: Load = Load {
+    message_len: MESSAGE_LEN_MAX / 4,
+    window: 64,
+    latency_max: None,
 };
 
 /// Longest message that is answered, in bytes.
@@ -66,6 +75,16 @@ const CLIENT_LOOK: Duration = Duration::from_millis(200);
 /// `TC_PRIO_BULK` (linux/pkt_sched.h): a kernel queue with priorities sends beacons and replicated writes first.
 const PRIORITY: i32 = 2;
 
+/// What is measured.
+#[derive(Clone, Copy)]
+struct Way {
+    target: NodeId,
+    /// Index of the target's address; `None`: the first that works, beginning with the one that carries data.
+    path: Option<usize>,
+    /// How long the flood may make the queues on the path; `None`: as long as they get.
+    queue_max: Option<Duration>,
+}
+
 /// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
 ///
 /// # Errors
@@ -78,11 +97,33 @@ pub(crate) fn bench_net(
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
-    let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
-    let report = other_node(settings, peer)
-        .and_then(|target| measure_way(settings, peers, target, time, asker, answers));
+    let report = other_node(settings, peer).and_then(|target| {
+        let way = Way {
+            target,
+            path: None,
+            queue_max: None,
+        };
+        measure_way(settings, peers, way, time_ms, asker, answers)
+    });
     let report = report.map(|report| Response::Net(Box::new(report)));
     answers.send(&report.unwrap_or_else(Response::Error))
+}
+
+/// Measures one path to the other host. Beacons share its queues, so these are kept far below the suspicion time.
+pub(super) fn bench_path(
+    settings: &Settings,
+    peers: &PeerClient,
+    path: usize,
+    time_ms: u64,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> Result<NetReport, ErrorReport> {
+    let way = Way {
+        target: settings.peer(),
+        path: Some(path),
+        queue_max: Some(timing(settings.config().quorum.timing).suspicion / 10),
+    };
+    measure_way(settings, peers, way, time_ms, asker, answers)
 }
 
 fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
@@ -107,11 +148,13 @@ fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
 fn measure_way(
     settings: &Settings,
     peers: &PeerClient,
-    target: NodeId,
-    time: Duration,
+    way: Way,
+    time_ms: u64,
     asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
+    let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
+    let target = way.target;
     let name = settings.node_name(target);
     let tell = |answers: &mut dyn Answers, message: String| {
         // [`run`] notices when the client is gone.
@@ -119,7 +162,7 @@ fn measure_way(
     };
     let echo_time = time / 4;
     let flood_time = time - echo_time;
-    let wire = open_way(settings, peers, target, ECHO, asker)?;
+    let wire = open_way(settings, peers, way, ECHO, asker)?;
     let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
     let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
     let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
@@ -128,8 +171,12 @@ fn measure_way(
         format!("{name}: sending one small message at a time"),
     );
     let echo = run(settings, target, vec![wire], ECHO, echo_time, answers)?;
+    let flood = way.queue_max.map_or(FLOOD, |queue| Load {
+        latency_max: Some(queue + Duration::from_secs_f64(echo.p50_microseconds / 1e6)),
+        ..PACED
+    });
     let wires: Result<Vec<_>, _> = (0..STREAMS)
-        .map(|_| open_way(settings, peers, target, FLOOD, asker))
+        .map(|_| open_way(settings, peers, way, flood, asker))
         .collect();
     let seconds = flood_time.as_secs_f64();
     tell(
@@ -139,7 +186,7 @@ fn measure_way(
              link and may be slower"
         ),
     );
-    let throughput = run(settings, target, wires?, FLOOD, flood_time, answers)?;
+    let throughput = run(settings, target, wires?, flood, flood_time, answers)?;
     let end = |node: &str, address| NetEnd {
         node: node.to_owned(),
         address,
@@ -159,7 +206,7 @@ fn measure_way(
 fn open_way(
     settings: &Settings,
     peers: &PeerClient,
-    target: NodeId,
+    Way { target, path, .. }: Way,
     load: Load,
     asker: Asker,
 ) -> Result<Wire, ErrorReport> {
@@ -168,7 +215,7 @@ fn open_way(
         message_bytes: load.message_len as u64,
         clear,
     };
-    let mut wire = peers.call(target, &Request::from(verb), asker)?;
+    let mut wire = peers.call_by(target, path, &Request::from(verb), asker)?;
     let greeted = wire.first_answer(SILENCE_MAX).and_then(|greeting| {
         prepare(&wire)?;
         setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;

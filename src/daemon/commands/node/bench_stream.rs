@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use replicator::io::clock;
 use replicator::types::{Histogram, Instant};
@@ -24,6 +25,19 @@ pub(crate) struct Load {
     pub(crate) message_len: usize,
     /// How many messages may be unanswered at once.
     pub(crate) window: usize,
+    /// With this, the window begins at one message, and grows only while answers take no longer. So the queues on the
+    /// path stay short, however deep they are.
+    pub(crate) latency_max: Option<Duration>,
+}
+
+impl Load {
+    /// The window after an answer that took `latency`.
+    fn adapt(&self, window: usize, latency: Duration) -> usize {
+        match self.latency_max {
+            Some(max) if latency > max => (window - 1).max(1),
+            _ => (window + 1).min(self.window),
+        }
+    }
 }
 
 /// The period that counts: answers that arrive from `from` on, and before `until`.
@@ -47,8 +61,9 @@ pub(crate) fn measure(
     let mut answer = [0; ANSWER_LEN];
     let mut unanswered = VecDeque::with_capacity(load.window);
     let mut latencies = Histogram::default();
+    let mut window = load.latency_max.map_or(load.window, |_| 1);
     while clock::now() < span.until && !stop.load(Ordering::Relaxed) {
-        if unanswered.len() < load.window {
+        if unanswered.len() < window {
             unanswered.push_back(clock::now());
             stream.write_all(&message)?;
             continue;
@@ -58,6 +73,7 @@ pub(crate) fn measure(
         }
         let now = clock::now();
         let sent: Instant = unanswered.pop_front().unwrap_or(now);
+        window = load.adapt(window, now.since(sent));
         if now >= span.from && now < span.until {
             let nanos = now.since(sent).as_nanos();
             latencies.add(u64::try_from(nanos).unwrap_or(u64::MAX));
@@ -116,7 +132,6 @@ fn noise(len: usize) -> Vec<u8> {
 mod tests {
     use std::os::unix::net::UnixStream;
     use std::thread;
-    use std::time::Duration;
 
     use super::*;
 
@@ -143,6 +158,7 @@ mod tests {
             let load = Load {
                 message_len,
                 window,
+                latency_max: None,
             };
             // On a machine that is busy with other things it takes longer until there is something to count.
             let latencies = (0..8)
@@ -151,6 +167,21 @@ mod tests {
                 .unwrap_or_else(|| panic!("too few answers: {load:?}"));
             assert!(latencies.per_mille(500) > 0);
         }
+    }
+
+    #[test]
+    fn a_paced_window_settles_where_the_queue_is_as_long_as_allowed() {
+        let load = Load {
+            message_len: 64,
+            window: 64,
+            latency_max: Some(Duration::from_millis(100)),
+        };
+        let settled = |millis_each: u64| {
+            let latency = |window: usize| Duration::from_millis(millis_each * window as u64);
+            (0..200).fold(1, |window, _| load.adapt(window, latency(window)))
+        };
+        assert_eq!([1, 500].map(settled), [64, 1]);
+        assert!((10..=11).contains(&settled(10)));
     }
 
     #[test]
@@ -166,6 +197,7 @@ mod tests {
         let load = Load {
             message_len: 64,
             window: 4,
+            latency_max: None,
         };
         measure(&mut here, load, span, &AtomicBool::new(false)).unwrap_err();
         let stopped = measure(&mut here, load, span, &AtomicBool::new(true)).unwrap();

@@ -8,6 +8,7 @@ pub(crate) mod drill;
 pub(crate) mod evacuate;
 pub(crate) mod hung_disk;
 pub(crate) mod maintenance;
+pub(crate) mod measure;
 pub(crate) mod reexec;
 pub(crate) mod replace;
 pub(crate) mod voter;

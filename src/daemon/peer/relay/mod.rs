@@ -353,6 +353,17 @@ impl PeerClient {
         request: &impl Serialize,
         asker: Asker,
     ) -> Result<Wire, ErrorReport> {
+        self.call_by(target, None, request, asker)
+    }
+
+    /// Like [`Self::call`]. With `path`, only the address of `target` with that index is tried.
+    pub(crate) fn call_by(
+        &self,
+        target: NodeId,
+        path: Option<usize>,
+        request: &impl Serialize,
+        asker: Asker,
+    ) -> Result<Wire, ErrorReport> {
         let addresses = |node| {
             self.settings
                 .config()
@@ -385,6 +396,7 @@ impl PeerClient {
             .path_in_use(target)
             .map(|path| address_of_path(self.settings.node(), own, theirs, path));
         let mut order: Vec<_> = theirs.iter().enumerate().collect();
+        order.retain(|(index, _)| path.is_none_or(|only| only == *index));
         order.sort_by_key(|(index, _)| Some(*index) != used);
         let is_seen = self
             .board

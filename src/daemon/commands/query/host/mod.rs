@@ -202,7 +202,7 @@ fn guests_to_start(
 
 /// How long a vote on all resources may take. When a host dies, the other one is alone in the views after two of them,
 /// and its guests live until then by what is left of their leases.
-fn vote_time_max(timing: &Timing) -> Duration {
+pub(crate) fn vote_time_max(timing: &Timing) -> Duration {
     let killed = timing.lease + GuestTiming::of(timing).kill_after;
     killed.saturating_sub(timing.suspicion) / 2
 }

@@ -1,0 +1,108 @@
+//! Measures for `qualify` what only a daemon can: its paths to the other nodes, and its voter store.
+
+use std::sync::mpsc::sync_channel;
+use std::thread;
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, Measurement, PathProbe, Reply, Response, VoteTimes};
+use replicator::io::clock;
+use replicator::types::NodeId;
+use twinblk_host::config::TimingProfile;
+
+use super::bench_net::bench_path;
+use crate::daemon::commands::checks::holds_no_data;
+use crate::daemon::commands::query::host::vote_time_max;
+use crate::daemon::net::path_probe::probe;
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::udp::source_for;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::quorum::store::StoreRequest;
+use crate::daemon::state::settings::{Settings, timing};
+
+/// How often the voter store is written: enough for a median that one stall does not move.
+const VOTES: usize = 9;
+
+/// A real vote waits for the write under way, so a slow store is written only until this time has passed.
+const VOTES_TIME: Duration = Duration::from_secs(6);
+
+/// More than twice what the slowest timing allows.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(crate) fn measure(
+    settings: &Settings,
+    quorum: &QuorumHandle,
+    peers: &PeerClient,
+    measurement: &Measurement,
+    asker: Asker,
+    answers: &mut dyn Answers,
+) -> Result<Reply, ErrorReport> {
+    match *measurement {
+        Measurement::Paths => Ok(Reply::Paths {
+            paths: probe_paths(settings),
+        }),
+        Measurement::Link { .. } if !settings.node().is_data() => Err(holds_no_data(settings)),
+        Measurement::Link { path, time_ms } => {
+            let report = bench_path(settings, peers, path, time_ms, asker, answers)?;
+            Ok(Reply::Response(Response::Net(Box::new(report))))
+        }
+        Measurement::Votes => time_votes(settings, quorum).map(Reply::Votes),
+        _ => Err(ErrorReport::new(
+            ErrorId::BadRequest,
+            "this measurement is not known",
+            "it belongs to another version",
+        )),
+    }
+}
+
+/// Probes all paths at once, since each broken one takes seconds.
+fn probe_paths(settings: &Settings) -> Vec<PathProbe> {
+    let addresses = |node| {
+        let node = settings.config().node(node);
+        node.map(|it| it.addresses.clone()).unwrap_or_default()
+    };
+    let (own, cluster) = (addresses(settings.node()), settings.cluster());
+    let others = NodeId::ALL.into_iter().filter(|it| *it != settings.node());
+    thread::scope(|scope| {
+        let mut probes = Vec::new();
+        for target in others {
+            let name = settings.node_name(target);
+            for (path, to) in addresses(target).into_iter().enumerate() {
+                let from = source_for(&own, path, to).map(|at| own[at]);
+                let run = move || PathProbe::new(name, path, probe(cluster, target, from, to));
+                probes.push(scope.spawn(run));
+            }
+        }
+        let ended = probes.into_iter().map(|it| it.join());
+        ended
+            .map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .collect()
+    })
+}
+
+/// Writes all records of the real store again, with one sync, as a vote on all resources does.
+fn time_votes(settings: &Settings, quorum: &QuorumHandle) -> Result<VoteTimes, ErrorReport> {
+    let failed = |why: String| {
+        let what = format!("{} cannot record a vote", settings.name());
+        ErrorReport::new(ErrorId::VoterAiling, what, why)
+    };
+    let (mut seconds, end) = (Vec::new(), clock::now().plus(VOTES_TIME));
+    while seconds.len() < VOTES && clock::now() < end {
+        let (answer, written) = sync_channel(1);
+        let begun = clock::now();
+        if quorum.store().push(StoreRequest::Rehearse(answer)).is_err() {
+            return Err(failed("its disk hangs".to_owned()));
+        }
+        if let Ok(Err(error)) = written.recv_timeout(VOTE_TIMEOUT) {
+            return Err(failed(error.to_string()));
+        }
+        seconds.push(clock::now().since(begun).as_secs_f64());
+    }
+    let allowed = |profile| vote_time_max(&timing(profile)).as_secs_f64();
+    let seconds_max = allowed(settings.config().quorum.timing);
+    let slower = [TimingProfile::Default, TimingProfile::Relaxed]
+        .map(|profile| (profile.word().to_owned(), allowed(profile)))
+        .into_iter()
+        .filter(|(_, seconds)| *seconds > seconds_max);
+    Ok(VoteTimes::new(seconds, seconds_max, slower.collect()))
+}
