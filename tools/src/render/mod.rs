@@ -7,6 +7,7 @@ pub mod health;
 pub mod history;
 pub mod message;
 pub mod quorum;
+pub(crate) mod scrub;
 pub(crate) mod tasks;
 pub mod what_if;
 pub mod why;

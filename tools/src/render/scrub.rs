@@ -21,7 +21,7 @@ const SECRET_NAMES: [&str; 9] = [
 ];
 
 /// The text without its secrets.
-pub(super) fn scrub(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn scrub(bytes: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(bytes);
     let mut out = String::with_capacity(text.len());
     let mut in_key = false;

@@ -3,8 +3,6 @@
 //! Most of it is output of `twinadm` itself. The program is run once for each piece, so that a failure or a
 //! hang costs only that piece. Everything passes [`scrub`] before it is packed.
 
-mod scrub;
-
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -16,12 +14,12 @@ use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb, exit, rfc3
 use serde_json::json;
 use twinblk_host::program::{Program, ProgramError};
 
-use self::scrub::scrub;
 use crate::cli;
 use crate::client::ask;
 use crate::client::local::node_name;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
+use crate::render::scrub::scrub;
 
 /// Longest time for one piece.
 const PATIENCE: Duration = Duration::from_secs(20);
