@@ -8,9 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use super::hardware::Hardware;
 
+/// Value of [`Qualification::schema`].
+const SCHEMA: &str = "twinblk.qualify/1";
+
 /// The result of `twinadm qualify`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Qualification {
+    /// `twinblk.qualify/1`; within `/1` fields are only added.
+    pub schema: String,
     /// The worst verdict of the stages; `skipped` if none but the cleanup has run.
     pub verdict: Verdict,
     /// Name of the cluster.
@@ -40,11 +45,12 @@ impl Qualification {
         suggestions: Vec<Suggestion>,
     ) -> Self {
         // A cleanup can spoil a run, but proves nothing about the cluster.
-        let counted = stages
-            .iter()
-            .filter(|stage| stage.name != StageName::Cleanup || stage.verdict != Verdict::Passed);
+        let has_run = (stages.iter())
+            .any(|stage| stage.name != StageName::Cleanup && stage.verdict != Verdict::Skipped);
+        let verdicts = stages.iter().map(|stage| stage.verdict);
         Self {
-            verdict: Verdict::worst(counted.map(|stage| stage.verdict)),
+            schema: SCHEMA.to_owned(),
+            verdict: Verdict::worst(verdicts.filter(|it| has_run || *it == Verdict::Failed)),
             cluster,
             node,
             started_unix_millis,
@@ -53,6 +59,12 @@ impl Qualification {
             stages,
             suggestions,
         }
+    }
+
+    /// The checks of all stages that have this verdict.
+    pub(crate) fn checks(&self, verdict: Verdict) -> impl Iterator<Item = &Check> {
+        let all = self.stages.iter().flat_map(|stage| &stage.checks);
+        all.filter(move |check| check.verdict == verdict)
     }
 }
 
@@ -243,9 +255,36 @@ pub(crate) struct Suggestion {
     pub reason: String,
 }
 
+/// A failed run with every verdict. The console's tests read the same file.
+#[cfg(test)]
+pub(super) fn sample() -> Qualification {
+    serde_json::from_str(tests::SAMPLE).unwrap()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    pub(super) const SAMPLE: &str = include_str!("../../../cockpit/test/unit/qualification.json");
+
+    #[test]
+    fn the_sample_of_the_console_has_the_fields_that_are_printed() {
+        fn keys(value: &serde_json::Value) -> Vec<String> {
+            match value {
+                serde_json::Value::Object(fields) => (fields.iter())
+                    .flat_map(|(key, inner)| [vec![key.clone()], keys(inner)].concat())
+                    .collect(),
+                serde_json::Value::Array(items) => items.iter().flat_map(keys).collect(),
+                _ => Vec::new(),
+            }
+        }
+        let mut printed = keys(&serde_json::to_value(sample()).unwrap());
+        let mut read = keys(&serde_json::from_str(SAMPLE).unwrap());
+        printed.sort();
+        read.sort();
+        assert_eq!(printed, read);
+        assert_eq!(sample().schema, SCHEMA);
+    }
 
     fn verdict(stages: Vec<(StageName, Vec<Check>)>) -> Verdict {
         let stages = stages
@@ -265,7 +304,7 @@ mod tests {
         for (stages, expected) in [
             (vec![(Guest, vec![])], Verdict::Skipped),
             (
-                vec![(Guest, vec![skipped()]), (Cleanup, vec![passed()])],
+                vec![(Guest, vec![skipped()]), (Cleanup, vec![warning()])],
                 Verdict::Skipped,
             ),
             (

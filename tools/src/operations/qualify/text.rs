@@ -1,0 +1,262 @@
+//! The result of a run as text for a terminal, and the wording that the page shares with it. Pure.
+
+use replicator::admin::text::{duration, size};
+
+use super::outcome::{Check, Qualification, Stage, StageName, Unit, Verdict};
+
+/// Width of the column of ids. A longer id shifts only its own line.
+const ID_WIDTH: usize = 16;
+
+/// The stages that prove something. The summary names those that were not asked for, so that a partial run is not
+/// taken for a whole one.
+const PROVING: [StageName; 5] = [
+    StageName::Readiness,
+    StageName::Speed,
+    StageName::Guest,
+    StageName::Failures,
+    StageName::PowerCut,
+];
+
+/// All stages, the suggestions, and the verdict in the last line.
+pub(super) fn whole(result: &Qualification, color: bool) -> String {
+    let stages = result.stages.iter().map(|it| stage(it, color));
+    stages.collect::<String>() + &ending(result, color)
+}
+
+pub(super) fn stage(stage: &Stage, color: bool) -> String {
+    let checks: String = stage.checks.iter().map(|it| check(it, color)).collect();
+    format!("{} ({})\n{checks}", stage.name.word(), time(stage.seconds))
+}
+
+/// One line, and one more for each line of advice.
+pub(super) fn check(check: &Check, color: bool) -> String {
+    let verdict = paint(
+        &format!("{:<7}", check.verdict.word()),
+        check.verdict,
+        color,
+    );
+    let seen = match &check.subject {
+        Some(subject) => format!("{subject}: {}", check.message),
+        None => check.message.clone(),
+    };
+    let mut text = format!(
+        "  {verdict}  {:<ID_WIDTH$}  {}\n",
+        check.id,
+        one_line(&seen)
+    );
+    for step in check.next.iter().flat_map(|it| it.lines()) {
+        text += &format!("{:11}{:>ID_WIDTH$}  {}\n", "", "next", one_line(step));
+    }
+    text
+}
+
+pub(super) fn ending(result: &Qualification, color: bool) -> String {
+    let mut text = String::new();
+    if !result.suggestions.is_empty() {
+        text += "\nsuggestions\n";
+    }
+    for suggestion in &result.suggestions {
+        let (command, reason) = (one_line(&suggestion.command), one_line(&suggestion.reason));
+        text += &format!("  {command}\n      {reason}\n");
+    }
+    let headline = paint(&headline(result), result.verdict, color);
+    format!("{text}\n{headline}: {}\n", summary(result).join("; "))
+}
+
+/// The verdict of the run in words.
+pub(super) fn headline(result: &Qualification) -> String {
+    match result.verdict {
+        Verdict::Warning => {
+            let warnings = result.checks(Verdict::Warning).count();
+            format!("passed with {}", counted(warnings, "warning"))
+        }
+        Verdict::Skipped => "nothing was checked".to_owned(),
+        Verdict::Passed | Verdict::Failed => result.verdict.word().to_owned(),
+    }
+}
+
+/// What the verdict rests on, and what it leaves open.
+pub(super) fn summary(result: &Qualification) -> Vec<String> {
+    let count = |verdict| result.checks(verdict).count();
+    let failed = count(Verdict::Failed);
+    let made = counted(
+        failed + count(Verdict::Passed) + count(Verdict::Warning),
+        "check",
+    );
+    let took = time(result.seconds);
+    let mut parts = vec![match failed {
+        0 => format!("{made} in {took}"),
+        _ => format!(
+            "{failed} of {made} ({}) in {took}",
+            ids(result.checks(Verdict::Failed))
+        ),
+    }];
+    let skipped = result.stages.iter().filter_map(|stage| {
+        let name = stage.name.word();
+        let checks = ids(stage
+            .checks
+            .iter()
+            .filter(|it| it.verdict == Verdict::Skipped));
+        match stage.verdict {
+            Verdict::Skipped => Some(name.to_owned()),
+            _ => (!checks.is_empty()).then(|| format!("part of {name} ({checks})")),
+        }
+    });
+    let absent = (PROVING.into_iter())
+        .filter(|name| result.stages.iter().all(|stage| stage.name != *name))
+        .map(|name| name.word().to_owned());
+    for (label, names) in [
+        ("skipped", Vec::from_iter(skipped)),
+        ("not run", Vec::from_iter(absent)),
+    ] {
+        if !names.is_empty() {
+            parts.push(format!("{label}: {}", names.join(", ")));
+        }
+    }
+    parts
+}
+
+/// A figure with its unit: `1.25 ms`, `112 MiB/s`, `3,400/s`.
+pub(super) fn quantity(value: f64, unit: Unit) -> String {
+    if value < 0.0 {
+        return format!("-{}", quantity(-value, unit));
+    }
+    match unit {
+        Unit::Seconds if value >= 0.9995 || value == 0.0 => format!("{} s", three_digits(value)),
+        Unit::Seconds if value >= 0.000_999_5 => format!("{} ms", three_digits(value * 1e3)),
+        Unit::Seconds => format!("{:.0} µs", value * 1e6),
+        Unit::BytesPerSecond => format!("{}/s", size(rounded(value))),
+        Unit::Bytes => size(rounded(value)),
+        Unit::PerSecond if value < 9.95 => format!("{value:.1}/s"),
+        Unit::PerSecond => format!("{}/s", grouped(rounded(value))),
+        Unit::Count => grouped(rounded(value)),
+    }
+}
+
+/// How long a stage or the run took: `41s`, `4m12s`.
+pub(super) fn time(seconds: f64) -> String {
+    duration(rounded(seconds))
+}
+
+pub(super) fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Each id once, although most checks are made on both hosts.
+fn ids<'a>(checks: impl Iterator<Item = &'a Check>) -> String {
+    let mut ids = Vec::new();
+    for check in checks {
+        if !ids.contains(&check.id.as_str()) {
+            ids.push(check.id.as_str());
+        }
+    }
+    ids.join(", ")
+}
+
+#[allow(
+    clippy::cast_possible_truncation,
+    reason = "a number for people; the cast saturates"
+)]
+fn rounded(value: f64) -> u64 {
+    value.round() as u64
+}
+
+fn three_digits(value: f64) -> String {
+    let decimals = usize::from(value < 99.95) + usize::from(value < 9.995);
+    format!("{value:.decimals$}")
+}
+
+fn grouped(number: u64) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
+    }
+}
+
+/// Messages quote other programs, whose line breaks and escape sequences must not reach the terminal.
+fn one_line(text: &str) -> String {
+    text.trim_end().replace(char::is_control, " ")
+}
+
+fn paint(text: &str, verdict: Verdict, color: bool) -> String {
+    let code = match verdict {
+        _ if !color => return text.to_owned(),
+        Verdict::Passed => "32",
+        Verdict::Warning => "1;33",
+        Verdict::Failed => "1;31",
+        Verdict::Skipped => "1",
+    };
+    format!("\x1b[{code}m{text}\x1b[0m")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::outcome::sample;
+    use super::*;
+
+    #[test]
+    fn a_run_reads_as_its_checks_then_suggestions_then_the_verdict() {
+        let expected = "\
+readiness (3s)
+  passed   doctor            nothing to do on 3 nodes
+speed (1m11s)
+  passed   link              kvm-a to kvm-b: 112 MiB/s
+  failed   link              kvm-b to kvm-a: packets of 9000 bytes do not reach 10.9.0.1
+                       next  set the same MTU on both hosts and on the switch
+  passed   disk              kvm-a: 480 MiB/s
+  warning  disk              kvm-b: a commit takes 31.0 ms
+                       next  use a disk with power-loss protection
+guest (2m50s)
+  passed   live-migration    kvm-a to kvm-b: the guest paused for 62.0 ms
+  skipped  backup            no time was left
+failures (0s)
+  skipped  isolation         vm-web would fail over
+                       next  run it again with --disturb
+cleanup (8s)
+  passed   cleanup           nothing is left
+
+suggestions
+  twinadm set net.compression=lz4
+      the link is slower than both disks
+
+failed: 1 of 7 checks (link) in 4m12s; skipped: part of guest (backup), failures; not run: power-cut
+";
+        assert_eq!(whole(&sample(), false), expected);
+    }
+
+    #[test]
+    fn a_partial_run_names_the_stages_that_it_left_out() {
+        let stage = Stage::new(StageName::Speed, 9.0, vec![Check::warning("disk", "slow")]);
+        let (cluster, node) = ("lab".to_owned(), "kvm-a".to_owned());
+        let result = Qualification::new(cluster, node, 0, 9.0, vec![], vec![stage], vec![]);
+        assert_eq!(
+            ending(&result, false),
+            "\npassed with 1 warning: 1 check in 9s; not run: readiness, guest, failures, power-cut\n"
+        );
+    }
+
+    #[test]
+    fn the_message_of_another_program_stays_on_its_line() {
+        let line = check(
+            &Check::failed("guest-start", "error:\n\x1b[2Jno KVM\n"),
+            false,
+        );
+        assert_eq!(line, "  failed   guest-start       error:  [2Jno KVM\n");
+    }
+
+    #[test]
+    fn quantities_have_three_digits_or_so() {
+        for (value, unit, expected) in [
+            (0.000_083, Unit::Seconds, "83 µs"),
+            (0.001_25, Unit::Seconds, "1.25 ms"),
+            (0.999_9, Unit::Seconds, "1.00 s"),
+            (-12.34, Unit::Seconds, "-12.3 s"),
+            (117_440_512.0, Unit::BytesPerSecond, "112 MiB/s"),
+            (0.4, Unit::PerSecond, "0.4/s"),
+            (1_003_400.2, Unit::PerSecond, "1,003,400/s"),
+            (412.0, Unit::Count, "412"),
+        ] {
+            assert_eq!(quantity(value, unit), expected);
+        }
+    }
+}
