@@ -839,6 +839,8 @@ catalogue! {
     TaskStalled = "W0385", exit::DEGRADED, ["repair what it waits for, or end it: twinadm tasks --cancel ID"];
     /// A task cannot be cancelled.
     TaskNotCancelled = "E0645", exit::REFUSED, ["twinadm tasks shows how far it is"];
+    /// A power cut of that host would stop guests, or risk the only up-to-date replica of a resource.
+    PowerCutRefused = "E0685", exit::REFUSED, ["twinadm node drain HOST, then on the other host: twinadm qualify --power-cut HOST"];
     /// No task has that id.
     NoSuchTask = "E0548", exit::REFUSED, ["twinadm tasks lists them"];
     /// libvirt was about to start, restore or migrate a managed guest in a way that could damage its disks.

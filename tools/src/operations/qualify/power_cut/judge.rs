@@ -1,0 +1,384 @@
+//! Decides what a power cut has shown. Pure.
+//!
+//! A loss is a failure however the host went down. The absence of one counts only if the host has booted, had not
+//! closed its replica, and has got nothing from its peer since: a disk that ignores flushes survives a clean reboot.
+
+use std::time::Duration;
+
+use replicator::admin::text::{duration, quoted};
+
+use super::super::outcome::{Check, Figure, Unit, Verdict};
+use super::witness::{Closing, Replica, Vote};
+
+/// How the wait for the cut and the boot has ended.
+#[derive(Debug)]
+pub(super) enum Ending {
+    NoCut(Duration),
+    NoReturn(Duration),
+    SameBoot,
+    Booted(Aftermath),
+}
+
+/// What the host had confirmed, and what it has after its boot.
+#[derive(Debug)]
+pub(super) struct Aftermath {
+    pub(super) confirmed_records: u64,
+    pub(super) confirmed_vote: Option<Vote>,
+    pub(super) replica: Replica,
+    pub(super) vote: Result<Option<Vote>, String>,
+    /// The scratch resource has been connected since the boot, so a resync may have repaired it.
+    pub(super) was_connected: bool,
+}
+
+/// Names for the messages. `host` loses power, and `node` keeps the journal.
+pub(super) struct Places {
+    pub(super) node: String,
+    pub(super) host: String,
+    pub(super) disk: String,
+    pub(super) state_dir: String,
+    pub(super) state_disks: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cut {
+    Abrupt,
+    Orderly,
+    Resynced,
+    /// The metadata that would tell is lost.
+    Unknown,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum RecordsFinding<'a> {
+    Kept,
+    Lost(u64),
+    Unreadable(&'a str),
+    MetadataLost(&'a str),
+    Unproven,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum VotesFinding<'a> {
+    Kept {
+        view: u64,
+    },
+    Lost {
+        confirmed: Vote,
+        found: Option<Vote>,
+    },
+    Unreadable(&'a str),
+    /// A later vote has replaced the evidence.
+    Overwritten,
+    Unproven,
+}
+
+impl Aftermath {
+    fn cut(&self) -> Cut {
+        match self.replica.closing {
+            _ if self.was_connected => Cut::Resynced,
+            Ok(Closing::LeftOpen) => Cut::Abrupt,
+            Ok(Closing::Closed) => Cut::Orderly,
+            Err(_) => Cut::Unknown,
+        }
+    }
+
+    fn records(&self) -> RecordsFinding<'_> {
+        match (&self.replica.missing_records, &self.replica.closing) {
+            (Err(why), _) => RecordsFinding::Unreadable(why),
+            (Ok(count @ 1..), _) => RecordsFinding::Lost(*count),
+            (_, Err(why)) => RecordsFinding::MetadataLost(why),
+            _ if self.cut() == Cut::Abrupt && self.confirmed_records > 0 => RecordsFinding::Kept,
+            _ => RecordsFinding::Unproven,
+        }
+    }
+
+    fn votes(&self) -> VotesFinding<'_> {
+        let Some(confirmed) = self.confirmed_vote else {
+            return VotesFinding::Unproven;
+        };
+        let found = match &self.vote {
+            Ok(found) => *found,
+            Err(why) => return VotesFinding::Unreadable(why),
+        };
+        match found.filter(|it| it.round >= confirmed.round && it.view >= confirmed.view) {
+            None => VotesFinding::Lost { confirmed, found },
+            Some(_) if self.cut() != Cut::Abrupt => VotesFinding::Unproven,
+            // The view without this host was proposed after the cut.
+            Some(vote) if !vote.is_in_sync => VotesFinding::Overwritten,
+            Some(_) => VotesFinding::Kept {
+                view: confirmed.view,
+            },
+        }
+    }
+}
+
+pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
+    let Places {
+        host, state_dir, ..
+    } = places;
+    let checks = match ending {
+        Ending::NoCut(waited) => vec![no_proof(
+            &format!("it still runs after {}", duration(waited.as_secs())),
+            host,
+        )],
+        Ending::SameBoot => vec![no_proof(
+            "it has not booted: only its daemon, its disk or its network was away",
+            host,
+        )],
+        Ending::NoReturn(waited) => {
+            let waited = duration(waited.as_secs());
+            let message = format!("nothing is proven: its daemon is not back after {waited}");
+            vec![Check::failed("power-cut", message).next(format!(
+                "read the journal of twinblkd on {host}. If it does not boot, or its voter store is damaged (E1006), \
+                 the disk under {state_dir} has lost flushed writes: see recovery.md"
+            ))]
+        }
+        Ending::Booted(aftermath) => {
+            let mut cut = cut_check(aftermath.cut(), host);
+            let records = records_check(&aftermath.records(), aftermath.confirmed_records, places);
+            let votes = votes_check(&aftermath.votes(), places);
+            if [&cut, &records, &votes].map(|it| it.verdict) == [Verdict::Passed; 3] {
+                cut = cut.next(format!("to end its standby: twinadm node resume {host}"));
+            }
+            vec![cut, records, votes]
+        }
+    };
+    checks.into_iter().map(|it| it.about(host)).collect()
+}
+
+/// A failure, so that no script takes the run for a pass.
+fn no_proof(why: &str, host: &str) -> Check {
+    Check::failed("power-cut", format!("nothing is proven: {why}")).next(format!(
+        "repeat the command, and pull all power cords of {host} when it says so"
+    ))
+}
+
+fn cut_check(cut: Cut, host: &str) -> Check {
+    match cut {
+        Cut::Abrupt => Check::passed(
+            "power-cut",
+            "it has booted without a shutdown; a reset looks the same, but leaves the disks their power",
+        ),
+        Cut::Orderly => no_proof("it was shut down in order", host),
+        Cut::Resynced => no_proof("it was connected again before its disk was read", host),
+        Cut::Unknown => Check::skipped(
+            "power-cut",
+            "it has booted, but has lost the metadata that shows how it went down",
+        ),
+    }
+}
+
+fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, places: &Places) -> Check {
+    const ID: &str = "flushed-records";
+    let Places {
+        node, host, disk, ..
+    } = places;
+    // The drain is repeated because the disk may have lost that, too.
+    let failed = |message: String| {
+        Check::failed(ID, message).next(format!(
+            "turn off the write cache of that disk or its controller, or replace it. Other replicas on {host} may be \
+             damaged, too, so keep it drained and repair them: twinadm node drain {host}; then twinadm wait-sync all; \
+             then twinadm verify all --repair --keep {node} --wait"
+        ))
+    };
+    let check = match finding {
+        RecordsFinding::Kept => {
+            Check::passed(ID, format!("all {confirmed} flushed records are on {disk}"))
+        }
+        RecordsFinding::Lost(count) => failed(format!(
+            "the disk under {disk} acknowledges flushes which it has not made: {count} of {confirmed} flushed records \
+             are lost"
+        ))
+        .with(Figure::new("lost records", *count as f64, Unit::Count)),
+        RecordsFinding::Unreadable(why) => failed(format!(
+            "{disk} cannot be read ({why}): its disk is missing, or acknowledges flushes which it has not made"
+        )),
+        RecordsFinding::MetadataLost(why) => failed(format!(
+            "the disk of the metadata acknowledges flushes which it has not made: {why}"
+        )),
+        RecordsFinding::Unproven => {
+            Check::skipped(ID, "no record is missing, but this cut proves nothing")
+        }
+    };
+    check.with(Figure::new(
+        "flushed records",
+        confirmed as f64,
+        Unit::Count,
+    ))
+}
+
+fn votes_check(finding: &VotesFinding<'_>, places: &Places) -> Check {
+    const ID: &str = "votes";
+    let Places {
+        host,
+        state_dir,
+        state_disks,
+        ..
+    } = places;
+    let failed = |what: String| {
+        let disks = match state_disks.is_empty() {
+            true => String::new(),
+            false => format!(" ({})", state_disks.join(", ")),
+        };
+        let message = format!(
+            "the disk under {state_dir}{disks} acknowledges flushes which it has not made: {what}"
+        );
+        Check::failed(ID, message).next(format!(
+            "turn off the write cache of that disk or its controller, or replace it. Other votes may be lost, too, so \
+             on {host}: systemctl stop twinblkd && mv {} && systemctl start twinblkd; then twinadm up all; then \
+             twinadm voter readmit {host}",
+            moved_store(state_dir)
+        ))
+    };
+    match finding {
+        VotesFinding::Kept { view } => Check::passed(
+            ID,
+            format!("its last confirmed vote, on view {view}, is in {state_dir}"),
+        ),
+        VotesFinding::Lost {
+            confirmed,
+            found: Some(found),
+        } => failed(format!(
+            "its votes had reached view {} in round {}, and now end at view {} in round {}",
+            confirmed.view, confirmed.round, found.view, found.round
+        )),
+        VotesFinding::Lost { confirmed, .. } => failed(format!(
+            "its votes had reached view {}, and now all are lost",
+            confirmed.view
+        )),
+        VotesFinding::Unreadable(why) => failed((*why).to_owned()),
+        VotesFinding::Overwritten => {
+            Check::skipped(ID, "it has voted again before its voter store was read")
+                .next("repeat the command")
+        }
+        VotesFinding::Unproven => {
+            Check::skipped(ID, "no vote is missing, but this cut proves nothing")
+        }
+    }
+}
+
+/// The arguments of `mv` that put the voter store aside.
+fn moved_store(state_dir: &str) -> String {
+    let store = format!("{state_dir}/voter-store");
+    let store = quoted(&store);
+    format!("{store} {store}.old")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::super::outcome::Verdict::{Failed, Passed, Skipped};
+    use super::*;
+
+    const fn vote(round: u32, view: u64) -> Vote {
+        Vote {
+            round,
+            view,
+            is_in_sync: true,
+        }
+    }
+
+    fn judged(ending: &Ending) -> Vec<Check> {
+        let places = Places {
+            node: "kvm-a".to_owned(),
+            host: "kvm-b".to_owned(),
+            disk: "/dev/vg0/scratch".to_owned(),
+            state_dir: "/var/lib/twinblk".to_owned(),
+            state_disks: vec!["sda".to_owned()],
+        };
+        checks(ending, &places)
+    }
+
+    /// The checks after a cut of an honest host, with this change.
+    fn after(change: impl FnOnce(&mut Aftermath)) -> Vec<Check> {
+        let mut aftermath = Aftermath {
+            confirmed_records: 600,
+            confirmed_vote: Some(vote(9, 7)),
+            replica: Replica {
+                missing_records: Ok(0),
+                closing: Ok(Closing::LeftOpen),
+            },
+            vote: Ok(Some(vote(9, 7))),
+            was_connected: false,
+        };
+        change(&mut aftermath);
+        judged(&Ending::Booted(aftermath))
+    }
+
+    fn verdicts(checks: &[Check]) -> Vec<Verdict> {
+        checks.iter().map(|it| it.verdict).collect()
+    }
+
+    #[test]
+    fn an_honest_host_passes_even_with_votes_that_were_never_confirmed() {
+        assert_eq!(verdicts(&after(|_| {})), [Passed; 3]);
+        let ahead = after(|it| it.vote = Ok(Some(vote(11, 8))));
+        assert_eq!(verdicts(&ahead), [Passed; 3]);
+    }
+
+    #[test]
+    fn a_lost_record_or_volume_fails_and_names_its_disk() {
+        for missing in [Ok(1), Err("No such file or directory".to_owned())] {
+            let checks = after(|it| it.replica.missing_records = missing);
+            assert_eq!(verdicts(&checks), [Passed, Failed, Passed]);
+            assert!(checks[1].message.contains("/dev/vg0/scratch"));
+            assert_eq!(checks[0].next, None, "it must stay drained");
+            let next = checks[1].next.as_deref().unwrap();
+            assert!(next.contains("verify all --repair --keep kvm-a"));
+        }
+        let checks = after(|it| it.replica.closing = Err("/dev/vg0/md is gone".to_owned()));
+        assert_eq!(verdicts(&checks), [Skipped, Failed, Skipped]);
+        assert!(checks[1].message.contains("/dev/vg0/md"));
+    }
+
+    #[test]
+    fn a_lost_promise_acceptance_or_store_fails_and_names_its_disk() {
+        let own_promise_since = vote(10, 6);
+        for found in [
+            Ok(Some(vote(8, 7))),
+            Ok(Some(own_promise_since)),
+            Ok(None),
+            Err("it is damaged".to_owned()),
+        ] {
+            let checks = after(|it| it.vote = found);
+            assert_eq!(verdicts(&checks), [Passed, Passed, Failed]);
+            assert!(checks[2].message.contains("/var/lib/twinblk (sda)"));
+        }
+    }
+
+    #[test]
+    fn without_an_abrupt_boot_nothing_passes() {
+        let waited = Duration::from_secs(300);
+        for ending in [
+            Ending::NoCut(waited),
+            Ending::NoReturn(waited),
+            Ending::SameBoot,
+        ] {
+            assert_eq!(verdicts(&judged(&ending)), [Failed]);
+        }
+        let rebooted = after(|it| it.replica.closing = Ok(Closing::Closed));
+        assert_eq!(verdicts(&rebooted), [Failed, Skipped, Skipped]);
+        let resynced = after(|it| it.was_connected = true);
+        assert_eq!(verdicts(&resynced), [Failed, Skipped, Skipped]);
+    }
+
+    #[test]
+    fn a_loss_counts_even_after_an_orderly_stop() {
+        let checks = after(|it| {
+            (it.replica.closing, it.replica.missing_records) = (Ok(Closing::Closed), Ok(3));
+            it.vote = Ok(None);
+        });
+        assert_eq!(verdicts(&checks), [Failed; 3]);
+    }
+
+    #[test]
+    fn what_was_never_confirmed_or_is_overwritten_does_not_pass() {
+        let nothing = after(|it| (it.confirmed_records, it.confirmed_vote) = (0, None));
+        assert_eq!(verdicts(&nothing), [Passed, Skipped, Skipped]);
+        let later = Vote {
+            is_in_sync: false,
+            ..vote(12, 9)
+        };
+        let overwritten = after(|it| it.vote = Ok(Some(later)));
+        assert_eq!(verdicts(&overwritten), [Passed, Passed, Skipped]);
+    }
+}

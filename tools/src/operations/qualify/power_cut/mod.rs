@@ -1,0 +1,233 @@
+//! The stage that finds out whether a host's disks keep what they have acknowledged as flushed.
+//!
+//! A disk that ignores flushes works perfectly until the power fails. Even then the loss is easy to miss, since the
+//! returning host is resynced within seconds. So this host writes records and has votes taken until the administrator
+//! pulls the plug of the other one (`load.rs`), and then stays disconnected from it. After its boot, the other host
+//! reads its own disk and voter store (`witness.rs`), and `judge.rs` compares that with what it had confirmed.
+
+mod judge;
+mod load;
+mod records;
+mod refusal;
+mod witness;
+
+use std::sync::mpsc::sync_channel;
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use replicator::admin::text::duration;
+use replicator::admin::{QuorumReport, Request, ResourceStatus, Response, Verb};
+use replicator::types::{DiskState, Role};
+
+use self::judge::{Aftermath, Ending, Places};
+use self::load::Load;
+pub(super) use self::refusal::check;
+pub(super) use self::witness::{Probe, answer};
+use self::witness::{Store, Vote};
+use super::run::Run;
+use crate::client::{self, orders::unexpected};
+use crate::context::clock::Deadline;
+use crate::context::{Context, Failure};
+
+/// How long the administrator may take to reach the plug. The votes meanwhile fill the files of `history`.
+const PLUG_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+/// How long after its daemon a host's disks may appear.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What the cut means for the other resources.
+pub(super) fn announcement(node: &str, host: &str) -> String {
+    format!(
+        "When {host} loses power, the writes of all guests stall for a few seconds, and {node} has the only copy until \
+         {host} is resynced. If a disk of {host} ignores flushes, the cut may damage its replicas and its own system."
+    )
+}
+
+pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
+    check(run.context, host)?;
+    let places = places(run, host)?;
+    let ending = cut(run, host);
+    // The cleanup reports a resource that this leaves in a bad state.
+    let connect = Verb::Connect {
+        resource: run.resource().to_owned(),
+        peer: None,
+    };
+    command(run, connect).ok();
+    for check in judge::checks(&ending?, &places) {
+        run.record(check);
+    }
+    Ok(())
+}
+
+/// The names are collected beforehand: a host that has lost its disk cannot give them.
+fn places(run: &Run, host: &str) -> Result<Places, Failure> {
+    let Response::Host(machine) = client::ask(&run.on(host), Verb::Host)? else {
+        return Err(unexpected().into());
+    };
+    let disk = scratch_status(run, host)?.and_then(|it| it.volumes.into_iter().next()?.disk_path);
+    Ok(Places {
+        node: run.node.clone(),
+        host: host.to_owned(),
+        disk: disk.ok_or_else(unexpected)?,
+        state_dir: machine.state_dir,
+        state_disks: machine.store.map(|it| it.disks).unwrap_or_default(),
+    })
+}
+
+fn cut(run: &Run, host: &str) -> Result<Ending, Failure> {
+    run.step(&format!("writing flushed records and votes to {host}"));
+    let mut load = Load::new(run, host)?;
+    load.write_records()?;
+    let before = read_store(run, host)?;
+    let confirmed_vote = Mutex::new(before.vote.clone().ok().flatten());
+    let newest_vote = || {
+        confirmed_vote
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    };
+    thread::scope(|scope| {
+        // The probe that the cut interrupts hangs for long, and must not delay the disconnect.
+        let (voted, votes) = sync_channel(1);
+        let (boot, newest_vote) = (before.boot, &newest_vote);
+        scope.spawn(move || {
+            for () in votes {
+                let store = read_store(run, host).ok().filter(|it| it.boot == boot);
+                if let Some(vote) = store.and_then(|it| it.vote.ok()?) {
+                    *newest_vote() = Some(vote);
+                }
+            }
+        });
+        let timeout = run.context.timeout.unwrap_or(PLUG_TIMEOUT);
+        let deadline = Deadline::after(Some(timeout));
+        if load.has_host() {
+            let within = duration(timeout.as_secs());
+            instruct(
+                run,
+                &format!("pull the plug of {host} now, within {within}; do not shut it down"),
+            );
+        }
+        while load.has_host() {
+            if deadline.is_over() {
+                return Ok(Ending::NoCut(timeout));
+            }
+            load.take_votes()?;
+            voted.try_send(()).ok();
+            load.write_records()?;
+        }
+        // Without a connection there is no resync, and so no vote on adding the host to the view either.
+        let disconnect = Verb::Disconnect {
+            resource: run.resource().to_owned(),
+            peer: None,
+        };
+        command(run, disconnect)?;
+        let vote = *newest_vote();
+        examine(run, host, boot, &load, vote)
+    })
+}
+
+/// Waits until the host is back, and collects what it has kept.
+fn examine(
+    run: &Run,
+    host: &str,
+    boot_before: u64,
+    load: &Load,
+    confirmed_vote: Option<Vote>,
+) -> Result<Ending, Failure> {
+    instruct(
+        run,
+        &format!("{host} is gone; leave it off for ten seconds, then switch it on"),
+    );
+    run.step(&format!("waiting for {host} to boot"));
+    let timeout = run.context.timeout.unwrap_or(BOOT_TIMEOUT);
+    let returned = poll(run, timeout, || {
+        let voters = quorum(run).ok()?.voters;
+        voters.iter().find(|it| it.node == host && it.seen)?;
+        read_store(run, host).ok()
+    })?;
+    let Some(store) = returned else {
+        return Ok(Ending::NoReturn(timeout));
+    };
+    if store.boot == boot_before {
+        return Ok(Ending::SameBoot);
+    }
+    run.step(&format!("reading the disk of {host}"));
+    // If the disk does not come, the probe says why.
+    poll(run, timeout.min(ATTACH_TIMEOUT), || {
+        let status = scratch_status(run, host).ok()?;
+        (!status.is_some_and(|it| awaits_disk(&it))).then_some(())
+    })?;
+    let records = load.confirmed();
+    let probe = super::probe::Probe::PowerCut(Probe::Replica(records.clone()));
+    let replica = run.probe(host, probe)?;
+    // Asked last, so that it covers the whole time in which the disk was read.
+    let peers = scratch_status(run, host)?.map_or_else(Vec::new, |it| it.peers);
+    let was_connected = peers
+        .iter()
+        .any(|it| it.role != Role::Unknown || it.disconnected_seconds.is_some());
+    Ok(Ending::Booted(Aftermath {
+        confirmed_records: records.count(),
+        confirmed_vote,
+        replica,
+        vote: store.vote,
+        was_connected,
+    }))
+}
+
+fn awaits_disk(resource: &ResourceStatus) -> bool {
+    let mut disks = resource.volumes.iter().map(|it| it.disk);
+    resource.changing
+        || disks.any(|it| matches!(it, Some(DiskState::Diskless | DiskState::Attaching)))
+}
+
+/// `None` after `timeout`.
+fn poll<T>(
+    run: &Run,
+    timeout: Duration,
+    mut find: impl FnMut() -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    let deadline = Deadline::after(Some(timeout));
+    loop {
+        let found = find();
+        if found.is_some() || deadline.is_over() {
+            return Ok(found);
+        }
+        run.pause(POLL_INTERVAL)?;
+    }
+}
+
+/// The run cannot end well without the administrator, so this is printed even with `--quiet`.
+fn instruct(run: &Run, text: &str) {
+    let context = Context {
+        quiet: false,
+        ..run.context.clone()
+    };
+    context.tell_result(text);
+}
+
+fn read_store(run: &Run, host: &str) -> Result<Store, Failure> {
+    run.probe(host, super::probe::Probe::PowerCut(Probe::Store))
+}
+
+/// `None` if the host does not know the scratch resource.
+fn scratch_status(run: &Run, host: &str) -> Result<Option<ResourceStatus>, Failure> {
+    let mut resources = run.status(host)?.status.resources.into_iter();
+    Ok(resources.find(|it| it.name == run.resource()))
+}
+
+/// This host's controller answers this itself, so unlike `status` it never lags behind a decision.
+fn quorum(run: &Run) -> Result<QuorumReport, Failure> {
+    match client::ask(&run.on(&run.node), Verb::Quorum)? {
+        Response::Quorum(report) => Ok(*report),
+        _ => Err(unexpected().into()),
+    }
+}
+
+/// Gives this host's daemon a command. A child `twinadm` would lengthen the pause between two records.
+fn command(run: &Run, verb: Verb) -> Result<(), Failure> {
+    let call = Request::from(verb).into();
+    client::call(&run.on(&run.node), &call, COMMAND_TIMEOUT)?;
+    Ok(())
+}
