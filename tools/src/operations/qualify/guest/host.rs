@@ -1,0 +1,207 @@
+//! The guest's parts on one host: its libvirt domain and its journal, and the probes that work on them.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use serde::{Deserialize, Serialize};
+use twinblk_control::guests::definition::escaped;
+use twinblk_host::libvirt::Libvirt;
+use twinblk_host::system_error;
+
+use super::hypervisor::{ARCH, Hypervisor, Platform};
+use super::records::{Ledger, Record, in_journal};
+use super::replica::Replica;
+use crate::client::local;
+use crate::context::clock::{Deadline, pause};
+use crate::context::{Context, Failure};
+use crate::operations::guest::{disk, reconnects, socket_of};
+use crate::operations::qualify::probe::to_value;
+use crate::operations::qualify::scratch;
+
+/// A migration needs the same UUID on both hosts. It also tells the guest from a user's domain of the same name.
+const UUID: &str = "7477696e-626c-4b71-b561-6c6966790001";
+
+/// The one directory in which both AppArmor and SELinux let virtlogd write for a guest.
+const LOG_DIR: &str = "/var/log/libvirt/qemu";
+
+/// libvirt may first have to start, and to ask QEMU what it can do.
+const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Longest wait of one probe, after which its requester can notice Ctrl-C.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
+
+const JOURNAL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What the run asks of a host about the guest.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(in crate::operations::qualify) enum Probe {
+    /// Answered by a [`Hypervisor`].
+    Inspect,
+    /// Defines the domain, with an empty journal.
+    Define(Platform),
+    /// Answered by the last [`Record`] of the journal, if its number exceeds `after` within `wait`. Without `after`, it
+    /// must exceed that of the present last one.
+    AwaitRecord {
+        after: Option<u64>,
+        wait: Duration,
+    },
+    /// Answered by the [`Ledger`] of the journal.
+    ReadJournal,
+    EmptyJournal,
+    /// Answered by what this host's disk lacks of these records, if anything.
+    Compare(Ledger),
+}
+
+pub(in crate::operations::qualify) fn answer(
+    context: &Context,
+    resource: &str,
+    probe: Probe,
+) -> Result<serde_json::Value, Failure> {
+    let journal = Journal::of(resource);
+    match probe {
+        Probe::Inspect => to_value(&inspect(&libvirt(context)?)?),
+        Probe::Define(platform) => to_value(&define(context, resource, &platform)?),
+        Probe::AwaitRecord { after, wait } => to_value(&journal.await_record(after, wait)?),
+        Probe::ReadJournal => to_value(&Ledger::of(in_journal(&journal.read()?))),
+        Probe::EmptyJournal => to_value(&journal.empty()?),
+        Probe::Compare(ledger) => {
+            let stored = Replica::here(context, resource)?.records(ledger.highest())?;
+            to_value(&ledger.loss(&stored))
+        }
+    }
+}
+
+/// Removes the domain and its files from this host.
+pub(in crate::operations::qualify) fn clean(
+    context: &Context,
+    resource: &str,
+) -> Result<(), Failure> {
+    let (libvirt, journal) = (libvirt(context)?, Journal::of(resource));
+    // The journal is created first and removed last. Without it, a libvirt that does not answer has no such domain.
+    let has_journal = journal.0.exists();
+    let is_defined = match libvirt.run(&["list", "--all", "--uuid"]) {
+        Ok(uuids) => uuids.contains(UUID),
+        Err(_) if !has_journal => false,
+        Err(error) => return Err(error.into()),
+    };
+    if is_defined {
+        // The first of them fails if the guest is off.
+        libvirt.ask_each(["destroy", "undefine"], UUID)?;
+    }
+    if is_defined || has_journal {
+        for path in [journal.0.with_extension("log"), journal.0] {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(failed("remove", &path, &error).into());
+                }
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}
+
+fn libvirt(context: &Context) -> Result<Libvirt, Failure> {
+    let config = context.load_config()?.config;
+    let node = local::data_node(&config, &local::node_name(context, "qualify")?)?;
+    Ok(Libvirt::of(config.node(node)).with_timeout(LIBVIRT_TIMEOUT))
+}
+
+fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
+    let mut hypervisor = Hypervisor::parse(&libvirt.run(&["capabilities"])?).ok_or_else(|| {
+        let why = "its answer names no architecture of the host";
+        ErrorReport::new(ErrorId::LibvirtFailed, "virsh capabilities failed", why)
+    })?;
+    if hypervisor.machines.is_empty() {
+        // `capabilities` leaves a broken QEMU out without a word.
+        let refusal = libvirt.run(&["domcapabilities", "--arch", ARCH]).err();
+        hypervisor.qemu_error = refusal.map(|error| error.to_string());
+    }
+    Ok(hypervisor)
+}
+
+fn define(context: &Context, resource: &str, platform: &Platform) -> Result<(), Failure> {
+    let socket = socket_of(context, &context.load_config()?.config, resource)?;
+    let journal = Journal::of(resource);
+    let disk = disk(resource, &socket, "vda", reconnects());
+    let xml = definition(resource, platform, &disk, &journal.0);
+    let file = scratch::directory(context)?.join("guest.xml");
+    fs::write(&file, xml).map_err(|error| failed("write", &file, &error))?;
+    journal.empty()?;
+    libvirt(context)?.ask(&["define"], &[&file.to_string_lossy()])?;
+    Ok(())
+}
+
+fn definition(name: &str, platform: &Platform, disk: &str, journal: &Path) -> String {
+    let kind = if platform.uses_kvm { "kvm" } else { "qemu" };
+    let (name, machine) = (escaped(name), escaped(&platform.machine));
+    let journal = escaped(&journal.to_string_lossy());
+    format!(
+        "<domain type='{kind}'>
+           <name>{name}</name>
+           <uuid>{UUID}</uuid>
+           <description>The temporary guest of twinadm qualify</description>
+           <memory unit='MiB'>16</memory>
+           <os><type arch='{ARCH}' machine='{machine}'>hvm</type></os>
+           <features><acpi/></features>
+           <devices>
+             {disk}
+             <serial type='file'><source path='{journal}' append='on'/></serial>
+             <controller type='usb' model='none'/>
+             <memballoon model='none'/>
+           </devices>
+         </domain>"
+    )
+}
+
+/// What the guest has printed while it ran on this host. It stays below the 2 MiB at which virtlogd rotates a file, and
+/// its name is none that logrotate looks for.
+struct Journal(PathBuf);
+
+impl Journal {
+    fn of(resource: &str) -> Self {
+        Self(Path::new(LOG_DIR).join(format!("{resource}.records")))
+    }
+
+    fn empty(&self) -> Result<(), ErrorReport> {
+        // libvirt creates the directory only for its first guest.
+        let written = fs::create_dir_all(LOG_DIR).and_then(|()| fs::write(&self.0, ""));
+        written.map_err(|error| failed("write", &self.0, &error))
+    }
+
+    fn read(&self) -> Result<Vec<u8>, ErrorReport> {
+        fs::read(&self.0).map_err(|error| failed("read", &self.0, &error))
+    }
+
+    fn last(&self) -> Result<Option<Record>, ErrorReport> {
+        let journal = self.read()?;
+        Ok(in_journal(&journal).next_back())
+    }
+
+    fn await_record(
+        &self,
+        after: Option<u64>,
+        wait: Duration,
+    ) -> Result<Option<Record>, ErrorReport> {
+        let deadline = Deadline::after(Some(wait.min(WAIT_MAX)));
+        let after = match after {
+            Some(after) => after,
+            None => self.last()?.map_or(0, |last| u64::from(last.number)),
+        };
+        loop {
+            let newer = self.last()?.filter(|last| u64::from(last.number) > after);
+            if newer.is_some() || deadline.is_over() {
+                return Ok(newer);
+            }
+            pause(JOURNAL_INTERVAL);
+        }
+    }
+}
+
+fn failed(verb: &str, path: &Path, error: &io::Error) -> ErrorReport {
+    system_error::without_device(format!("cannot {verb} {}", path.display()), error)
+}
