@@ -1,0 +1,156 @@
+//! The nodes of the cluster, and how a [`Probe`] reaches either host.
+
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+use replicator::admin::{Code, ErrorId, ErrorReport, StatusReport};
+use replicator::types::NodeId;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::probe::{self, Probe};
+use crate::client::orders::status_report;
+use crate::context::clock::{Deadline, POLL};
+use crate::context::{Context, Failure, Output};
+use crate::operations::provision::answering;
+
+/// For a probe that only reads a few files, or runs a few programs.
+pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// How often a wait for a probe checks that its host is still there, and how long that may be silent.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Debug)]
+pub(super) struct Hosts {
+    /// For steps: it prints nothing, asks nothing, and has no `--timeout`.
+    quiet: Context,
+    pub(super) cluster: String,
+    /// The host of this process.
+    pub(super) node: String,
+    pub(super) peer: String,
+    pub(super) arbitrator: Option<String>,
+}
+
+impl Hosts {
+    pub(super) fn of(context: &Context) -> Result<Self, Failure> {
+        let quiet = Context {
+            node: None,
+            dry_run: false,
+            yes: true,
+            output: Output::Plain,
+            quiet: true,
+            timeout: None,
+            ..context.clone()
+        };
+        let node = answering(&quiet)?;
+        let config = quiet.load_config()?.config;
+        let name = |id| config.node(id).map(|it| it.name.clone());
+        let own = config.node_id(&node).filter(|id| id.is_data());
+        let Some(peer) = own.and_then(|id| name(id.peer())) else {
+            let what = format!("qualify does not run on {node}");
+            let report = ErrorReport::new(Code::CannotQualify, what, "it is not one of two hosts");
+            return Err(report.next("run the command on either host").into());
+        };
+        Ok(Self {
+            cluster: status_report(&quiet, None)?.status.cluster.name,
+            arbitrator: name(NodeId::ARBITRATOR),
+            quiet,
+            node,
+            peer,
+        })
+    }
+
+    /// Refuses a `--node` that names another node.
+    pub(super) fn check_meant(&self, context: &Context) -> Result<(), ErrorReport> {
+        let Some(other) = context.node.as_ref().filter(|it| **it != self.node) else {
+            return Ok(());
+        };
+        let what = format!("qualify is not run for {other} from here");
+        let why = "it tests all nodes, from the host on which you run it";
+        Err(ErrorReport::new(ErrorId::BadCommandLine, what, why).next("leave --node out"))
+    }
+
+    /// This host, then the other one.
+    pub(super) fn both(&self) -> [&str; 2] {
+        [&self.node, &self.peer]
+    }
+
+    /// A quiet context for requests to `node`.
+    pub(super) fn on(&self, node: &str) -> Context {
+        Context {
+            node: (node != self.node).then(|| node.to_owned()),
+            ..self.quiet.clone()
+        }
+    }
+
+    pub(super) fn status(&self, node: &str) -> Result<StatusReport, ErrorReport> {
+        status_report(&self.on(node), None)
+    }
+
+    /// A short probe, which Ctrl-C does not end.
+    pub(super) fn ask<T: DeserializeOwned>(&self, node: &str, probe: Probe) -> Result<T, Failure> {
+        self.ask_while(node, probe, SHORT_TIMEOUT, || Ok(()))
+    }
+
+    /// Has `node` answer a probe. A wait for the peer ends when `check_in` fails.
+    pub(super) fn ask_while<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        probe: Probe,
+        timeout: Duration,
+        check_in: impl Fn() -> Result<(), Failure>,
+    ) -> Result<T, Failure> {
+        let answer = match node == self.node {
+            true => probe::answer(&self.quiet, probe)?,
+            false => self.ask_peer(probe, timeout, check_in)?,
+        };
+        serde_json::from_value(answer).map_err(|error| probe::misunderstood(&error).into())
+    }
+
+    /// A host that loses power closes no connection, so the request has a thread of its own, which may be left behind.
+    fn ask_peer(
+        &self,
+        probe: Probe,
+        timeout: Duration,
+        check_in: impl Fn() -> Result<(), Failure>,
+    ) -> Result<Value, Failure> {
+        let (sender, answer) = channel();
+        let there = self.on(&self.peer);
+        std::thread::Builder::new()
+            .name("probe".to_owned())
+            .spawn(move || sender.send(probe::send(&there, &probe, timeout)).ok())?;
+        let mut next_look = Deadline::after(Some(LOOK_INTERVAL));
+        let mut lost = Deadline::after(Some(SILENCE_MAX));
+        while !lost.is_over() {
+            match answer.recv_timeout(POLL) {
+                Ok(answer) => return Ok(answer?),
+                Err(RecvTimeoutError::Timeout) => check_in()?,
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+            if next_look.is_over() {
+                if !self.is_peer_silent() {
+                    lost = Deadline::after(Some(SILENCE_MAX));
+                }
+                next_look = Deadline::after(Some(LOOK_INTERVAL));
+            }
+        }
+        let what = format!("{} does not answer", self.peer);
+        let why = "its heartbeats have stopped";
+        Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why).into())
+    }
+
+    fn is_peer_silent(&self) -> bool {
+        self.status(&self.node).is_ok_and(|report| {
+            let peer = report.status.cluster.other_node(&self.peer);
+            peer.is_some_and(|it| !it.seen)
+        })
+    }
+}
+
+/// Whether a node could not be reached, which says nothing about the request.
+pub(super) fn is_outage(failure: &Failure) -> bool {
+    use ErrorId::{DaemonGone, DaemonUnreachable, NodeUnreachable};
+    let outages = [DaemonGone, DaemonUnreachable, NodeUnreachable];
+    matches!(failure, Failure::Report(report) if outages.iter().any(|id| id.code() == report.id))
+}

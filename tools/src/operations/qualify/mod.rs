@@ -1,0 +1,127 @@
+//! `qualify`: proves a cluster on its own hardware, with a scratch resource and a tiny guest (docs/qualifying.md).
+//!
+//! ```text
+//! plan ─▶ confirmation ─▶ readiness ─▶ scratch resource ─▶ speed ─▶ guest ─▶ failures ─▶ cleanup ─▶ result
+//! ```
+//!
+//! The run is one task. It excludes only another run, so the verbs that it starts are tasks of their own. Before it
+//! creates anything, its record gets an undo: if the process dies, the daemon repeats [`recover`] until both hosts are
+//! clean.
+
+mod child;
+mod cleanup;
+mod failures;
+mod guest;
+mod hardware;
+mod hosts;
+mod html;
+mod last;
+pub(crate) mod outcome;
+mod plan;
+mod power_cut;
+mod probe;
+mod readiness;
+mod run;
+mod schedule;
+mod scratch;
+mod session;
+mod speed;
+mod text;
+
+use replicator::admin::{Code, ErrorId, ErrorReport, OperationKind, exit};
+
+pub(crate) use self::cleanup::recover;
+use self::hosts::Hosts;
+use self::html::ReportFile;
+use self::outcome::{Qualification, Verdict};
+use self::plan::Plan;
+pub(crate) use self::probe::serve;
+pub(crate) use self::scratch::delay_cleanup;
+use self::session::Session;
+use crate::cli;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure, Output, interrupt};
+use crate::operations::task::{self, Intent};
+
+pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8, Failure> {
+    let hosts = Hosts::of(context)?;
+    if !arguments.last {
+        hosts.check_meant(context)?;
+    }
+    let context = &Context {
+        node: None,
+        ..context.clone()
+    };
+    let path = arguments.report.as_deref().filter(|_| !context.dry_run);
+    let page = path.map(ReportFile::open).transpose()?;
+    if arguments.last {
+        let result = last::newest(context, &hosts)?;
+        let text = text::whole(&result, context.color);
+        return show(context, page, &result, &text).map(|()| exit::OK);
+    }
+    let plan = Plan::new(context, &hosts, arguments)?;
+    if context.dry_run {
+        return put_plan(context, &plan.steps);
+    }
+    confirm(context, &plan)?;
+    let intent = Intent::new(OperationKind::Qualify, scratch::NAME);
+    task::run(context, intent, |task| {
+        let session = || Session::new(context, &hosts, task, &plan).run();
+        let (result, is_interrupted) = interrupt::left_to_child(session);
+        if is_interrupted {
+            return Err(Failure::Told(exit::INTERRUPTED));
+        }
+        if let Err(failure) = last::store(context, &result) {
+            let why = run::describe(&failure);
+            let what = "the result is not kept for --last";
+            context.tell_warning(&ErrorReport::new(ErrorId::DirectoryUnusable, what, why));
+        }
+        match show(context, page, &result, &text::ending(&result, context.color)) {
+            // The exit code is the verdict, whether or not anybody reads the rest.
+            Ok(()) | Err(Failure::ReaderGone) => Ok(exit_of(&result)?),
+            Err(failure) => Err(failure),
+        }
+    })
+}
+
+fn confirm(context: &Context, plan: &Plan) -> Result<(), ErrorReport> {
+    if !plan.needs_scratch() {
+        return Ok(());
+    }
+    context.tell(&format!("qualify will:\n  {}", plan.steps.join("\n  ")));
+    if context.agrees("begin") {
+        return Ok(());
+    }
+    let what = "qualify does not begin until you confirm it";
+    let why = "it loads the disks and the network of both hosts";
+    Err(ErrorReport::new(ErrorId::NeedsYes, what, why).next("run the command again with --yes"))
+}
+
+/// Prints `text` or the JSON, and writes the page. Either is done even if the other fails.
+fn show(
+    context: &Context,
+    page: Option<ReportFile>,
+    result: &Qualification,
+    text: &str,
+) -> Result<(), Failure> {
+    let printed = match context.output {
+        Output::Plain => context.put(text),
+        Output::Json => context.put_json(result, false),
+    };
+    let written = page.map_or(Ok(()), |page| page.write(context, result));
+    written.and(printed)
+}
+
+fn exit_of(result: &Qualification) -> Result<u8, ErrorReport> {
+    let why = match result.verdict {
+        Verdict::Passed | Verdict::Warning => return Ok(exit::OK),
+        Verdict::Skipped => "no check could run".to_owned(),
+        Verdict::Failed => {
+            let failed = (result.stages.iter()).filter(|stage| stage.verdict == Verdict::Failed);
+            let names = Vec::from_iter(failed.map(|stage| stage.name.word()));
+            format!("it has failed in: {}", names.join(", "))
+        }
+    };
+    let what = "the cluster is not qualified";
+    Err(ErrorReport::new(Code::NotQualified, what, why))
+}

@@ -1,0 +1,115 @@
+//! What `qualify` has a host do. The daemon of that host passes a probe unread to `twinadm worker`.
+//!
+//! Invariant: a probe names no command and no existing file, and the probes of the stages are answered only while this
+//! host has a claim on the scratch resource.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, OperationRequest, Reply, exit};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::scratch::{self, NAME};
+use super::{failures, guest, hardware, last, power_cut, readiness, speed};
+use crate::client::{self, orders::unexpected};
+use crate::context::{Context, Failure, Output};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Probe {
+    Speed(speed::Probe),
+    Guest(guest::Probe),
+    Failures(failures::Probe),
+    PowerCut(power_cut::Probe),
+    Scratch(scratch::Probe),
+    Hardware,
+    Doctor,
+    LastResult,
+    StateDirectory,
+}
+
+/// Carries out a probe in this process.
+pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> {
+    match probe {
+        Probe::Speed(probe) => claimed(context, || speed::answer(context, NAME, probe)),
+        Probe::Guest(probe) => claimed(context, || guest::answer(context, NAME, probe)),
+        Probe::Failures(probe) => claimed(context, || failures::answer(context, NAME, probe)),
+        Probe::PowerCut(probe) => claimed(context, || power_cut::answer(context, NAME, probe)),
+        Probe::Scratch(probe) => scratch::answer(context, probe),
+        Probe::Hardware => to_value(&hardware::here(context, NAME)),
+        Probe::Doctor => to_value(&readiness::doctor_here(context)?),
+        Probe::LastResult => to_value(&last::stored_here(context)?),
+        Probe::StateDirectory => to_value(&scratch::state_directory(context)?),
+    }
+}
+
+/// The cleanup waits for `work`, even if its requester has gone.
+fn claimed(
+    context: &Context,
+    work: impl FnOnce() -> Result<Value, Failure>,
+) -> Result<Value, Failure> {
+    let _use = scratch::use_claim(context)?;
+    work()
+}
+
+/// Has the worker of the node of `context` carry out a probe.
+pub(super) fn send(
+    context: &Context,
+    probe: &Probe,
+    timeout: Duration,
+) -> Result<Value, ErrorReport> {
+    let payload = serde_json::to_string(probe).map_err(|error| misunderstood(&error))?;
+    let request = OperationRequest::Probe { payload };
+    let call = Call::new(Command::Operation { request }, context.node.as_deref());
+    let host = context.node.as_deref().unwrap_or("this host");
+    let output = match client::call(context, &call, timeout) {
+        Ok(Reply::CommandOutput(output)) => output,
+        Ok(_) => return Err(unexpected()),
+        Err(report) if report.id == ErrorId::BadRequest.code() => {
+            let what = format!("{host} cannot take part in qualify");
+            let why = "its daemon has an older version";
+            return Err(ErrorReport::new(Code::CannotQualify, what, why)
+                .next("upgrade twinblk on both hosts, then: twinadm reexec --all"));
+        }
+        Err(report) => return Err(report),
+    };
+    serde_json::from_str::<Result<Value, ErrorReport>>(&output.stdout).unwrap_or_else(|_| {
+        let what = format!("twinadm on {host} has given no answer");
+        let why = output.stderr.lines().next().unwrap_or("it printed nothing");
+        Err(ErrorReport::new(ErrorId::PartFailed, what, why))
+    })
+}
+
+/// The worker's part.
+pub(crate) fn serve(context: &Context, payload: &str, state_dir: PathBuf) -> Result<u8, Failure> {
+    scratch::note_state_directory(state_dir);
+    let quiet = Context {
+        node: None,
+        quiet: true,
+        yes: true,
+        output: Output::Plain,
+        ..context.clone()
+    };
+    let probe = serde_json::from_str(payload).map_err(|error| misunderstood(&error).into());
+    let answer = probe
+        .and_then(|probe| answer(&quiet, probe))
+        .map_err(|failure| match failure {
+            Failure::Report(report) => *report,
+            Failure::Told(_) | Failure::ReaderGone => {
+                let what = format!("a step has failed on {}", context.local_node());
+                ErrorReport::new(ErrorId::PartFailed, what, "twinadm check there may say why")
+            }
+        });
+    context.put_json(&answer, true).map(|()| exit::OK)
+}
+
+pub(super) fn to_value(answer: &impl Serialize) -> Result<Value, Failure> {
+    serde_json::to_value(answer).map_err(|error| misunderstood(&error).into())
+}
+
+pub(super) fn misunderstood(error: &serde_json::Error) -> ErrorReport {
+    let what = "a message between the parts of qualify is not understood";
+    ErrorReport::new(Code::CannotQualify, what, error.to_string())
+        .next("install the same version of twinblk on both hosts")
+}

@@ -1,0 +1,147 @@
+//! The stage `readiness`: `doctor`, on both hosts, since each sees its own libvirt, LVM and security module.
+
+use replicator::admin::{ErrorId, ErrorReport, Severity};
+use serde::{Deserialize, Serialize};
+
+use super::hosts::SHORT_TIMEOUT;
+use super::outcome::Check;
+use super::probe::Probe;
+use super::run::{Run, failed};
+use super::{child, scratch};
+use crate::context::clock::Deadline;
+use crate::context::{Context, Failure};
+
+/// The checks of `doctor` whose warnings mean that a failover would not work, or could lose writes.
+const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
+
+/// The JSON of `doctor`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Diagnosis {
+    checks: Vec<Examined>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Examined {
+    check: String,
+    found: Vec<Finding>,
+    /// What is well, if nothing was found.
+    words: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Finding {
+    what: String,
+    why: String,
+    next: Vec<String>,
+    severity: Severity,
+}
+
+pub(super) fn run(run: &Run, is_peer_usable: bool) -> Result<(), Failure> {
+    let mut all = Vec::new();
+    for node in run.hosts() {
+        if node == run.peer && !is_peer_usable {
+            run.record(Check::skipped("doctor", "it cannot be reached reliably").about(node));
+            continue;
+        }
+        run.step(&format!("running doctor on {node}"));
+        match run.probe::<Diagnosis>(node, Probe::Doctor) {
+            Ok(diagnosis) => all.extend(diagnosis.checks),
+            Err(failure) => {
+                run.check_in()?;
+                run.record(failed("doctor", &failure).about(node));
+            }
+        }
+    }
+    judge(&all).into_iter().for_each(|check| run.record(check));
+    Ok(())
+}
+
+pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
+    let (words, deadline) = (["doctor"], Deadline::after(Some(2 * SHORT_TIMEOUT)));
+    let check_in = || match deadline.is_over() {
+        true => {
+            let why = "LVM or libvirt may hang";
+            Err(ErrorReport::new(ErrorId::TimedOut, "doctor has not ended", why).into())
+        }
+        false => Ok(()),
+    };
+    let node = scratch::node_name(context)?;
+    let printed = child::run(context, &node, &words, None, check_in)?;
+    // Its exit code says how bad the findings are.
+    printed.value().map_err(|_| printed.error(&words).into())
+}
+
+/// One check for each finding, and one for each subject without any. What both hosts report is listed once. Pure.
+fn judge(all: &[Examined]) -> Vec<Check> {
+    let mut checks: Vec<Check> = Vec::new();
+    for examined in all {
+        let name = examined.check.as_str();
+        let id = format!("doctor-{}", name.to_lowercase().replace(' ', "-"));
+        if checks.iter().any(|it| it.id == id) {
+            continue;
+        }
+        let same = all.iter().filter(|it| it.check == name);
+        let mut found: Vec<&Finding> = Vec::new();
+        for finding in same.flat_map(|it| &it.found) {
+            if found.iter().all(|it| it.what != finding.what) {
+                found.push(finding);
+            }
+        }
+        if found.is_empty() {
+            checks.push(Check::passed(&id, examined.words.as_deref().unwrap_or("")));
+        }
+        checks.extend(found.into_iter().map(|finding| {
+            let message = format!("{}: {}", finding.what, finding.why);
+            let check = match finding.severity {
+                Severity::Note => Check::passed(&id, message),
+                Severity::Warning if !DECISIVE.contains(&name) => Check::warning(&id, message),
+                Severity::Warning | Severity::Critical => Check::failed(&id, message),
+            };
+            check.next(finding.next.join("; "))
+        }));
+    }
+    checks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::outcome::Verdict;
+    use super::*;
+
+    fn examined(check: &str, found: &[(&str, Severity)]) -> Examined {
+        let finding = |(what, severity): &(&str, Severity)| Finding {
+            what: (*what).to_owned(),
+            why: "why".to_owned(),
+            next: vec!["next".to_owned()],
+            severity: *severity,
+        };
+        Examined {
+            check: check.to_owned(),
+            found: found.iter().map(finding).collect(),
+            words: found.is_empty().then(|| "well".to_owned()),
+        }
+    }
+
+    #[test]
+    fn findings_of_both_hosts_are_listed_once_and_only_dangerous_ones_fail() {
+        let checks = judge(&[
+            examined("thin pools", &[]),
+            examined("LVM", &[]),
+            examined("caches", &[("sda", Severity::Warning)]),
+            examined("syncs", &[("overlay", Severity::Note)]),
+            examined("resources", &[("web", Severity::Critical)]),
+            examined("thin pools", &[]),
+            examined("LVM", &[("kvm-b scans", Severity::Warning)]),
+            examined("caches", &[("sda", Severity::Warning)]),
+        ]);
+        let seen = Vec::from_iter(checks.iter().map(|it| (it.id.as_str(), it.verdict)));
+        let expected = [
+            ("doctor-thin-pools", Verdict::Passed),
+            ("doctor-lvm", Verdict::Warning),
+            ("doctor-caches", Verdict::Failed),
+            ("doctor-syncs", Verdict::Passed),
+            ("doctor-resources", Verdict::Failed),
+        ];
+        assert_eq!(seen, expected);
+    }
+}

@@ -1,0 +1,78 @@
+//! Divides the ten minutes of a run among its stages. Pure.
+//!
+//! A stage may use all the time that the later ones do not need, so a quick stage leaves more to a slow one.
+
+use std::time::Duration;
+
+use super::outcome::StageName;
+
+/// The longest run, unless it waits for a power cut.
+const RUN_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// A person pulls the plug, and the host boots.
+const POWER_CUT_TIME_MAX: Duration = Duration::from_secs(3600);
+
+/// The time that is set aside for a stage.
+pub(super) const fn budget(stage: StageName) -> Duration {
+    Duration::from_secs(match stage {
+        StageName::Readiness => 60,
+        StageName::Speed => 100,
+        StageName::Guest | StageName::Failures => 200,
+        StageName::PowerCut => 300,
+        StageName::Cleanup => 40,
+    })
+}
+
+/// The stages of a run, in order.
+#[derive(Clone, Debug)]
+pub(super) struct Schedule(pub(super) Vec<StageName>);
+
+impl Schedule {
+    fn after(&self, stage: StageName) -> Duration {
+        let later = self.0.iter().skip_while(|it| **it != stage).skip(1);
+        later.copied().map(budget).sum()
+    }
+
+    /// How long after the start of the run `stage` must end.
+    pub(super) fn deadline(&self, stage: StageName) -> Duration {
+        match self.0.contains(&StageName::PowerCut) {
+            true => POWER_CUT_TIME_MAX,
+            false => RUN_TIME_MAX.saturating_sub(self.after(stage)),
+        }
+    }
+
+    /// Percent done, and the time that may be left, when `stage` has run for `elapsed`.
+    pub(super) fn progress(&self, stage: StageName, elapsed: Duration) -> (u128, Duration) {
+        let whole: Duration = self.0.iter().copied().map(budget).sum();
+        let left = self.after(stage) + budget(stage).saturating_sub(elapsed);
+        let done = whole.saturating_sub(left).as_millis();
+        ((100 * done / whole.as_millis().max(1)).min(99), left)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::StageName::{Cleanup, Failures, Guest, Readiness, Speed};
+    use super::*;
+
+    #[test]
+    fn a_run_ends_within_ten_minutes_and_a_stage_gets_the_time_of_those_left_out() {
+        let all = Schedule(vec![Readiness, Speed, Guest, Failures, Cleanup]);
+        let ends = Vec::from_iter(all.0.iter().map(|it| all.deadline(*it).as_secs()));
+        assert_eq!(ends, [60, 160, 360, 560, 600]);
+        assert_eq!(Schedule(vec![Guest, Cleanup]).deadline(Guest).as_secs(), 560);
+    }
+
+    #[test]
+    fn progress_never_goes_back_when_a_stage_overruns() {
+        let all = Schedule(vec![Readiness, Speed, Guest, Failures, Cleanup]);
+        let at = |stage, seconds| {
+            let (percent, left) = all.progress(stage, Duration::from_secs(seconds));
+            (percent, left.as_secs())
+        };
+        assert_eq!(at(Readiness, 0), (0, 600));
+        assert_eq!(at(Guest, 140), (50, 300));
+        assert_eq!(at(Guest, 999), at(Failures, 0));
+        assert_eq!(at(Cleanup, 999), (99, 0));
+    }
+}
