@@ -12,7 +12,7 @@ mod on_time;
 mod programs;
 mod syncs;
 
-use replicator::admin::{ErrorReport, Response, Status, Verb};
+use replicator::admin::{ErrorReport, Response, Severity, Status, Verb, exit};
 use serde_json::json;
 
 use self::judge::{Answer, Check, Facts, Node, judge, worst};
@@ -136,10 +136,14 @@ fn text(checks: &[Check]) -> String {
 
 fn as_json(checks: &[Check]) -> Vec<serde_json::Value> {
     let all = checks.iter().map(|check| {
-        let found = check
-            .findings
-            .iter()
-            .map(|it| json!({ "id": it.id, "what": it.what, "why": it.why, "next": it.next }));
+        let found = check.findings.iter().map(|it| {
+            let severity = match it.exit {
+                exit::OK => Severity::Note,
+                exit::UNAVAILABLE => Severity::Critical,
+                _ => Severity::Warning,
+            };
+            json!({ "id": it.id, "severity": severity, "what": it.what, "why": it.why, "next": it.next })
+        });
         let well = check.findings.is_empty();
         json!({
             "check": check.name,
