@@ -103,6 +103,7 @@ impl Access {
                 | BackgroundRequest::Cancel { .. },
             )
             | OperationRequest::Abandon { .. } => Self::Operate,
+            OperationRequest::Probe { .. } => Self::Configure,
             OperationRequest::Begin { .. } | OperationRequest::Update { .. } => Self::Local,
         }
     }

@@ -841,6 +841,18 @@ catalogue! {
     TaskNotCancelled = "E0645", exit::REFUSED, ["twinadm tasks shows how far it is"];
     /// A power cut of that host would stop guests, or risk the only up-to-date replica of a resource.
     PowerCutRefused = "E0685", exit::REFUSED, ["twinadm node drain HOST, then on the other host: twinadm qualify --power-cut HOST"];
+    /// There is no stored result of `qualify`.
+    NoQualification = "E0660", exit::NOT_FOUND, ["twinadm qualify"];
+    /// The name or the disk of the scratch resource belongs to something that `qualify` has not created.
+    ScratchTaken = "E0661", exit::REFUSED, [
+        "if nothing on it is needed: twinadm secondary twinblk-qualify on its Primary, then twinadm remove twinblk-qualify",
+    ];
+    /// A check of `qualify` has failed, or none could run.
+    NotQualified = "E0662", exit::FAILED, ["follow the advice of its checks, then run it again; twinadm qualify --last shows them"];
+    /// `qualify` needs two hosts that have the same version, and runs on one of them.
+    CannotQualify = "E0663", exit::REFUSED, ["upgrade both hosts, and run it on either of them"];
+    /// `qualify` was interrupted, and its scratch resource is not removed yet.
+    ScratchLeft = "W0400", exit::DEGRADED, ["bring both hosts back; the daemon keeps trying"];
     /// No task has that id.
     NoSuchTask = "E0548", exit::REFUSED, ["twinadm tasks lists them"];
     /// libvirt was about to start, restore or migrate a managed guest in a way that could damage its disks.

@@ -48,6 +48,8 @@ pub enum Job {
     Recover(Box<Operation>),
     /// Give the peer the definition of a guest whose disks were just pivoted.
     Handoff { resource: String, domain: String },
+    /// Answer a probe of `twinadm qualify`, which only that understands.
+    Probe { payload: String, state_dir: PathBuf },
 }
 
 /// A step of [`Job::ResyncSnapshot`].

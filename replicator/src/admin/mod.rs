@@ -78,7 +78,7 @@ pub use net_bench::{NetCase, NetEnd, NetReport};
 pub use notify::{NodeIntent, NotifyDigest, TestDelivery, Topic, Urgency};
 pub use operation::{
     OPERATION_LOCKS, Operation, OperationChange, OperationKind, OperationList, OperationProgress,
-    OperationRequest, OperationState, Undo, UndoAction,
+    OperationRequest, OperationState, QUALIFY_RESOURCE, Undo, UndoAction,
 };
 pub use power::{
     PowerAction, PowerReport, PowerRequest, RunIntent, StopLeftovers, StopPhase, StopReport,

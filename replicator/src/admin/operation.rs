@@ -11,6 +11,9 @@ use super::text::quoted;
 /// waits for, and its time is the last sign of life.
 pub const OPERATION_LOCKS: &str = "operations";
 
+/// The scratch resource of `twinadm qualify`.
+pub const QUALIFY_RESOURCE: &str = "twinblk-qualify";
+
 /// What an operation does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -39,6 +42,7 @@ pub enum OperationKind {
     Rollback,
     Restore,
     Backup,
+    Qualify,
     /// The daemon has paused or frozen the guest for a moment.
     Cleanup,
     /// A kind of a later version.
@@ -214,6 +218,8 @@ pub enum OperationRequest {
     Abandon { id: String, dry_run: bool },
     /// Run a command for the client, or ask about one. Some of these have another answer.
     Background(super::BackgroundRequest),
+    /// Pass `payload` to this host's part of `twinadm qualify`. [`CommandOutput`](super::CommandOutput) answers it.
+    Probe { payload: String },
 }
 
 /// A change to the record of a running operation.
@@ -292,6 +298,7 @@ impl OperationKind {
             Self::Rollback => "rollback",
             Self::Restore => "restore",
             Self::Backup => "backup",
+            Self::Qualify => "qualify",
             Self::Cleanup => "cleanup",
             Self::Other(word) => word,
         }

@@ -18,6 +18,7 @@ use replicator::types::{DiskState, GuestPhase, Instant, Role, ViewNumber};
 use self::worker::{BackupWorker, WorkerState};
 use super::scheduler::{IDLE, Monitor};
 use crate::daemon::commands::backup::{self, Pending};
+use crate::daemon::operations::report::is_scratch;
 use crate::daemon::operations::store;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState, GuestBoard};
@@ -96,6 +97,9 @@ impl BackupMonitor {
     /// `None` unless a backup is pending, and this host has the data for it.
     fn situation(&self, resource: &ResourceConfig) -> Option<Situation> {
         let (name, id) = (&resource.name, resource.id());
+        if is_scratch(&self.board, name) {
+            return None;
+        }
         let (schedule, plan) = self
             .settings
             .extensions()

@@ -42,6 +42,9 @@ const QUERY_LEN_MAX: usize = 2 << 20;
 /// Less than the client waits.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The longest probe of `qualify` waits for a cold libvirt.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(150);
+
 const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) fn answer(
@@ -89,7 +92,7 @@ pub(super) fn answer(
             list.operations.push(task);
         }
         BackgroundRequest::Query { words, json } => {
-            let output = query(settings, &job(words, true, json));
+            let output = query(settings, &job(words, true, json), QUERY_TIMEOUT);
             return output.map(Reply::CommandOutput).map_err(failed);
         }
         BackgroundRequest::Log { id } => {
@@ -111,6 +114,16 @@ pub(super) fn answer(
     Ok(Reply::Operations(Box::new(list)))
 }
 
+/// Has a worker answer a probe of `qualify`.
+pub(super) fn probe(settings: &Settings, payload: String) -> Result<Reply, ErrorReport> {
+    let output = std::path::absolute(settings.state_dir())
+        .and_then(|state_dir| query(settings, &Job::Probe { payload, state_dir }, PROBE_TIMEOUT));
+    output.map(Reply::CommandOutput).map_err(|error| {
+        let what = format!("{} cannot do its part of qualify", settings.name());
+        ErrorReport::new(ErrorId::PartFailed, what, error.to_string())
+    })
+}
+
 fn no_access(id: &str) -> ErrorReport {
     let what = format!("the arbitrator has no access to task {id}");
     ErrorReport::new(ErrorId::NotFromElsewhere, what, "a host has started it")
@@ -126,9 +139,9 @@ fn of_peer(it: Operations<'_>) -> Vec<Operation> {
     }
 }
 
-fn query(settings: &Settings, job: &Job) -> io::Result<CommandOutput> {
+fn query(settings: &Settings, job: &Job, timeout: Duration) -> io::Result<CommandOutput> {
     let program = worker::program(settings, job)?.output_limit(QUERY_LEN_MAX);
-    let ended = program.run(QUERY_TIMEOUT).map_err(io::Error::other)?;
+    let ended = program.run(timeout).map_err(io::Error::other)?;
     let code = ended.status.code().and_then(|it| u8::try_from(it).ok());
     if ended.is_truncated {
         return Err(io::Error::other("its output is too long; run it there"));

@@ -11,6 +11,7 @@ use crate::daemon::report::status::compression::compression;
 use crate::daemon::report::status::power::{sort_in_start_order, workloads};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::policy::operations::exclusion::scratch_resource;
 
 /// A client of version 0.2.0 reads this as `Response::Status`.
 #[derive(Serialize)]
@@ -26,6 +27,27 @@ pub(crate) fn records_of(board: &Board, resource: Option<&str>) -> Vec<Operation
         .filter(|it| it.concerns(resource.unwrap_or_default()))
         .cloned()
         .collect()
+}
+
+/// Whether `resource` is the scratch resource of `qualify`, which no schedule, hook or notification is about.
+pub(crate) fn is_scratch(board: &Board, resource: &str) -> bool {
+    scratch_resource(&store::records(board)) == Some(resource)
+}
+
+/// The status without the scratch resource, whose failures are staged.
+pub(crate) fn without_scratch(board: &Board, mut status: Status) -> Status {
+    let records = store::records(board);
+    let Some(name) = scratch_resource(&records) else {
+        return status;
+    };
+    status.resources.retain(|it| it.name != name);
+    let cluster = &mut status.cluster;
+    cluster.without_file.retain(|it| it != name);
+    let blockers = (cluster.other_nodes.iter_mut()).map(|it| &mut it.takeover_blockers);
+    for problems in blockers.chain([&mut cluster.node_problems, &mut cluster.self_check]) {
+        problems.retain(|it| it.resource.as_deref() != Some(name));
+    }
+    status
 }
 
 pub(crate) fn with_operations(

@@ -30,6 +30,7 @@ pub(crate) fn answer(
         OperationRequest::Background(request) => {
             return background::answer(it, request, asker, answers);
         }
+        OperationRequest::Probe { payload } => return background::probe(it.settings, payload),
         OperationRequest::List => list(),
         OperationRequest::Refresh => {
             let theirs = reconcile::pull(it);

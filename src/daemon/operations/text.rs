@@ -240,6 +240,18 @@ fn not_undone(record: &Operation) -> Option<Problem> {
         .error
         .as_deref()
         .unwrap_or("a command was interrupted");
+    if record.kind == OperationKind::Qualify {
+        // It is about no resource, since nothing about the scratch resource is reported.
+        let what = format!("the scratch resource {resource} is not removed yet");
+        let problem = Problem::new(Code::ScratchLeft, what).why(cause).steps([
+            "bring both hosts back; the daemon keeps trying".to_owned(),
+            format!(
+                "or leave it as it is: twinadm tasks --abandon {}",
+                record.id
+            ),
+        ]);
+        return Some(problem);
+    }
     let problem = match undo.action {
         UndoAction::Thaw => {
             let domain = &undo.target;

@@ -114,6 +114,11 @@ mod tests {
             "guest protect" => vec![state("send"), state("fetch")],
             "guest release" => vec![state("forget")],
             "node replace" => vec![step("replace", json!("find-authority"))],
+            "qualify" => vec![with(
+                verb("operation"),
+                "request",
+                json!({ "probe": { "payload": "" } }),
+            )],
             "restore" => vec![state("define"), step("snapshot", json!("end"))],
             "bench volume" => vec![verb("reserve")],
             "migrate-to" => vec![

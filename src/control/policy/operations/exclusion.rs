@@ -36,7 +36,8 @@ fn access(kind: &OperationKind) -> Access {
         Kind::Move => Access::Role,
         // Replacing a node may take hours, during which backups of the only copy must remain possible.
         Kind::ReplaceNode => Access::Files,
-        Kind::Cleanup => Access::None,
+        // The verbs that `qualify` runs are operations of their own.
+        Kind::Cleanup | Kind::Qualify => Access::None,
         // The strictest access also suits the kinds of later versions.
         _ => Access::Layout,
     }
@@ -51,6 +52,10 @@ fn excludes(one: &OperationKind, other: &OperationKind) -> bool {
     }
     // Edits on both hosts at once would be a conflict.
     if pair == [&OperationKind::Set; 2] || pair == [&OperationKind::ReplaceNode; 2] {
+        return true;
+    }
+    // There is one scratch resource.
+    if pair == [&OperationKind::Qualify; 2] {
         return true;
     }
     let (one, other) = (access(one), access(other));
@@ -98,6 +103,12 @@ pub fn is_freezing(operation: &Operation) -> bool {
         .undo
         .iter()
         .any(|undo| undo.action == UndoAction::Thaw)
+}
+
+/// The scratch resource that a `qualify` on either host has yet to remove. A user's resource with that name is none.
+pub fn scratch_resource(records: &[Operation]) -> Option<&str> {
+    let owes_removal = |it: &&Operation| it.kind == OperationKind::Qualify && !it.undo.is_empty();
+    (records.iter().find(owes_removal)).map(|record| record.resource.as_str())
 }
 
 /// Whether a running operation needs the resource to stay on its Primary.

@@ -19,7 +19,7 @@ use replicator::admin::{
     UndoAction,
 };
 
-use super::exclusion::{conflicts, lock_of, obstacle};
+use super::exclusion::{conflicts, lock_of, obstacle, scratch_resource};
 use super::lifecycle::{HISTORY_MAX, apply, begin, forget, interrupt, prune};
 use super::merge::{Authority, covers, merge};
 
@@ -68,6 +68,20 @@ fn the_table_applies_to_one_resource_and_to_different_processes() {
             assert!(!conflicts(&one, &two));
         }
     }
+}
+
+#[test]
+fn qualify_excludes_only_another_run_and_owns_its_resource_while_it_owes_the_removal() {
+    let mut qualify = operation(0, 0, "qualify", "scratch");
+    for (kind, _) in TABLE {
+        for resource in ["scratch", ""] {
+            assert!(!conflicts(&qualify, &operation(1, 1, kind, resource)));
+        }
+    }
+    assert!(conflicts(&qualify, &operation(1, 1, "qualify", "scratch")));
+    assert_eq!(scratch_resource(&[qualify.clone()]), None);
+    qualify.undo.push(Undo::new(UndoAction::Recover, "scratch"));
+    assert_eq!(scratch_resource(&[qualify]), Some("scratch"));
 }
 
 #[test]

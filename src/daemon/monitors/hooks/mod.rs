@@ -27,6 +27,7 @@ use self::triggers::{Call, Observer};
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::pre_promote::PrePromoteRunner;
 use crate::daemon::hooks::{DIRECTORY, Hook, SCHEMA, defect, run};
+use crate::daemon::operations::report::without_scratch;
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -289,6 +290,7 @@ impl HookWatcher {
                 if clock::now() >= fences_from {
                     self.fencer.look_at_fence(&status);
                 }
+                let status = Arc::new(without_scratch(&self.board, Arc::unwrap_or_clone(status)));
                 let observer = observer.get_or_insert_with(Observer::default);
                 for call in observer.look(clock::now(), &status) {
                     let errand = Errand {

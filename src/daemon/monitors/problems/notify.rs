@@ -9,6 +9,7 @@ use replicator::types::{NodeId, ResourceId};
 
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
 use crate::daemon::notifications::{Notifier, is_cluster_stopping};
+use crate::daemon::operations::report::{is_scratch, without_scratch};
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::exits;
 use crate::daemon::state::board::{Board, BoardState};
@@ -81,10 +82,13 @@ impl NotifyMonitor {
         new.into_iter().filter_map(report).collect()
     }
 
-    fn observe(&self, failovers: Vec<String>, mut exits: Vec<ExitReport>) -> Observation {
+    fn observe(&self, mut failovers: Vec<String>, mut exits: Vec<ExitReport>) -> Observation {
         self.notifier.exchange(NodeId::ARBITRATOR);
         let peer = self.notifier.exchange(self.settings.peer());
         let status = board_status(&self.settings, &self.board, None);
+        let status = without_scratch(&self.board, status);
+        failovers.retain(|resource| !is_scratch(&self.board, resource));
+        exits.retain(|exit| !is_scratch(&self.board, &exit.resource));
         let operations = self
             .board
             .read(|board| Arc::clone(&board.operations.records));

@@ -25,6 +25,7 @@ use self::verify_schedule::{Looked, Rounds};
 use super::scheduler::Monitor;
 use crate::daemon::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
 use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
+use crate::daemon::operations::report::is_scratch;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::status::{Moment, last_verify};
 use crate::daemon::shard::api::Shards;
@@ -321,7 +322,8 @@ fn look_at_rounds(
     rounds: &mut Rounds,
     proofs: &mut Proofs,
 ) {
-    let resources = settings.resources().all();
+    let configured = settings.resources().all();
+    let resources = Vec::from_iter(configured.iter().filter(|it| !is_scratch(board, &it.name)));
     let all: Vec<_> = board.read(|board| {
         let looked = resources.iter().filter_map(|resource| {
             let engine = &board.shard_state(resource.id())?.engine;
