@@ -1,6 +1,7 @@
 //! The client's side of the control socket.
 
 pub(crate) mod bench;
+pub(crate) mod drill;
 pub(crate) mod foreseen;
 pub(crate) mod keys;
 pub(crate) mod local;

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::cli;
 use crate::client::ask;
+use crate::client::drill::shortest_drill;
 use crate::client::orders::{put_plan, unexpected};
 use crate::context::clock::{Deadline, POLL, now, pause};
 use crate::context::{Context, Failure, Output};
@@ -150,14 +151,6 @@ fn check_duration(report: &WhatIfReport, time: Duration) -> Result<(), ErrorRepo
     Err(report.next(format!("twinadm drill isolate {name} --for {needed}s")))
 }
 
-/// The shortest drill, in whole seconds, in which a takeover that is due after `takeover` can complete.
-fn shortest_drill(takeover: Duration) -> Duration {
-    // The vote and its records on disk come after that time.
-    let needed = takeover.saturating_add(takeover / 4 + Duration::from_secs(1));
-    let rounded = u64::from(needed.subsec_nanos() > 0);
-    Duration::from_secs(needed.as_secs().saturating_add(rounded))
-}
-
 /// The error for a resource that has not failed over as predicted. `left`: the node that was not cut off.
 fn failure(told: &Told, left: &str) -> Option<ErrorReport> {
     let name = &told.resource;
@@ -291,8 +284,6 @@ fn line(told: &Told, left: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use twinblk_control::controller::Timing;
-
     use super::*;
 
     fn history(entries: &[(u64, &str, &str, &str)]) -> HistoryReport {
@@ -372,12 +363,5 @@ mod tests {
         };
         assert!(line(&stayed, "kvm-b").starts_with("vm-web  kvm-b did not take over;"));
         assert_eq!(failure(&stayed, "kvm-b").unwrap().exit, exit::TIMEOUT);
-    }
-
-    /// The help of `--for` names these times.
-    #[test]
-    fn a_drill_outlasts_the_grant() {
-        let all = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
-        assert_eq!(all.map(|it| shortest_drill(it.grant).as_secs()), [2, 5, 14]);
     }
 }

@@ -1,0 +1,25 @@
+//! How long a drill must cut a node off, for `drill isolate` and `qualify`.
+
+use std::time::Duration;
+
+/// The shortest drill, in whole seconds, in which a takeover that is due after `takeover` can complete.
+pub(crate) fn shortest_drill(takeover: Duration) -> Duration {
+    // The vote and its records on disk come after that time.
+    let needed = takeover.saturating_add(takeover / 4 + Duration::from_secs(1));
+    let rounded = u64::from(needed.subsec_nanos() > 0);
+    Duration::from_secs(needed.as_secs().saturating_add(rounded))
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk_control::controller::Timing;
+
+    use super::*;
+
+    /// The help of `--for` names these times.
+    #[test]
+    fn a_drill_outlasts_the_grant() {
+        let all = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
+        assert_eq!(all.map(|it| shortest_drill(it.grant).as_secs()), [2, 5, 14]);
+    }
+}
