@@ -74,6 +74,7 @@ impl Access {
             )
             | Command::AcceptLoss { .. }
             | Command::DrainRestarting
+            | Command::DrillScratch { .. }
             | Command::Measure(_)
             | Command::NotifySync { .. }
             | Command::NotifyTest => Self::Operate,

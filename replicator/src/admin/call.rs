@@ -103,6 +103,9 @@ pub enum Command {
     TunnelCheck { resource: String },
     /// Like [`Verb::NodeDrain`], but a guest that cannot migrate live is shut down, and started on the peer.
     DrainRestarting,
+    /// Like [`Verb::DrillIsolate`] of the node that gets it, but cuts off only the scratch resource of `qualify`.
+    #[allow(missing_docs, reason = "explained above")]
+    DrillScratch { time_ms: u64 },
     /// A request that version 0.2.0 knows.
     #[serde(untagged)]
     Verb(Verb),

@@ -24,7 +24,7 @@ use crate::daemon::commands::guest::receive::{receive_guest, set_paused};
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::{Drain, Unmigratable};
-use crate::daemon::commands::node::drill::drill_isolate;
+use crate::daemon::commands::node::drill::{drill_isolate, drill_scratch};
 use crate::daemon::commands::node::evacuate::evacuate;
 use crate::daemon::commands::node::maintenance::{
     confirm_fenced, freeze_automation, maintenance, node_resume,
@@ -519,6 +519,10 @@ impl Dispatcher {
                     peers: &self.peers,
                 };
                 power::answer(it, &self.history, &request, timeout, asker, answers)
+            }
+            Command::DrillScratch { time_ms } => {
+                let time = Duration::from_millis(time_ms);
+                drill_scratch(&self.settings, &self.peers, time, asker).map(Reply::Response)
             }
             Command::DrainRestarting => {
                 await_guests(&self.board, None);

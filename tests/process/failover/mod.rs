@@ -14,6 +14,7 @@ pub(crate) mod pre_promote_hook;
 pub(crate) mod protocols;
 mod rejoin;
 mod replacement;
+mod scratch_drill;
 mod secondary_shutdown;
 mod shared_arbitrator;
 mod two_voters;

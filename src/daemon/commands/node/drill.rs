@@ -1,9 +1,11 @@
-//! `drill isolate NODE --for 5s`: a node cuts itself off from the others, on purpose, for a while.
+//! `drill isolate NODE --for 5s`: a node cuts itself off from the others, on purpose, for a while. For `qualify` it
+//! can cut off the scratch resource alone.
 
 use std::time::Duration;
 
 use replicator::admin::{
-    DRILL_DELAY, ErrorId, ErrorReport, Request, Response, Verb, WhatIfReport, drill_time_is_sane,
+    DRILL_DELAY, ErrorId, ErrorReport, QUALIFY_RESOURCE, Request, Response, Verb, WhatIfReport,
+    drill_time_is_sane,
 };
 use replicator::io::clock;
 use replicator::types::NodeId;
@@ -78,6 +80,38 @@ pub(crate) fn drill_isolate(
         return Err(refused("a drill is already running".to_owned()));
     }
     let text = format!("{name} is cut off from the other nodes for {seconds} s");
+    tracing::warn!(
+        "drill: {text}, by order of {}",
+        asker_words(settings, asker)
+    );
+    done(true, text)
+}
+
+/// Cuts the scratch resource of `qualify` off on this node. Nothing else is at stake, so no other node is asked.
+///
+/// No other resource can be named: its guest would lose the watchdog.
+pub(crate) fn drill_scratch(
+    settings: &Settings,
+    peers: &PeerClient,
+    time: Duration,
+    asker: Asker,
+) -> Outcome {
+    let (node, seconds) = (settings.name(), time.as_secs_f64());
+    let refused = |why: String| {
+        let what = format!("{QUALIFY_RESOURCE} is not cut off on {node}");
+        Err(ErrorReport::new(ErrorId::DrillRefused, what, why))
+    };
+    if !drill_time_is_sane(time) {
+        return refused(format!("a drill cannot last {seconds} s"));
+    }
+    let now = clock::now();
+    if !peers
+        .isolation()
+        .begin_scratch(now, now.plus(DRILL_DELAY), time)
+    {
+        return refused("a drill is already running".to_owned());
+    }
+    let text = format!("{QUALIFY_RESOURCE} is cut off on {node} for {seconds} s");
     tracing::warn!(
         "drill: {text}, by order of {}",
         asker_words(settings, asker)

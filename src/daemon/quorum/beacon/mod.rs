@@ -1,6 +1,8 @@
 //! The beacon thread: runs the controller. Datagrams and requests in, datagrams and commands out;
 //! no disk, no lock that is held for long, no log that could block (see `log`).
 
+mod omission;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::AsFd;
@@ -17,6 +19,7 @@ use replicator::io::realtime;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, NodeId, ResourceId, View};
 
+use self::omission::omit;
 use super::handle::{Answer, ControllerRequest, Question, QuorumHandle};
 use super::restart_record;
 use super::shard_liveness::{HUNG_LOOKS, LOOK_EVERY, Liveness, LivenessCheck};
@@ -134,6 +137,8 @@ pub(crate) struct Beacon {
     mismatches: Mismatches,
     /// A drill cuts this node off from the others.
     cut_off: bool,
+    /// The resource that a drill cuts off alone.
+    cut_resource: Option<ResourceId>,
     /// How close the leases of this node came to expiring.
     margin: LeaseMargin,
     successions: Successions,
@@ -164,6 +169,7 @@ impl Beacon {
             suspend: SuspendWatch::new(clock::suspended),
             shard_liveness: LivenessCheck::default(),
             cut_off: false,
+            cut_resource: None,
             margin: LeaseMargin::default(),
             successions: Successions::default(),
             health: Health::default(),
@@ -195,6 +201,7 @@ impl Beacon {
             return false;
         }
         self.look_at_isolation();
+        self.look_at_cut_resource();
         self.keys = self.handles.security.as_ref().map(|it| it.datagrams());
         for request in self.handles.quorum.requests().drain() {
             match request {
@@ -331,6 +338,21 @@ impl Beacon {
         }
     }
 
+    /// Notes when a drill of a single resource begins or ends.
+    fn look_at_cut_resource(&mut self) {
+        let cut = self.handles.isolation.resource(clock::now());
+        if core::mem::replace(&mut self.cut_resource, cut) == cut {
+            return;
+        }
+        if let Some(resource) = cut {
+            // No renewal of its lease follows that would carry this news.
+            self.handles.warden.tell(&[(resource, Instant::NEVER)]);
+        }
+        if let Some(shard) = self.handles.shards.get() {
+            shard.wake();
+        }
+    }
+
     /// Whether a shard's thread is stuck; then the process ends. As long as it sent beacons, the peer would not take
     /// over, and guests would wait for ever.
     fn shard_hangs(&mut self) -> bool {
@@ -377,7 +399,7 @@ impl Beacon {
             self.handles.settings.node(),
         );
         let mismatches = &self.mismatches;
-        let cut_off = self.cut_off;
+        let (cut_off, cut_resource) = (self.cut_off, self.cut_resource);
         datagrams(&self.carrier, &mut |path, bytes| {
             if cut_off {
                 return;
@@ -391,7 +413,10 @@ impl Beacon {
                 }
             };
             match inside.map(Datagram::decode) {
-                Some(Ok(datagram)) => {
+                Some(Ok(mut datagram)) => {
+                    if let Some(resource) = cut_resource {
+                        omit(&mut datagram.parts, resource);
+                    }
                     let path = u8::try_from(path).unwrap_or(u8::MAX);
                     arrived.push(Input::Received { path, datagram });
                     return;
@@ -499,9 +524,12 @@ impl Beacon {
         }
         if news {
             let all = resources.guards().into_iter();
-            let leases = all.filter_map(|(it, guards)| match guards.is_released() {
-                true => Some((it, Instant::NEVER)),
-                false => Some((it, self.controller.serves_until(it)?)),
+            let unwatched = self.handles.isolation.unwatched();
+            let leases = all.filter_map(|(it, guards)| {
+                match guards.is_released() || Some(it) == unwatched {
+                    true => Some((it, Instant::NEVER)),
+                    false => Some((it, self.controller.serves_until(it)?)),
+                }
             });
             self.handles.warden.tell(&leases.collect::<Vec<_>>());
         }
@@ -515,7 +543,13 @@ impl Beacon {
     fn perform(&mut self, action: Action) {
         match action {
             Action::Send { .. } if self.cut_off => {}
-            Action::Send { to, datagram } => {
+            Action::Send { to, mut datagram } => {
+                if let Some(resource) = self.cut_resource {
+                    omit(&mut datagram.parts, resource);
+                    if datagram.parts.is_empty() {
+                        return;
+                    }
+                }
                 let bytes = datagram.encode();
                 let sealed = match &self.keys {
                     None => [Some(bytes), None],

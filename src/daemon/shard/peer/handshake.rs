@@ -135,6 +135,9 @@ impl PeerLinks {
         let Some((_, attempt)) = next.filter(|(at, _)| *at <= io.now()) else {
             return;
         };
+        let is_cut = resources
+            .get(resource_key)
+            .is_some_and(|it| self.setup.isolation.cuts(io.now(), it.setup().resource));
         let Some(peering) = self.peerings.get_mut(resources, resource_key) else {
             return;
         };
@@ -143,7 +146,7 @@ impl PeerLinks {
         let Some(&address) = self.setup.peer_addresses.get(path) else {
             return;
         };
-        if self.setup.isolation.holds(io.now()) {
+        if is_cut {
             dialer.note_failure(path, PathFault::NoConnection, io.now());
             return;
         }
@@ -381,8 +384,11 @@ impl PeerLinks {
         let Some(key) = resources.key_of(preamble.resource) else {
             return (PreambleStatus::Resource, None);
         };
+        let is_cut = self.setup.isolation.cuts(clock::now(), preamble.resource);
         match resources.get(key) {
-            Some(resource) if wants_link(resource) => (PreambleStatus::Accepted, Some(key)),
+            Some(resource) if wants_link(resource) && !is_cut => {
+                (PreambleStatus::Accepted, Some(key))
+            }
             _ => (PreambleStatus::Busy, None),
         }
     }

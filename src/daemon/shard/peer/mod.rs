@@ -607,12 +607,17 @@ impl PeerLinks {
         }
     }
 
-    /// Drops all links while a drill isolates this node, so that it looks dead to the peer.
+    /// Drops the links that a drill cuts, so that this node, or one resource of it, looks dead to the peer.
     pub(super) fn poll_isolation(&mut self, io: &mut Reactor, resources: &mut Resources) {
-        if !self.setup.isolation.holds(io.now()) {
+        let (isolation, now) = (&self.setup.isolation, io.now());
+        let cut = if isolation.holds(now) {
+            self.links.keys_where(|_| true)
+        } else if let Some(key) = isolation.resource(now).and_then(|id| resources.key_of(id)) {
+            self.links.keys_where(|link| link.resource == Some(key))
+        } else {
             return;
-        }
-        for key in self.links.keys_where(|_| true) {
+        };
+        for key in cut {
             self.lose_link(io, resources, key, LinkEnd::Drill);
         }
     }

@@ -1,0 +1,107 @@
+//! The drill by which `qualify` cuts off its scratch resource alone, beside a resource that must not notice.
+
+use std::time::Duration;
+
+use replicator::admin::QUALIFY_RESOURCE as SCRATCH;
+use serde_json::{Value, json};
+use testkit::nbd::{Endpoint, Nbd};
+use testkit::workload::{BLOCKS, Workload};
+
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
+use crate::support::programs::wait_for;
+
+/// `kvm-a` serves both resources.
+fn cluster_with_scratch(setup: &Setup) -> Cluster {
+    let mut cluster = Cluster::new(setup);
+    cluster
+        .add_resources(&[SCRATCH.to_owned()], 8 << 20)
+        .unwrap();
+    cluster.adm_on_both(&["create-md", SCRATCH]);
+    cluster.bring_up();
+    cluster.adm_on_both(&["up", SCRATCH]);
+    cluster.adm(A, &["primary", SCRATCH]).ok();
+    wait_mirrored(&cluster, A);
+    cluster
+}
+
+fn scratch(cluster: &Cluster, node: usize) -> Option<Value> {
+    let mut status = cluster.ask_json(node, &json!({ "verb": "status", "resource": SCRATCH }))?;
+    Some(status.get_mut("resources")?.get_mut(0)?.take())
+}
+
+fn wait_mirrored(cluster: &Cluster, primary: usize) {
+    for node in [A, B] {
+        wait_for("the scratch resource is in sync", PATIENCE, || {
+            let status = scratch(cluster, node)?;
+            let is_mirrored = status["view_primary"] == NAMES[primary]
+                && status["in_sync"].as_array()?.len() == 2
+                && status["peers"][0]["serves"] == (node != primary);
+            is_mirrored.then_some(())
+        });
+    }
+}
+
+fn cut(cluster: &Cluster, node: usize, time_ms: u64) -> Value {
+    let request = json!({ "verb": "drill-scratch", "time_ms": time_ms });
+    cluster.ask_json(node, &request).unwrap()
+}
+
+/// Cuts the scratch resource off on its Primary, and returns when a writer has gone on with the other host, and has
+/// found all its writes there.
+fn fail_over(cluster: &Cluster, from: usize, time_ms: u64) {
+    let socket = |node| cluster.export_socket(node, SCRATCH);
+    let writer = Workload::new(SCRATCH, vec![Endpoint::Unix(socket(from))]);
+    // Like a fenced guest, it gets no answer to its last write.
+    let writer = Workload {
+        reconnects: false,
+        tolerates_errors: true,
+        ..writer
+    }
+    .start();
+    writer.wait_for_writes(BLOCKS as u64);
+    assert_eq!(cut(cluster, from, time_ms)["reply"], "done");
+    wait_for("the other host takes over", PATIENCE, || {
+        (scratch(cluster, 1 - from)?["role"] == "Primary").then_some(())
+    });
+    let mut nbd = Nbd::attach(&socket(1 - from), SCRATCH, LIMIT).unwrap();
+    writer.history().assert_acknowledged(&mut nbd);
+}
+
+/// What changes if the other resource loses its peer or its connection, even for a moment.
+fn disturbances(cluster: &Cluster) -> [Value; 2] {
+    let status = cluster.query(A).unwrap();
+    ["/view", "/peers/0/reconnects"].map(|it| status.pointer(it).unwrap().clone())
+}
+
+#[test]
+fn the_scratch_resource_fails_over_alone_and_a_restart_ends_its_cut() {
+    let mut cluster = cluster_with_scratch(&Setup::default());
+    assert_eq!(cut(&cluster, A, 3_600_000)["id"], "E0434", "too long");
+    let bystander = cluster.workload(&[A]).start();
+    fail_over(&cluster, A, 60_000);
+    assert_eq!(cut(&cluster, A, 1_000)["id"], "E0434", "one at a time");
+    bystander.wait_for_writes(50);
+    // The old Primary has heard nothing of the takeover.
+    let cut_off = scratch(&cluster, A).unwrap();
+    assert_eq!(cut_off["view_primary"], NAMES[A], "{cut_off}");
+    assert_eq!(bystander.stop().disconnects, 0);
+    cluster.restart(A);
+    wait_mirrored(&cluster, B);
+}
+
+#[test]
+fn cuts_on_both_hosts_end_by_themselves_and_never_pause_another_writer() {
+    let cluster = cluster_with_scratch(&Setup::default().timing("default"));
+    let before = disturbances(&cluster);
+    let mut bystander = cluster.workload(&[A]);
+    // It panics if a write waits for a good part of a cut.
+    bystander.request_timeout = Duration::from_secs(2);
+    let bystander = bystander.start();
+    for from in [A, B] {
+        fail_over(&cluster, from, 6_000);
+        wait_mirrored(&cluster, 1 - from);
+        bystander.wait_for_writes(50);
+    }
+    assert_eq!(disturbances(&cluster), before);
+    bystander.stop().assert_acknowledged(&mut cluster.attach(A));
+}
