@@ -1,0 +1,263 @@
+//! Decides what is cut off, and has the daemon do it. A cut ends by itself, even if this process is killed.
+//!
+//! `drill isolate` is closest to a real failure, but reboots the other guests of that host. So beside other resources
+//! only the scratch resource is cut off. Its lease expires, its guest is killed and the voters elect the other host
+//! just the same; only the watchdog takes no part.
+
+use std::time::{Duration, Instant};
+
+use replicator::admin::{
+    Call, Command, DRILL_DELAY, ErrorId, FateReport, Response, Verb, WhatIfReport,
+};
+
+use crate::client::orders::unexpected;
+use crate::client::{ask, call};
+use crate::context::Failure;
+use crate::context::clock::{Deadline, now};
+use crate::operations::qualify::outcome::Check;
+use crate::operations::qualify::run::Run;
+
+/// How long a prediction may lag behind the last failover, which may have moved other resources, too.
+const PREDICTION_TIMEOUT: Duration = Duration::from_secs(15);
+const PREDICTION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What is cut off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Node,
+    Scratch(Reason),
+}
+
+/// Why the whole node is not cut off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// There are other resources, and `--disturb` was not given.
+    OtherResources,
+    /// The hook `fence` would reboot the host, possibly with this process.
+    FenceHook,
+    /// Another resource would not be served, or its guest would stay off.
+    Harm,
+}
+
+/// The facts that decide the [`Scope`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Stakes {
+    has_other_resources: bool,
+    may_disturb: bool,
+    would_be_fenced: bool,
+    would_harm: bool,
+}
+
+impl Scope {
+    fn of(stakes: Stakes) -> Self {
+        if stakes.would_be_fenced {
+            Self::Scratch(Reason::FenceHook)
+        } else if stakes.has_other_resources && !stakes.may_disturb {
+            Self::Scratch(Reason::OtherResources)
+        } else if stakes.would_harm {
+            Self::Scratch(Reason::Harm)
+        } else {
+            Self::Node
+        }
+    }
+
+    /// Ends the message of a check.
+    pub(super) fn words(self) -> &'static str {
+        match self {
+            Self::Node => "the whole node was cut off",
+            Self::Scratch(Reason::OtherResources) => "only the scratch resource was cut off",
+            Self::Scratch(Reason::FenceHook) => {
+                "only the scratch resource was cut off, since the hook fence would reboot the host"
+            }
+            Self::Scratch(Reason::Harm) => {
+                "only the scratch resource was cut off, since another one would not fail over"
+            }
+        }
+    }
+}
+
+/// What `what-if` predicts for the loss of a node, and what may be cut off there.
+pub(super) struct Plan {
+    pub(super) scope: Scope,
+    /// Of the scratch resource.
+    pub(super) fate: FateReport,
+}
+
+impl Plan {
+    pub(super) fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
+        let mut stakes = Stakes {
+            may_disturb: run.may_disturb,
+            ..Stakes::default()
+        };
+        let is_host = run.hosts().contains(&node);
+        for host in run.hosts() {
+            let status = run.status(host)?.status;
+            let mut names = status.resources.iter().map(|it| &it.name);
+            stakes.has_other_resources |= names.any(|name| name != run.resource());
+            let has_hook = status.cluster.veto_hooks.iter().any(|it| it == "fence");
+            stakes.would_be_fenced |= has_hook && is_host && host != node;
+        }
+        let wanted = Scope::of(stakes);
+        let deadline = Deadline::after(Some(PREDICTION_TIMEOUT));
+        loop {
+            let (own, others): (Vec<_>, Vec<_>) = (what_if(run, node)?.resources.into_iter())
+                .partition(|it| it.resource == run.resource());
+            let fate = own.into_iter().next().ok_or_else(unexpected)?;
+            stakes.would_harm = others.iter().any(is_harmed);
+            let plan = Self {
+                scope: Scope::of(stakes),
+                fate,
+            };
+            if (plan.scope == wanted && plan.survives()) || deadline.is_over() {
+                return Ok(plan);
+            }
+            run.pause(PREDICTION_INTERVAL)?;
+        }
+    }
+
+    /// Whether the guest would run after the loss.
+    pub(super) fn survives(&self) -> bool {
+        self.fate.primary_then.is_some() && self.fate.guest_stays_off.is_none()
+    }
+
+    /// The failed check for a guest that would not survive the loss of `node`.
+    pub(super) fn failure(&self, id: &str, node: &str) -> Check {
+        let fate = &self.fate;
+        let why = match (&fate.guest_stays_off, fate.why.first()) {
+            (Some(why), _) => why.clone(),
+            (None, Some(why)) => format!("{}, because {why}", fate.text),
+            (None, None) => fate.text.clone(),
+        };
+        let message = format!("the guest would not survive the loss of {node}: {why}");
+        Check::failed(id, message).next("twinadm status")
+    }
+}
+
+fn what_if(run: &Run<'_>, node: &str) -> Result<WhatIfReport, Failure> {
+    let kill = node.to_owned();
+    match ask(&run.on(&run.node), Verb::WhatIf { kill })? {
+        Response::WhatIf(report) => Ok(*report),
+        _ => Err(unexpected().into()),
+    }
+}
+
+/// The daemon refuses to cut a node off in these cases.
+fn is_harmed(fate: &FateReport) -> bool {
+    (fate.primary_now.is_some() && fate.primary_then.is_none()) || fate.guest_stays_off.is_some()
+}
+
+/// A cut that a daemon has agreed to.
+pub(super) struct Cut {
+    begins: Instant,
+    ends: Instant,
+}
+
+/// Why a cut has not begun, although nothing is wrong with the cluster.
+#[derive(Debug)]
+pub(super) enum Refusal {
+    /// The node's version can cut off only the whole node.
+    Older(Scope),
+    /// For example, another drill is running.
+    Refused(String),
+}
+
+impl Cut {
+    pub(super) fn begin(
+        run: &Run<'_>,
+        node: &str,
+        scope: Scope,
+        time: Duration,
+    ) -> Result<Result<Self, Refusal>, Failure> {
+        let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let command = match scope {
+            Scope::Node => Command::Verb(Verb::DrillIsolate {
+                isolated: node.to_owned(),
+                time_ms,
+            }),
+            Scope::Scratch(_) => Command::DrillScratch { time_ms },
+        };
+        let context = run.on(node);
+        let request = Call::new(command, context.node.as_deref());
+        match call(&context, &request, Duration::from_secs(10)) {
+            Ok(_) => {
+                let begins = now() + DRILL_DELAY;
+                let ends = begins + time;
+                Ok(Ok(Self { begins, ends }))
+            }
+            Err(report) if report.id == ErrorId::BadRequest.code() => {
+                Ok(Err(Refusal::Older(scope)))
+            }
+            Err(report) if report.id == ErrorId::DrillRefused.code() => {
+                Ok(Err(Refusal::Refused(report.why)))
+            }
+            Err(report) => Err(report.into()),
+        }
+    }
+
+    pub(super) fn since_begin(&self) -> Duration {
+        now().saturating_duration_since(self.begins)
+    }
+
+    pub(super) fn until_begin(&self) -> Duration {
+        self.begins.saturating_duration_since(now())
+    }
+
+    pub(super) fn until_end(&self) -> Duration {
+        self.ends.saturating_duration_since(now())
+    }
+}
+
+impl Refusal {
+    pub(super) fn check(&self, id: &str, node: &str) -> Check {
+        match self {
+            Self::Refused(why) => Check::skipped(id, format!("the drill was refused: {why}"))
+                .next("twinadm qualify --only failures"),
+            Self::Older(scope) => {
+                let why = "its version cannot cut off the scratch resource alone";
+                Check::skipped(id, why).next(match scope {
+                    Scope::Scratch(Reason::OtherResources) => format!(
+                        "upgrade {node}, or let the other resources take part: twinadm qualify --only failures --disturb"
+                    ),
+                    _ => format!("upgrade {node}"),
+                })
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_cut_off_only_if_nobody_else_pays_for_it_unasked() {
+        let scratch = Scope::Scratch;
+        for (has_other_resources, may_disturb, would_be_fenced, would_harm, expected) in [
+            (false, false, false, false, Scope::Node),
+            (true, true, false, false, Scope::Node),
+            (true, false, false, false, scratch(Reason::OtherResources)),
+            (true, false, false, true, scratch(Reason::OtherResources)),
+            (true, true, false, true, scratch(Reason::Harm)),
+            (false, false, true, false, scratch(Reason::FenceHook)),
+            (true, true, true, false, scratch(Reason::FenceHook)),
+        ] {
+            let stakes = Stakes {
+                has_other_resources,
+                may_disturb,
+                would_be_fenced,
+                would_harm,
+            };
+            assert_eq!(Scope::of(stakes), expected, "{stakes:?}");
+        }
+    }
+
+    #[test]
+    fn disturb_is_advised_only_where_it_would_help() {
+        let advises = |reason| {
+            let check = Refusal::Older(Scope::Scratch(reason)).check("failover", "nas");
+            check.next.unwrap().contains("--disturb")
+        };
+        let all = [Reason::OtherResources, Reason::FenceHook, Reason::Harm];
+        assert_eq!(all.map(advises), [true, false, false]);
+    }
+}

@@ -1,0 +1,225 @@
+//! Cuts a host off while it runs the guest, and times the first record that the guest writes on the other host.
+
+use std::time::Duration;
+
+use replicator::types::Role;
+
+use super::cut::{Cut, Plan, Scope};
+use super::{RESYNC_TIMEOUT, audit, is_mirroring, scratch_on, wait_for_scratch};
+use crate::client::drill::shortest_drill;
+use crate::context::Failure;
+use crate::operations::qualify::guest::Guest;
+use crate::operations::qualify::outcome::{Check, Figure, Unit};
+use crate::operations::qualify::run::Run;
+use crate::operations::qualify::text::quantity;
+
+pub(super) const ID: &str = "failover";
+
+/// With less time, a slow start of the guest would count as none.
+pub(super) const TIME_NEEDED: Duration = Duration::from_secs(60);
+
+/// From the end of the cut until the guest must write.
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Leaves the voters time for their disks even with `fast` timing.
+const CUT_MIN: Duration = Duration::from_secs(5);
+
+/// How long the killed process may take to vanish from the status, once the cut is over.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What has followed the cut.
+#[derive(Clone, Debug, PartialEq)]
+enum Finding {
+    /// The guest wrote on the other host this long after the cut began. Unless `is_exact`, that host could not be
+    /// watched all the time, and the guest may have written earlier.
+    Writes {
+        after: Duration,
+        is_exact: bool,
+    },
+    NotTakenOver,
+    /// The other host serves, but the guest does not write there, for the reason that its status gives.
+    NotStarted(Option<String>),
+    /// The guest writes on the other host, and its old process exists, too.
+    NotKilled,
+}
+
+pub(super) fn check(
+    run: &Run<'_>,
+    guest: &Guest,
+    host: &str,
+    survivor: &str,
+) -> Result<(), Failure> {
+    let record = |check: Check| run.record(check.about(host));
+    if run.arbitrator.is_none() {
+        let why = "without an arbitrator no host takes over by itself";
+        record(Check::skipped(ID, why));
+        return Ok(());
+    }
+    let plan = Plan::make(run, host)?;
+    if !plan.survives() {
+        record(plan.failure(ID, host));
+        return Ok(());
+    }
+    let before = guest.acknowledged(run)?;
+    if (guest.wait_for_records(run, host, before, TIME_NEEDED)?).is_none() {
+        record(Check::failed(ID, "the guest does not write before the cut"));
+        return Ok(());
+    }
+    let time = cut_time(plan.fate.after_seconds);
+    run.step(&format!("cutting {host} off for {} s", time.as_secs()));
+    let cut = match Cut::begin(run, host, plan.scope, time)? {
+        Ok(cut) => cut,
+        Err(refusal) => {
+            record(refusal.check(ID, host));
+            return Ok(());
+        }
+    };
+    let mut finding = watch(run, guest, &cut, survivor, before)?;
+    run.pause(cut.until_end())?;
+    if matches!(finding, Finding::Writes { .. }) {
+        run.step(&format!("waiting for {host} to rejoin"));
+        wait_for_scratch(run, survivor, RESYNC_TIMEOUT, is_mirroring)?;
+        let has_process =
+            || scratch_on(run, host).is_some_and(|it| it.guest.is_some_and(|it| it.pid.is_some()));
+        let has_ended = wait_for_scratch(run, host, EXIT_TIMEOUT, |it| {
+            it.guest.as_ref().is_none_or(|guest| guest.pid.is_none())
+        })?;
+        // A host that does not answer fails the audit instead.
+        if !has_ended && has_process() {
+            finding = Finding::NotKilled;
+        }
+    }
+    record(finding.check(host, survivor, plan.scope, time));
+    audit(run, guest, host)
+}
+
+/// How long a host is cut off whose peer takes over after `takeover_seconds`.
+fn cut_time(takeover_seconds: Option<f64>) -> Duration {
+    let takeover = takeover_seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
+    shortest_drill(takeover.unwrap_or_default()).max(CUT_MIN)
+}
+
+/// Waits until `survivor` has a record that is newer than `before`.
+fn watch(
+    run: &Run<'_>,
+    guest: &Guest,
+    cut: &Cut,
+    survivor: &str,
+    before: u64,
+) -> Result<Finding, Failure> {
+    let writes_within = |timeout| {
+        Ok::<_, Failure>(
+            guest
+                .wait_for_records(run, survivor, before, timeout)?
+                .is_some(),
+        )
+    };
+    let writes = |is_exact| Finding::Writes {
+        after: cut.since_begin(),
+        is_exact,
+    };
+    // If this whole node is cut off, only the requests that were forwarded before are still answered.
+    let is_blind = match writes_within(cut.until_end()) {
+        Ok(true) => return Ok(writes(true)),
+        Ok(false) => false,
+        Err(_) => true,
+    };
+    run.pause(cut.until_end())?;
+    // The old Primary gets its lease back when the cut ends, so a takeover that has not begun never comes.
+    if !wait_for_scratch(run, survivor, CUT_MIN, |it| it.role == Some(Role::Primary))? {
+        return Ok(Finding::NotTakenOver);
+    }
+    if is_blind && writes_within(Duration::ZERO)? {
+        return Ok(writes(false));
+    }
+    if writes_within(run.time_left().clamp(TIME_NEEDED / 2, START_TIMEOUT))? {
+        return Ok(writes(true));
+    }
+    let status = scratch_on(run, survivor).and_then(|it| it.guest);
+    Ok(Finding::NotStarted(
+        status.and_then(|it| it.failed.or(it.why)),
+    ))
+}
+
+impl Finding {
+    fn check(&self, host: &str, survivor: &str, scope: Scope, cut: Duration) -> Check {
+        let scope = scope.words();
+        // The scratch resource and its history are gone when this is read.
+        let log = |node: &str| format!("on {node}: journalctl -u twinblkd");
+        match self {
+            Self::Writes { after, is_exact } => {
+                let seconds = after.as_secs_f64();
+                let word = if *is_exact { "after" } else { "within" };
+                let time = quantity(seconds, Unit::Seconds);
+                let message = format!("the guest wrote on {survivor} {word} {time}; {scope}");
+                let figure =
+                    Figure::new("time until the guest writes again", seconds, Unit::Seconds);
+                Check::passed(ID, message).with(figure)
+            }
+            Self::NotTakenOver => {
+                let seconds = cut.as_secs();
+                let message = format!("{survivor} did not take over within {seconds} s; {scope}");
+                Check::failed(ID, message).next(format!(
+                    "a restart of the daemon on {host} ends the cut early; otherwise a voter may be too slow: twinadm qualify --only speed"
+                ))
+            }
+            Self::NotStarted(why) => {
+                let why = why.as_ref().map(|why| format!(": {why}"));
+                let message = format!(
+                    "{survivor} took over, but the guest does not write there{}; {scope}",
+                    why.unwrap_or_default()
+                );
+                Check::failed(ID, message).next(log(survivor))
+            }
+            Self::NotKilled => {
+                let message = format!(
+                    "the guest runs on {survivor}, but its process on {host} has not ended; {scope}"
+                );
+                Check::failed(ID, message).next(log(host))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use twinblk_control::controller::Timing;
+
+    use super::super::cut::Reason;
+    use super::*;
+    use crate::operations::qualify::outcome::Verdict;
+
+    /// As a `post-promote` hook, `twinblk-fence` reboots a host that is silent for 20 s.
+    #[test]
+    fn a_cut_outlasts_the_takeover_but_wakes_no_fence_agent() {
+        let all = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
+        let seconds = all.map(|it| cut_time(Some(it.grant.as_secs_f64())).as_secs());
+        assert_eq!(seconds, [5, 5, 14]);
+    }
+
+    #[test]
+    fn only_a_guest_that_writes_on_the_other_host_alone_passes() {
+        let scope = Scope::Scratch(Reason::OtherResources);
+        let check = |finding: Finding| finding.check("kvm-a", "kvm-b", scope, CUT_MIN);
+        let after = Duration::from_millis(4500);
+        let [exact, bound] =
+            [true, false].map(|is_exact| check(Finding::Writes { after, is_exact }));
+        assert_eq!(exact.verdict, Verdict::Passed);
+        assert!(exact.message.contains("on kvm-b after 4.5"), "{exact:?}");
+        assert!(bound.message.contains("on kvm-b within 4.5"), "{bound:?}");
+        assert!(
+            exact
+                .message
+                .ends_with("only the scratch resource was cut off")
+        );
+        for (finding, cause) in [
+            (Finding::NotTakenOver, "kvm-b did not take over within 5 s"),
+            (Finding::NotStarted(Some("no KVM".to_owned())), ": no KVM"),
+            (Finding::NotKilled, "on kvm-a has not ended"),
+        ] {
+            let check = check(finding);
+            assert_eq!(check.verdict, Verdict::Failed);
+            assert!(check.message.contains(cause), "{check:?}");
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! The stage `failures`: each host in turn serves under load, and is cut off while it runs the guest. Then the
+//! arbitrator is cut off.
+//!
+//! | file | job |
+//! |---|---|
+//! | `cut.rs` | decides whether a node or only the scratch resource is cut off, and does it |
+//! | `failover.rs` | the loss of a host |
+//! | `arbitrator.rs` | the loss of the arbitrator |
+//! | `leases.rs` | the margin of a host's leases under load |
+//!
+//! The host that runs this is cut off, too. Meanwhile its daemon forwards no request, so whatever asks the other host
+//! during a cut must bear an error.
+
+mod arbitrator;
+mod cut;
+mod failover;
+mod leases;
+
+use std::time::Duration;
+
+use replicator::admin::ResourceStatus;
+use replicator::types::Role;
+use serde::{Deserialize, Serialize};
+
+use super::guest::{self, Guest};
+use super::outcome::Check;
+use super::probe::to_value;
+use super::run::{Run, describe, failed};
+use crate::client::standing::status_of;
+use crate::context::clock::{Deadline, POLL};
+use crate::context::{Context, Failure};
+
+/// How long the scratch resource may take to be in sync again.
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What the other host does for this stage.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Probe {
+    /// Writes to the scratch volume, which this host serves, and watches its lease.
+    Leases,
+}
+
+pub(super) fn answer(
+    context: &Context,
+    resource: &str,
+    probe: Probe,
+) -> Result<serde_json::Value, Failure> {
+    match probe {
+        Probe::Leases => to_value(&leases::observe(context, resource)?),
+    }
+}
+
+pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
+    let guest = match guest::ensure_running(run) {
+        Ok(guest) => guest,
+        Err(failure) => {
+            run.check_in()?;
+            let why = format!("it needs a running guest: {}", describe(&failure));
+            run.record(Check::skipped(failover::ID, why).next("twinadm qualify --only guest"));
+            return Ok(());
+        }
+    };
+    // The first failover brings the guest to the second host, and the second one brings it back.
+    for (host, survivor) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
+        attempt(run, leases::ID, host, leases::TIME_NEEDED, || {
+            serve_on(run, host)?;
+            leases::check(run, host)
+        })?;
+        attempt(run, failover::ID, host, failover::TIME_NEEDED, || {
+            serve_on(run, host)?;
+            failover::check(run, &guest, host, survivor)
+        })?;
+    }
+    let Some(node) = &run.arbitrator else {
+        run.record(Check::skipped(arbitrator::ID, "the cluster has none"));
+        return Ok(());
+    };
+    attempt(run, arbitrator::ID, node, arbitrator::TIME_NEEDED, || {
+        run.settle()?;
+        arbitrator::check(run, &guest, node)
+    })
+}
+
+/// Runs a check that records its own result. Its error fails that check, and does not end the stage.
+fn attempt(
+    run: &Run<'_>,
+    id: &str,
+    node: &str,
+    time_needed: Duration,
+    check: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    if run.time_left() < time_needed {
+        let skipped = Check::skipped(id, "the time for this stage is used up");
+        run.record(skipped.about(node).next("twinadm qualify --only failures"));
+    } else if let Err(failure) = check() {
+        run.check_in()?;
+        run.record(failed(id, &failure).about(node));
+    }
+    run.check_in()
+}
+
+/// Waits until `host` serves with its peer in sync. Moves the guest there, unless a failover has done so.
+fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
+    let resource = run.resource();
+    if scratch_on(run, host).is_some_and(|it| is_mirroring(&it)) {
+        return Ok(());
+    }
+    run.settle()?;
+    if host != run.node {
+        run.step(&format!("moving the guest to {host}"));
+        run.twinadm::<serde_json::Value>(&run.node, &["move", resource, host, "--restart"])?;
+        wait_for_scratch(run, host, RESYNC_TIMEOUT, is_mirroring)?;
+    }
+    Ok(())
+}
+
+/// The scratch resource as `host` sees it; `None` while that host cannot be asked.
+fn scratch_on(run: &Run<'_>, host: &str) -> Option<ResourceStatus> {
+    status_of(&run.on(host), run.resource())
+}
+
+fn is_mirroring(resource: &ResourceStatus) -> bool {
+    resource.role == Some(Role::Primary) && resource.in_sync.len() == 2
+}
+
+/// Whether `host` shows the scratch resource as `is_wanted` within `timeout`.
+fn wait_for_scratch(
+    run: &Run<'_>,
+    host: &str,
+    timeout: Duration,
+    is_wanted: impl Fn(&ResourceStatus) -> bool,
+) -> Result<bool, Failure> {
+    let deadline = Deadline::after(Some(timeout));
+    while !scratch_on(run, host).is_some_and(|it| is_wanted(&it)) {
+        if deadline.is_over() {
+            return Ok(false);
+        }
+        run.pause(POLL)?;
+    }
+    Ok(true)
+}
+
+/// Records whether both replicas have every acknowledged record, after the cut of `node` has ended.
+fn audit(run: &Run<'_>, guest: &Guest, node: &str) -> Result<(), Failure> {
+    const ID: &str = "records";
+    run.step("looking for the acknowledged records on both disks");
+    let check = match guest.audit(run) {
+        Ok(audit) => audit.check(ID),
+        Err(failure) => {
+            run.check_in()?;
+            failed(ID, &failure)
+        }
+    };
+    run.record(check.about(format!("after the cut of {node}")));
+    Ok(())
+}
