@@ -32,7 +32,7 @@ use crate::operations::config::{adjust, apply, reexec, rolling, set};
 use crate::operations::replica::create_md;
 use crate::operations::task::background;
 use crate::operations::{
-    backup, protect, provision, remove, replace, resize, resync_snapshot, snapshot, worker,
+    backup, protect, provision, qualify, remove, replace, resize, resync_snapshot, snapshot, worker,
 };
 use crate::render::message::error_json;
 use crate::render::words;
@@ -71,6 +71,7 @@ fn install_signal_handlers(command: &Command) {
             }
             _ => exit_on_termination(),
         },
+        Command::Diagnosis(DiagnosisCommand::Qualify(_)) => exit_on_termination(),
         _ => exit_on_interrupt(),
     }
 }
@@ -368,6 +369,7 @@ fn run_observe(context: &Context, command: &ObserveCommand) -> Result<u8, Failur
 fn run_diagnosis(context: &Context, command: &DiagnosisCommand) -> Result<u8, Failure> {
     match command {
         DiagnosisCommand::Doctor => doctor::doctor(context),
+        DiagnosisCommand::Qualify(args) => qualify::qualify(context, args),
         DiagnosisCommand::SupportBundle(args) => support::bundle(context, args),
     }
 }

@@ -35,6 +35,7 @@ const LOOKS: &[&str] = &[
     "wait-sync vm-web",
     "events2 --now",
     "doctor",
+    "qualify --last",
     "notify test",
     "split-brain show vm-web",
     "dump-md vm-web",

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::Qualify;
+
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum DiagnosisCommand {
     /// Check all hosts for problems that are not visible yet, and say how to fix them
@@ -12,6 +14,13 @@ pub(crate) enum DiagnosisCommand {
     /// are not flushed, sockets, and how long guests wait for their disks. Changes nothing. The exit codes
     /// are those of `status --check`.
     Doctor,
+    /// Prove the cluster on its own hardware: speed, a test guest, failovers, and on request a power cut
+    ///
+    /// Runs `doctor`, measures the network and the disks, starts, migrates, backs up and restores a tiny guest, and
+    /// cuts each node off in turn. It works on a scratch resource, announces its load, and asks you to confirm that
+    /// unless you add --yes. It takes at most ten minutes, and leaves nothing behind, even after a crash. A check that
+    /// would stop other guests is skipped without --disturb. The exit code is 0 if it has passed, and 1 if not.
+    Qualify(Qualify),
     /// Collect states, decisions, files, logs and metadata for support
     ///
     /// Writes one tar file. It contains no key, no token and no data of the volumes, but it does contain

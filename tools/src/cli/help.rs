@@ -145,8 +145,8 @@ const GROUPS: &[Group] = &[
     },
     Group {
         title: "rehearse",
-        common: &["what-if kill", "drill isolate", "bench"],
-        verbs: &["what-if", "drill", "bench"],
+        common: &["qualify", "what-if kill", "drill isolate", "bench"],
+        verbs: &["qualify", "what-if", "drill", "bench"],
     },
     Group {
         title: "as in DRBD",

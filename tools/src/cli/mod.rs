@@ -28,6 +28,7 @@ mod notify;
 mod observe;
 mod power;
 mod provision;
+mod qualify;
 mod repair;
 mod replica;
 mod resync;
@@ -42,8 +43,8 @@ use std::time::Duration;
 
 pub(crate) use self::{
     backup::*, boot::*, command::*, config::*, diagnosis::*, guest::*, identity::*, manual::*,
-    metadata::*, node::*, notify::*, observe::*, power::*, provision::*, repair::*, replica::*,
-    resync::*, role::*, snapshot::*, tasks::*, volumes::*,
+    metadata::*, node::*, notify::*, observe::*, power::*, provision::*, qualify::*, repair::*,
+    replica::*, resync::*, role::*, snapshot::*, tasks::*, volumes::*,
 };
 
 // The released names.

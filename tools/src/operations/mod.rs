@@ -6,6 +6,7 @@ pub(crate) mod guest;
 pub(crate) mod migrate;
 pub(crate) mod protect;
 pub(crate) mod provision;
+pub(crate) mod qualify;
 pub(crate) mod remove;
 pub(crate) mod replace;
 pub(crate) mod replica;

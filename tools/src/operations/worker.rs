@@ -12,7 +12,7 @@ use crate::cli::{self, KeepStep, RemoveHalfStep};
 use crate::client::read_job;
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::background;
-use crate::operations::{backup, protect, provision, remove, resync_snapshot, snapshot};
+use crate::operations::{backup, protect, provision, qualify, remove, resync_snapshot, snapshot};
 
 /// The hidden verb `worker`.
 pub(crate) fn worker(context: &Context, arguments: &cli::Worker) -> Result<u8, Failure> {
@@ -37,7 +37,10 @@ pub(crate) fn from_stdin<T: DeserializeOwned>(
 
 fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
     match job {
-        Job::Part(order) => provision::run_part(context, &order),
+        Job::Part(order) => {
+            let _claim = qualify::delay_cleanup(context, &order.resource);
+            provision::run_part(context, &order)
+        }
         Job::Backup {
             plan,
             due_unix_seconds,
@@ -87,6 +90,7 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
             recover(&quiet, &operation)
         }
         Job::Handoff { resource, domain } => protect::run_handoff(context, &resource, &domain),
+        Job::Probe { payload, state_dir } => qualify::serve(context, &payload, state_dir),
         _ => Err(unknown("job")),
     }
 }
@@ -95,6 +99,7 @@ fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
     match &operation.kind {
         OperationKind::Protect | OperationKind::Release => protect::recover(context, operation),
         replicator::admin::OperationKind::Backup => super::backup::recover(context, operation),
+        OperationKind::Qualify => qualify::recover(context, operation),
         kind if kind.replaces_content() => snapshot::recover(context, operation),
         kind => Err(unknown(kind.word())),
     }

@@ -53,7 +53,7 @@ pub(crate) use mirrored::put_done;
 pub(crate) use new_resource::{NewResource, check_thin_resource, ensure_thin_resource};
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
 pub(crate) use part::{run_part, said_of};
-pub(crate) use pool::pool_of;
+pub(crate) use pool::{first_disk_in, pool_of};
 
 /// How long a node may take for its part: a disk that was named is read completely.
 const PART_WAIT: Duration = Duration::from_secs(3600);

@@ -101,6 +101,11 @@ pub(super) fn places_beside(
     })
 }
 
+/// The path of the first disk of a new `resource` in `pool`.
+pub(crate) fn first_disk_in(pool: &str, resource: &str) -> String {
+    Place::named("", pool).disk(resource, 0)
+}
+
 /// The volume group or directory that holds the first disk of `resource` on `node`.
 pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<String> {
     let volume = config.resource(resource)?.volumes.first()?;

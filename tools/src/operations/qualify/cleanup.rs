@@ -7,10 +7,12 @@
 //!
 //! Each step of the removal can be repeated. It needs both hosts, so the daemon repeats it until they are back.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use replicator::admin::{
-    ErrorReport, Operation, RemoveStep, ResourceStatus, Undo, UndoAction, Verb, exit,
+    ErrorReport, Operation, OperationRequest, RemoveStep, ResourceStatus, Undo, UndoAction, Verb,
+    exit,
 };
 use replicator::types::Role;
 
@@ -25,7 +27,7 @@ use crate::operations::provision::{NewResource, ask_part, ensure_thin_resource, 
 use crate::operations::snapshot;
 use crate::operations::task::{self, Intent, Task};
 
-/// In the record: the pools of this host and of the other one, once both have found their paths free.
+/// In the record: the pool of each host, once both have found their paths free.
 const POOLS: &str = "pools";
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -51,10 +53,17 @@ pub(super) fn owe(task: &Task) -> Result<(), ErrorReport> {
 
 /// To be called after [`owe`].
 pub(super) fn create(hosts: &Hosts, task: &Task, pools: &[String; 2]) -> Result<(), Failure> {
+    // The peer learns from the record that it must call no hooks.
+    task::request(
+        &hosts.on(&hosts.node),
+        Some(&hosts.peer),
+        OperationRequest::Refresh,
+    )?;
     for (node, pool) in hosts.both().into_iter().zip(pools.clone()) {
         hosts.ask::<()>(node, Probe::Scratch(scratch::Probe::Claim { pool }))?;
     }
-    task.set_data(POOLS, pools)?;
+    let claimed = BTreeMap::from_iter(hosts.both().into_iter().zip(pools));
+    task.set_data(POOLS, &claimed)?;
     let new = scratch_resource(hosts, pools);
     ensure_thin_resource(&hosts.on(&hosts.node), &new, &[BYTES])
 }
@@ -82,12 +91,11 @@ pub(crate) fn recover(context: &Context, interrupted: &Operation) -> Result<u8, 
 }
 
 fn try_to_remove(hosts: &Hosts, task: &Task) -> Result<(), Failure> {
-    let pools: Option<[String; 2]> = task.data(POOLS)?;
+    let pools: BTreeMap<String, String> = task.data(POOLS)?.unwrap_or_default();
     let mut claimed = Vec::new();
     // This host first: its guest stops even while the other one is away.
-    for (index, node) in hosts.both().into_iter().enumerate() {
-        let pool = pools.as_ref().map(|pools| pools[index].as_str());
-        if is_claimed(hosts, node, pool)? {
+    for node in hosts.both() {
+        if is_claimed(hosts, node, pools.get(node).map(String::as_str))? {
             demote(hosts, node)?;
             claimed.push(node);
         }

@@ -29,9 +29,16 @@ pub(super) fn stored_here(context: &Context) -> Result<Option<Qualification>, Fa
 pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, Failure> {
     let own = stored_here(context)?;
     let (theirs, why) = match hosts.ask::<Option<Qualification>>(&hosts.peer, Probe::LastResult) {
-        Ok(theirs) => (theirs, "it has not run to its end on either host".to_owned()),
+        Ok(theirs) => (
+            theirs,
+            "it has not run to its end on either host".to_owned(),
+        ),
         Err(failure) => {
-            let why = format!("{} may have a newer one: {}", hosts.peer, describe(&failure));
+            let why = format!(
+                "{} may have a newer one: {}",
+                hosts.peer,
+                describe(&failure)
+            );
             if own.is_some() {
                 context.tell(&why);
             }

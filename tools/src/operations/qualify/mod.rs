@@ -76,7 +76,12 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
             let what = "the result is not kept for --last";
             context.tell_warning(&ErrorReport::new(ErrorId::DirectoryUnusable, what, why));
         }
-        match show(context, page, &result, &text::ending(&result, context.color)) {
+        match show(
+            context,
+            page,
+            &result,
+            &text::ending(&result, context.color),
+        ) {
             // The exit code is the verdict, whether or not anybody reads the rest.
             Ok(()) | Err(Failure::ReaderGone) => Ok(exit_of(&result)?),
             Err(failure) => Err(failure),

@@ -171,7 +171,11 @@ impl<'a> Run<'a> {
     }
 
     /// Has a host carry out a probe: this one in this process, the other one in a worker.
-    pub(super) fn probe<T: DeserializeOwned>(&self, node: &str, probe: Probe) -> Result<T, Failure> {
+    pub(super) fn probe<T: DeserializeOwned>(
+        &self,
+        node: &str,
+        probe: Probe,
+    ) -> Result<T, Failure> {
         self.check_in()?;
         (self.hosts).ask_while(node, probe, PROBE_TIMEOUT, || self.check_in())
     }

@@ -60,7 +60,10 @@ mod tests {
         let all = Schedule(vec![Readiness, Speed, Guest, Failures, Cleanup]);
         let ends = Vec::from_iter(all.0.iter().map(|it| all.deadline(*it).as_secs()));
         assert_eq!(ends, [60, 160, 360, 560, 600]);
-        assert_eq!(Schedule(vec![Guest, Cleanup]).deadline(Guest).as_secs(), 560);
+        assert_eq!(
+            Schedule(vec![Guest, Cleanup]).deadline(Guest).as_secs(),
+            560
+        );
     }
 
     #[test]

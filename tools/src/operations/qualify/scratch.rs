@@ -109,7 +109,10 @@ pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> 
 }
 
 fn survey(context: &Context) -> Result<Presence, Failure> {
-    let presence = presence(Claim::read(context)?.as_ref(), configured(context)?.as_deref());
+    let presence = presence(
+        Claim::read(context)?.as_ref(),
+        configured(context)?.as_deref(),
+    );
     let is_busy = || {
         let locked = lock(context, FlockOperation::NonBlockingLockExclusive);
         locked.map(|file| file.is_none())
@@ -164,8 +167,10 @@ fn pool_with(config: &Config, resource: &str, node: &str) -> Option<String> {
 }
 
 fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
-    if survey(context)? != Presence::Nothing {
-        return Err(name_taken(&node_name(context)?).into());
+    match survey(context)? {
+        Presence::Nothing => {}
+        Presence::Claimed | Presence::Busy => return Err(busy(&node_name(context)?).into()),
+        Presence::Foreign => return Err(name_taken(&node_name(context)?).into()),
     }
     let claim = Claim::in_pool(pool);
     for path in [&claim.disk, &claim.meta] {

@@ -114,7 +114,8 @@ impl<'a> Session<'a> {
 
     /// Before `doctor` would report them. If that fails, so do the creation and the cleanup, which say why.
     fn remove_remains(&mut self) {
-        self.owes_cleanup |= matches!(self.plan.site, Site::Found { has_remains, .. } if has_remains);
+        self.owes_cleanup |=
+            matches!(self.plan.site, Site::Found { has_remains, .. } if has_remains);
         if self.owes_cleanup && self.is_peer_usable && cleanup::owe(self.task).is_ok() {
             self.run.step("removing what an earlier run has left");
             let patience = budget(StageName::Cleanup);

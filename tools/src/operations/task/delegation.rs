@@ -9,7 +9,12 @@ use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind};
 use crate::cli::CommandLine;
 
 /// The verbs that only read.
-const QUERIES: &[&str] = &["guest list", "snapshot list", "backup list"];
+const QUERIES: &[&str] = &[
+    "guest list",
+    "snapshot list",
+    "backup list",
+    "qualify --last",
+];
 
 /// The verbs that may take long. All others end at once, need a terminal, or are too powerful for another node.
 const TASKS: &[&str] = &[
@@ -33,6 +38,7 @@ const TASKS: &[&str] = &[
     "backup verify",
     "backup prune",
     "restore",
+    "qualify",
     "tasks --resume",
 ];
 
@@ -91,6 +97,7 @@ impl Delegation {
         }
         let kind = OperationKind::Other(path.join("-"));
         path.extend(text_of(own, "resume").map(|_| "--resume"));
+        path.extend(matches!(own.try_get_one::<bool>("last"), Ok(Some(true))).then_some("--last"));
         let verb = path.join(" ");
         let is_query = QUERIES.contains(&verb.as_str());
         if !is_query && !TASKS.contains(&verb.as_str()) {
@@ -161,6 +168,8 @@ mod tests {
     fn a_query_changes_nothing() {
         let query = |line| parse(line).unwrap().permit(true, false);
         assert_eq!(query("backup list /d"), Ok(()));
+        assert_eq!(query("qualify --last"), Ok(()));
+        assert_eq!(query("qualify --yes"), Err(Refusal::Changes));
         assert_eq!(query("--dry-run restore /d --into r"), Ok(()));
         assert_eq!(query("restore /d --into r"), Err(Refusal::Changes));
         assert_eq!(query("guest protect -- -n"), Err(Refusal::Changes));
