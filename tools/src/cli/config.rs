@@ -43,8 +43,8 @@ pub(crate) enum ConfigQueryCommand {
     ShNop,
     /// Check a configuration and report all mistakes at once
     Check(Check),
-    /// Print the JSON Schema of the configuration, for editors, or of `status --json`
-    Schema(Schema),
+    /// Print the JSON Schema of the configuration, for editors, or of the JSON output of `status` or `qualify`
+    Schema(SchemaArgs),
 }
 
 /// `adjust`.
@@ -123,17 +123,19 @@ pub struct Check {
 
 /// `schema`.
 #[derive(Clone, Debug, Args)]
-pub struct Schema {
+pub(crate) struct SchemaArgs {
     /// Which schema to print
     #[arg(value_enum, default_value = "config", value_name = "WHAT")]
-    pub of: SchemaOf,
+    pub(crate) of: SchemaSubject,
 }
 
 /// What has a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum SchemaOf {
+pub(crate) enum SchemaSubject {
     /// `twinblk.toml` and the files of `resources.d`.
     Config,
     /// `status --json`.
     Status,
+    /// `qualify -o json`.
+    Qualify,
 }

@@ -51,9 +51,9 @@ pub(crate) use self::{
 pub use self::bench::{Bench, BenchCompare, BenchDisk, BenchExport, BenchNet, BenchVolume};
 pub use self::compat::{
     Apply, Backup, BackupCreate, BackupVerb, Cli, Guest, NodeVerb, Primary, ReplaceDisk, Restore,
-    Verb, VolumeAdd, VolumeVerb,
+    Schema, SchemaOf, Verb, VolumeAdd, VolumeVerb,
 };
-pub use self::config::{Adjust, Check, Dump, DumpFormat, Schema, SchemaOf};
+pub use self::config::{Adjust, Check, Dump, DumpFormat};
 pub use self::diagnosis::SupportBundle;
 pub use self::drill::{Drill, DrillIsolate};
 pub use self::globals::{ColorChoice, Globals, OutputForm};

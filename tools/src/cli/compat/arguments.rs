@@ -4,7 +4,7 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use twinblk_host::config::parse_size;
 
 use crate::cli::backup::{rate, resource_name, restore_point};
@@ -245,4 +245,21 @@ pub enum Guest {
     Bind(IntoResource),
     /// The way back: give a guest that is shut off a device or file as its disk; copies no data
     Unbind(ToPath),
+}
+
+/// `schema`.
+#[derive(Clone, Debug, Args)]
+pub struct Schema {
+    /// Which schema to print
+    #[arg(value_enum, default_value = "config", value_name = "WHAT")]
+    pub of: SchemaOf,
+}
+
+/// What has a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum SchemaOf {
+    /// `twinblk.toml` and the files of `resources.d`.
+    Config,
+    /// `status --json`.
+    Status,
 }

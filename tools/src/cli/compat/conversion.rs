@@ -2,15 +2,15 @@
 
 use super::{
     Apply, Backup, BackupCreate, BackupVerb, Cli, Guest, NodeVerb, Primary, ReplaceDisk, Restore,
-    Verb, VolumeAdd, VolumeVerb,
+    Schema, SchemaOf, Verb, VolumeAdd, VolumeVerb,
 };
 use crate::cli::{
     ApplyArgs, BackupArgs, BackupCommand, BackupCreateArgs, BackupPrune, BackupSubcommand, Command,
     CommandLine, ConfigCommand, ConfigQueryCommand, DiagnosisCommand, GuestSubcommand,
     IdentityCommand, KeepPeriods, ManualCommand, MetadataCommand, NodeCommand, NodeSubcommand,
     ObserveCommand, Over, PrimaryArgs, ProvisionCommand, Reexec, RepairCommand, ReplaceDiskArgs,
-    ReplicaCommand, RestoreArgs, ResyncCommand, RoleCommand, SnapshotCommand, Transport,
-    VolumeAddArgs, VolumeCommand, VolumeSubcommand,
+    ReplicaCommand, RestoreArgs, ResyncCommand, RoleCommand, SchemaArgs, SchemaSubject,
+    SnapshotCommand, Transport, VolumeAddArgs, VolumeCommand, VolumeSubcommand,
 };
 
 impl From<Cli> for CommandLine {
@@ -105,7 +105,7 @@ impl From<Verb> for Command {
             Verb::ShIp(args) => Self::ConfigQuery(ConfigQueryCommand::ShIp(args)),
             Verb::ShNop => Self::ConfigQuery(ConfigQueryCommand::ShNop),
             Verb::Check(args) => Self::ConfigQuery(ConfigQueryCommand::Check(args)),
-            Verb::Schema(args) => Self::ConfigQuery(ConfigQueryCommand::Schema(args)),
+            Verb::Schema(args) => Self::ConfigQuery(ConfigQueryCommand::Schema(args.into())),
             Verb::Version => Self::Manual(ManualCommand::Version),
             Verb::Completions(args) => Self::Manual(ManualCommand::Completions(args)),
             Verb::CompleteNames(args) => Self::Manual(ManualCommand::CompleteNames(args)),
@@ -258,5 +258,15 @@ impl From<Guest> for GuestSubcommand {
             }),
             Guest::Unbind(args) => Self::Unbind(args),
         }
+    }
+}
+
+impl From<Schema> for SchemaArgs {
+    fn from(args: Schema) -> Self {
+        let of = match args.of {
+            SchemaOf::Config => SchemaSubject::Config,
+            SchemaOf::Status => SchemaSubject::Status,
+        };
+        Self { of }
     }
 }

@@ -2,14 +2,14 @@
 
 use clap::Subcommand;
 
-use super::{Apply, Backup, Guest, NodeVerb, Primary, ReplaceDisk, Restore, VolumeVerb};
+use super::{Apply, Backup, Guest, NodeVerb, Primary, ReplaceDisk, Restore, Schema, VolumeVerb};
 use crate::cli::demo::DemoArgs;
 use crate::cli::{
     Adjust, Adopt, Bench, Check, CompleteNames, Completions, ConfirmFenced, Create, CreateMd,
     Drill, Dump, Events2, Forceable, Help, History, IdentityVerb, ImportDrbd, Init, Invalidate,
     InvalidateRemote, Join, KeepReplica, Leave, Man, Move, OnOff, Peers, Quorum, Remove,
-    RemoveHalf, RepairMd, Resize, Resources, Resync, Schema, Selected, SnapshotVerb, SplitBrain,
-    Status, SupportBundle, Top, UndoResync, Unmap, Verify, Volumes, VoterVerb, WhatIf, Why, WipeMd,
+    RemoveHalf, RepairMd, Resize, Resources, Resync, Selected, SnapshotVerb, SplitBrain, Status,
+    SupportBundle, Top, UndoResync, Unmap, Verify, Volumes, VoterVerb, WhatIf, Why, WipeMd,
 };
 
 /// One verb.

@@ -1,13 +1,14 @@
 //! `schema`: prints what programs and editors need to read our output and write our files.
 //!
-//! The schema of `status --json` is generated from the types. That of the files is written by hand, and a test
-//! compares it with every key that the configuration prints.
+//! The schemas of `status --json` and `qualify -o json` are generated from the types. That of the files is written by
+//! hand, and a test compares it with every key that the configuration prints.
 
 use replicator::admin::{ErrorId, ErrorReport, StatusReport, exit};
 use serde_json::Value;
 
-use crate::cli::{Schema, SchemaOf};
+use crate::cli::{SchemaArgs, SchemaSubject};
 use crate::context::{Context, Failure};
+use crate::operations::qualify::outcome::Qualification;
 
 /// Schema of the configuration files, in JSON Schema draft 2020-12.
 const CONFIG: &str = include_str!("config.json");
@@ -16,16 +17,17 @@ const CONFIG: &str = include_str!("config.json");
 ///
 /// # Errors
 /// If nobody reads it.
-pub(crate) fn schema(context: &Context, arguments: &Schema) -> Result<u8, Failure> {
+pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Failure> {
     match arguments.of {
-        SchemaOf::Config => context.put(CONFIG)?,
-        SchemaOf::Status => context.put_json(&of_status()?, false)?,
+        SchemaSubject::Config => context.put(CONFIG)?,
+        SchemaSubject::Status => context.put_json(&generated::<StatusReport>()?, false)?,
+        SchemaSubject::Qualify => context.put_json(&generated::<Qualification>()?, false)?,
     }
     Ok(exit::OK)
 }
 
-fn of_status() -> Result<Value, ErrorReport> {
-    serde_json::to_value(schemars::schema_for!(StatusReport)).map_err(|error| {
+fn generated<T: schemars::JsonSchema>() -> Result<Value, ErrorReport> {
+    serde_json::to_value(schemars::schema_for!(T)).map_err(|error| {
         ErrorReport::new(
             ErrorId::BadRequest,
             "the schema cannot be printed",
@@ -171,7 +173,7 @@ mod tests {
 
     #[test]
     fn the_status_has_a_schema_with_all_its_words() {
-        let schema = of_status().unwrap();
+        let schema = generated::<StatusReport>().unwrap();
         let text = schema.to_string();
         for word in [
             "config_drift",
@@ -183,5 +185,14 @@ mod tests {
             assert!(text.contains(word), "{word}");
         }
         assert_eq!(schema["type"], "object");
+    }
+
+    #[test]
+    fn a_qualification_has_a_schema_with_its_words() {
+        let schema = generated::<Qualification>().unwrap();
+        assert_eq!(schema["$defs"]["StageName"]["enum"][4], "power-cut");
+        for key in ["verdict", "figures", "write_cache", "command"] {
+            assert!(keys(&schema).contains(&key), "{key}");
+        }
     }
 }
