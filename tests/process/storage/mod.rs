@@ -18,6 +18,7 @@ mod late_writes;
 mod meta_options;
 mod metadata;
 mod power_loss;
+mod qualify_power_cut;
 mod resize;
 mod snapshots;
 pub(crate) mod two_volumes;

@@ -120,6 +120,11 @@ impl FaultDisk {
         self.shared.changed.notify_all();
     }
 
+    /// From now on, flushes are acknowledged and leave the cache as it is; or they work again.
+    pub fn ignore_flushes(&self, ignores: bool) {
+        self.shared.lock().ignores_flushes = ignores;
+    }
+
     /// The bytes that writes did not reach, and those that they reached instead.
     pub fn spoilt(&self) -> Vec<Range<usize>> {
         self.shared.lock().spoilt.clone()
@@ -187,6 +192,7 @@ struct Content {
     cached: VecDeque<(usize, Vec<u8>)>,
     /// Bytes of these writes.
     cached_len: usize,
+    ignores_flushes: bool,
     /// Requests that touch these bytes meet this fault.
     bad: Option<(Fault, Range<usize>)>,
     /// Places of writes that were swallowed or misdirected, and where these landed.
@@ -211,6 +217,7 @@ impl Content {
             durable: vec![0; len],
             cached: VecDeque::new(),
             cached_len: 0,
+            ignores_flushes: false,
             bad: None,
             spoilt: Vec::new(),
         }
@@ -242,6 +249,7 @@ impl Content {
                 self.write(at, data);
             }
             (command::WRITE, _) => self.write(start, data),
+            (command::FLUSH, _) if self.ignores_flushes => {}
             (command::FLUSH, _) => self.flush(),
             // It was not offered.
             _ => return None,
