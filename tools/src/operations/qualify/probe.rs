@@ -1,7 +1,7 @@
 //! What `qualify` has a host do. The daemon of that host passes a probe unread to `twinadm worker`.
 //!
-//! Invariant: a probe names no command and no existing file, and the probes of the stages are answered only while this
-//! host has a claim on the scratch resource.
+//! Invariant: a probe names no command and no existing file, and a stage's probe that writes is answered only
+//! while this host has a claim on the scratch resource.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,7 +35,8 @@ pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> 
         Probe::Speed(probe) => claimed(context, || speed::answer(context, NAME, probe)),
         Probe::Guest(probe) => claimed(context, || guest::answer(context, NAME, probe)),
         Probe::Failures(probe) => claimed(context, || failures::answer(context, NAME, probe)),
-        Probe::PowerCut(probe) => claimed(context, || power_cut::answer(context, NAME, probe)),
+        // These only read, and must work on a host whose lying disk has lost the claim.
+        Probe::PowerCut(probe) => power_cut::answer(context, NAME, probe),
         Probe::Scratch(probe) => scratch::answer(context, probe),
         Probe::Hardware => to_value(&hardware::here(context, NAME)),
         Probe::Doctor => to_value(&readiness::doctor_here(context)?),
