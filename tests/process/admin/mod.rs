@@ -12,6 +12,8 @@ mod hooks;
 mod mapping;
 mod ocf_agent;
 mod provisioning;
+mod qualify;
+mod qualify_speed;
 mod remote_commands;
 mod resource_removal;
 mod rolling_upgrade;

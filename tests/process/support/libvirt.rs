@@ -18,6 +18,12 @@ impl Deref for Libvirt {
     }
 }
 
+impl From<testkit::libvirt::Libvirt> for Libvirt {
+    fn from(libvirt: testkit::libvirt::Libvirt) -> Self {
+        Self(libvirt)
+    }
+}
+
 impl Libvirt {
     /// `number` tells hosts apart.
     pub(crate) fn start(dir: &Path, number: usize) -> Self {
