@@ -19,6 +19,7 @@ use twinblk_host::config_editor::ConfigEditor;
 use self::error::KeyError;
 use self::files::Files;
 use self::next_run::{keeps_one_a_day, tell_catch_up, tell_next_runs};
+pub(crate) use self::schema::is_key;
 use super::apply::{self, Outcome};
 use super::reexec::version;
 use crate::cli::Set;

@@ -10,6 +10,17 @@ static ROOT: LazyLock<Json> = LazyLock::new(|| {
         .expect("the schema is JSON")
 });
 
+/// Whether `word` is the full name of a key, such as `quorum.timing` or `node.kvm-a.libvirt`.
+pub(crate) fn is_key(word: &str) -> bool {
+    let Some((tables, key)) = word.rsplit_once('.') else {
+        return false;
+    };
+    let table = (tables.split('.')).try_fold(Schema::root(), |table, name| {
+        table.key(name).or(table.named())
+    });
+    table.is_some_and(|table| table.key(key).is_some())
+}
+
 /// The part of the schema that describes one key or table.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schema(&'static Json);

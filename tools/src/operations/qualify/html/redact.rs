@@ -6,6 +6,7 @@
 use std::net::Ipv6Addr;
 
 use super::super::outcome::Qualification;
+use crate::operations::config::set::is_key;
 use crate::render::scrub::scrub;
 
 /// The longest DNS name; every other address is shorter.
@@ -59,7 +60,13 @@ impl Redactor {
         let mut out = String::new();
         while let Some(first) = rest.chars().next() {
             let begins_word = !out.ends_with(char::is_alphanumeric);
+            let word = prefix(rest, is_in_name).trim_end_matches('.');
             let len = match begins_word.then(|| self.address_len(rest)).flatten() {
+                // `quorum.timing` has the form of a DNS name.
+                Some(_) if is_key(word) => {
+                    out += word;
+                    word.len()
+                }
                 Some(len) => {
                     out += &format!("[address {}]", self.number_of(&rest[..len]));
                     len
@@ -168,10 +175,10 @@ fn hardware_id(text: &str) -> Option<usize> {
     })
 }
 
-/// A word with dots that is no number, no file and no `key=`.
+/// A word with dots that is no number and no file.
 fn dns_name(text: &str) -> Option<usize> {
     let mut name = prefix(text, is_in_name).trim_end_matches(['.', '-']);
-    if !name.starts_with(char::is_alphanumeric) || text[name.len()..].starts_with('=') {
+    if !name.starts_with(char::is_alphanumeric) {
         return None;
     }
     loop {
@@ -255,6 +262,7 @@ mod tests {
             ("https://example.org/hook/s3cr3t failed", "[removed] failed"),
             ("join tbj1.AbC-9_x.yz", "join [removed]"),
             ("it said password=hunter2", "it said password= [removed]"),
+            ("node.example.org node.lan=1", "#1 #2=1"),
             ("kvm-a.example.org to kvm-b", "kvm-a to kvm-b"),
         ] {
             let expected = expected
@@ -268,7 +276,7 @@ mod tests {
     fn figures_files_keys_and_versions_stay() {
         for text in [
             "1.25 ms, e.g. at 09:24:45 on 2026-11-21; 1,003,400/s",
-            "twinadm set quorum.timing=fast resource.vm-web.guest.migrate-to=peer",
+            "twinadm set quorum.timing fast, or resource.vm-web.guest.migrate-to=peer",
             "/etc/twinblk/twinblk.toml, /srv/vm-web.1.img, libvirtd.service, twinblk-backup@.timer",
             "QEMU 10.0.3 on 6.12.48+deb13-amd64 at qemu:///system, device 0000:00:1f.2",
             "kernel.io_uring_disabled is 2 for web@kvm-b; see /usr/share/doc/twinblk/guests.md",
