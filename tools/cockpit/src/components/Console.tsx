@@ -16,6 +16,7 @@ import { Header } from "./Header";
 import { Jobs } from "./Jobs";
 import { Overview } from "./Overview";
 import { Alert, Tabs } from "./patternfly";
+import { QualificationPage } from "./Qualification";
 import { ResourcePage } from "./ResourcePage";
 import { SessionContext } from "./session";
 import { TasksPage } from "./Tasks";
@@ -47,13 +48,14 @@ export function Console({ reports, samples, isAdmin, jobs, onRun, onJob }: Props
   const tasks = tasksOf(list.data);
   const revision = tasks.flatMap((it) => (it.state === "running" ? [] : it.id)).join();
   const pages = [
-    { title: "Overview", href: hrefOf(), isCurrent: page !== "tasks" },
+    { title: "Overview", href: hrefOf(), isCurrent: page !== "tasks" && page !== "qualification" },
     {
       title: "Tasks",
       href: hrefOf("tasks"),
       isCurrent: page === "tasks",
       count: tasks.filter(isUnfinished).length,
     },
+    { title: "Qualification", href: hrefOf("qualification"), isCurrent: page === "qualification" },
   ];
   return (
     <SessionContext.Provider value={{ cluster, tasks, isAdmin, request }}>
@@ -71,6 +73,8 @@ export function Console({ reports, samples, isAdmin, jobs, onRun, onJob }: Props
           <ResourcePage key={name} name={name} tab={tab} samples={samples} />
         ) : page === "tasks" ? (
           <TasksPage list={list} />
+        ) : page === "qualification" ? (
+          <QualificationPage />
         ) : (
           <Overview samples={samples} />
         )}

@@ -148,6 +148,13 @@ export function wordingOf(command: Command): Wording {
         effect:
           "Its disks, definition, UEFI variables and TPM state are replicated, so that it can fail over. If it runs, it keeps running. Its old disks are kept.",
       };
+    case "qualify":
+      return {
+        button: "Qualify",
+        title: "Qualify the cluster",
+        effect:
+          "Disks, links, live migration and failover are tested with a scratch resource. This takes up to ten minutes.",
+      };
     case "grow":
       return {
         button: "Grow",

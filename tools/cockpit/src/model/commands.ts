@@ -31,6 +31,7 @@ export type Command =
   | { kind: "maintenance"; isOn: boolean }
   | { kind: "start" | "stop" | "restart" | "kill"; resource: string; guest: string }
   | { kind: "protect"; domain: string; on: string }
+  | { kind: "qualify"; on: string }
   | { kind: "resume-task" | "abandon-task" | "cancel-task"; task: Task; on: string }
   | StorageCommand;
 
@@ -52,6 +53,8 @@ const INSTANT: Command["kind"][] = [
   "abandon-task",
   "cancel-task",
 ];
+
+const PLANNED: Command["kind"][] = ["protect", "restore", "rollback", "qualify"];
 
 /** The kinds of task that the daemon completes in any case. */
 const IRREVOCABLE = ["start", "stop", "restart", "cluster-start", "apply", "cleanup"];
@@ -151,8 +154,7 @@ export function inBackground(host: string, args: string[]): string[] {
 
 /** The arguments of the dry run that the user must see first, if any. */
 export function planOf(command: Command, values: Values): string[] | null {
-  if (command.kind !== "protect" && command.kind !== "restore" && command.kind !== "rollback")
-    return null;
+  if (!("on" in command) || !PLANNED.includes(command.kind)) return null;
   const args = argumentsOf(command, command.on, values);
   // `--yes` accepts the plan. Whatever else it would accept, such as decrypting a disk, must fail here.
   if (command.kind === "protect") args.splice(args.indexOf("--yes"), 1);
@@ -192,6 +194,8 @@ export function argumentsOf(command: Command, local: string, values: Values = {}
       const domain = command.domain.startsWith("-") ? ["--", command.domain] : [command.domain];
       return ["guest", "protect", "--yes", ...pools, ...domain];
     }
+    case "qualify":
+      return ["qualify", "--yes", ...pools];
     case "grow":
       return ["resize", `${command.resource}/${command.volume}`, ...size, "--extend"];
     case "add-disk":

@@ -35,6 +35,13 @@ export function fieldsOf(command: Command): Field[] {
   switch (command.kind) {
     case "protect":
       return [POOLS];
+    case "qualify":
+      return [
+        {
+          ...POOLS,
+          hint: "Such as vg0/thin, or for each host: kvm-a:vg0, kvm-b:/srv/images. By default, where the first resource is.",
+        },
+      ];
     case "grow":
       return [
         size(
@@ -107,7 +114,16 @@ export function isValid(field: Field, values: Values): boolean {
 }
 
 /** The kinds of task that give up no data when they are resumed. */
-const HARMLESS = ["protect", "release", "create", "resize", "snapshot", "clone", "apply"];
+const HARMLESS = [
+  "protect",
+  "release",
+  "create",
+  "resize",
+  "snapshot",
+  "clone",
+  "apply",
+  "qualify",
+];
 
 /** The name that the user must type, because the command loses data. */
 export function nameToType(command: Command, values: Values): string | null {

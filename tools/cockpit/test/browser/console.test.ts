@@ -1,7 +1,7 @@
 // The page in Cockpit, and the daemon's status page, against one real cluster.
 
 import assert from "node:assert/strict";
-import { chownSync, renameSync, rmSync } from "node:fs";
+import { chownSync, readFileSync, renameSync, rmSync } from "node:fs";
 import { join } from "node:path";
 
 import { DESKTOP, overflow, PHONE, screenshot, shows } from "./browser";
@@ -157,6 +157,34 @@ step("markup in a disk path and in an error message stays text", async () => {
   await eventually(() => twinadm("kvm-a", "attach", "vm-db"));
   await ui.follow("lab");
   await ui.button("Dismiss").click();
+});
+
+step("a qualification of either host appears", async () => {
+  await ui.follow("Qualification");
+  await shows(ui.region("Last run"), /has not been qualified yet/);
+  // Votes in memory may fail it.
+  await twinadm("kvm-b", "qualify", "--only", "readiness").catch(() => "");
+  await ui.follow("Overview", "Qualification");
+  await shows(
+    ui.region("Last run"),
+    /on kvm-b, in \d+ s\. Not run: speed, guest, failures, power-cut/,
+  );
+  await shows(ui.region("Readiness"), /Passed doctor-nodes/);
+
+  const sample = readFileSync("test/unit/qualification.json", "utf8")
+    .replace(/(?<="started_unix_millis": )\d+/, String(Date.now()))
+    .replace("no time was left", MARKUP);
+  write(join(DIR, "kvm-a/state/qualify/last.json"), sample);
+  await ui.follow("Overview", "Qualification");
+  await shows(ui.region("Last run"), /1 check failed .* Failed link .* Suggested: twinadm set net/);
+  await shows(ui.region("Speed"), /Throughput .* 480 MiB\/s .* Next step: set the same MTU/);
+  await shows(ui.region("Guest"), HAS_MARKUP);
+  await screenshot(ui.page, "qualification");
+  await ui.page.setViewportSize(PHONE);
+  await eventually(async () => assert.equal(await overflow(ui.main), 0));
+  await screenshot(ui.page, "qualification-phone");
+  await ui.page.setViewportSize(DESKTOP);
+  await ui.follow("Overview");
 });
 
 step("a user without administrative access can look at most", async () => {

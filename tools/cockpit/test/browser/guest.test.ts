@@ -15,12 +15,13 @@ const HOSTS = ["kvm-a", "kvm-b"] as const;
 const IMAGES = join(DIR, "images");
 const BACKUPS = join(DIR, "backup");
 const WRITTEN_LEN = 8 << 20;
+const QUALIFY_MS = 660_000;
 
 const [here, there] = [new Libvirt("kvm-a"), new Libvirt("kvm-b")];
 
 setUp(async () => {
   // Snapshots need reflinks.
-  await run("truncate", "--size=1G", `${IMAGES}.xfs`);
+  await run("truncate", "--size=2G", `${IMAGES}.xfs`);
   await run("mkfs.xfs", "-q", "-m", "reflink=1", `${IMAGES}.xfs`);
   await run("mount", "-o", "loop,X-mount.mkdir", `${IMAGES}.xfs`, IMAGES);
   await run("mount", "-t", "tmpfs", "-o", "X-mount.mkdir", "backup", BACKUPS);
@@ -175,6 +176,22 @@ step("backups are verified and scheduled", async () => {
   await ui.succeed(/backup.schedule=01:00/);
   await shows(ui.region("Backups"), /Scheduled: 01:00 UTC/);
   await screenshot(ui.page, "backups");
+});
+
+step("the cluster is qualified beside the guest", async () => {
+  const id = await there.virsh("domid", "web");
+  await ui.follow("lab", "Qualification");
+  await ui.ask("Qualify the cluster");
+  await shows(ui.region("Plan"), /create the scratch resource twinblk-qualify/);
+  await screenshot(ui.page, "qualify");
+  await ui.confirmation.click();
+  await ui.button("Dismiss").waitFor({ timeout: QUALIFY_MS });
+  await ui.button("Dismiss").click();
+  await shows(ui.region("Guest"), /Passed live-migration kvm-b to kvm-a/);
+  await shows(ui.region("Cleanup"), /Passed cleanup/);
+  await screenshot(ui.page, "qualified");
+  assert.equal(await there.virsh("domid", "web"), id);
+  await ui.follow("Overview", "vm-web");
 });
 
 step("each tab fits a phone", async () => {

@@ -1,0 +1,157 @@
+// The last result of `twinadm qualify`, and the button that starts the next run.
+
+import { useQuery } from "../host/useQuery";
+import { duration } from "../model/format";
+import {
+  type Check,
+  findingsOf,
+  gapsOf,
+  headlineOf,
+  type Plot,
+  plotsOf,
+  type Qualification,
+  type Stage,
+} from "../model/qualification";
+import { Answered } from "./Answered";
+import { CommandButtons } from "./CommandButtons";
+import { StateText } from "./Icon";
+import { Alert, Card } from "./patternfly";
+import { useSession } from "./session";
+import { TaskProgress } from "./Tasks";
+import { capitalised, dateTime } from "./wording";
+
+const NEVER_RUN = "E0660";
+
+const TONES = {
+  passed: "success",
+  warning: "warning",
+  failed: "danger",
+  skipped: "neutral",
+} as const;
+
+export function QualificationPage() {
+  const { cluster, tasks, isAdmin } = useSession();
+  const isOnHost = !cluster.arbitrator?.isLocal;
+  const last = useQuery<Qualification>(isOnHost && isAdmin ? ["qualify", "--last"] : null);
+  const running = tasks.find((it) => it.kind === "qualify" && it.state === "running");
+  const start = isOnHost && !running && (
+    <CommandButtons variant="primary" commands={[{ kind: "qualify", on: cluster.local }]} />
+  );
+  return (
+    <>
+      <Card title="Last run" actions={start}>
+        {running && <TaskProgress task={running} />}
+        {!isOnHost ? (
+          <p class="placeholder">Use the console of either host for this.</p>
+        ) : !isAdmin ? (
+          <p class="placeholder">The result needs administrative access.</p>
+        ) : last.failure?.error.id === NEVER_RUN ? (
+          <p class="placeholder">
+            The cluster has not been qualified yet. A run tests its disks, links, live migration and
+            failover.
+          </p>
+        ) : (
+          <Answered reply={last}>{(result) => <Summary result={result} />}</Answered>
+        )}
+      </Card>
+      {last.data?.stages.map((stage) => (
+        <StageCard key={stage.name} stage={stage} />
+      ))}
+    </>
+  );
+}
+
+function Summary({ result }: { result: Qualification }) {
+  const { verdict, node, started_unix_millis: started, seconds, suggestions } = result;
+  const { skipped, notRun } = gapsOf(result);
+  return (
+    <>
+      <Alert tone={verdict === "skipped" ? "info" : TONES[verdict]} title={headlineOf(result)}>
+        <p>
+          <time>{dateTime(started)}</time> on {node}, in {duration(seconds)}.
+          {skipped.length > 0 && ` Skipped: ${skipped.join(", ")}.`}
+          {notRun.length > 0 && ` Not run: ${notRun.join(", ")}.`}
+        </p>
+      </Alert>
+      <Checks checks={findingsOf(result)} />
+      {suggestions.map(({ command, reason }) => (
+        <p key={command} class="lines">
+          <span>
+            <b>Suggested:</b> <code>{command}</code>
+          </span>
+          <span class="subtle">{reason}</span>
+        </p>
+      ))}
+      <p class="subtle">
+        For a page with hardware and versions, and without addresses, run{" "}
+        <code>twinadm qualify --last --report FILE.html</code>
+      </p>
+    </>
+  );
+}
+
+function StageCard({ stage }: { stage: Stage }) {
+  const plots = plotsOf(stage);
+  const took = <span class="subtle">{duration(stage.seconds)}</span>;
+  return (
+    <Card title={capitalised(stage.name)} actions={took}>
+      {plots.length > 0 && (
+        <div class="bar-plots">
+          {plots.map((plot, index) => (
+            <BarPlot key={index} plot={plot} />
+          ))}
+        </div>
+      )}
+      <Checks checks={stage.checks} />
+    </Card>
+  );
+}
+
+function Checks({ checks }: { checks: Check[] }) {
+  return checks.length === 0 ? null : (
+    <div>
+      {checks.map((check, index) => (
+        <CheckRow key={index} check={check} />
+      ))}
+    </div>
+  );
+}
+
+function CheckRow({ check: { id, subject, verdict, message, next } }: { check: Check }) {
+  return (
+    <div class="check">
+      <StateText tone={TONES[verdict]}>{capitalised(verdict)}</StateText>
+      <p>
+        <b>{id}</b> <span class="subtle">{subject}</span>
+      </p>
+      <div>
+        <p>{message}</p>
+        {next && (
+          <p>
+            <b>Next step:</b> {next}
+          </p>
+        )}
+      </div>
+    </div>
+  );
+}
+
+function BarPlot({ plot: { title, bars } }: { plot: Plot }) {
+  return (
+    <figure>
+      <figcaption>
+        <b>{capitalised(title)}</b>
+      </figcaption>
+      {bars.map(({ label, value, verdict, percent, limitPercent }, index) => (
+        <div key={index} class={`bar ${verdict === "passed" ? "" : TONES[verdict]}`}>
+          <span class="subtle">{label}</span>
+          <span class="track">
+            <span class="filled" style={{ width: `${percent}%` }} />
+            {limitPercent !== null && <span class="limit" style={{ left: `${limitPercent}%` }} />}
+          </span>
+          <span>{value}</span>
+        </div>
+      ))}
+    </figure>
+  );
+}
