@@ -59,7 +59,11 @@ pub fn driver_has_cache(place: &Path) -> bool {
     let scsi = entries(&place.join("device/scsi_disk"));
     let mut places = scsi.iter().map(PathBuf::as_path).chain([place]);
     let mode = places.find_map(|it| line_of(&it.join("cache_type")));
+    // NVMe has no `cache_type`, but its driver offers FUA exactly if the drive reports a volatile cache.
+    let name = place.file_name().unwrap_or_default();
+    let is_nvme = name.as_encoded_bytes().starts_with(b"nvme");
     mode.is_some_and(|it| it.starts_with("write back"))
+        || (is_nvme && line_of(&place.join("queue/fua")).as_deref() == Some("1"))
 }
 
 /// The mount option among `options` with which `fsync` does not flush the disk.
@@ -208,6 +212,19 @@ mod tests {
         assert!(!disk("sdb", "Samsung SSD 870", "0"));
         assert!(!disk("sdc", "QEMU HARDDISK", "1"));
         assert!(!disk("vda", "", "1"));
+    }
+
+    #[test]
+    fn an_nvme_drive_that_is_set_to_write_through_is_known_by_its_fua() {
+        let sys = TestDir::new("nvme");
+        let unflushed = [("nvme0n1", "1"), ("nvme1n1", "0"), ("pmem0", "1")].map(|(name, fua)| {
+            let queue = sys.join(name).join("queue");
+            fs::create_dir_all(&queue).unwrap();
+            fs::write(queue.join("write_cache"), "write through\n").unwrap();
+            fs::write(queue.join("fua"), fua).unwrap();
+            unflushed_below(&sys.join(name)).len()
+        });
+        assert_eq!(unflushed, [1, 0, 0]);
     }
 
     #[test]
