@@ -18,7 +18,7 @@ use replicator::protocol::{
     VersionRange,
 };
 use replicator::types::slab::Key;
-use replicator::types::{Instant, PathFault, ResourceId, SessionId};
+use replicator::types::{Instant, PathFault, SessionId};
 
 use super::link::{Link, LinkPhase};
 use super::link_end::{LinkEnd, refusal_words};
@@ -26,6 +26,7 @@ use super::peering::wants_link;
 use super::tls::{LinkTls, TELL_INTERVAL};
 use super::{LinkHandover, PeerLinks};
 use crate::daemon::net::incoming::{Call, IncomingCall};
+use crate::daemon::net::path_probe::{PROBE_LEN, PROBED_RESOURCE};
 use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::shard::api::ShardEvent;
 use crate::daemon::shard::net::{ACCEPT_PAUSE, UnbufferedTls, peer_address, send_at_once};
@@ -39,10 +40,6 @@ const SET_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for TLS and the preambles between the two nodes. A slow host needs seconds for the handshakes of its resources,
 /// and another path would be no faster.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A probe is a preamble for this resource, which no node has, so that every version answers with a refusal.
-const PROBED_RESOURCE: ResourceId = ResourceId(0);
-/// Bytes of a probe: its first segment is as large as the path's MTU allows, jumbo frames included.
-const PROBE_LEN: usize = 10 << 10;
 /// Most connections whose preamble has not arrived yet; the oldest is dropped for a new one. The peer has one per
 /// resource.
 const UNKNOWN_LINKS_MAX: usize = 64;
