@@ -1,18 +1,16 @@
 //! The story `daily`: without ssh and without an editor, nine commands give a guest that fails over, migrates live, is
-//! backed up nightly and reports by mail. Then a host is replaced, and a UPS stops the cluster while the guest is
-//! paused. libvirtd speaks Russian throughout.
+//! backed up nightly and reports by mail. Then a host is replaced. libvirtd speaks Russian throughout.
 //!
 //! The first seven commands are the steps `install`, `init` and `defaults-protect`.
 
 use super::defaults::{expect_records, wait_healthy};
 use super::error::Result;
-use super::guest::SHUT_DOWN;
 use super::lab::{Lab, each};
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::CURRENT;
 use super::recovery::replace_node;
-use super::steps::{expect, install_on, without_guest_boot};
+use super::steps::{install_on, without_guest_boot};
 use super::verdict;
 
 const SITE: &str = include_str!("site.sh");
@@ -24,29 +22,8 @@ const MAILBOX: &str = "/var/mail/ops";
 const CONFIGURE: &str = "twinadm set notify.mail ops@example.org backup.directory /var/backups backup.mount-point / \
     backup.keep-daily 14 backup.schedule $(date -u -d '150 seconds' +%H:%M)";
 
-/// The driver keeps reading its state from the file. No unit is enabled, so the power is back after a boot.
-const UPS: &str = r"cd /etc/nut
-    echo MODE=netserver > nut.conf
-    printf 'ups.status: OL\nTIMER 1\n' > ups.seq
-    printf '[ups]\ndriver = dummy-ups\nport = ups.seq\n' > ups.conf
-    echo 'LISTEN 192.168.1.13' > upsd.conf
-    printf '[host]\npassword = lab\nupsmon secondary\n' > upsd.users
-    pgrep -x dummy-ups || upsdrvctl start
-    pgrep -x upsd || upsd";
-
-const UPS_CLIENT: &str = r#"echo MODE=netclient > /etc/nut/nut.conf
-    printf '%s\n' 'MONITOR ups@192.168.1.13 1 host lab secondary' 'HOSTSYNC 1' 'FINALDELAY 0' \
-        'SHUTDOWNCMD "(twinadm cluster stop --within 2m; echo exit $?) > /var/log/ups 2>&1; systemctl poweroff"' \
-        > /etc/nut/upsmon.conf
-    systemctl restart nut-monitor"#;
-
-const UPS_IS_WATCHED: &str = "upsc ups@192.168.1.13 ups.status | grep -x OL
-    test $(upsc -c ups@192.168.1.13 | wc -l) = 2";
-
-const BATTERY_LOW: &str = "sed -i 's/OL/OB LB/' /etc/nut/ups.seq; sync";
-
-/// Checks that the image file of `host` has every acknowledged write.
-fn judge(lab: &Lab, host: Node) -> Result<()> {
+/// Checks that the replica of `host` has every acknowledged write.
+pub(super) fn judge(lab: &Lab, host: Node) -> Result<()> {
     let records = Vec::from_iter(verdict::acknowledged(&lab.journals()?)?);
     let count = records.len();
     expect_records(lab, host, "$(twinadm sh-ll-dev vm-web/0)", records)?;
@@ -54,7 +31,7 @@ fn judge(lab: &Lab, host: Node) -> Result<()> {
     Ok(())
 }
 
-fn settle(lab: &Lab) -> Result<()> {
+pub(super) fn settle(lab: &Lab) -> Result<()> {
     wait_healthy(lab)?;
     each(&HOSTS, |host| judge(lab, host))
 }
@@ -152,35 +129,4 @@ pub(super) fn wipe(lab: &Lab) -> Result<()> {
 pub(super) fn replace(lab: &Lab) -> Result<()> {
     without_guest_boot(lab, || replace_node(lab, KvmA))?;
     settle(lab)
-}
-
-pub(super) fn drain_battery(lab: &Lab) -> Result<()> {
-    let primary = lab.wait_for_writes(&HOSTS)?;
-    let shutdowns = lab.reports(primary, SHUT_DOWN)?.len();
-    lab.run(Arbitrator, UPS)?;
-    lab.run_on(&HOSTS, UPS_CLIENT)?;
-    lab.retry(Arbitrator, UPS_IS_WATCHED)?;
-    lab.run(primary, "virsh suspend web")?;
-    lab.run(Arbitrator, BATTERY_LOW)?;
-    each(&HOSTS, |host| lab.wait_until_off(host))?;
-    lab.cut_power(&[Arbitrator])?;
-    let is_clean = lab.reports(primary, SHUT_DOWN)?.len() > shutdowns;
-    expect(is_clean, "the paused guest was killed, not shut down")
-}
-
-/// kvm-a was the Secondary, and has never run the guest since it was replaced. The guest starts there only if that
-/// replica was left in sync, and failover is on again.
-pub(super) fn restore_power(lab: &Lab) -> Result<()> {
-    lab.power_on(&[KvmA, Arbitrator])?;
-    let started = lab
-        .wait_for_writes(&[KvmA])
-        .and_then(|host| judge(lab, host));
-    lab.power_on(&[KvmB])?;
-    lab.run_on(&HOSTS, "cat /var/log/ups; grep -qx 'exit 0' /var/log/ups")?;
-    started?;
-    settle(lab)?;
-    lab.run_on(
-        &HOSTS,
-        "twinadm status -o json | grep -E '\"maintenance\": ?false'",
-    )
 }

@@ -20,7 +20,7 @@ use crate::report::now;
 /// What a failure is investigated with.
 const DIAGNOSIS: &str = "twinadm status || true
     systemctl --failed --no-legend
-    journalctl --no-hostname -n 150 -u 'twinblk*' -u 'libvirt*' -u 'nut*'";
+    journalctl --no-hostname -n 150 -u 'twinblk*' -u 'libvirt*' -u 'nut*' -u 'clevis*' -u 'systemd-cryptsetup*'";
 
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,13 +86,23 @@ impl Lab {
     /// Powers the nodes on, and waits until they have booted with no failed unit.
     pub(super) fn power_on(&self, nodes: &[Node]) -> Result<()> {
         each(nodes, |node| {
-            self.log(&format!("{node}: power on"))?;
-            let machine = self.machine(node);
-            machine.power_on(&self.image)?;
-            machine.wait_for_agent()?;
-            self.run(node, "systemctl is-system-running --wait")?;
-            self.run(node, payload::MOUNT).map(drop)
+            self.switch_on(node)?;
+            self.finish_boot(node)
         })
+    }
+
+    /// The first half of [`Self::power_on`]: the node runs commands, but its boot may still wait for another node.
+    pub(super) fn switch_on(&self, node: Node) -> Result<()> {
+        self.log(&format!("{node}: power on"))?;
+        let machine = self.machine(node);
+        machine.power_on(&self.image)?;
+        machine.wait_for_agent()
+    }
+
+    /// The second half of [`Self::power_on`].
+    pub(super) fn finish_boot(&self, node: Node) -> Result<()> {
+        self.run(node, "systemctl is-system-running --wait")?;
+        self.run(node, payload::MOUNT).map(drop)
     }
 
     /// The nodes lose their memory, with the page cache. Their disks keep every write that they completed.

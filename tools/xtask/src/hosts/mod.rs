@@ -15,6 +15,7 @@ mod conversion;
 mod daily;
 mod defaults;
 mod disaster;
+mod encryption;
 mod error;
 mod guest;
 mod image;
@@ -35,6 +36,7 @@ mod qualify;
 mod recovery;
 mod services;
 mod steps;
+mod ups;
 mod verdict;
 mod wait;
 

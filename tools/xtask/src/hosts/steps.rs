@@ -11,8 +11,8 @@ use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
-    backups, container, conversion, daily, defaults, disaster, kvm, nfs, pacemaker, protection,
-    qualify, recovery, services,
+    backups, container, conversion, daily, defaults, disaster, encryption, kvm, nfs, pacemaker,
+    protection, qualify, recovery, services, ups,
 };
 
 pub(super) struct Step {
@@ -79,8 +79,12 @@ pub(super) const STEPS: &[Step] = &[
     check("daily-mail", "there is one message for the cut, and one for the recovery", daily::count_mail),
     step("daily-wipe", "wipe the host with the CA key, and install the packages", daily::wipe),
     step("daily-replace", "`node replace` and `join`", daily::replace),
-    step("daily-ups", "NUT's dummy driver reports a low battery: `cluster stop` shuts the paused guest down", daily::drain_battery),
-    step("daily-return", "the guest starts unattended, with only the former Secondary and the arbitrator", daily::restore_power),
+    step("site-luks", "set up tang on the third machine, and LUKS with clevis on both hosts", encryption::set_up),
+    step("site-encrypt", "`replace-disk` onto it while the guest writes; `doctor` notes the half-way state", encryption::move_disks),
+    step("site-ups-shared", "one UPS for all runs low: the hosts are off before NUT's primary shuts down", ups::drain_shared),
+    step("site-return", "cut all power; the hosts boot and vote while locked, and unlock once tang is back", encryption::restore_power),
+    step("site-ups-first", "one UPS for each host, and the Primary's runs low: the guest migrates live", ups::drain_first),
+    step("site-ups-second", "the other one runs low, too: `cluster stop` shuts the paused guest down", ups::drain_second),
     step("kvm-boot", "boot three new machines, the hosts with a processor for KVM", kvm::boot),
     step("kvm-guest", "install a Linux guest with its agent under KVM, without twinblk", kvm::guest),
     step("kvm-protect", "`guest protect` it onto logical volumes", kvm::protect),
@@ -159,7 +163,12 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     (
         "daily",
         "boot daily-site defaults-guest install init daily-relax defaults-protect daily-set daily-notify \
-         daily-backup daily-migrate daily-cut daily-mail daily-wipe daily-replace daily-ups daily-return",
+         daily-backup daily-migrate daily-cut daily-mail daily-wipe daily-replace daily-migrate",
+    ),
+    (
+        "site",
+        "boot daily-site defaults-guest install init daily-relax defaults-protect site-luks site-encrypt \
+         site-ups-shared site-return site-ups-first site-ups-second site-return",
     ),
     (
         "qualify",
