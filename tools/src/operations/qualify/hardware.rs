@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::ifaddrs::getifaddrs;
-use nix::sys::stat::{major, minor};
 use replicator::admin::{Response, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use twinblk_host::config::Config;
+use twinblk_host::disk_cache::place_of;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::mounts;
 
@@ -64,6 +64,7 @@ pub(crate) struct Disk {
     pub model: Option<String>,
     pub firmware: Option<String>,
     pub size_bytes: Option<u64>,
+    /// As the kernel has it: controllers and emulators claim this whatever is behind them.
     pub is_rotational: Option<bool>,
     /// `write back` if the kernel sends it flushes, otherwise `write through`.
     pub write_cache: Option<String>,
@@ -143,8 +144,7 @@ impl Hardware {
             .filter(|it| !exists || it.name == resource);
         for volume in resources.flat_map(|it| &it.volumes) {
             if let Some(device) = self.device_below(&volume.replica(id).disk) {
-                let number = format!("{}:{}", major(device), minor(device));
-                self.add_disks(&Path::new("/sys/dev/block").join(number), 0);
+                self.add_disks(&place_of(device), 0);
             }
         }
     }
@@ -164,10 +164,7 @@ impl Hardware {
             found.file_type().is_block_device().then(|| found.rdev())
         };
         number(path).or_else(|| {
-            let (path, table) = (fs::canonicalize(path).ok()?, mounts::read().ok()?);
-            let mount = path
-                .ancestors()
-                .find_map(|it| mounts::topmost_at(&table, it))?;
+            let mount = mounts::holding(path)?;
             self.add_layer(mount.fs_type.clone());
             // Btrfs has a device number of its own, which names no disk.
             number(&mount.source).or(Some(mount.device))

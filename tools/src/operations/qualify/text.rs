@@ -4,8 +4,8 @@ use replicator::admin::text::{duration, size};
 
 use super::outcome::{Check, Qualification, Stage, StageName, Unit, Verdict};
 
-/// Width of the column of ids. A longer id shifts only its own line.
-const ID_WIDTH: usize = 16;
+/// Least width of the column of ids. A stage with a longer id has a wider one.
+const ID_WIDTH_MIN: usize = 16;
 
 /// The stages that prove something. The summary names those that were not asked for, so that a partial run is not
 /// taken for a whole one.
@@ -24,12 +24,14 @@ pub(super) fn whole(result: &Qualification, color: bool) -> String {
 }
 
 pub(super) fn stage(stage: &Stage, color: bool) -> String {
-    let checks: String = stage.checks.iter().map(|it| check(it, color)).collect();
+    let lens = stage.checks.iter().map(|it| it.id.len());
+    let width = lens.fold(ID_WIDTH_MIN, usize::max);
+    let checks = String::from_iter(stage.checks.iter().map(|it| check(it, width, color)));
     format!("{} ({})\n{checks}", stage.name.word(), time(stage.seconds))
 }
 
 /// One line, and one more for each line of advice.
-pub(super) fn check(check: &Check, color: bool) -> String {
+fn check(check: &Check, id_width: usize, color: bool) -> String {
     let verdict = paint(
         &format!("{:<7}", check.verdict.word()),
         check.verdict,
@@ -40,12 +42,12 @@ pub(super) fn check(check: &Check, color: bool) -> String {
         None => check.message.clone(),
     };
     let mut text = format!(
-        "  {verdict}  {:<ID_WIDTH$}  {}\n",
+        "  {verdict}  {:<id_width$}  {}\n",
         check.id,
         one_line(&seen)
     );
     for step in check.next.iter().flat_map(|it| it.lines()) {
-        text += &format!("{:11}{:>ID_WIDTH$}  {}\n", "", "next", one_line(step));
+        text += &format!("{:11}{:>id_width$}  {}\n", "", "next", one_line(step));
     }
     text
 }
@@ -239,6 +241,7 @@ failed: 1 of 7 checks (link) in 4m12s; skipped: part of guest (backup), failures
     fn the_message_of_another_program_stays_on_its_line() {
         let line = check(
             &Check::failed("guest-start", "error:\n\x1b[2Jno KVM\n"),
+            ID_WIDTH_MIN,
             false,
         );
         assert_eq!(line, "  failed   guest-start       error:  [2Jno KVM\n");
