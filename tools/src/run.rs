@@ -252,6 +252,7 @@ fn run_backup_subcommand(context: &Context, verb: &BackupSubcommand) -> Result<u
         BackupSubcommand::Prune(args) => backup::prune(context, args),
         BackupSubcommand::Verify { dir } => backup::verify(context, dir),
         BackupSubcommand::Boot(args) => backup::boot(context, args),
+        BackupSubcommand::Browse(args) => backup::browse(context, args),
         BackupSubcommand::Unschedule(args) => backup::unschedule(context, &args.resource),
     }
 }

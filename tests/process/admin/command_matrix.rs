@@ -62,6 +62,7 @@ const LOOKS: &[&str] = &[
     "backup list DIR/none",
     "backup verify DIR/none",
     "backup boot DIR/none",
+    "backup browse DIR/none",
     "backup prune DIR/none --keep 1",
     "backup unschedule vm-web",
     "volume add vm-web --size 1MiB --attach",

@@ -188,10 +188,12 @@ impl Pair {
     /// Runs the lines of the manual that begin like this, and returns what they print.
     #[track_caller]
     fn run_page(&self, node: usize, start: &str, more: &str) -> String {
-        // This resource has no guest to boot.
+        // This resource has no guest to boot, and no filesystem to browse.
         let lines: Vec<_> = PAGE
             .lines()
-            .filter(|it| it.starts_with(start) && !it.contains(" boot "))
+            .filter(|it| {
+                it.starts_with(start) && !it.contains(" boot ") && !it.contains(" browse ")
+            })
             .collect();
         assert!(!lines.is_empty(), "{start}");
         let run = |line| self.run_line(node, &format!("{line} {more}")).ok();

@@ -2,6 +2,7 @@
 
 mod assume_clean;
 mod backup;
+mod backup_browse;
 mod backup_files;
 mod backup_hangs;
 mod backup_table;

@@ -1,5 +1,6 @@
 //! The verbs that create, check and restore backups.
 
+use std::ffi::OsString;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -48,6 +49,8 @@ pub(crate) enum BackupSubcommand {
         dir: PathBuf,
     },
     /// Drop old backups in a directory, once those that stay are verified; needs no daemon
+    ///
+    /// It refuses to drop a backup that `backup browse` or `backup boot` reads. With --timeout it first waits for them.
     Prune(BackupPrune),
     /// Check all backups in a directory against their digests; needs no daemon
     Verify {
@@ -56,6 +59,11 @@ pub(crate) enum BackupSubcommand {
     },
     /// Start the guest of a backup as a new domain, on a throw-away overlay; needs libvirt, but no daemon
     Boot(BackupBoot),
+    /// Copy single files out of a backup, read-only; needs guestfish, but no daemon
+    ///
+    /// Verifies the backup, and runs guestfish(1) with all its volumes as disks. Output and exit code are those of
+    /// guestfish. No prune drops the backup meanwhile.
+    Browse(BackupBrowse),
     /// Expect no more backups of a resource, which ends W0315; disable its timer first
     Unschedule(OneResource),
 }
@@ -191,6 +199,22 @@ pub(crate) struct BackupPrune {
     pub(crate) keep: Option<NonZeroUsize>,
     #[command(flatten)]
     pub(crate) periods: KeepPeriods,
+}
+
+/// `backup browse`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct BackupBrowse {
+    /// A directory of backups; it is only read
+    pub(crate) dir: PathBuf,
+    /// A backup's number, or the newest backup up to a time in UTC [default: the newest]
+    #[arg(long, value_name = "NUMBER|TIME", value_parser = restore_point)]
+    pub(crate) at: Option<String>,
+    /// Start at once, without checking the data against their digests
+    #[arg(long)]
+    pub(crate) no_verify: bool,
+    /// Options and commands of guestfish. With -i it mounts the guest's filesystems, and without a command it is a shell
+    #[arg(last = true, value_name = "WORD", default_value = "-i")]
+    pub(crate) guestfish: Vec<OsString>,
 }
 
 /// `restore`.

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::{
-    FallocateFlags, FcntlArg, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
+    FallocateFlags, FcntlArg, FdFlag, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
 };
 use nix::libc;
 use nix::unistd::{Whence, lseek};
@@ -141,21 +141,34 @@ pub(super) fn evict(file: &File, offset: u64) {
     .ok();
 }
 
-/// Whether a process has locked bytes of the file, as QEMU does with each image that it has open.
+/// Whether a process has locked bytes of the file, as QEMU does with each image that it has open, and [`hold`].
+pub(super) fn is_locked(path: &Path) -> bool {
+    let mut lock = byte_lock(libc::F_WRLCK, 0);
+    open(path).is_ok_and(|it| fcntl(it, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok())
+        && i32::from(lock.l_type) != libc::F_UNLCK
+}
+
+/// Makes the file [locked](is_locked) until it is closed, also in the program that this process becomes. QEMU's own locks
+/// are on other bytes.
+pub(super) fn hold(file: &File) -> io::Result<()> {
+    fcntl(file, FcntlArg::F_OFD_SETLK(&byte_lock(libc::F_RDLCK, 1)))?;
+    fcntl(file, FcntlArg::F_SETFD(FdFlag::empty()))?;
+    Ok(())
+}
+
+/// A lock on the first `len` bytes of a file; with 0, on all.
 #[allow(
     clippy::cast_possible_truncation,
     reason = "the types of locks are 0 to 2"
 )]
-pub(super) fn is_locked(path: &Path) -> bool {
-    let mut lock = libc::flock {
-        l_type: libc::F_WRLCK as _,
+fn byte_lock(kind: libc::c_int, len: libc::off_t) -> libc::flock {
+    libc::flock {
+        l_type: kind as _,
         l_whence: 0,
         l_start: 0,
-        l_len: 0,
+        l_len: len,
         l_pid: 0,
-    };
-    open(path).is_ok_and(|it| fcntl(it, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok())
-        && i32::from(lock.l_type) != libc::F_UNLCK
+    }
 }
 
 pub(super) fn sync_file(file: &File, path: &Path) -> Result<()> {

@@ -8,6 +8,7 @@
 //! What has changed is decided by the digests in the directory, so the hosts and the engine keep no state for it.
 
 mod boot;
+mod browse;
 mod chain;
 mod clocks;
 mod content;
@@ -46,6 +47,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorReport, OperationKind, Request, Response, Verb};
 
 pub(crate) use self::boot::boot;
+pub(crate) use self::browse::browse;
 pub(crate) use self::inspect::{list, verify};
 pub(crate) use self::pull::recover;
 pub(crate) use self::retention::prune;

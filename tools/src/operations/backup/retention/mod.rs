@@ -9,21 +9,25 @@ mod pruner;
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, exit};
 
 pub(super) use self::plan::{Plan, displaced};
 pub(super) use self::policy::Policy;
 pub(super) use self::pruner::Pruner;
-use super::directory::Directory;
+use super::directory::{Directory, Part};
 use super::error::Result;
-use super::inspect;
 use super::meter::metered;
 use super::verifier::Verifier;
+use super::{files, inspect};
 use crate::cli;
 use crate::client::orders::put_plan;
+use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
 use crate::operations::task;
+
+const READERS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `backup prune`.
 pub(crate) fn prune(
@@ -34,7 +38,11 @@ pub(crate) fn prune(
         &arguments.dir,
         Policy::new(arguments.keep, &arguments.periods),
     );
-    inspect::numbers(&Directory::open(path)?)?;
+    let unlocked = Directory::open(path)?;
+    inspect::numbers(&unlocked)?;
+    if let Some(timeout) = context.timeout.filter(|_| !context.dry_run) {
+        wait_for_readers(context, &unlocked, timeout)?;
+    }
     let dir = match context.dry_run {
         true => Directory::open_shared(path)?,
         false => Directory::open_exclusive(path)?,
@@ -57,6 +65,24 @@ pub(crate) fn prune(
     }
     applied?;
     Ok(exit::OK)
+}
+
+/// Waits until no image is open, without the directory's lock: that would hold new backups up. After the timeout, the
+/// pruner refuses if it needs one of these images.
+fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Result<()> {
+    let open_image = || -> Result<_> {
+        let images = dir.images()?.into_iter();
+        let mut paths = images.map(|(number, volume)| dir.file(number, Part::Image(volume)));
+        Ok(paths.find(|it| files::is_locked(it)))
+    };
+    let deadline = Deadline::after(Some(timeout));
+    if let Some(path) = open_image()? {
+        context.tell(&format!("waiting until {} is closed", path.display()));
+        while !deadline.is_over() && open_image()?.is_some() {
+            pause(READERS_POLL_INTERVAL);
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to drop the backup with which an interrupted restore has half written a resource. Without a daemon, none is

@@ -1,0 +1,134 @@
+//! `backup browse`: gets single files out of a backup, by running `guestfish` on its images. It needs no daemon.
+//!
+//! By hand, a forgotten `--ro` spoils every later backup of the chain, a forgotten volume hides the guest's LVM, and QEMU
+//! returns damaged data without a word.
+//!
+//! Invariant: every image of the chain is locked before the directory is unlocked, and until `guestfish` has ended. So a
+//! prune leaves these images alone, while new backups can be made.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use nix::sys::signal::SigSet;
+use replicator::admin::{ErrorId, ErrorReport};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use twinblk_host::program::is_installed;
+
+use super::chain::Chain;
+use super::directory::{Directory, Manifest, Part};
+use super::error::Result;
+use super::files;
+use super::meter::metered;
+use super::restore::choose;
+use super::stack::Stack;
+use super::verifier::check_restorable;
+use crate::cli::BackupBrowse;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+
+const GUESTFISH: &str = "guestfish";
+
+/// Becomes `guestfish`, which then owns the terminal, the exit code and the locks.
+pub(crate) fn browse(
+    context: &Context,
+    arguments: &BackupBrowse,
+) -> std::result::Result<u8, Failure> {
+    if context.node.is_some() {
+        super::here(context, "backup browse")?;
+    }
+    let locked = Directory::open_shared(&arguments.dir)?;
+    let manifest = choose(&locked, arguments.at.as_deref())?;
+    let number = manifest.number;
+    if !is_installed(GUESTFISH) {
+        let report = not_started(&io::Error::other("it is not installed"));
+        return Err(report.next("apt install guestfish").into());
+    }
+    if context.dry_run {
+        let step = format!("run {GUESTFISH} on backup {number}, read-only");
+        return put_plan(context, &[step]);
+    }
+    let _images = hold_images(context, &locked, &manifest)?;
+    let dir = Directory::open(&locked.path)?;
+    drop(locked);
+
+    if !arguments.no_verify {
+        verify(context, &dir, &manifest)?;
+    } else if dir.has(number, Part::Damaged) {
+        context.tell_result(&format!(
+            "warning: backup {number} has failed its last verification, so its files may have wrong content"
+        ));
+    }
+    for omission in &manifest.omissions {
+        context.tell_result(&format!("backup {number} is partial: {omission}"));
+    }
+    context.tell_result(&format!(
+        "opening backup {number} of {}, read-only",
+        manifest.time
+    ));
+    // `guestfish` would inherit that Ctrl-C is blocked.
+    SigSet::empty().thread_set_mask().ok();
+    let error = guestfish(&dir, &manifest, &arguments.guestfish).exec();
+    Err(not_started(&error).into())
+}
+
+/// Also refuses an image that would lead QEMU to a file outside the chain.
+fn hold_images(context: &Context, dir: &Directory, manifest: &Manifest) -> Result<Vec<File>> {
+    // Six volumes with the longest chains exceed the usual limit, here and in QEMU.
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.maximum;
+    setrlimit(Resource::Nofile, Rlimit { current, ..limit }).ok();
+
+    let mut images = Vec::new();
+    for volume in &manifest.volumes {
+        for layer in Stack::open(dir, manifest.number, volume, |_| false)?.layers {
+            images.push(files::open(&layer.image.path)?);
+        }
+    }
+    // A mount without locks must not keep anybody from a file.
+    if let Err(error) = images.iter().try_for_each(files::hold) {
+        context.tell_result(&format!(
+            "warning: the images cannot be locked, so do not prune meanwhile: {error}"
+        ));
+    }
+    Ok(images)
+}
+
+fn verify(context: &Context, dir: &Directory, manifest: &Manifest) -> Result<()> {
+    let number = manifest.number;
+    let check = || {
+        let volumes = manifest.volumes.iter();
+        let sizes = volumes.map(|it| Ok(Chain::open(dir, number, it)?.data_bytes()));
+        let total = sizes.sum::<Result<u64>>()?;
+        let title = format!("verifying backup {number}; --no-verify skips that");
+        metered(context, &title, total, None, |advance| {
+            check_restorable(dir, manifest, advance)
+        })
+    };
+    check().map_err(|report| match report.id == ErrorId::BackupDamaged.code() {
+        true => report.next("choose another backup with --at").next(
+            "or add --no-verify, and check the files that you copy: some may have wrong content",
+        ),
+        false => report,
+    })
+}
+
+fn guestfish(dir: &Directory, manifest: &Manifest, words: &[OsString]) -> Command {
+    let mut command = Command::new(GUESTFISH);
+    // With the other backend, libvirt would give the images to QEMU's user.
+    command.env("LIBGUESTFS_BACKEND", "direct");
+    command.args(["--ro", "--format=qcow2"]);
+    for volume in &manifest.volumes {
+        let image = dir.file(manifest.number, Part::Image(volume.volume));
+        command.arg("--add").arg(image);
+    }
+    command.args(words);
+    command
+}
+
+fn not_started(error: &io::Error) -> ErrorReport {
+    let what = format!("{GUESTFISH} cannot be started");
+    ErrorReport::new(ErrorId::SystemRefused, what, error.to_string())
+}
