@@ -72,6 +72,7 @@ fn install_signal_handlers(command: &Command) {
             _ => exit_on_termination(),
         },
         Command::Diagnosis(DiagnosisCommand::Qualify(_)) => exit_on_termination(),
+        Command::Identity(IdentityCommand::Container(_)) => exit_on_termination(),
         _ => exit_on_interrupt(),
     }
 }
@@ -119,6 +120,7 @@ fn run_identity(context: &Context, command: &IdentityCommand) -> Result<u8, Fail
         IdentityCommand::Init(args) => identity::init(context, args),
         IdentityCommand::Join(args) => identity::join(context, args),
         IdentityCommand::Leave(args) => identity::leave(context, args),
+        IdentityCommand::Container(args) => identity::container(context, args),
         IdentityCommand::Identity(cli::IdentityVerb::Rotate(args)) => {
             identity::rotate(context, args)
         }

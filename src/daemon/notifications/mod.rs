@@ -37,6 +37,10 @@ use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Obse
 use twinblk_control::policy::notify::outbox::{Attempt, Failure, Outbox};
 
 const STATE_FILE: &str = "notifications";
+
+/// With `off`, an arbitrator has no receivers. Its container image sets that, since it has neither sendmail nor curl.
+const SWITCH_VARIABLE: &str = "TWINBLK_NOTIFY";
+
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a clean stop waits until the other nodes know of it.
@@ -123,7 +127,15 @@ impl Notifier {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn is_switched_off(&self) -> bool {
+        !self.settings.node().is_data()
+            && std::env::var_os(SWITCH_VARIABLE).is_some_and(|it| it == "off")
+    }
+
     fn receivers(&self) -> Vec<Receiver> {
+        if self.is_switched_off() {
+            return Vec::new();
+        }
         Receiver::all(
             &self.settings.extensions().notify,
             self.settings.config_dir(),
@@ -358,7 +370,7 @@ impl Notifier {
     /// `notify test`: one attempt for each receiver, all at once.
     pub(crate) fn test(&self) -> Result<Reply, ErrorReport> {
         let (node, receivers) = (self.settings.name(), self.receivers());
-        if receivers.is_empty() {
+        if receivers.is_empty() && !self.is_switched_off() {
             let why = "its [notify] table has neither `mail` nor `webhooks`";
             return Err(
                 ErrorReport::new(Code::MissingKey, format!("{node} notifies nobody"), why)

@@ -1,6 +1,7 @@
 //! Which node serves: takeovers, planned moves, quorum and fencing.
 
 mod cold_program;
+mod container;
 mod drill;
 mod fencing;
 mod forced_promotion;

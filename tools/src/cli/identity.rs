@@ -25,6 +25,9 @@ pub(crate) enum IdentityCommand {
     /// Replace the keys of the cluster while it runs
     #[command(subcommand)]
     Identity(IdentityVerb),
+    /// The first process of the arbitrator's container image: join with $TWINBLK_TOKEN if need be, then vote
+    #[command(hide = true)]
+    Container(StateDir),
 }
 
 /// Where the daemon of this node keeps what it must not lose.

@@ -3,11 +3,12 @@
 //! They are cross-compiled, and then tested under qemu-user, in a cluster whose hosts run this machine's daemon.
 
 use std::path::Path;
+use std::process::Command;
 
 use crate::deb::{self, Profile, Programs};
 use crate::{Outcome, run, testing};
 
-const TARGET: &str = "aarch64-unknown-linux-gnu";
+pub(crate) const TARGET: &str = "aarch64-unknown-linux-gnu";
 const LINKER: &str = "aarch64-linux-gnu-gcc";
 const EMULATOR: &str = "qemu-aarch64";
 
@@ -22,7 +23,8 @@ const TESTS: [&str; 2] = [
     "failover::replacement::an_arbitrator",
 ];
 
-pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
+/// Gives a cargo command the linker for [`TARGET`].
+pub(crate) fn cross_compile(build: &mut Command) -> Result<(), String> {
     if let Some(missing) = [LINKER, EMULATOR]
         .into_iter()
         .find(|it| !run::has_program(it))
@@ -32,11 +34,24 @@ pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
              rustup target add {TARGET}"
         ));
     }
+    build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
+    Ok(())
+}
+
+/// Whether these programs of `dir` start in an emulator that is shown no libraries.
+pub(crate) fn run_without_libraries(dir: &Path, programs: &[&str]) -> Outcome {
+    programs.iter().try_fold(true, |well, name| {
+        let mut emulator = Command::new(EMULATOR);
+        Ok(run::passes(emulator.arg(dir.join(name)).arg("--help"))? && well)
+    })
+}
+
+pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
     let mut build = run::cargo(&format!(
         "build --locked --profile small --target {TARGET} -p twinblk -p twinblk-tools"
     ));
     build.args(PROGRAMS.into_iter().flat_map(|it| ["--bin", it]));
-    build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
+    cross_compile(&mut build)?;
     if !run::passes(&mut build)? {
         return Ok(false);
     }

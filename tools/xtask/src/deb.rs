@@ -334,7 +334,7 @@ fn lay_out(package: &Package, programs: &Programs, tree: &Path) -> std::io::Resu
     )
 }
 
-fn lay_out_licenses(documents: &Path) -> std::io::Result<()> {
+pub(crate) fn lay_out_licenses(documents: &Path) -> std::io::Result<()> {
     let copyright = run::root().join("tools/packaging/debian/copyright");
     put(&copyright, &documents.join("copyright"), 0o644)?;
     ["LICENSE-MIT", "LICENSE-APACHE"]
@@ -486,7 +486,7 @@ fn check(out: &Path) -> Result<bool, String> {
     Ok(well)
 }
 
-fn put(from: &Path, to: &Path, mode: u32) -> std::io::Result<()> {
+pub(crate) fn put(from: &Path, to: &Path, mode: u32) -> std::io::Result<()> {
     make_parent(to)?;
     fs::copy(from, to)?;
     fs::set_permissions(to, fs::Permissions::from_mode(mode))

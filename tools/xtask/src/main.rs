@@ -27,6 +27,7 @@ mod machine;
 mod map;
 mod mixed;
 mod next;
+mod oci;
 mod packages;
 mod plan;
 mod release;
@@ -247,6 +248,12 @@ const VERBS: &[Verb] = &[
         synopsis: "",
         summary: "make the arbitrator's packages for arm64 in target/deb-arm64, and test them in a mixed cluster",
         run: arm64::arm64,
+    },
+    Verb {
+        name: "image",
+        synopsis: "[--arch amd64|arm64] [--programs DIR] [--test]",
+        summary: "make the arbitrator's container image in target/image; --test runs it in a cluster",
+        run: oci::image,
     },
     Verb {
         name: "console",

@@ -49,6 +49,12 @@ pub(crate) fn parse(synopsis: &str, arguments: &[String]) -> Request {
     Request::Run(accepted)
 }
 
+/// Removes an option from `words`, and returns its value.
+pub(crate) fn take(words: &mut Vec<String>, option: &str) -> Option<String> {
+    let at = words.windows(2).position(|it| it[0] == option)?;
+    words.drain(at..at + 2).next_back()
+}
+
 /// Splits a line at its blanks.
 pub(crate) fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()

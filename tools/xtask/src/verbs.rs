@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use crate::synopsis::take;
 use crate::{Outcome, copy, evidence, plan, run};
 
 /// An edit that takes a safeguard out.
@@ -55,12 +56,6 @@ fn build(bug: Option<&Bug>) -> Result<PathBuf, String> {
         true => Ok(target.join("sim")),
         false => Err("the programs do not build".to_owned()),
     }
-}
-
-/// Removes an option from `words`, and returns its value.
-fn take(words: &mut Vec<String>, option: &str) -> Option<String> {
-    let at = words.windows(2).position(|it| it[0] == option)?;
-    words.drain(at..at + 2).next_back()
 }
 
 pub(crate) fn verbs(arguments: &[String]) -> Outcome {

@@ -44,6 +44,11 @@ fn test(context: &Context) -> Result<u8, Failure> {
                 Some(format!("{}: {}", it.what, it.why)),
             )],
         };
+        if deliveries.is_empty() {
+            context.tell(&format!(
+                "{node} sends no notifications, so nobody reports a failure of both hosts"
+            ));
+        }
         for delivery in deliveries
             .iter()
             .filter(|_| context.output == Output::Plain)

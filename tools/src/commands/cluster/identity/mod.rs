@@ -30,11 +30,13 @@ use crate::context::clock::{Deadline, POLL, pause, unix_millis};
 use crate::context::{Context, Failure, Output, exit_of};
 
 mod addresses;
+mod container;
 mod first_file;
 mod further;
 mod rotation;
 mod service;
 
+pub(crate) use self::container::container;
 pub(crate) use self::rotation::{finish, rotate};
 
 /// How long `join` waits for the issuer's daemon if `--timeout` is not given.

@@ -1,0 +1,137 @@
+//! `twinadm container`: the first process of the arbitrator's container image. It joins if need be, and then becomes the
+//! arbitrator.
+//!
+//! A NAS may offer only a form with variables and volumes, and discards a container's own files at each upgrade.
+//! Invariant: nothing is joined or started unless the state directory is a volume.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_host::identity::files::{KeysError, NodeKeys};
+use twinblk_host::mounts::{self, MountEntry};
+
+use super::{first_file, join};
+use crate::cli;
+use crate::client::orders::put_plan;
+use crate::context::{Context, Failure};
+
+const NODE_VARIABLE: &str = "TWINBLK_NODE";
+const TOKEN_VARIABLE: &str = "TWINBLK_TOKEN";
+const ARBITRATOR: &str = "twinblk-arbitrator";
+
+/// Returns only why the arbitrator does not run.
+pub(crate) fn container(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
+    let state_dir = &arguments.state_dir;
+    let context = &Context {
+        node: context.node.clone().or_else(|| variable(NODE_VARIABLE)),
+        ..context.clone()
+    };
+    let name = context.local_node();
+    let table = mounts::read().map_err(|error| not_started(ErrorId::SystemRefused, error))?;
+    if !is_volume(&table, state_dir) {
+        let dir = state_dir.display();
+        let why = format!(
+            "{dir} is no volume on a disk, so its keys and votes would be lost with this container"
+        );
+        let next = format!("create the container again, with: --volume twinblk:{dir}");
+        return Err(not_started(ErrorId::DirectoryUnusable, why)
+            .next(next)
+            .into());
+    }
+    // The token stays in the container's settings after it was used.
+    if matches!(NodeKeys::open(state_dir), Err(KeysError::Missing(_))) {
+        match variable(TOKEN_VARIABLE) {
+            Some(token) => join_with(context, token, arguments)?,
+            None if first_file::is_missing(context) => {
+                let why = format!("its volume has no keys, and {TOKEN_VARIABLE} is not set");
+                let report = not_started(ErrorId::TlsKeysMissing, why);
+                return Err(how_to_get_keys(report, &name).into());
+            }
+            // The arbitrator knows whether this configuration needs keys.
+            None => {}
+        }
+    }
+    if context.dry_run {
+        return put_plan(context, &[format!("run {ARBITRATOR}")]);
+    }
+    // The signals that end it stay blocked, so none is lost until it reads them. The first process of a container would
+    // ignore them.
+    let error = match std::env::current_exe() {
+        Ok(own) => Command::new(own.with_file_name(ARBITRATOR))
+            .args(["--node", &name, "--config"])
+            .arg(&context.config_dir)
+            .arg("--state-dir")
+            .arg(state_dir)
+            .arg("--run-dir")
+            .arg(&context.run_dir)
+            .exec(),
+        Err(error) => error,
+    };
+    Err(not_started(ErrorId::SystemRefused, error).into())
+}
+
+fn variable(name: &str) -> Option<String> {
+    let value = std::env::var(name).ok()?;
+    Some(value.trim().to_owned()).filter(|it| !it.is_empty())
+}
+
+fn is_volume(table: &[MountEntry], dir: &Path) -> bool {
+    mounts::topmost_at(table, dir).is_some_and(|it| !["tmpfs", "ramfs"].contains(&&*it.fs_type))
+}
+
+fn join_with(context: &Context, token: String, state_dir: &cli::StateDir) -> Result<(), Failure> {
+    let arguments = cli::Join {
+        token,
+        add_cluster: None,
+        no_start: true,
+        state_dir: state_dir.clone(),
+    };
+    match join(context, &arguments) {
+        // A token that is used up is the usual sign of a wrong or lost volume.
+        Err(Failure::Report(report)) if report.id == ErrorId::JoinRefused.code() => {
+            Err(how_to_get_keys(*report, &context.local_node()).into())
+        }
+        joined => joined.map(drop),
+    }
+}
+
+fn how_to_get_keys(report: ErrorReport, name: &str) -> ErrorReport {
+    report
+        .next(format!(
+            "for a first start, check that {NODE_VARIABLE} is the arbitrator's name, and set {TOKEN_VARIABLE} to what a \
+             host prints for: twinadm init --token {name}"
+        ))
+        .next("if this arbitrator has run before, give the container its earlier volume")
+        .next(format!(
+            "if that is lost, take the token from this, on a host: twinadm node replace {name}"
+        ))
+}
+
+fn not_started(id: ErrorId, why: impl ToString) -> ErrorReport {
+    ErrorReport::new(id, "the arbitrator is not started", why.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_mount_of_its_own_that_is_not_in_memory_is_a_volume() {
+        let root = "1 0 0:30 / / rw - overlay overlay rw\n";
+        let disk = "2 1 8:1 /volumes/twinblk /var/lib/twinblk rw - btrfs /dev/sda1 rw\n";
+        let memory = "3 2 0:31 / /var/lib/twinblk rw - tmpfs tmpfs rw\n";
+        let misspelt = "2 1 8:1 /volumes/twinblk /var/lib/twinblock rw - btrfs /dev/sda1 rw\n";
+        for (lines, expected) in [
+            (vec![root, disk], true),
+            (vec![root], false),
+            (vec![root, misspelt], false),
+            (vec![root, disk, memory], false),
+        ] {
+            let table = mounts::parse(lines.concat().as_bytes());
+            let found = is_volume(&table, Path::new("/var/lib/twinblk"));
+            assert_eq!(found, expected, "{lines:?}");
+        }
+    }
+}
