@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use crate::{Outcome, cockpit, copy, run, version};
+use crate::{Outcome, cockpit, copy, evidence, run, version};
 
 /// One package.
 struct Package {
@@ -201,7 +201,31 @@ pub(crate) fn programs(profile: Profile) -> Outcome {
     }
     let programs =
         Programs::native(run::target_dir().join(if debug { "debug" } else { "release" }))?;
-    Ok(pack_programs(profile, &programs)? && (!debug || check(&profile.out())?))
+    if debug {
+        return Ok(pack_programs(profile, &programs)? && check(&profile.out())?);
+    }
+    // Each story of the emulated machines asks for them, and compressing takes a while.
+    let (stamp, commit) = (profile.out().join("commit"), evidence::commit());
+    let file = |it: &Package| file_of(profile, it.name, &programs.architecture);
+    if evidence::is_committed(&commit)
+        && fs::read_to_string(&stamp).is_ok_and(|it| it == commit)
+        && PACKAGES.iter().all(|it| file(it).exists())
+    {
+        println!(
+            "{} has the packages of this commit",
+            profile.out().display()
+        );
+        return Ok(true);
+    }
+    fs::remove_file(&stamp).ok();
+    Ok(pack_programs(profile, &programs)? && fs::write(stamp, commit).is_ok())
+}
+
+fn file_of(profile: Profile, name: &str, architecture: &str) -> PathBuf {
+    let version = &*VERSION;
+    profile
+        .out()
+        .join(format!("{name}_{version}_{architecture}.deb"))
 }
 
 pub(crate) fn pack_programs(profile: Profile, programs: &Programs) -> Outcome {
@@ -238,8 +262,7 @@ fn pack(
     }
     fill(&tree).map_err(|error| format!("{name}: {error}"))?;
     remove_earlier(&profile.out(), name).map_err(|error| format!("{name}: {error}"))?;
-    let version = &*VERSION;
-    let file = tree.with_file_name(format!("{name}_{version}_{architecture}.deb"));
+    let file = file_of(profile, name, architecture);
     let mut pack = Command::new("dpkg-deb");
     // Packages for tests are not kept, so packing must only be fast.
     pack.args(match profile {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::{Outcome, cockpit, kernel, next, packages as debian, run, targets};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
-const SIM_PROFILE: &str = "--profile sim";
+pub(crate) const SIM_PROFILE: &str = "--profile sim";
 
 /// The row of the failure model in which nodes are upgraded.
 const UPGRADE_ROW: u32 = 55;
@@ -27,11 +27,12 @@ pub(crate) fn demo(arguments: &[String]) -> Outcome {
 
 /// The benchmark as `cargo bench` builds it: with the `dev` profile, in which its clients are optimised, and with the
 /// features of all development builds, whose libraries it shares.
-pub(crate) const BENCH_PEERS: &str =
-    "bench --locked --profile dev -p feature-set -p benches --bench peers";
+pub(crate) fn peers_benchmark() -> std::process::Command {
+    targets::cargo("bench --profile dev", &["benches"], "--bench peers")
+}
 
 pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
-    let mut command = run::cargo(BENCH_PEERS);
+    let mut command = peers_benchmark();
     command.arg("--").args(arguments);
     if !arguments
         .iter()
@@ -70,7 +71,7 @@ pub(crate) fn build_release() -> Outcome {
 }
 
 /// Optimised, and with assertions: for the model test of the verbs and for emulated machines. The programs end up in
-/// `target/sim`.
+/// `sim` of the target directory.
 pub(crate) const BUILD_CHECKED: &str =
     "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
 

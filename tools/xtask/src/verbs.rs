@@ -1,11 +1,17 @@
-//! `cargo xtask verbs`: builds the programs, with a planted bug if one is named, and runs the model test of the verbs.
+//! `cargo xtask verbs`: runs the model test of the verbs, with a planted bug if one is named.
+//!
+//! Its programs come from a copy of the tree that has all planted bugs, each behind a switch: otherwise each bug would cost
+//! an optimised build.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use crate::synopsis::take;
 use crate::{Outcome, copy, evidence, plan, run};
+
+/// Names the bug that the programs of the copy have.
+const SWITCH_VARIABLE: &str = "TWINBLK_TEST_PLANTED";
 
 /// An edit that takes a safeguard out.
 pub(crate) struct Bug {
@@ -13,6 +19,7 @@ pub(crate) struct Bug {
     file: &'static str,
     /// Occurs once in the file.
     old: &'static str,
+    /// `PLANTED` stands for whether the bug is switched on.
     new: &'static str,
 }
 
@@ -21,38 +28,46 @@ pub(crate) const BUGS: &[Bug] = &[
         name: "exclusion",
         file: "src/control/policy/operations/exclusion.rs",
         old: "\n    let running =",
-        new: "\n    if true { return None; }\n    let running =",
+        new: "\n    if PLANTED { return None; }\n    let running =",
     },
     // A new host does not learn which volumes are incomplete.
     Bug {
         name: "reconciliation",
         file: "src/control/policy/operations/merge.rs",
         old: "None if incomplete.is_empty() => return None,",
-        new: "None if true => return None,",
+        new: "None if PLANTED || incomplete.is_empty() => return None,",
     },
 ];
 
-impl Bug {
-    fn planted(&self, root: &Path) -> Result<BTreeMap<String, String>, String> {
-        let text = copy::text_of(root, self.file)?;
-        match text.matches(self.old).count() {
-            1 => Ok([(self.file.to_owned(), text.replace(self.old, self.new))].into()),
-            count => Err(format!("{} has `{}` {count} times", self.file, self.old)),
+/// The files that get bugs.
+fn planted(root: &Path) -> Result<BTreeMap<String, String>, String> {
+    let mut files = BTreeMap::new();
+    for bug in BUGS {
+        let Bug {
+            name, file, old, ..
+        } = bug;
+        let text = files
+            .remove(*file)
+            .map_or_else(|| copy::text_of(root, file), Ok)?;
+        let count = text.matches(old).count();
+        if count != 1 {
+            return Err(format!("{file} has `{old}` {count} times"));
         }
+        let switch = format!("std::env::var({SWITCH_VARIABLE:?}).is_ok_and(|it| it == {name:?})");
+        let new = bug.new.replace("PLANTED", &switch);
+        files.insert((*file).to_owned(), text.replace(old, &new));
     }
+    Ok(files)
 }
 
-/// Returns the directory of the programs.
-fn build(bug: Option<&Bug>) -> Result<PathBuf, String> {
-    let (mut command, mut target) = (run::cargo(plan::BUILD_CHECKED), run::target_dir());
-    if let Some(bug) = bug {
-        let tree = target.join("verbs/tree");
-        copy::update(&run::root(), &tree, &bug.planted(&run::root())?)?;
-        // In the common directory they would take the place of the real programs.
-        target.push("verbs/target");
-        command.current_dir(tree).env("CARGO_TARGET_DIR", &target);
-    }
-    match run::passes(&mut command)? {
+/// Builds the programs and the model test, and returns their directory.
+pub(crate) fn build() -> Result<PathBuf, String> {
+    let dir = run::target_dir().join("verbs");
+    // In the common directory they would take the place of the real programs.
+    let (tree, target) = (dir.join("tree"), dir.join("target"));
+    copy::update(&run::root(), &tree, &planted(&run::root())?)?;
+    let mut command = run::cargo(&format!("{} -p verb-model", plan::BUILD_CHECKED));
+    match run::passes(command.current_dir(tree).env("CARGO_TARGET_DIR", &target))? {
         true => Ok(target.join("sim")),
         false => Err("the programs do not build".to_owned()),
     }
@@ -67,13 +82,16 @@ pub(crate) fn verbs(arguments: &[String]) -> Outcome {
             .ok_or(format!("{name} is none of: {names}"))
     };
     let bug = take(&mut words, "--plant").map(find).transpose()?;
-    let programs = match take(&mut words, "--programs") {
+    let (mut command, programs) = match take(&mut words, "--programs") {
         Some(_) if bug.is_some() => return Err("--plant builds its own programs".to_owned()),
-        Some(dir) => std::path::absolute(dir).map_err(|error| error.to_string())?,
-        None => build(bug)?,
+        Some(dir) => (
+            run::cargo("run --quiet --locked --profile sim -p verb-model --"),
+            std::path::absolute(dir).map_err(|error| error.to_string())?,
+        ),
+        None => build().map(|dir| (Command::new(dir.join("verb-model")), dir))?,
     };
-    let mut command = run::cargo("run --quiet --locked --profile sim -p verb-model -- --programs");
-    command.arg(programs).args(words);
+    command.env(SWITCH_VARIABLE, bug.map_or("", |it| it.name));
+    command.arg("--programs").arg(programs).args(words);
     command
         .arg("--reports")
         .arg(evidence::reports_dir()?.join("verbs"));
@@ -101,8 +119,9 @@ mod tests {
 
     #[test]
     fn every_planted_bug_finds_its_line() {
+        let files = planted(&run::root()).unwrap();
         for bug in BUGS {
-            assert!(bug.planted(&run::root()).unwrap()[bug.file].contains(bug.new));
+            assert!(files[bug.file].contains(&format!("it == {:?}", bug.name)));
         }
     }
 }

@@ -6,13 +6,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Outcome, evidence, run};
+use crate::{Outcome, evidence, run, targets};
 
 /// Debian 12 and 13.
 pub(crate) const SUITES: [&str; 2] = ["bookworm", "trixie"];
 
-const BUILD: &str =
-    "build --locked -p feature-set -p twinblk -p twinblk-tools -p guest-conditions --bins";
 const BOOTSTRAP: &str = include_str!("bootstrap.sh");
 const ENTER: &str = include_str!("enter.sh");
 
@@ -24,7 +22,8 @@ pub(crate) fn conditions(arguments: &[String]) -> Outcome {
         return Err("needs root".to_owned());
     }
     let tree = suite.as_deref().map_or(Ok("/".into()), install)?;
-    if !run::passes(&mut run::cargo(BUILD))? {
+    let packages = [&targets::PRODUCT[..], &["guest-conditions"]].concat();
+    if !run::passes(&mut targets::cargo("build", &packages, "--bins"))? {
         return Ok(false);
     }
     let programs = run::target_dir().join("debug");

@@ -133,11 +133,8 @@ pub(crate) fn bench(arguments: &[String]) -> Outcome {
 
 /// Builds the program of `bench-peers`, which has the client; returns its path.
 fn build_client() -> Result<PathBuf, String> {
-    let line = format!(
-        "{} --no-run --message-format json-render-diagnostics",
-        plan::BENCH_PEERS
-    );
-    let output = run::cargo(&line)
+    let output = plan::peers_benchmark()
+        .args(["--no-run", "--message-format=json-render-diagnostics"])
         .stderr(std::process::Stdio::inherit())
         .output();
     let messages = output.map_err(|error| format!("cargo: {error}"))?.stdout;

@@ -144,10 +144,11 @@ pub(crate) fn hunt_all() -> Result<Hunt, String> {
     Ok(Hunt { found, all, items })
 }
 
-/// The command that runs a program of the simulator, built from the copy into the common target directory.
+/// The command that runs a program of the simulator, built from the copy.
 fn planted(tree: &Path, program: &str) -> std::process::Command {
     let mut command = plan::simulator(program);
-    command.env("CARGO_TARGET_DIR", run::target_dir());
+    // Cargo gives the copy's crates the same file names as the real ones, so each would have the other built again.
+    command.env("CARGO_TARGET_DIR", tree.with_file_name("target"));
     command.current_dir(tree);
     command
 }
