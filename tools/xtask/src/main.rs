@@ -233,9 +233,15 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "release",
-        synopsis: "[PART...] [--list] [--since COMMIT]",
-        summary: "every long test that this commit has not passed yet, for hours; --list only prints the table; --since accepts earlier results",
+        synopsis: "[GROUP|PART...] [--list] [--since COMMIT]",
+        summary: "every test that this commit has not passed yet, for hours: simulation, clusters, machines; --list only prints the table; --since accepts earlier results",
         run: release::release,
+    },
+    Verb {
+        name: "build",
+        synopsis: "[SET...]",
+        summary: "only build programs that parts of a release share: tests simulator verbs next packages static released",
+        run: release::build,
     },
     Verb {
         name: "deb",

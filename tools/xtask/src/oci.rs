@@ -52,6 +52,11 @@ pub(crate) fn image(arguments: &[String]) -> Outcome {
     }
 }
 
+/// Builds the programs for x86-64.
+pub(crate) fn build_native() -> Result<PathBuf, String> {
+    build(ARCHITECTURES[0].1)
+}
+
 /// Links the programs statically, and returns their directory.
 fn build(target: &str) -> Result<PathBuf, String> {
     // In the common directory they would take the place of the programs of the arm64 packages.

@@ -197,6 +197,13 @@ fn slow_tier() -> Outcome {
     session.finish()
 }
 
+/// Builds the test programs of all tiers, and the programs that they start.
+pub(crate) fn build_all() -> Outcome {
+    let suite = Suite::read()?;
+    Ok(run::passes(&mut build_packages(&suite.all_programs()))?
+        && run::passes(&mut targets::build_optimised_daemon())?)
+}
+
 fn long_tier() -> Outcome {
     let (suite, selection) = (Suite::read()?, Selection::Tier(Tier::Long));
     let mut session = Session::new(&suite, selection)?;

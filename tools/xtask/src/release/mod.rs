@@ -1,116 +1,25 @@
-//! `cargo xtask release`: every long test, on one commit.
+//! `cargo xtask release`: every test, on one commit. It first builds the sets of programs that its parts need, and then
+//! runs these, group by group.
 //!
 //! Each part has a log and a result in `target/reports/release/COMMIT/`. A later call runs only the parts that have not
 //! passed. With `--since`, earlier commits count too: a fix need not cost the hours of all other parts again.
+
+mod parts;
+mod sets;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use self::parts::{GROUP_MINUTES, GROUPS, Part, part};
+use self::sets::Set;
+pub(crate) use self::sets::build;
 use crate::report::now;
 use crate::synopsis::words;
-use crate::{Outcome, conditions, evidence, hosts, run, verbs};
-
-const SEEDS: u64 = 50_000;
+use crate::{Outcome, evidence, run};
 
 const NOT_RUN: &str = "NOT RUN";
-
-struct Part {
-    name: String,
-    program: Program,
-}
-
-enum Program {
-    Xtask(String),
-    /// The tests with this in their name, with more kills than in CI.
-    Tests(&'static str),
-}
-
-/// The quick parts come first. `number` determines the seeds.
-fn parts(number: u64) -> Vec<Part> {
-    let mut all = Vec::new();
-    let mut add = |name: &str, line: &str| {
-        all.push(Part {
-            name: name.to_owned(),
-            program: Program::Xtask(line.to_owned()),
-        });
-    };
-    add("test", "ci");
-    add("deb", "deb");
-    add("arm64", "arm64");
-    add("mixed", "mixed");
-    add("console-guest", "console --guest");
-    for suite in conditions::SUITES {
-        add(
-            &format!("conditions-{suite}"),
-            &format!("conditions --suite {suite}"),
-        );
-    }
-    add(
-        "verbs",
-        &format!("verbs --rounds 2000 --keep-going --seed {number}"),
-    );
-    for bug in verbs::BUGS {
-        add(
-            &format!("verbs-{}", bug.name),
-            &format!("verbs --plant {} --seed {number}", bug.name),
-        );
-    }
-    add(
-        "sim",
-        &format!(
-            "sim --seeds {SEEDS} --base {}",
-            crate::testing::FRESH_FROM + number
-        ),
-    );
-    add("explore", "explore");
-    add("meet", "evidence meet --parts /dev/null");
-    add("zoo", "zoo");
-    add("chaos", &format!("chaos --trials 100 --seed {number}"));
-    add("scenarios", "scenarios");
-    // Each target has a turn of at most a minute before one has a second, and two run at once.
-    let minutes = evidence::fuzz_target_count().div_ceil(2) + 1;
-    add(
-        "fuzz",
-        &format!("evidence fuzz --minutes {minutes} --parts /dev/null"),
-    );
-    for profile in ["fast", "default"] {
-        add(
-            &format!("failover-{profile}"),
-            &format!("failover --trials 100 --profile {profile} --seed {number}"),
-        );
-    }
-    // For its comparison of the replicas: no figure decides.
-    add("link", "bench-peers --link 1,10 --passes 1");
-    for machine in [
-        "lvm",
-        "lvm snapshots",
-        "lvm routes",
-        "lvm backup",
-        "drbd",
-        "map",
-        "watchdog",
-        "database",
-    ] {
-        add(&machine.replace(' ', "-"), &format!("{machine} --release"));
-    }
-    for story in hosts::stories() {
-        add(&format!("hosts-{story}"), &format!("hosts --story {story}"));
-    }
-    // The default story starts from the latest one.
-    for (version, _) in &hosts::RELEASES[1..] {
-        add(
-            &format!("hosts-from-{version}"),
-            &format!("hosts --from {version}"),
-        );
-    }
-    all.push(Part {
-        name: "vhost-user-kills".to_owned(),
-        program: Program::Tests("vhost_guest"),
-    });
-    all
-}
 
 /// Why a part that has exited with 0 proves less than it should.
 fn omission(log: &str) -> Option<&str> {
@@ -121,10 +30,7 @@ fn omission(log: &str) -> Option<&str> {
 
 impl Part {
     fn shown(&self) -> String {
-        match &self.program {
-            Program::Xtask(line) => format!("cargo xtask {line}"),
-            Program::Tests(filter) => format!("cargo xtask test {filter}"),
-        }
+        format!("cargo xtask {}", self.line)
     }
 
     /// Its verdict and duration, as the table shows them. Those of another command do not count.
@@ -145,19 +51,11 @@ impl Part {
     }
 
     fn run(&self, xtask: &Path, dir: &Path, commit: &str) -> io::Result<()> {
-        let mut command = match &self.program {
-            Program::Xtask(line) => {
-                let mut command = Command::new(xtask);
-                command.args(words(line));
-                command
-            }
-            Program::Tests(filter) => {
-                let mut command = Command::new(xtask);
-                command.args(["test", filter]);
-                command.env("CI", "true").env("TWINBLK_TEST_KILLS", "10");
-                command
-            }
-        };
+        let mut command = Command::new(xtask);
+        command.args(words(&self.line)).envs(self.variable);
+        // A test that cannot run then fails. It also has clippy compile the tests' programs, so a part without it would
+        // build them again.
+        command.env("CI", "true");
         // Else the result of an earlier commit would stand for a run that hangs.
         self.note(dir, "UNFINISHED")?;
         let path = dir.join(format!("{}.log", self.name));
@@ -208,7 +106,7 @@ fn history(root: &Path, reports: &Path, since: &str) -> Result<Vec<Tested>, Stri
     let tested = commits.map(|(commit, tree)| Tested {
         commit: commit.to_owned(),
         dir: reports.join(commit),
-        parts: parts(run::number_of_tree(tree)),
+        parts: parts::all(run::number_of_tree(tree)),
     });
     Ok(tested.collect())
 }
@@ -225,17 +123,34 @@ fn has_passed(history: &[Tested], index: usize) -> bool {
     part.has_passed(&tested.dir)
 }
 
+/// Whether `names`, which are of groups and parts, include this part. No names include all.
+fn is_selected(names: &[&str], part: &Part) -> bool {
+    names.is_empty() || names.iter().any(|it| *it == part.group || *it == part.name)
+}
+
+/// The selected parts that have not passed.
+fn due<'a>(history: &'a [Tested], names: &[&str]) -> Vec<&'a Part> {
+    let Tested { dir, parts, .. } = &history[0];
+    let is_due = |(index, part): &(usize, &Part)| match names.contains(&part.name.as_str()) {
+        // Whoever names a part wants its result for this commit.
+        true => !part.has_passed(dir),
+        false => is_selected(names, part) && !has_passed(history, *index),
+    };
+    let parts = parts.iter().enumerate().filter(is_due);
+    parts.map(|(_, part)| part).collect()
+}
+
 pub(crate) fn release(arguments: &[String]) -> Outcome {
-    let (mut named, mut is_listing, mut since) = (Vec::new(), false, "HEAD");
+    let (mut names, mut is_listing, mut since) = (Vec::new(), false, "HEAD");
     let mut rest = arguments.iter().map(String::as_str);
     while let Some(word) = rest.next() {
         match word {
             "--list" => is_listing = true,
             "--since" => since = rest.next().ok_or("--since needs a commit")?,
-            name if parts(0).iter().any(|it| it.name == name) => named.push(name),
+            name if parts::all(0).iter().any(|it| is_selected(&[name], it)) => names.push(name),
             name => {
                 return Err(format!(
-                    "no part `{name}`; see `cargo xtask release --list`"
+                    "no group or part `{name}`; see `cargo xtask release --list`"
                 ));
             }
         }
@@ -252,43 +167,74 @@ pub(crate) fn release(arguments: &[String]) -> Outcome {
         &evidence::reports_dir()?.join("release"),
         since,
     )?;
-    let Tested { dir, parts, .. } = &history[0];
+    let dir = &history[0].dir;
     fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    // Before a part rebuilds this program, which would leave it without a path.
-    let xtask = std::env::current_exe().map_err(|error| error.to_string())?;
-    let is_due = |(index, part): &(usize, &Part)| match named.is_empty() {
-        true => !has_passed(&history, *index),
-        // Whoever names a part wants its result for this commit.
-        false => named.contains(&part.name.as_str()) && !part.has_passed(dir),
-    };
-    let due = Vec::from_iter(
-        parts
-            .iter()
-            .enumerate()
-            .filter(|it| !is_listing && is_due(it)),
-    );
     println!("logs: {}", dir.display());
-    for (done, (_, part)) in due.iter().enumerate() {
-        println!("part {} of {}: {}", done + 1, due.len(), part.shown());
-        part.run(&xtask, dir, &commit)
-            .map_err(|error| format!("{}: {error}", part.name))?;
-        println!("  {}", part.result(dir));
+    if !is_listing {
+        build_and_run(due(&history, &names), dir, &commit)?;
     }
     println!("\n== release of {commit}");
-    for index in 0..parts.len() {
-        let (tested, part) = latest(&history, index);
-        let (name, result) = (&part.name, part.result(&tested.dir));
-        println!(
-            "  {name:<22} {result:<18} {}  {}",
-            tested.commit,
-            part.shown()
-        );
+    Ok(summarise(&history, &names))
+}
+
+/// Leaves out the parts whose programs do not build.
+fn build_and_run(mut due: Vec<&Part>, dir: &Path, commit: &str) -> Result<(), String> {
+    // Before a part rebuilds this program, which would leave it without a path.
+    let xtask = std::env::current_exe().map_err(|error| error.to_string())?;
+    let run = |title: &str, part: &Part| -> Outcome {
+        println!("{title}: {}", part.shown());
+        part.run(&xtask, dir, commit)
+            .map_err(|error| format!("{}: {error}", part.name))?;
+        println!("  {}", part.result(dir));
+        Ok(part.has_passed(dir))
+    };
+    for set in Set::ALL {
+        let name = set.name();
+        let build = part(format!("build-{name}"), format!("build {name}"), &[]);
+        if due.iter().any(|it| it.needs.contains(&set)) && !run("programs", &build)? {
+            due.retain(|it| !it.needs.contains(&set));
+        }
     }
-    let passed = (0..parts.len())
-        .filter(|it| has_passed(&history, *it))
-        .count();
-    println!("xtask: {passed} of {} parts passed", parts.len());
-    Ok(passed == parts.len())
+    for (done, part) in due.iter().enumerate() {
+        run(&format!("part {} of {}", done + 1, due.len()), part)?;
+    }
+    Ok(())
+}
+
+/// Prints the table of the groups that have selected parts, and returns whether these parts have passed.
+fn summarise(history: &[Tested], names: &[&str]) -> bool {
+    let parts = &history[0].parts;
+    let is_wanted = |index: &usize| is_selected(names, &parts[*index]);
+    for (group, _) in GROUPS {
+        let members = Vec::from_iter((0..parts.len()).filter(|it| parts[*it].group == group));
+        if !members.iter().any(is_wanted) {
+            continue;
+        }
+        println!("{group}");
+        let mut minutes = 0.0;
+        for index in members {
+            let (tested, part) = latest(history, index);
+            let (name, result) = (&part.name, part.result(&tested.dir));
+            println!(
+                "  {name:<22} {result:<18} {}  {}",
+                tested.commit,
+                part.shown()
+            );
+            minutes += minutes_of(&result).unwrap_or(0.0);
+        }
+        println!("  {minutes:.0} of {GROUP_MINUTES} minutes");
+    }
+    let passed = |index: &usize| has_passed(history, *index);
+    let count = (0..parts.len()).filter(passed).count();
+    println!(
+        "xtask: {count} of the release's {} parts passed",
+        parts.len()
+    );
+    (0..parts.len()).filter(is_wanted).all(|it| passed(&it))
+}
+
+fn minutes_of(result: &str) -> Option<f64> {
+    result.split_whitespace().nth(1)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -296,20 +242,30 @@ mod tests {
     use test_common::TestDir;
 
     use super::*;
-    use crate::synopsis::{Request, parse};
 
     #[test]
-    fn every_part_is_a_command_that_xtask_accepts() {
-        for part in parts(1) {
-            if let Program::Xtask(line) = part.program {
-                let words = words(&line);
-                let verb = crate::VERBS.iter().find(|it| it.name == words[0]).unwrap();
-                assert!(
-                    matches!(parse(verb.synopsis, &words[1..]), Request::Run(_)),
-                    "{line}"
-                );
-            }
+    fn a_group_runs_alone_resumes_and_passes_without_the_others() {
+        let dir = TestDir::new("release-group");
+        let history = [Tested {
+            commit: String::new(),
+            dir: dir.to_path_buf(),
+            parts: parts::all(1),
+        }];
+        let names = ["simulation"];
+        let group = due(&history, &names);
+        assert!(group.len() > 1 && group.iter().all(|it| it.group == "simulation"));
+        for (done, part) in group.iter().enumerate() {
+            part.note(&dir, "FAILED    1.0 min").unwrap();
+            assert_eq!(due(&history, &names).len(), group.len() - done);
+            assert!(!summarise(&history, &names));
+            part.note(&dir, "ok       12.5 min").unwrap();
         }
+        assert!(summarise(&history, &names) && !summarise(&history, &[]));
+        assert_eq!(
+            due(&history, &[]).len(),
+            history[0].parts.len() - group.len()
+        );
+        assert_eq!(minutes_of(&group[0].result(&dir)), Some(12.5));
     }
 
     #[test]
@@ -327,7 +283,11 @@ mod tests {
         }
         let all = history(&dir, &dir, "HEAD~2").unwrap();
         assert_eq!(all.len(), 3);
-        for (age, part, result) in [(2, "test", "ok "), (2, "deb", "ok "), (1, "deb", "FAILED")] {
+        for (age, part, result) in [
+            (2, "explore", "ok "),
+            (2, "meet", "ok "),
+            (1, "meet", "FAILED"),
+        ] {
             fs::create_dir_all(&all[age].dir).unwrap();
             fs::write(all[age].dir.join(format!("{part}.result")), result).unwrap();
         }
@@ -343,10 +303,7 @@ mod tests {
     #[test]
     fn a_run_that_breaks_off_or_another_command_is_no_pass() {
         let dir = TestDir::new("release-broken");
-        let part = |line: &str| Part {
-            name: "sim".into(),
-            program: Program::Xtask(line.into()),
-        };
+        let part = |line: &str| part("sim", line, &[]);
         part("sim --seeds 1").note(&dir, "ok ").unwrap();
         assert!(part("sim --seeds 1").has_passed(&dir));
         assert_eq!(part("sim --seeds 2").result(&dir), NOT_RUN);
@@ -364,10 +321,7 @@ mod tests {
             ("echo skipped: no root", "SKIPPED"),
             ("true", "ok"),
         ] {
-            let part = Part {
-                name: "from-0.1.0".into(),
-                program: Program::Xtask(line.into()),
-            };
+            let part = part("from-0.1.0", line, &[]);
             assert!(!part.has_passed(&dir));
             part.run("env".as_ref(), &dir, &evidence::commit()).unwrap();
             assert!(part.result(&dir).starts_with(verdict));
