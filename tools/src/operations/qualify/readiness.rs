@@ -30,13 +30,15 @@ struct Examined {
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Finding {
+    id: String,
     what: String,
     why: String,
     next: Vec<String>,
     severity: Severity,
 }
 
-pub(super) fn run(run: &Run, is_peer_usable: bool) -> Result<(), Failure> {
+/// `needs_drain`: the run requires a drained host, so that is no warning.
+pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<(), Failure> {
     let mut all = Vec::new();
     for node in run.hosts() {
         if node == run.peer && !is_peer_usable {
@@ -52,7 +54,9 @@ pub(super) fn run(run: &Run, is_peer_usable: bool) -> Result<(), Failure> {
             }
         }
     }
-    judge(&all).into_iter().for_each(|check| run.record(check));
+    judge(&all, needs_drain)
+        .into_iter()
+        .for_each(|check| run.record(check));
     Ok(())
 }
 
@@ -72,7 +76,7 @@ pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
 }
 
 /// One check for each finding, and one for each subject without any. What both hosts report is listed once. Pure.
-fn judge(all: &[Examined]) -> Vec<Check> {
+fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
     let mut checks: Vec<Check> = Vec::new();
     for examined in all {
         let name = examined.check.as_str();
@@ -93,6 +97,9 @@ fn judge(all: &[Examined]) -> Vec<Check> {
         checks.extend(found.into_iter().map(|finding| {
             let message = format!("{}: {}", finding.what, finding.why);
             let check = match finding.severity {
+                _ if needs_drain && finding.id == ErrorId::Standby.code() => {
+                    Check::passed(&id, message)
+                }
                 Severity::Note => Check::passed(&id, message),
                 Severity::Warning if !DECISIVE.contains(&name) => Check::warning(&id, message),
                 Severity::Warning | Severity::Critical => Check::failed(&id, message),
@@ -110,6 +117,7 @@ mod tests {
 
     fn examined(check: &str, found: &[(&str, Severity)]) -> Examined {
         let finding = |(what, severity): &(&str, Severity)| Finding {
+            id: (*what).to_owned(),
             what: (*what).to_owned(),
             why: "why".to_owned(),
             next: vec!["next".to_owned()],
@@ -124,16 +132,19 @@ mod tests {
 
     #[test]
     fn findings_of_both_hosts_are_listed_once_and_only_dangerous_ones_fail() {
-        let checks = judge(&[
-            examined("thin pools", &[]),
-            examined("LVM", &[]),
-            examined("caches", &[("sda", Severity::Warning)]),
-            examined("syncs", &[("overlay", Severity::Note)]),
-            examined("resources", &[("web", Severity::Critical)]),
-            examined("thin pools", &[]),
-            examined("LVM", &[("kvm-b scans", Severity::Warning)]),
-            examined("caches", &[("sda", Severity::Warning)]),
-        ]);
+        let checks = judge(
+            &[
+                examined("thin pools", &[]),
+                examined("LVM", &[]),
+                examined("caches", &[("sda", Severity::Warning)]),
+                examined("syncs", &[("overlay", Severity::Note)]),
+                examined("resources", &[("web", Severity::Critical)]),
+                examined("thin pools", &[]),
+                examined("LVM", &[("kvm-b scans", Severity::Warning)]),
+                examined("caches", &[("sda", Severity::Warning)]),
+            ],
+            false,
+        );
         let seen = Vec::from_iter(checks.iter().map(|it| (it.id.as_str(), it.verdict)));
         let expected = [
             ("doctor-thin-pools", Verdict::Passed),
@@ -143,5 +154,15 @@ mod tests {
             ("doctor-resources", Verdict::Failed),
         ];
         assert_eq!(seen, expected);
+    }
+
+    #[test]
+    fn the_drain_that_a_power_cut_requires_is_no_warning() {
+        let drained = [examined(
+            "cluster",
+            &[(ErrorId::Standby.code(), Severity::Warning)],
+        )];
+        let verdicts = [true, false].map(|needs_drain| judge(&drained, needs_drain)[0].verdict);
+        assert_eq!(verdicts, [Verdict::Passed, Verdict::Warning]);
     }
 }

@@ -125,7 +125,8 @@ impl<'a> Session<'a> {
 
     fn run_stage(&mut self, stage: StageName) -> Result<(), Failure> {
         if stage == StageName::Readiness {
-            return readiness::run(&self.run, self.is_peer_usable);
+            let needs_drain = self.plan.power_cut.is_some();
+            return readiness::run(&self.run, self.is_peer_usable, needs_drain);
         }
         if let Some(check) = self.obstacle(stage)? {
             self.run.record(check);
