@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use replicator::admin::{ClusterStatus, Operation};
+use replicator::admin::{ClusterStatus, Operation, Status};
 
 use super::hardware::Hardware;
 use super::hosts::Hosts;
@@ -158,8 +158,10 @@ impl<'a> Session<'a> {
             Site::Unneeded => return Ok(None),
         };
         for node in self.hosts.both() {
-            let cluster = self.run.status(node)?.status.cluster;
-            if let Some(check) = ordered_obstacle(stage, node, node == self.hosts.node, &cluster) {
+            let status = self.run.status(node)?.status;
+            let ordered = ordered_obstacle(stage, node, node == self.hosts.node, &status.cluster);
+            let risk = risk_of_load(stage, &status).filter(|_| !plan.may_disturb);
+            if let Some(check) = ordered.or(risk) {
                 return Ok(Some(check));
             }
         }
@@ -248,6 +250,25 @@ fn ordered_obstacle(
     Some(check.next(format!("twinadm {command} --node {node}")))
 }
 
+/// The load of `stage` may separate the hosts. Without the arbitrator's vote neither could then go on, and all guests
+/// would be killed. Pure.
+fn risk_of_load(stage: StageName, status: &Status) -> Option<Check> {
+    let arbitrator = status.cluster.arbitrator.as_ref()?;
+    let mut others = status
+        .resources
+        .iter()
+        .filter(|it| it.up && it.name != NAME);
+    let at_risk =
+        others.find(|it| !arbitrator.seen || it.without_vote.contains(&arbitrator.node))?;
+    let why = format!(
+        "{} does not vote, so {} would stop if the load separated the hosts",
+        arbitrator.node, at_risk.name
+    );
+    let check =
+        Check::skipped(STAGE, why).next("bring the arbitrator back, as twinadm status advises");
+    matches!(stage, StageName::Speed | StageName::Failures).then_some(check)
+}
+
 #[cfg(test)]
 mod tests {
     use super::StageName::{Failures, Guest, PowerCut, Speed};
@@ -268,5 +289,23 @@ mod tests {
         assert_eq!(skipped(true, |it| it.standby = true).len(), 4);
         assert_eq!(skipped(true, |it| it.maintenance = true), [Guest, Failures]);
         assert_eq!(skipped(false, |it| it.frozen = true), [Failures]);
+    }
+
+    #[test]
+    fn the_link_is_not_saturated_while_other_resources_lack_the_vote_of_the_arbitrator() {
+        let skipped = |status: &Status| {
+            let mut all = vec![Speed, Guest, Failures];
+            all.retain(|it| risk_of_load(*it, status).is_some());
+            all
+        };
+        let mut status = healthy();
+        assert!(skipped(&status).is_empty());
+        status.resources[1].without_vote = vec!["arb".to_owned()];
+        assert_eq!(skipped(&status), [Speed, Failures]);
+        status.resources.truncate(1);
+        status.cluster.arbitrator.as_mut().unwrap().seen = false;
+        assert_eq!(skipped(&status), [Speed, Failures]);
+        NAME.clone_into(&mut status.resources[0].name);
+        assert!(skipped(&status).is_empty());
     }
 }
