@@ -7,8 +7,9 @@
 use std::time::{Duration, Instant};
 
 use replicator::admin::{
-    Call, Command, DRILL_DELAY, ErrorId, FateReport, Response, Verb, WhatIfReport,
+    Call, Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Response, Verb, WhatIfReport,
 };
+use replicator::types::{ReplicationProtocol, Role};
 
 use crate::client::orders::unexpected;
 use crate::client::{ask, call};
@@ -37,6 +38,8 @@ pub(super) enum Reason {
     FenceHook,
     /// Another resource would not be served, or its guest would stay off.
     Harm,
+    /// The failover of another resource would discard acknowledged writes.
+    Loss,
 }
 
 /// The facts that decide the [`Scope`].
@@ -46,6 +49,7 @@ struct Stakes {
     may_disturb: bool,
     would_be_fenced: bool,
     would_harm: bool,
+    would_lose_writes: bool,
 }
 
 impl Scope {
@@ -54,6 +58,8 @@ impl Scope {
             Self::Scratch(Reason::FenceHook)
         } else if stakes.has_other_resources && !stakes.may_disturb {
             Self::Scratch(Reason::OtherResources)
+        } else if stakes.would_lose_writes {
+            Self::Scratch(Reason::Loss)
         } else if stakes.would_harm {
             Self::Scratch(Reason::Harm)
         } else {
@@ -71,6 +77,9 @@ impl Scope {
             }
             Self::Scratch(Reason::Harm) => {
                 "only the scratch resource was cut off, since another one would not fail over"
+            }
+            Self::Scratch(Reason::Loss) => {
+                "only the scratch resource was cut off, since another one would lose writes under protocol A"
             }
         }
     }
@@ -94,6 +103,11 @@ impl Plan {
             let status = run.status(host)?.status;
             let mut names = status.resources.iter().map(|it| &it.name);
             stakes.has_other_resources |= names.any(|name| name != run.resource());
+            let mut others = status
+                .resources
+                .iter()
+                .filter(|it| it.name != run.resource());
+            stakes.would_lose_writes |= host == node && others.any(acknowledges_alone);
             let has_hook = status.cluster.veto_hooks.iter().any(|it| it == "fence");
             stakes.would_be_fenced |= has_hook && is_host && host != node;
         }
@@ -139,6 +153,11 @@ fn what_if(run: &Run<'_>, node: &str) -> Result<WhatIfReport, Failure> {
         Response::WhatIf(report) => Ok(*report),
         _ => Err(unexpected().into()),
     }
+}
+
+/// Whether this host goes on acknowledging writes while it is cut off, until its lease expires.
+fn acknowledges_alone(resource: &ResourceStatus) -> bool {
+    resource.role == Some(Role::Primary) && resource.protocol == ReplicationProtocol::A
 }
 
 /// The daemon refuses to cut a node off in these cases.
@@ -246,9 +265,31 @@ mod tests {
                 may_disturb,
                 would_be_fenced,
                 would_harm,
+                would_lose_writes: false,
             };
             assert_eq!(Scope::of(stakes), expected, "{stakes:?}");
         }
+    }
+
+    #[test]
+    fn not_even_disturb_discards_acknowledged_writes() {
+        let scope = |role, protocol| {
+            let resource = ResourceStatus {
+                role: Some(role),
+                protocol,
+                ..ResourceStatus::default()
+            };
+            Scope::of(Stakes {
+                has_other_resources: true,
+                may_disturb: true,
+                would_lose_writes: acknowledges_alone(&resource),
+                ..Stakes::default()
+            })
+        };
+        let spared = Scope::Scratch(Reason::Loss);
+        assert_eq!(scope(Role::Primary, ReplicationProtocol::A), spared);
+        assert_eq!(scope(Role::Secondary, ReplicationProtocol::A), Scope::Node);
+        assert_eq!(scope(Role::Primary, ReplicationProtocol::C), Scope::Node);
     }
 
     #[test]
