@@ -10,12 +10,15 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use replicator::admin::{ChangeEffect, ConfigChange};
+
 use super::audit::{Audit, ledger};
 use super::records::{Ledger, Record};
 use super::replica::Replica;
 use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, start, survey};
 use crate::context::Failure;
 use crate::context::clock::now;
+use crate::operations::config::adjust::apply_files;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::{Run, describe};
 use crate::operations::qualify::scratch;
@@ -256,6 +259,18 @@ impl<'a> Stage<'a> {
         if !self.runs_on(RESTART, node, node) || !self.has_time(RESTART, node, 1) {
             return Ok(());
         }
+        // A start reads the files as they are.
+        let pending = match apply_files(&run.on(node), None, true) {
+            Ok(changes) => {
+                pending_edit(&changes).map(|key| format!("it would put an edit into force: {key}"))
+            }
+            Err(report) => Some(format!("it would read the files again: {}", report.what)),
+        };
+        if let Some(message) = pending {
+            let check = Check::skipped(RESTART, message).about(node);
+            run.record(check.next("to see what waits: twinadm adjust --dry-run"));
+            return Ok(());
+        }
         run.step(&format!("restarting the daemon on {node}"));
         let interruption = Interruption {
             id: RESTART,
@@ -371,6 +386,14 @@ impl Effect {
     }
 }
 
+/// The key of a difference between the files and what runs, which a restart would remove.
+fn pending_edit(changes: &[ConfigChange]) -> Option<&str> {
+    use ChangeEffect::{ForNewMetadata, OnlyForNewMetadata};
+    let mut all = changes.iter();
+    let edit = all.find(|it| !matches!(it.effect, ForNewMetadata | OnlyForNewMetadata))?;
+    Some(&edit.key)
+}
+
 fn seconds(time: Duration) -> String {
     quantity(time.as_secs_f64(), Unit::Seconds)
 }
@@ -379,6 +402,22 @@ fn seconds(time: Duration) -> String {
 mod tests {
     use super::*;
     use crate::operations::qualify::outcome::Verdict;
+
+    #[test]
+    fn an_edit_that_a_restart_would_apply_is_named() {
+        let change = |key: &str, effect| ConfigChange {
+            key: key.to_owned(),
+            from: None,
+            to: None,
+            effect,
+        };
+        let changes = [
+            change("web.volume[0].size", ChangeEffect::ForNewMetadata),
+            change("net.tls", ChangeEffect::WaitsForRestart),
+        ];
+        assert_eq!(pending_edit(&changes[..1]), None);
+        assert_eq!(pending_edit(&changes), Some("net.tls"));
+    }
 
     #[test]
     fn a_reboot_fails_and_a_long_pause_warns_only_under_kvm() {
