@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use replicator::admin::text::size;
 use replicator::admin::{Code, ErrorId, ErrorReport, QUALIFY_RESOURCE};
 use replicator::meta::MetaOptions;
 use rustix::fs::{FlockOperation, flock};
@@ -31,6 +32,9 @@ pub(super) const NAME: &str = QUALIFY_RESOURCE;
 
 /// The size of its volume.
 pub(super) const BYTES: u64 = 256 << 20;
+
+/// What a thin pool must have free: the volume gets filled, and a full pool stops every guest in it.
+const THIN_FREE_MIN: u64 = 4 * BYTES;
 
 const CLAIM_FILE: &str = "claim.json";
 const WORK_DIRECTORY: &str = "work";
@@ -180,7 +184,22 @@ fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
             return Err(report.next("name another place with --pool").into());
         }
     }
+    if let Some((group, name)) = pool.split_once('/').filter(|it| !it.0.is_empty()) {
+        let free = lvm::Volume::new(group, name).free_in_thin_pool();
+        check_thin_room(&node_name(context)?, pool, free.map_err(ErrorReport::from)?)?;
+    }
     claim.write(context)
+}
+
+fn check_thin_room(node: &str, pool: &str, free: u64) -> Result<(), ErrorReport> {
+    if free >= THIN_FREE_MIN {
+        return Ok(());
+    }
+    let what = format!("{pool} is almost full on {node}");
+    let [free, needed] = [free, THIN_FREE_MIN].map(size);
+    let why = format!("{free} are free, and qualify needs {needed} to leave room for other guests");
+    let next = "extend the pool (lvextend), or name another place with --pool";
+    Err(ErrorReport::new(ErrorId::NoRoom, what, why).next(next))
 }
 
 pub(super) fn name_taken(node: &str) -> ErrorReport {
@@ -304,6 +323,12 @@ pub(super) fn unusable(path: &Path, error: &io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thin_pool_that_the_scratch_volume_would_fill_is_refused() {
+        let is_used = |free| check_thin_room("kvm-a", "vg0/thin", free).is_ok();
+        assert_eq!([BYTES + 4096, 1 << 30].map(is_used), [false, true]);
+    }
 
     #[test]
     fn a_resource_is_the_scratch_one_only_on_the_claimed_disk() {
