@@ -25,6 +25,7 @@ use super::hosts::SHORT_TIMEOUT;
 use super::probe::{self, misunderstood, to_value};
 use crate::client::local::data_node;
 use crate::context::{Context, Failure};
+use crate::operations::guest::socket_of;
 use crate::operations::provision::{answering, first_disk_in, pool_of};
 use crate::operations::replica::beside;
 
@@ -234,6 +235,9 @@ fn sweep(context: &Context) -> Result<(), Failure> {
         }
     }
     undefined?;
+    for path in daemon_notes(context)? {
+        files::remove(&path).map_err(|error| unusable(&path, &error))?;
+    }
     let home = home(context)?;
     let removed = match fs::remove_dir_all(home.join(WORK_DIRECTORY)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -243,6 +247,21 @@ fn sweep(context: &Context) -> Result<(), Failure> {
     // It stays if it has the last result.
     fs::remove_dir(home).ok();
     Ok(())
+}
+
+/// The files about guest, clients and backups that the daemon keeps of a removed resource, for a peer or a process
+/// that may return. The next run would inherit them.
+fn daemon_notes(context: &Context) -> Result<[PathBuf; 6], Failure> {
+    let socket = socket_of(context, &context.load_config()?.config, NAME)?;
+    let backups = state_directory(context)?.join("backups");
+    Ok([
+        context.run_dir.join(format!("guardian/{NAME}.memo")),
+        context.run_dir.join(format!("guardian/{NAME}.killed")),
+        context.run_dir.join(format!("guardian/{NAME}.stopped")),
+        socket.with_file_name(format!(".{NAME}.guests")),
+        backups.join(format!("{NAME}.events")),
+        backups.join(format!("{NAME}.time")),
+    ])
 }
 
 pub(super) fn busy(node: &str) -> ErrorReport {
