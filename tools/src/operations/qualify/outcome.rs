@@ -92,13 +92,23 @@ impl StageName {
             Self::Cleanup => "cleanup",
         }
     }
+
+    /// The check that the stage exists for. Its others only accompany that one.
+    const fn main_check(self) -> Option<&'static str> {
+        match self {
+            Self::Speed => Some("volume"),
+            Self::Failures => Some("failover"),
+            Self::PowerCut => Some("flushed-records"),
+            Self::Readiness | Self::Guest | Self::Cleanup => None,
+        }
+    }
 }
 
 /// The result of one stage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Stage {
     pub name: StageName,
-    /// The worst verdict of the checks; `skipped` if none has run.
+    /// The worst verdict of the checks; `skipped` instead of `passed` if the stage's main check has not run.
     pub verdict: Verdict,
     /// How long it took.
     pub seconds: f64,
@@ -107,9 +117,14 @@ pub(crate) struct Stage {
 
 impl Stage {
     pub(crate) fn new(name: StageName, seconds: f64, checks: Vec<Check>) -> Self {
+        let has_run = |id| (checks.iter()).any(|it| it.id == id && it.verdict != Verdict::Skipped);
+        let verdict = match Verdict::worst(checks.iter().map(|check| check.verdict)) {
+            Verdict::Passed if !name.main_check().is_none_or(has_run) => Verdict::Skipped,
+            worst => worst,
+        };
         Self {
             name,
-            verdict: Verdict::worst(checks.iter().map(|check| check.verdict)),
+            verdict,
             seconds,
             checks,
         }
@@ -297,7 +312,7 @@ mod tests {
     #[test]
     fn the_worst_check_decides_and_a_cleanup_alone_passes_nothing() {
         use StageName::{Cleanup, Guest, Speed};
-        let passed = || Check::passed("a", "");
+        let passed = || Check::passed("volume", "");
         let skipped = || Check::skipped("b", "");
         let warning = || Check::warning("c", "");
         let failed = || Check::failed("d", "");
@@ -319,6 +334,22 @@ mod tests {
         ] {
             assert_eq!(verdict(stages), expected);
         }
+    }
+
+    #[test]
+    fn a_stage_does_not_pass_on_the_checks_that_accompany_its_main_one() {
+        let with = |checks: &[Check]| {
+            let margin = [Check::passed("lease-margin", "")];
+            Stage::new(StageName::Failures, 1.0, [&margin, checks].concat()).verdict
+        };
+        let skipped = || Check::skipped("failover", "");
+        assert_eq!(with(&[]), Verdict::Skipped);
+        assert_eq!(with(&[skipped(), skipped()]), Verdict::Skipped);
+        assert_eq!(with(&[Check::passed("failover", "")]), Verdict::Passed);
+        assert_eq!(
+            with(&[skipped(), Check::failed("records", "")]),
+            Verdict::Failed
+        );
     }
 
     #[test]
