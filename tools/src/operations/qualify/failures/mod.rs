@@ -56,7 +56,7 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
         Err(failure) => {
             run.check_in()?;
             let why = format!("it needs a running guest: {}", describe(&failure));
-            run.record(Check::skipped(failover::ID, why).next("twinadm qualify --only guest"));
+            run.record(Check::failed(failover::ID, why).next("twinadm qualify --only guest"));
             return Ok(());
         }
     };
