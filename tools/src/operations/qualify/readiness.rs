@@ -98,7 +98,7 @@ fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
             let message = format!("{}: {}", finding.what, finding.why);
             let check = match finding.severity {
                 _ if needs_drain && finding.id == ErrorId::Standby.code() => {
-                    Check::passed(&id, message)
+                    return Check::passed(&id, message);
                 }
                 Severity::Note => Check::passed(&id, message),
                 Severity::Warning if !DECISIVE.contains(&name) => Check::warning(&id, message),
@@ -164,5 +164,6 @@ mod tests {
         )];
         let verdicts = [true, false].map(|needs_drain| judge(&drained, needs_drain)[0].verdict);
         assert_eq!(verdicts, [Verdict::Passed, Verdict::Warning]);
+        assert_eq!(judge(&drained, true)[0].next, None);
     }
 }
