@@ -139,9 +139,8 @@ impl Disk {
 
     /// This check never passes: a disk that lies about flushes looks like one that protects its cache.
     fn flushes(&self, host: &str, other: &str) -> Check {
-        let proof = format!(
-            "twinadm node drain {host}, then on {other}: twinadm qualify --power-cut {host}"
-        );
+        let proof =
+            format!("on {other}: twinadm node drain {host}; twinadm qualify --power-cut {host}");
         let warning = |message: String, repair: &str| {
             Check::warning(FLUSHES_ID, message).next(format!("{repair}. The only proof: {proof}"))
         };
@@ -234,12 +233,9 @@ mod tests {
                 check.verdict,
                 doubt.map_or(Verdict::Skipped, |_| Verdict::Warning)
             );
-            assert!(
-                check
-                    .next
-                    .unwrap()
-                    .ends_with("on kvm-a: twinadm qualify --power-cut kvm-b")
-            );
+            assert!(check.next.unwrap().ends_with(
+                "on kvm-a: twinadm node drain kvm-b; twinadm qualify --power-cut kvm-b"
+            ));
         }
     }
 }
