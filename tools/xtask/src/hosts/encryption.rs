@@ -1,4 +1,4 @@
-//! The first half of the story `site`: docs/storage.md puts the guest's disks on LUKS, and they unlock by themselves
+//! The second part of the story `site`: docs/storage.md puts the guest's disks on LUKS, and they unlock by themselves
 //! although tang comes up last. kvm-a gets logical volumes, and kvm-b image files.
 
 use super::daily::settle;

@@ -1,5 +1,5 @@
-//! The story `qualify`: `twinadm qualify` passes beside a protected guest, which it does not hold up, and then names
-//! each of four faults. No run leaves anything behind.
+//! The first part of the story `site`: `twinadm qualify` passes beside a protected guest, which it does not hold up, and
+//! then names each of four faults. No run leaves anything behind.
 
 use std::fs;
 use std::time::Duration;
@@ -66,6 +66,12 @@ const VOTER_DISK: &str = "systemctl stop twinblk-arbitrator
     mount /dev/mapper/voter /var/lib/twinblk
     systemctl start twinblk-arbitrator";
 
+const VOTER_HOME: &str = "systemctl stop twinblk-arbitrator
+    cp -a /var/lib/twinblk /var/lib/voter
+    umount /var/lib/twinblk; dmsetup remove --retry voter
+    rm -r /var/lib/twinblk; mv /var/lib/voter /var/lib/twinblk; sync
+    systemctl start twinblk-arbitrator";
+
 /// Prints a line for each check: verdict, stage, id, subject and message.
 const LIST_CHECKS: &str = r#"
 import json
@@ -110,7 +116,7 @@ impl Findings {
 fn begin(lab: &Lab, options: &str) -> Result<()> {
     let script = format!(
         "rm -f exit progress result.json report.html
-        (code=0; twinadm qualify --yes -o json --report report.html {options} > result.json 2> progress || code=$?
+        (code=0; twinadm qualify --yes -o json --report report.html --pool vg0 {options} > result.json 2> progress || code=$?
         echo $code > exit) > /dev/null 2>&1 &"
     );
     lab.run(KvmA, &script).map(drop)
@@ -150,6 +156,13 @@ fn settle(lab: &Lab) -> Result<()> {
 
 pub(super) fn pool(lab: &Lab) -> Result<()> {
     lab.run_on(&HOSTS, &format!("disk={DATA_DISK}\n{POOL}"))
+}
+
+pub(super) fn remove_pool(lab: &Lab) -> Result<()> {
+    let script = format!(
+        "vgremove vg0; systemctl disable --now pool; losetup -d /dev/loop7; blkdiscard -f {DATA_DISK}; sync"
+    );
+    lab.run_on(&HOSTS, &script)
 }
 
 pub(super) fn pass(lab: &Lab) -> Result<()> {
@@ -204,6 +217,7 @@ pub(super) fn slow_voter(lab: &Lab) -> Result<()> {
     delay(2500)?;
     let findings = qualify(lab, "slow-voter", "--only speed");
     delay(0)?;
+    lab.run(Arbitrator, VOTER_HOME)?;
     findings?.expect_failure(&[" voter-disk arb "])?;
     settle(lab)
 }

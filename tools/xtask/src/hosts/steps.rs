@@ -137,6 +137,7 @@ pub(super) const STEPS: &[Step] = &[
     check("qualify-voter", "it names the arbitrator's slow disk", qualify::slow_voter),
     step("qualify-cut", "`qualify --power-cut` passes with an honest disk", qualify::honest_disk),
     step("qualify-lie", "it names a disk that acknowledges flushes which it has not made", qualify::lying_disk),
+    step("qualify-end", "remove that volume group", qualify::remove_pool),
     check("doctor", "`twinadm doctor` finds nothing", doctor),
     check("demo", "`twinadm demo` runs with the packages of a host", demo),
     step("stop", "power everything off", Lab::stop),
@@ -167,13 +168,9 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "site",
-        "boot daily-site defaults-guest install init daily-relax defaults-protect site-luks site-encrypt \
-         site-ups-shared site-return site-ups-first site-ups-second site-return",
-    ),
-    (
-        "qualify",
         "boot defaults-guest install init daily-relax defaults-protect qualify-pool qualify qualify-packets \
-         qualify-qemu qualify-voter qualify-cut qualify-lie",
+         qualify-qemu qualify-voter qualify-cut qualify-lie qualify-end site-luks site-encrypt site-ups-shared \
+         site-return site-ups-first site-ups-second site-return",
     ),
     (
         "kvm",

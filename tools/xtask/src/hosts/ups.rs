@@ -1,4 +1,4 @@
-//! The second half of the story `site`: NUT, with the lines of docs/operations.md, shuts the hosts down in time.
+//! The last part of the story `site`: NUT, with the lines of docs/operations.md, shuts the hosts down in time.
 //!
 //! The guest is paused whenever the cluster has to stop. Only `cluster stop` shuts such a guest down cleanly, so its
 //! report shows which way the hosts have taken.

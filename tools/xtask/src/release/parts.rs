@@ -147,7 +147,7 @@ fn machines(_number: u64) -> Vec<Part> {
         let (more, needs): (_, &'static [Set]) = match story {
             // It begins with an upgrade.
             "failures" => (format!(" --from {latest}"), &[Packages, Released]),
-            "qualify" => (" --suite trixie".to_owned(), &[Packages]),
+            "site" => (" --suite trixie".to_owned(), &[Packages]),
             _ => (String::new(), &[Packages]),
         };
         let line = format!("hosts --story {story}{more}");
@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn the_stories_that_get_options_exist() {
         let lines = Vec::from_iter(all(1).into_iter().map(|it| it.line));
-        for ending in ["failures --from 0.3.0", "qualify --suite trixie"] {
+        for ending in ["failures --from 0.3.0", "site --suite trixie"] {
             assert!(lines.iter().any(|it| it.ends_with(ending)), "{ending}");
         }
     }
