@@ -251,7 +251,7 @@ fn sweep(context: &Context) -> Result<(), Failure> {
 
 /// The files about guest, clients and backups that the daemon keeps of a removed resource, for a peer or a process
 /// that may return. The next run would inherit them.
-fn daemon_notes(context: &Context) -> Result<[PathBuf; 6], Failure> {
+fn daemon_notes(context: &Context) -> Result<[PathBuf; 7], Failure> {
     let socket = socket_of(context, &context.load_config()?.config, NAME)?;
     let backups = state_directory(context)?.join("backups");
     Ok([
@@ -259,6 +259,7 @@ fn daemon_notes(context: &Context) -> Result<[PathBuf; 6], Failure> {
         context.run_dir.join(format!("guardian/{NAME}.killed")),
         context.run_dir.join(format!("guardian/{NAME}.stopped")),
         socket.with_file_name(format!(".{NAME}.guests")),
+        socket.with_file_name(format!(".{NAME}.writes")),
         backups.join(format!("{NAME}.events")),
         backups.join(format!("{NAME}.time")),
     ])
