@@ -41,6 +41,11 @@ pub(super) fn check(run: &Run<'_>, guest: &Guest, arbitrator: &str) -> Result<()
         record(plan.failure(ID, arbitrator));
         return Ok(());
     }
+    let before = guest.acknowledged(run)?;
+    if (guest.wait_for_records(run, &run.node, before, REQUEST_TIMEOUT)?).is_none() {
+        record(Check::failed(ID, "the guest does not write before the cut"));
+        return Ok(());
+    }
     run.step(&format!(
         "cutting {arbitrator} off for {} s",
         CUT_TIME.as_secs()

@@ -136,9 +136,11 @@ fn watch(
         return Ok(writes(true));
     }
     let status = scratch_on(run, survivor).and_then(|it| it.guest);
-    Ok(Finding::NotStarted(
-        status.and_then(|it| it.failed.or(it.why)),
-    ))
+    Ok(Finding::NotStarted(status.map(|it| {
+        it.failed
+            .or(it.why)
+            .unwrap_or(format!("its state is {}", it.state))
+    })))
 }
 
 impl Finding {
