@@ -78,6 +78,7 @@ fn files_left(directory: &Path) -> Vec<PathBuf> {
         let path = entry.path();
         if entry.file_type().is_ok_and(|it| it.is_dir()) {
             found.extend(files_left(&path));
+            found.extend(path.ends_with("snapshots/twinblk-qualify").then_some(path));
         } else if path.to_string_lossy().contains("qualify") && !path.ends_with("last.json") {
             found.push(path);
         }

@@ -238,6 +238,8 @@ fn sweep(context: &Context) -> Result<(), Failure> {
     for path in daemon_notes(context)? {
         files::remove(&path).map_err(|error| unusable(&path, &error))?;
     }
+    // The daemon creates it to list snapshots, too. It is empty by now.
+    fs::remove_dir(state_directory(context)?.join("snapshots").join(NAME)).ok();
     let home = home(context)?;
     let removed = match fs::remove_dir_all(home.join(WORK_DIRECTORY)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
