@@ -14,6 +14,9 @@ use crate::context::{Context, Failure};
 /// The checks of `doctor` whose warnings mean that a failover would not work, or could lose writes.
 const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
 
+/// What the drained host and its peer report.
+const OF_A_DRAIN: [ErrorId; 2] = [ErrorId::Standby, ErrorId::NoFailover];
+
 /// The JSON of `doctor`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Diagnosis {
@@ -97,7 +100,7 @@ fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
         checks.extend(found.into_iter().map(|finding| {
             let message = format!("{}: {}", finding.what, finding.why);
             let check = match finding.severity {
-                _ if needs_drain && finding.id == ErrorId::Standby.code() => {
+                _ if needs_drain && OF_A_DRAIN.iter().any(|it| it.code() == finding.id) => {
                     return Check::passed(&id, message);
                 }
                 Severity::Note => Check::passed(&id, message),
@@ -158,12 +161,11 @@ mod tests {
 
     #[test]
     fn the_drain_that_a_power_cut_requires_is_no_warning() {
-        let drained = [examined(
-            "cluster",
-            &[(ErrorId::Standby.code(), Severity::Warning)],
-        )];
-        let verdicts = [true, false].map(|needs_drain| judge(&drained, needs_drain)[0].verdict);
-        assert_eq!(verdicts, [Verdict::Passed, Verdict::Warning]);
-        assert_eq!(judge(&drained, true)[0].next, None);
+        for id in [ErrorId::Standby, ErrorId::NoFailover] {
+            let drained = [examined("cluster", &[(id.code(), Severity::Warning)])];
+            let verdicts = [true, false].map(|needs_drain| judge(&drained, needs_drain)[0].verdict);
+            assert_eq!(verdicts, [Verdict::Passed, Verdict::Warning]);
+            assert_eq!(judge(&drained, true)[0].next, None);
+        }
     }
 }
