@@ -33,7 +33,7 @@ const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Longest wait of one probe, after which its requester can notice Ctrl-C.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 
-const JOURNAL_INTERVAL: Duration = Duration::from_millis(20);
+const JOURNAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the run asks of a host about the guest.
 #[derive(Debug, Serialize, Deserialize)]
