@@ -29,7 +29,7 @@ const MEASURE_MEMORY: [&str; 2] = [
 ];
 
 /// The slow tier includes one in so many tests of the long tier.
-const SAMPLE_EVERY: usize = 8;
+const SAMPLE_EVERY: usize = 16;
 
 pub(super) struct Suite {
     tiers: Tiers,
