@@ -68,6 +68,18 @@ pub(crate) enum BackupSubcommand {
     Unschedule(OneResource),
 }
 
+/// Makes a resource of the word at `index`, if the line has `--to`. A resource that is called like a verb may be older
+/// than that verb, and no verb is looked for after an option.
+pub(super) fn with_resource_last(arguments: &[OsString], index: usize) -> Option<Vec<OsString>> {
+    let is_target = |word: &OsString| word.to_string_lossy().split('=').next() == Some("--to");
+    let mut options = arguments.iter().take_while(|word| *word != "--");
+    options.any(is_target).then(|| {
+        let mut line = arguments.to_vec();
+        line[index..].rotate_left(1);
+        line
+    })
+}
+
 /// `backup RES --to DIR`.
 #[derive(Clone, Debug, Args)]
 // clap fills `BackupArgs::create` only if a member of this group is given, and leaves the group of a struct with a
@@ -281,6 +293,32 @@ pub(super) fn restore_point(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::{CommandLine, help};
+
+    fn parse(line: &str) -> Result<String, String> {
+        let words = Vec::from_iter(line.split(' ').map(OsString::from));
+        let parsed = help::parse_as::<CommandLine>(&words);
+        parsed
+            .map(|it| format!("{it:?}"))
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_resource_that_is_called_browse_is_still_backed_up() {
+        for line in [
+            "twinadm backup RES --to /dir --keep 2",
+            "twinadm -n backup RES --to=/dir",
+        ] {
+            let expected = parse(line).unwrap().replace("RES", "browse");
+            assert_eq!(parse(&line.replace("RES", "browse")), Ok(expected));
+        }
+    }
+
+    #[test]
+    fn a_mistake_before_the_words_for_guestfish_is_the_one_that_is_named() {
+        let error = parse("twinadm backup browse /dir --at yesterday -- -i ls /").unwrap_err();
+        assert!(error.contains("yesterday"), "{error}");
+    }
 
     #[test]
     fn a_restore_point_is_a_number_or_a_time_with_its_date() {

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use clap::{Args, Command, CommandFactory, Parser};
 
 pub use super::compat::parse;
-use super::{CommandLine, EXIT_CODES, from_drbd};
+use super::{CommandLine, EXIT_CODES, backup, from_drbd};
 
 /// `help`.
 #[derive(Clone, Debug, Args)]
@@ -196,7 +196,15 @@ const INDENT: usize = 20;
 
 /// Reads a command line, in twinadm's order of words or in that of `drbdadm`.
 pub(crate) fn parse_as<P: Parser>(arguments: &[OsString]) -> Result<P, clap::Error> {
-    parse_as_typed(arguments).or_else(|error| match from_drbd::rearranged(arguments) {
+    let rearranged = || match arguments
+        .windows(2)
+        .position(|it| it == ["backup", "browse"])
+    {
+        Some(verb) => backup::with_resource_last(arguments, verb + 1),
+        // That order drops `--`, which `backup browse` needs.
+        None => from_drbd::rearranged(arguments),
+    };
+    parse_as_typed(arguments).or_else(|error| match rearranged() {
         Some(arguments) if error.use_stderr() => parse_as_typed(&arguments),
         _ => Err(error),
     })
