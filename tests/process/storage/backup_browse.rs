@@ -69,12 +69,16 @@ fn a_prune_waits_for_a_backup_that_is_browsed_while_new_backups_are_made() {
         first_line(browser.stdout.as_mut().unwrap()),
         format!("direct --ro --format=qcow2 --add {first} --add {second} -i")
     );
+    let idle = run(&mut backup("prune", &["--keep=9", "--timeout=60s"]));
+    assert!(!idle.stderr.contains("waiting"), "{idle:?}");
+    idle.ok();
     // This would drop only the backup below the one that is open.
     let refused = run(&mut backup("prune", &["--keep=1"])).exits(4);
     assert_contains!(refused, "E0587", "backup-000001");
     back_up(&cluster, &dir, [&[3; 4096], &[3; 4096]]);
     let mut prune = start(&mut backup("prune", &["--keep=1", "--timeout=60s"]));
-    assert_contains!(first_line(prune.stderr.as_mut().unwrap()), "waiting");
+    let mut said = BufReader::new(prune.stderr.as_mut().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().contains("waiting")));
     assert!(image(1, 0).exists() && image(2, 0).exists());
     browser.kill().unwrap();
     browser.wait().unwrap();

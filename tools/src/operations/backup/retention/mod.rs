@@ -34,15 +34,25 @@ pub(crate) fn prune(
     context: &Context,
     arguments: &cli::BackupPrune,
 ) -> std::result::Result<u8, Failure> {
+    let unlocked = Directory::open(&arguments.dir)?;
+    inspect::numbers(&unlocked)?;
+    let timeout = context.timeout.filter(|_| !context.dry_run);
+    match (prune_once(context, arguments), timeout) {
+        (Err(Failure::Report(report)), Some(timeout))
+            if report.id == ErrorId::BackupBusy.code() =>
+        {
+            wait_for_readers(context, &unlocked, timeout)?;
+            prune_once(context, arguments)
+        }
+        (result, _) => result,
+    }
+}
+
+fn prune_once(context: &Context, arguments: &cli::BackupPrune) -> std::result::Result<u8, Failure> {
     let (path, policy) = (
         &arguments.dir,
         Policy::new(arguments.keep, &arguments.periods),
     );
-    let unlocked = Directory::open(path)?;
-    inspect::numbers(&unlocked)?;
-    if let Some(timeout) = context.timeout.filter(|_| !context.dry_run) {
-        wait_for_readers(context, &unlocked, timeout)?;
-    }
     let dir = match context.dry_run {
         true => Directory::open_shared(path)?,
         false => Directory::open_exclusive(path)?,
