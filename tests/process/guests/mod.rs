@@ -542,7 +542,8 @@ fn a_drain_of_the_wrong_host_ends_with_its_standby() {
 #[test]
 fn a_guest_that_was_shut_down_for_nothing_is_named() {
     let leave = "on-failover = \"leave\"\non-demote = \"shutdown:5s,destroy\"\n";
-    let Some(hosts) = Hosts::serving(&Setup::default(), leave) else {
+    // A stall of a busy machine must not end the lease: nothing would start the guest again.
+    let Some(hosts) = Hosts::serving(&Setup::default().timing("default"), leave) else {
         return;
     };
     let libvirt = hosts.libvirts[A].as_ref().unwrap();
