@@ -12,12 +12,12 @@ use crate::support::programs::{hold_for, now, poll, wait_for};
 const MIB: u64 = 1 << 20;
 /// A bit for each 4 KiB of 1 TiB.
 const BITMAP: u64 = 32 * MIB;
-/// A debug build has three times the code, whose pages count as resident though they belong to the page
-/// cache.
-const ARBITRATOR_MAX: u64 = if cfg!(debug_assertions) { 20 } else { 10 } * MIB;
+/// Without its code, of which the kernel maps more or less, depending on how the linker wrote the file.
+/// `the_arbitrator_stays_below_ten_mebibytes` bounds the whole, with a copy that avoids this.
+const ARBITRATOR_MAX: u64 = 3 * MIB;
 
-/// A daemon with one volume of 1 TiB stays within 64 MiB and its bitmap, and a release build of the
-/// arbitrator within 10 MiB.
+/// A daemon with one volume of 1 TiB stays within 64 MiB and its bitmap, and the arbitrator needs no more than
+/// without it.
 #[test]
 fn an_idle_terabyte_costs_its_bitmap_and_little_more() {
     let cluster = Cluster::serving(&Setup::default().disk_len(1 << 40).timing("default"));
@@ -25,12 +25,8 @@ fn an_idle_terabyte_costs_its_bitmap_and_little_more() {
         let resident = resident(cluster.pid(node));
         assert!(resident <= 64 * MIB + BITMAP, "{} MiB", resident / MIB);
     }
-    let resident = resident(cluster.pid(ARBITRATOR));
-    assert!(
-        resident <= ARBITRATOR_MAX,
-        "arbitrator: {} KiB",
-        resident / 1024
-    );
+    let own = unshared(cluster.pid(ARBITRATOR));
+    assert!(own <= ARBITRATOR_MAX, "arbitrator: {} KiB", own / 1024);
 }
 
 /// Resources that nobody uses, as on a host with many guests by night.
