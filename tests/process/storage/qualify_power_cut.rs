@@ -19,7 +19,8 @@ use crate::support::fault_disks::{Fault, FaultDisk, SECTOR_LEN, can_run};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
 
 const SCRATCH: &str = "twinblk-qualify";
-const DISK_LEN: usize = 400 << 20;
+/// qualify wants 1 GiB free. Only the blocks that are written take memory.
+const DISK_LEN: usize = 1280 << 20;
 const RUN_TIMEOUT: Duration = Duration::from_secs(150);
 
 fn has_prerequisites() -> bool {

@@ -34,8 +34,8 @@ pub(super) const NAME: &str = QUALIFY_RESOURCE;
 /// The size of its volume.
 pub(super) const BYTES: u64 = 256 << 20;
 
-/// What a thin pool must have free: the volume gets filled, and a full pool stops every guest in it.
-const THIN_FREE_MIN: u64 = 4 * BYTES;
+/// What a thin pool or a filesystem must have free: the volume gets filled, and a full pool stops every guest in it.
+const FREE_MIN: u64 = 4 * BYTES;
 
 const CLAIM_FILE: &str = "claim.json";
 const WORK_DIRECTORY: &str = "work";
@@ -185,21 +185,33 @@ fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
             return Err(report.next("name another place with --pool").into());
         }
     }
-    if let Some((group, name)) = pool.split_once('/').filter(|it| !it.0.is_empty()) {
-        let free = lvm::Volume::new(group, name).free_in_thin_pool();
-        check_thin_room(&node_name(context)?, pool, free.map_err(ErrorReport::from)?)?;
-    }
+    check_room(&node_name(context)?, pool, shared_room(pool)?)?;
     claim.write(context)
 }
 
-fn check_thin_room(node: &str, pool: &str, free: u64) -> Result<(), ErrorReport> {
-    if free >= THIN_FREE_MIN {
+/// The free bytes that other guests' disks may still grow into. `None` for a volume group, where each has its own.
+fn shared_room(pool: &str) -> Result<Option<u64>, Failure> {
+    Ok(match pool.split_once('/') {
+        None => None,
+        Some(("", _)) => {
+            let free = files::free_bytes(Path::new(pool));
+            Some(free.map_err(|error| unusable(Path::new(pool), &error))?)
+        }
+        Some((group, name)) => {
+            let free = lvm::Volume::new(group, name).free_in_thin_pool();
+            Some(free.map_err(ErrorReport::from)?)
+        }
+    })
+}
+
+fn check_room(node: &str, pool: &str, shared_room: Option<u64>) -> Result<(), ErrorReport> {
+    let Some(free) = shared_room.filter(|free| *free < FREE_MIN) else {
         return Ok(());
-    }
+    };
     let what = format!("{pool} is almost full on {node}");
-    let [free, needed] = [free, THIN_FREE_MIN].map(size);
+    let [free, needed] = [free, FREE_MIN].map(size);
     let why = format!("{free} are free, and qualify needs {needed} to leave room for other guests");
-    let next = "extend the pool (lvextend), or name another place with --pool";
+    let next = "make room there, or name another place with --pool";
     Err(ErrorReport::new(ErrorId::NoRoom, what, why).next(next))
 }
 
@@ -347,9 +359,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thin_pool_that_the_scratch_volume_would_fill_is_refused() {
-        let is_used = |free| check_thin_room("kvm-a", "vg0/thin", free).is_ok();
-        assert_eq!([BYTES + 4096, 1 << 30].map(is_used), [false, true]);
+    fn a_pool_that_the_scratch_volume_would_fill_is_refused() {
+        let is_used = |free| check_room("kvm-a", "vg0/thin", free).is_ok();
+        let rooms = [Some(BYTES + 4096), Some(1 << 30), None];
+        assert_eq!(rooms.map(is_used), [false, true, true]);
+    }
+
+    #[test]
+    fn guests_share_the_room_of_a_directory_but_not_that_of_a_volume_group() {
+        let room = |pool| shared_room(pool).ok().unwrap();
+        assert_eq!([room("/proc/images"), room("vg0")], [Some(0), None]);
     }
 
     #[test]
