@@ -104,7 +104,7 @@ impl Redactor {
 
     /// The length of the address with which `text` begins, if any.
     fn address_len(&self, text: &str) -> Option<usize> {
-        let forms = [url, disk_id, ipv6, hardware_id, dns_name, ipv4];
+        let forms = [url, disk_id, wwid, ipv6, hardware_id, dns_name, ipv4];
         self.mail(text)
             .or_else(|| forms.iter().find_map(|form| form(text)))
     }
@@ -135,6 +135,13 @@ fn disk_id(text: &str) -> Option<usize> {
     let is_in_path = |it| is_in_name(it) || matches!(it, '/' | ':');
     (text.starts_with("/dev/disk/by-"))
         .then(|| prefix(text, is_in_path).trim_end_matches([':', '.']).len())
+}
+
+/// The serial number after which multipath names a disk. The shortest kind has 64 bits.
+fn wwid(text: &str) -> Option<usize> {
+    let digits = text.strip_prefix("0x").unwrap_or(text);
+    let len = prefix(digits, |it| it.is_ascii_hexdigit()).len();
+    (len >= 16).then_some(text.len() - digits.len() + len)
 }
 
 /// The longest beginning that is one: a colon or a full stop of the sentence may follow.
@@ -259,6 +266,10 @@ mod tests {
             ("at 'qemu+ssh://root:pw@nas/system': no", "at '#1': no"),
             ("qemu+unix:///system?socket=/x", "#1"),
             ("/dev/disk/by-id/ata-WDC_WCC4E1234567: slow", "#1: slow"),
+            (
+                "/dev/mapper/3600a098038303053453f463045727a6b-part1 wwn-0x5000c500a1b2c3d4",
+                "/dev/mapper/#1-part1 wwn-#2",
+            ),
             ("https://example.org/hook/s3cr3t failed", "[removed] failed"),
             ("join tbj1.AbC-9_x.yz", "join [removed]"),
             ("it said password=hunter2", "it said password= [removed]"),
