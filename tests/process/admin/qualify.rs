@@ -129,6 +129,18 @@ fn nothing_begins_unconfirmed_or_on_what_belongs_to_a_user() {
 }
 
 #[test]
+fn a_cluster_whose_default_is_protocol_a_is_qualified_with_protocol_c() {
+    let cluster = serving();
+    let failover = format!("{RES}.failover");
+    (cluster.adm(A, &["set", &failover, "manual", "net.protocol", "A"])).ok();
+    let child = start_until_served(&cluster);
+    let protocol = scratch_on(&cluster, A).unwrap()["protocol"].take();
+    signal(&child, Signal::SIGINT);
+    end(child).exits(130);
+    assert_eq!(protocol, "C");
+}
+
+#[test]
 fn the_last_result_is_shown_on_either_host_and_a_lost_peer_fails_the_run() {
     let mut cluster = serving();
     let last = ["qualify", "--last", "-o", "json"];

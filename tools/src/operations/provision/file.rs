@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use replicator::admin::{ErrorId, ErrorReport, PartOrder};
+use replicator::admin::{ErrorId, ErrorReport, PartOrder, QUALIFY_RESOURCE};
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{
     Config, Diagnostic, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
@@ -112,10 +112,15 @@ fn text(order: &PartOrder, size: u64) -> String {
     let name = key_text(&order.resource);
     let prefer = order.prefer.as_deref();
     let prefer = prefer.map_or(String::new(), |node| format!("prefer = {}\n", text(node)));
+    // qualify looks for every acknowledged record after a failover, whatever `[net]` lets other resources lose.
+    let protocol = match order.resource == QUALIFY_RESOURCE {
+        true => "protocol = \"C\"\n",
+        false => "",
+    };
     let disks = order.disks.each_ref().map(|disk| disk.path.clone());
     let metas = metas(order, size).map(|path| path.display().to_string());
     format!(
-        "[resource.{name}]\n{prefer}[[resource.{name}.volume]]\nid = 0\nsize = {}\ndisk = {}\nmeta = {}\n",
+        "[resource.{name}]\n{prefer}{protocol}[[resource.{name}.volume]]\nid = 0\nsize = {}\ndisk = {}\nmeta = {}\n",
         text(&size_text(size)),
         per_node(disks),
         per_node(metas),
