@@ -23,7 +23,7 @@ use super::frontend::{Admission, Clients, Context, Requests};
 use super::nbd::NbdServer;
 use super::peer::PeerLinks;
 use super::reactor::{Owner, Place, Reactor, ShardQueue, Timer};
-use super::resources::{EngineFactory, Resource, Resources};
+use super::resources::{EngineFactory, Resources};
 use super::vhost::VhostServer;
 
 /// A longer turn means that the process was stopped for a while (SIGSTOP, a debugger, swapping). Its replies passed
@@ -358,9 +358,10 @@ impl Shard {
         for key in self.resources.keys_where(|it| it.role() == Role::Primary) {
             self.resources.recheck_lease(key);
             self.work();
-            if self.resources.get(key).is_some_and(Resource::is_gate_shut) {
+            if let Some(resource) = self.resources.get(key).filter(|it| it.is_gate_shut()) {
                 tracing::warn!(
-                    "stopped or suspended for longer than the lease; guests have to reconnect"
+                    resource = resource.name(),
+                    "the daemon was held up, and has no lease for this resource; its guests have to reconnect"
                 );
                 self.frontends().disconnect_all(key);
             }
