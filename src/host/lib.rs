@@ -26,6 +26,7 @@ pub mod files;
 pub mod identity;
 pub mod image;
 pub mod input_file;
+pub mod interfaces;
 pub mod libvirt;
 pub mod lock;
 pub mod lvm;

@@ -4,17 +4,16 @@
 //! It reads no serial number and no address. Whatever the host does not tell is `None`.
 
 use std::fs;
-use std::net::IpAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::ifaddrs::getifaddrs;
 use replicator::admin::{Response, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use twinblk_host::config::Config;
 use twinblk_host::disk_cache::place_of;
+use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::mounts;
 
@@ -230,21 +229,6 @@ fn disk(place: &Path) -> Disk {
         model,
         write_cache: line("queue/write_cache"),
     }
-}
-
-fn interface_with(address: IpAddr) -> Option<String> {
-    let found = getifaddrs().ok()?.find(|interface| {
-        let own = interface.address.as_ref();
-        let four = own
-            .and_then(|it| it.as_sockaddr_in())
-            .map(|it| IpAddr::V4(it.ip()));
-        let six = own
-            .and_then(|it| it.as_sockaddr_in6())
-            .map(|it| IpAddr::V6(it.ip()));
-        four.or(six) == Some(address)
-    });
-    // The label of an alias, such as `eth0:1`, names no interface.
-    Some(found?.interface_name.split(':').next()?.to_owned())
 }
 
 fn link(interfaces: &Path, interface: String) -> Link {

@@ -5,12 +5,10 @@ mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::net::IpAddr;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::ifaddrs::getifaddrs;
 use nix::sys::statvfs::statvfs;
 use replicator::admin::{
     AddressReport, ErrorId, ErrorReport, GuestReport, HOST_SCHEMA, HostReport, Response,
@@ -33,6 +31,7 @@ use twinblk_control::guests::GuestTiming;
 use twinblk_control::guests::definition::build_of;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache, place_of};
 use twinblk_host::disk_users::Holders;
+use twinblk_host::interfaces::interface_with;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";
@@ -231,21 +230,6 @@ fn cards(sys: &Path) -> Vec<String> {
     cards.into_iter().collect()
 }
 
-fn interface_with(address: IpAddr) -> Option<String> {
-    let mut all = getifaddrs().ok()?;
-    let found = all.find(|it| {
-        let own = it.address.as_ref();
-        let four = own
-            .and_then(|it| it.as_sockaddr_in())
-            .map(|it| IpAddr::V4(it.ip()));
-        let six = own
-            .and_then(|it| it.as_sockaddr_in6())
-            .map(|it| IpAddr::V6(it.ip()));
-        four.or(six) == Some(address)
-    });
-    found.map(|it| it.interface_name)
-}
-
 /// Whether the disk says that it has a write cache, and the kernel does not flush it.
 fn is_unflushed(sys: &Path, disk: &str) -> bool {
     let place = sys.join("block").join(disk);
@@ -358,11 +342,5 @@ mod tests {
         // A file among the interfaces.
         fs::write(sys.join("class/net/bonding_masters"), "").unwrap();
         assert_eq!(cards(&sys), ["d0:50:99:01:02:03", "fe:54:00:0a:0b:0c"]);
-    }
-
-    #[test]
-    fn the_interface_of_an_address_is_found() {
-        assert!(interface_with(IpAddr::from([127, 0, 0, 1])).is_some());
-        assert_eq!(interface_with(IpAddr::from([192, 0, 2, 1])), None);
     }
 }
