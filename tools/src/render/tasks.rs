@@ -91,6 +91,12 @@ fn row(it: &Operation, unix_millis: u64) -> [String; HEAD.len()] {
 
 fn details(it: &Operation, verbose: bool) -> Vec<String> {
     let mut lines = Vec::new();
+    if it.is_recovery {
+        let kind = it.kind.word();
+        lines.push(format!(
+            "recovery: the {kind} was interrupted, and this is the daemon's work afterwards"
+        ));
+    }
     if (verbose || it.is_unfinished()) && !it.command.is_empty() {
         lines.push(format!("command: {}", it.command_line()));
     }
@@ -137,4 +143,20 @@ fn details(it: &Operation, verbose: bool) -> Vec<String> {
         }
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::OperationKind;
+
+    use super::*;
+
+    #[test]
+    fn a_recovery_does_not_pass_for_the_command_itself() {
+        let mut operation = Operation::new(OperationKind::Qualify, "scratch");
+        let is_marked = |it: &Operation| task_status(it).contains("the qualify was interrupted");
+        assert!(!is_marked(&operation));
+        operation.is_recovery = true;
+        assert!(is_marked(&operation));
+    }
 }
