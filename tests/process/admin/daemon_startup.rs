@@ -10,6 +10,7 @@ use replicator::admin::{Response, Status, Verb};
 use serde_json::json;
 use test_common::files::edit;
 
+use crate::costs::idle::{assert_arbitrator_is_small, start_arbitrator_from_copy};
 use crate::support::cluster::{A, ARBITRATOR, Cluster, PATIENCE, Setup};
 use crate::support::programs::{am_root, have, occupy, run, wait_for};
 
@@ -211,39 +212,12 @@ fn the_arbitrator_answers_sends_connections_away_and_stops_on_sigterm() {
 
 #[test]
 fn the_arbitrator_stays_below_ten_mebibytes() {
-    // An unoptimised program has three times the code, whose pages belong to the page cache.
-    const RSS_MAX_KIB: u64 = if cfg!(debug_assertions) { 20 } else { 10 } * 1024;
-    const ANONYMOUS_MAX_KIB: u64 = 3 * 1024;
     let mut lab = empty_cluster();
-    // A file that was written in large pieces, as by a linker, is cached in large pieces, and newer kernels map a whole
-    // one when a byte of it is used. A copy that is written page by page shows what the program touches.
-    let copy = lab.dir.join("twinblk-arbitrator");
-    let copied = Command::new("dd")
-        .arg(format!(
-            "if={}",
-            lab.daemon(ARBITRATOR).get_program().display()
-        ))
-        .arg(format!("of={}", copy.display()))
-        .args(["bs=4096", "status=none"])
-        .status();
-    assert!(copied.expect("dd runs").success());
-    fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).expect("a file");
-    let mut command = Command::new(copy);
-    command.args(lab.daemon(ARBITRATOR).get_args());
-    lab.spawn(ARBITRATOR, &mut command).unwrap();
+    start_arbitrator_from_copy(&mut lab);
     for _ in 0..100 {
         status(&lab);
     }
-    let text = fs::read_to_string(format!("/proc/{}/status", lab.pid(ARBITRATOR))).unwrap();
-    let kib = |name: &str| -> u64 {
-        let line = text.lines().find_map(|line| line.strip_prefix(name));
-        let number = line.expect(name).trim().trim_end_matches(" kB");
-        number.parse().expect("a number")
-    };
-    let (all, own) = (kib("VmRSS:"), kib("RssAnon:"));
-    println!("VmRSS {all} KiB, RssAnon {own} KiB");
-    assert!(all < RSS_MAX_KIB, "VmRSS is {all} KiB");
-    assert!(own < ANONYMOUS_MAX_KIB, "RssAnon is {own} KiB");
+    assert_arbitrator_is_small(&lab);
     // So it runs where the kernel has no io_uring, or forbids it.
     let open = fs::read_dir(format!("/proc/{}/fd", lab.pid(ARBITRATOR))).unwrap();
     let open: Vec<_> = open

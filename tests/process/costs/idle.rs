@@ -1,7 +1,9 @@
 //! What an idle cluster costs.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use crate::admin::adjust::write_resource;
@@ -12,21 +14,53 @@ use crate::support::programs::{hold_for, now, poll, wait_for};
 const MIB: u64 = 1 << 20;
 /// A bit for each 4 KiB of 1 TiB.
 const BITMAP: u64 = 32 * MIB;
-/// Without its code, of which the kernel maps more or less, depending on how the linker wrote the file.
-/// `the_arbitrator_stays_below_ten_mebibytes` bounds the whole, with a copy that avoids this.
-const ARBITRATOR_MAX: u64 = 3 * MIB;
+/// A debug build has three times the code, whose pages count as resident though they belong to the page cache.
+const ARBITRATOR_MAX: u64 = if cfg!(debug_assertions) { 20 } else { 10 } * MIB;
+const ARBITRATOR_UNSHARED_MAX: u64 = 3 * MIB;
 
-/// A daemon with one volume of 1 TiB stays within 64 MiB and its bitmap, and the arbitrator needs no more than
-/// without it.
+/// A daemon with one volume of 1 TiB stays within 64 MiB and its bitmap, and a release build of the arbitrator within
+/// 10 MiB.
 #[test]
 fn an_idle_terabyte_costs_its_bitmap_and_little_more() {
-    let cluster = Cluster::serving(&Setup::default().disk_len(1 << 40).timing("default"));
+    let mut cluster = Cluster::new(&Setup::default().disk_len(1 << 40).timing("default"));
+    start_arbitrator_from_copy(&mut cluster);
+    cluster.bring_up();
     for node in [A, B] {
         let resident = resident(cluster.pid(node));
         assert!(resident <= 64 * MIB + BITMAP, "{} MiB", resident / MIB);
     }
-    let own = unshared(cluster.pid(ARBITRATOR));
-    assert!(own <= ARBITRATOR_MAX, "arbitrator: {} KiB", own / 1024);
+    assert_arbitrator_is_small(&cluster);
+}
+
+/// A file that was written in large pieces, as by a linker, is cached in large pieces, and newer kernels map a whole one
+/// when a byte of it is used. A copy that is written page by page shows what the program touches.
+pub(crate) fn start_arbitrator_from_copy(cluster: &mut Cluster) {
+    let copy = cluster.dir.join("twinblk-arbitrator");
+    cluster.start_with(ARBITRATOR, |original| {
+        let copied = Command::new("dd")
+            .arg(format!("if={}", original.get_program().display()))
+            .arg(format!("of={}", copy.display()))
+            .args(["bs=4096", "status=none"])
+            .status();
+        assert!(copied.unwrap().success());
+        fs::set_permissions(&copy, fs::Permissions::from_mode(0o755)).unwrap();
+        let mut command = Command::new(&copy);
+        command.args(original.get_args());
+        *original = command;
+        original
+    });
+}
+
+#[track_caller]
+pub(crate) fn assert_arbitrator_is_small(cluster: &Cluster) {
+    let pid = cluster.pid(ARBITRATOR);
+    let (all, own) = (resident(pid), unshared(pid));
+    let figures = format!("VmRSS {} KiB, RssAnon {} KiB", all / 1024, own / 1024);
+    println!("{figures}");
+    assert!(
+        all < ARBITRATOR_MAX && own < ARBITRATOR_UNSHARED_MAX,
+        "{figures}"
+    );
 }
 
 /// Resources that nobody uses, as on a host with many guests by night.

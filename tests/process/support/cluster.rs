@@ -183,7 +183,10 @@ impl Cluster {
     pub(crate) fn bring_up(&mut self) {
         self.adm_on_both(&["create-md", RES]);
         // The arbitrator comes first: if it is not there yet, it is asked again only after a second.
-        self.start_all(&[ARBITRATOR, A, B]);
+        if self.process_id(ARBITRATOR).is_none() {
+            self.start(ARBITRATOR);
+        }
+        self.start_all(&[A, B]);
         self.adm_on_both(&["up", RES]);
         // View 1 records the voters that were met by then, and a test may take one of them away at once.
         crate::support::programs::wait_for("all voters are met", PATIENCE, || {
