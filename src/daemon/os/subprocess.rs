@@ -1,9 +1,10 @@
 //! Starts programs other than the daemon itself: hooks, `twinadm` and what that calls, and `virsh event`.
 //!
-//! They are started through the daemon's executable, which first resets three things that a child would inherit.
+//! They are started through the daemon's executable, which first resets four things that a child would inherit.
 //! SIGTERM and other signals are blocked in all threads of the daemon, so `timeout` in a hook could not end
-//! anything. The daemon's OOM score would make the kernel spare the hook and kill guests instead. And as an I/O flusher,
-//! a guest's QEMU could not free memory by writing pages out.
+//! anything. The daemon's OOM score would make the kernel spare the hook and kill guests instead, and with its nice
+//! value the hook would compete with guests' I/O. And as an I/O flusher, a guest's QEMU could not free memory by writing
+//! pages out.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::fs;
@@ -16,6 +17,7 @@ use nix::poll::PollTimeout;
 use nix::sys::prctl::{set_name, set_pdeathsig};
 use nix::sys::signal::{SigSet, Signal};
 use replicator::io::pidfd::PidFd;
+use twinblk_host::program::drop_precedence;
 
 use super::emergency_log;
 
@@ -109,6 +111,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     rustix::process::configure_io_flusher_behavior(false).ok();
     SigSet::empty().thread_set_mask().ok();
     fs::write("/proc/self/oom_score_adj", "0").ok();
+    drop_precedence(std::process::id());
     let error = Command::new(program).args(arguments).exec();
     emergency_log::say(&format!(
         "{EXEC_FAILED}{}{CAUSE}{error}\n",

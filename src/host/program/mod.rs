@@ -1,7 +1,7 @@
 //! Runs other programs, with a timeout and bounded output.
 //!
-//! A program inherits the signal mask, OOM score and priority of the calling thread. Where that is wrong, the caller
-//! passes a [`Command`] that resets them.
+//! A program inherits the signal mask, OOM score and priority of the calling thread, but no negative nice value. Where
+//! that is wrong, the caller passes a [`Command`] that resets them.
 
 mod running;
 #[cfg(test)]
@@ -17,6 +17,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::fs::{MemfdFlags, memfd_create};
+use rustix::process::{Pid, getpriority_process, setpriority_process};
 
 pub use self::running::Running;
 use self::running::{Bound, Capture};
@@ -204,6 +205,7 @@ impl Program {
             io::ErrorKind::NotFound => ProgramError::NotInstalled,
             _ => error.into(),
         })?;
+        drop_precedence(child.id());
         let stdout = merged.or(child.stdout.take().map(OwnedFd::from));
         let stderr = child.stderr.take().map(OwnedFd::from);
         let stdout = Capture::new(stdout, self.bound);
@@ -244,6 +246,17 @@ impl Output {
 pub fn is_installed(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(name).is_file())
+}
+
+/// Returns a process with a negative nice value to 0. The daemon's keeps guests' I/O ahead of the programs that it
+/// starts, so they must not share it. Doing this before their `exec` would cost a `fork` of the whole daemon.
+pub fn drop_precedence(pid: u32) {
+    let Some(pid) = Pid::from_raw(pid.cast_signed()) else {
+        return;
+    };
+    if getpriority_process(Some(pid)).is_ok_and(|nice| nice < 0) {
+        setpriority_process(Some(pid), 0).ok();
+    }
 }
 
 fn in_memory(content: &[u8]) -> io::Result<File> {

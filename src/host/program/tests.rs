@@ -68,3 +68,22 @@ fn a_missing_program_is_not_installed() {
     let result = Program::new("twinblk-no-such-program").run(LONG);
     assert!(matches!(result, Err(ProgramError::NotInstalled)));
 }
+
+#[test]
+fn a_program_inherits_a_lower_priority_but_no_higher_one() {
+    let nice_of_child = |own| {
+        let in_own_thread = std::thread::spawn(move || {
+            setpriority_process(None, own).ok()?;
+            let child = Program::new("sleep").arg("60").spawn().unwrap();
+            let pid = Pid::from_raw(child.id().cast_signed());
+            let nice = getpriority_process(pid).unwrap();
+            child.finish(Duration::ZERO).ok();
+            Some(nice)
+        });
+        in_own_thread.join().unwrap()
+    };
+    assert_eq!(nice_of_child(19), Some(19));
+    if rustix::process::geteuid().is_root() {
+        assert_eq!(nice_of_child(-10), Some(0));
+    }
+}

@@ -85,6 +85,11 @@ const LEFTOVERS: &str = "(lvs; virsh list --all; twinadm dump; dmsetup ls; pgrep
     find /etc /run /tmp /var -path /run/udev -prune -o -path /run/systemd -prune -o -print) 2> /dev/null |
         grep twinblk-qualify || true";
 
+/// The daemon's `virsh` waits for libvirt's events.
+const ONLY_THE_DAEMON_HAS_PRECEDENCE: &str =
+    "test $(ps -o ni= $(systemctl show -P MainPID twinblkd)) = -10
+    test $(ps -o ni= -C virsh | sort -u) = 0";
+
 const PULL_THE_PLUG: &str = "grep 'pull the plug of kvm-b now' progress";
 
 /// What a run has found.
@@ -166,6 +171,7 @@ pub(super) fn remove_pool(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn pass(lab: &Lab) -> Result<()> {
+    lab.retry(KvmA, ONLY_THE_DAEMON_HAS_PRECEDENCE)?;
     without_guest_boot(lab, || {
         let (_, plain) = longest_pause(lab, || lab.run(KvmA, PLAIN_LOAD))?;
         lab.run_on(&HOSTS, "lvremove -y vg0")?;
