@@ -434,7 +434,9 @@ impl Resource {
         let newest = self.record().newest();
         let counts = newest.is_some_and(|view| view.in_sync.contains(cx.me.node));
         let serves = |blocker: &Blocker| matches!(blocker, Blocker::PeerActive { .. });
-        let claim_may_be_stale = counts && !heard && blockers.iter().any(serves);
+        // It may also describe a replica that was removed a moment ago, and has a blank successor by now.
+        let has_old_data = blockers.contains(&Blocker::LeftOver { here: false });
+        let claim_may_be_stale = !heard && (has_old_data || counts && blockers.iter().any(serves));
         if !claim_may_be_stale && blockers.iter().any(|blocker| !blocker.may_pass()) {
             self.fail_command(cx, blockers);
         }

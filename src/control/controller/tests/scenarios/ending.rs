@@ -39,12 +39,13 @@ fn a_removed_resource_leaves_its_name_to_a_blank_one() {
     world.run(ms(3_000));
     assert_eq!(world.who_serves(), None, "{}", world.story());
     assert_eq!(world.snapshot(A).view, None, "nothing of it is shown");
+    world.attach(B);
+    world.run(ms(200));
     for node in [A, B] {
         world.renew_disk(node);
     }
-    // Until each node has heard that the other one's replica is new.
-    world.run(ms(200));
-    // This must also work in the process that founded the old resource: the lineage is another one.
+    // The peer's last beacon still describes its old replica. This must also work in the process that founded the old
+    // resource: the lineage is another one.
     world.order(AGAIN, A, Order::Primary);
     world.run_until(ms(4_000), |world| {
         world.serves(A) && world.view(A).in_sync == InSync::BOTH
@@ -70,6 +71,18 @@ fn an_old_replica_founds_nothing() {
     world.order_within(AGAIN + 1, A, Order::Force, ms(1_000));
     world.run(ms(1_500));
     assert!(world.blockers(AGAIN + 1).contains(&left_over));
+}
+
+#[test]
+fn an_old_replica_on_a_peer_that_runs_prevents_a_new_resource() {
+    let mut world = World::pair(503);
+    end(&mut world, A);
+    world.attach(B);
+    world.renew_disk(A);
+    world.order_within(AGAIN, A, Order::Primary, ms(5_000));
+    world.run(ms(500));
+    let left_over = Blocker::LeftOver { here: false };
+    assert!(world.blockers(AGAIN).contains(&left_over));
 }
 
 /// Scenario: a host dies, its resource is removed meanwhile, and a new guest gets the name. The host comes back with
