@@ -171,7 +171,13 @@ fn nothing_is_left_after_ctrl_c_a_kill_or_the_crash_of_either_host() {
     let (hooks, told) = (cluster.dir.join("made"), cluster.dir.join("told"));
     fs::create_dir(&hooks).unwrap();
     let script = format!("#!/bin/sh\necho $TWINBLK_RESOURCE >> {}\n", told.display());
-    for hook in ["post-promote", "post-demote", "resync-start", "problem"] {
+    for hook in [
+        "pre-promote",
+        "post-promote",
+        "post-demote",
+        "resync-start",
+        "problem",
+    ] {
         write_with_mode(&hooks.join(hook), &script, 0o755);
     }
     fs::rename(&hooks, cluster.dir.join("etc/hooks")).unwrap();

@@ -14,6 +14,7 @@ use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
 use crate::daemon::net::request::Asker;
+use crate::daemon::operations::report::is_scratch;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -127,6 +128,7 @@ impl PrePromoteRunner {
                     &node,
                     refusal(
                         &node.settings,
+                        &node.board,
                         &node.calls,
                         &node.history,
                         id,
@@ -165,6 +167,7 @@ pub(crate) fn pre_promote(
     }
     let refusal = refusal(
         settings,
+        board,
         calls,
         history,
         id,
@@ -248,6 +251,7 @@ fn reply(quorum: &QuorumHandle, resource: ResourceId, reply: Reply) {
 /// Runs the hook. Returns its words if it refuses.
 fn refusal(
     settings: &Settings,
+    board: &Board,
     calls: &PrePromoteCalls,
     history: &History,
     id: ResourceId,
@@ -255,6 +259,9 @@ fn refusal(
     status: &Status,
 ) -> Option<String> {
     let (resource, reason) = (settings.resource_name(id), occasion.word());
+    if is_scratch(board, &resource) {
+        return None;
+    }
     let subject = Subject {
         hook: NAME,
         resource: Some(&resource),
