@@ -1,5 +1,5 @@
-//! The story `convert`: the commands of docs/guests.md and docs/migrating.md put a guest on a volume by hand, and take it
-//! off again.
+//! The second part of the story `recovery`: the commands of docs/guests.md and docs/migrating.md put a guest on a
+//! volume by hand, and take it off again.
 
 use super::error::Result;
 use super::guest::{DOMAIN_HEAD, DOMAIN_TAIL};

@@ -1,5 +1,5 @@
-//! The story `backup`: a guest on image files is backed up while it writes, both hosts are lost, and it boots from the
-//! backup on a new machine. The backups go to an NFS share of the arbitrator's machine.
+//! A part of the story `defaults`: a guest on image files is backed up while it writes, both hosts are lost, and it
+//! boots from the backup on a new machine. The backups go to an NFS share of the arbitrator's machine.
 
 use std::collections::BTreeSet;
 

@@ -152,14 +152,19 @@ pub(super) const STORIES: &[(&str, &str)] = &[
         "boot install-released cluster guest upgrade migrate migrate-paused kill cut-primary reboot-live cut-all \
          doctor remove install demo cluster guest doctor",
     ),
+    // The part of `failures` that depends on the release.
+    (
+        "upgrade",
+        "boot install-released cluster guest upgrade migrate migrate-paused kill cut-primary reboot-live cut-all doctor",
+    ),
     (
         "protect",
         "boot uefi-guest install init relax protect cut-with-state grow reboot-live doctor new-guest",
     ),
     (
         "defaults",
-        "boot defaults-guest install init relax defaults-protect defaults-refusals defaults-reboot \
-         defaults-disk defaults-cut defaults-thin doctor",
+        "boot defaults-guest install init relax defaults-protect backup-guest defaults-refusals defaults-reboot \
+         defaults-disk defaults-cut defaults-thin doctor wipe backup-boot",
     ),
     (
         "daily",
@@ -178,11 +183,8 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "recovery",
-        "boot apt init relax create replace-disks replace-nodes split-brain lose-metadata invalidate",
-    ),
-    (
-        "convert",
-        "boot apt init relax create copy-disk vhost-user virsh-migrate adopt",
+        "boot apt init relax create replace-disks replace-nodes split-brain lose-metadata invalidate \
+         copy-disk vhost-user virsh-migrate adopt",
     ),
     (
         "pacemaker",
@@ -194,10 +196,6 @@ pub(super) const STORIES: &[(&str, &str)] = &[
          services-refusals container services-backup",
     ),
     ("nfs", "boot install cluster nfs nfs-move nfs-fence nfs-cut"),
-    (
-        "backup",
-        "boot defaults-guest install cluster defaults-protect backup-guest wipe backup-boot",
-    ),
     (
         "backup-lvm",
         "boot install cluster backup backup-cut restore backup-timer rollback-cut",

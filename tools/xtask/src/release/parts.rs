@@ -147,6 +147,8 @@ fn machines(_number: u64) -> Vec<Part> {
         let (more, needs): (_, &'static [Set]) = match story {
             // It begins with an upgrade.
             "failures" => (format!(" --from {latest}"), &[Packages, Released]),
+            // It runs for each older release instead.
+            "upgrade" => continue,
             "site" => (" --suite trixie".to_owned(), &[Packages]),
             _ => (String::new(), &[Packages]),
         };
@@ -154,7 +156,7 @@ fn machines(_number: u64) -> Vec<Part> {
         all.push(part(format!("hosts-{story}"), line, needs));
     }
     for (version, _) in older {
-        let line = format!("hosts --from {version}");
+        let line = format!("hosts --story upgrade --from {version}");
         all.push(part(format!("hosts-from-{version}"), line, &[Packages]));
     }
     all.push(part("arm64", "arm64", &[Tests]));
