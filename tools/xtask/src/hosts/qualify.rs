@@ -9,7 +9,7 @@ use super::error::{Result, at};
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::HOSTS;
-use super::network::Node::{Arbitrator, KvmA, KvmB};
+use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::pauses::longest_pause;
 use super::steps::{expect, without_guest_boot};
 use super::{verdict, wait};
@@ -121,7 +121,7 @@ impl Findings {
 fn begin(lab: &Lab, options: &str) -> Result<()> {
     let script = format!(
         "rm -f exit progress result.json report.html
-        (code=0; twinadm qualify --yes -o json --report report.html --pool vg0 {options} > result.json 2> progress || code=$?
+        (code=0; twinadm qualify --yes -o json --report report.html {options} > result.json 2> progress || code=$?
         echo $code > exit) > /dev/null 2>&1 &"
     );
     lab.run(KvmA, &script).map(drop)
@@ -147,13 +147,17 @@ fn qualify(lab: &Lab, name: &str, options: &str) -> Result<Findings> {
     end(lab, name)
 }
 
+fn expect_nothing_left(lab: &Lab, host: Node) -> Result<()> {
+    let left = lab.run(host, LEFTOVERS)?;
+    expect(left.is_empty(), &format!("left on {host}:\n{left}"))
+}
+
 /// Checks that nothing is left, and that the protected guest has all its records.
 fn settle(lab: &Lab) -> Result<()> {
     wait_healthy(lab)?;
     let records = Vec::from_iter(verdict::acknowledged(&lab.journals()?)?);
     each(&HOSTS, |host| {
-        let left = lab.run(host, LEFTOVERS)?;
-        expect(left.is_empty(), &format!("left on {host}:\n{left}"))?;
+        expect_nothing_left(lab, host)?;
         let file = "$(twinadm sh-ll-dev vm-web/0)";
         expect_records(lab, host, file, records.clone())
     })
@@ -177,7 +181,7 @@ pub(super) fn pass(lab: &Lab) -> Result<()> {
         lab.run_on(&HOSTS, "lvremove -y vg0")?;
         wait_healthy(lab)?;
         let begun = now();
-        let (findings, pause) = longest_pause(lab, || qualify(lab, "passed", ""))?;
+        let (findings, pause) = longest_pause(lab, || qualify(lab, "passed", "--pool vg0"))?;
         let took = begun.elapsed();
         println!(
             "qualify took {took:.0?}; longest pause {pause:.2?}, under plain load {plain:.2?}"
@@ -196,9 +200,20 @@ pub(super) fn pass(lab: &Lab) -> Result<()> {
     settle(lab)
 }
 
+/// A step of the story `kvm`. Its cluster has no resource yet, so the daemon is restarted and whole nodes are cut off.
+pub(super) fn pass_under_kvm(lab: &Lab) -> Result<()> {
+    let options = "--pool /var/lib/libvirt/images --only guest,failures";
+    let findings = qualify(lab, "kvm", options)?;
+    findings.expect_pass()?;
+    findings.expect_check("passed", &[" acceleration ", "the guest uses it"])?;
+    findings.expect_check("passed", &[" records after the migration "])?;
+    findings.expect_check("passed", &[" failover ", "the whole node"])?;
+    each(&HOSTS, |host| expect_nothing_left(lab, host))
+}
+
 pub(super) fn drop_large_packets(lab: &Lab) -> Result<()> {
     lab.run(KvmB, BLACK_HOLE)?;
-    let findings = qualify(lab, "large-packets", "--only speed");
+    let findings = qualify(lab, "large-packets", "--pool vg0 --only speed");
     lab.run(KvmB, "nft delete table ip hole")?;
     findings?.expect_failure(&["kvm-b", "large packets"])?;
     settle(lab)
@@ -206,7 +221,7 @@ pub(super) fn drop_large_packets(lab: &Lab) -> Result<()> {
 
 pub(super) fn break_qemu(lab: &Lab) -> Result<()> {
     lab.run(KvmB, &format!("mount -t tmpfs none {FIRMWARE}"))?;
-    let findings = qualify(lab, "no-guests", "--only guest");
+    let findings = qualify(lab, "no-guests", "--pool vg0 --only guest");
     lab.run(KvmB, &format!("umount {FIRMWARE}"))?;
     findings?.expect_failure(&["kvm-b", "BIOS"])?;
     settle(lab)
@@ -221,7 +236,7 @@ pub(super) fn slow_voter(lab: &Lab) -> Result<()> {
     lab.run(Arbitrator, &format!("disk={DATA_DISK}\n{VOTER_DISK}"))?;
     wait_healthy(lab)?;
     delay(2500)?;
-    let findings = qualify(lab, "slow-voter", "--only speed");
+    let findings = qualify(lab, "slow-voter", "--pool vg0 --only speed");
     delay(0)?;
     lab.run(Arbitrator, VOTER_HOME)?;
     findings?.expect_failure(&[" voter-disk arb "])?;
@@ -230,7 +245,7 @@ pub(super) fn slow_voter(lab: &Lab) -> Result<()> {
 
 fn cut_power(lab: &Lab, name: &str) -> Result<Findings> {
     lab.run(KvmA, "twinadm node drain kvm-b")?;
-    begin(lab, "--power-cut kvm-b")?;
+    begin(lab, "--pool vg0 --power-cut kvm-b")?;
     lab.retry(KvmA, &format!("sleep 2; test -s exit || {PULL_THE_PLUG}"))?;
     lab.run(KvmA, &format!("cat progress result.json; {PULL_THE_PLUG}"))?;
     lab.cut_power(&[KvmB])?;

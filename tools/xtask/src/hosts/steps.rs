@@ -86,6 +86,7 @@ pub(super) const STEPS: &[Step] = &[
     step("site-ups-first", "one UPS for each host, and the Primary's runs low: the guest migrates live", ups::drain_first),
     step("site-ups-second", "the other one runs low, too: `cluster stop` shuts the paused guest down", ups::drain_second),
     step("kvm-boot", "boot three new machines, the hosts with a processor for KVM", kvm::boot),
+    check("kvm-qualify", "`qualify` runs its guest under KVM, and cuts whole nodes off", qualify::pass_under_kvm),
     step("kvm-guest", "install a Linux guest with its agent under KVM, without twinblk", kvm::guest),
     step("kvm-protect", "`guest protect` it onto logical volumes", kvm::protect),
     check("kvm-backup", "back it up on the Secondary; its agent freezes its filesystem", kvm::back_up),
@@ -179,7 +180,8 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "kvm",
-        "kvm-boot kvm-guest install init relax kvm-protect kvm-backup kvm-migrate kvm-stop kvm-fence kvm-cut",
+        "kvm-boot install init relax kvm-qualify kvm-guest kvm-protect kvm-backup kvm-migrate kvm-stop kvm-fence \
+         kvm-cut",
     ),
     (
         "recovery",
