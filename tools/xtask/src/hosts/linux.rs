@@ -28,13 +28,14 @@ pub(super) const FREEZE: char = 'F';
 pub(super) const MEMORY: char = 'M';
 
 /// The script that makes the guest on a host, and starts it. Type of domain, machine and CPU are virt-install's choice.
+/// With Debian 13's orphan file, `e2fsck -n` would call every copy of the mounted filesystem damaged.
 pub(super) fn install() -> String {
     format!(
         "cat > init <<'INIT'\n{INIT}INIT
         sh <<'INITRD'\n{INITRD}INITRD
         cd /var/lib/libvirt
         truncate -s {DISK_LEN} images/web.raw
-        mke2fs -q -t ext4 -b 4096 -L {LABEL} images/web.raw
+        mke2fs -q -t ext4 -O ^orphan_file -b 4096 -L {LABEL} images/web.raw
         virt-install --import --noautoconsole --osinfo linux2020 --name web --memory 128 --vcpus 1 \
             --network none --graphics none --controller usb,model=none --serial dev,path=/dev/ttyS1 \
             --channel unix,target.type=virtio,target.name=org.qemu.guest_agent.0 \
