@@ -58,6 +58,8 @@ export function exportOf(node: NodeName, resource: string): string {
 }
 
 export class Cluster {
+  /** The command through which a node's daemon is started. It has to end with an `exec`. */
+  readonly wrappers = new Map<NodeName, string[]>();
   private readonly daemons = new Map<NodeName, ChildProcess>();
 
   async form(): Promise<void> {
@@ -80,7 +82,8 @@ export class Cluster {
   async start(node: NodeName): Promise<void> {
     const daemon = program(node === "arb" ? "twinblk-arbitrator" : "twinblkd");
     const dirs = ["--config", CONFIG_DIR, "--state-dir", stateDir(node), "--run-dir", runDir(node)];
-    this.daemons.set(node, start(node, daemon, ["--node", node, ...dirs]));
+    const words = [...(this.wrappers.get(node) ?? []), daemon, "--node", node, ...dirs];
+    this.daemons.set(node, start(node, "env", words));
     await eventually(() => statusOf(node));
   }
 

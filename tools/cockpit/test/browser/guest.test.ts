@@ -9,7 +9,7 @@ import { DESKTOP, overflow, PHONE, screenshot, shows } from "./browser";
 import { statusOf, twinadm } from "./cluster";
 import { Libvirt } from "./libvirt";
 import { DIR, eventually, run } from "./sandbox";
-import { cockpit, openSession, setUp, step, ui } from "./scenario";
+import { cluster, cockpit, openSession, setUp, step, ui } from "./scenario";
 
 const HOSTS = ["kvm-a", "kvm-b"] as const;
 const IMAGES = join(DIR, "images");
@@ -29,6 +29,9 @@ setUp(async () => {
   await run("mount", "-t", "tmpfs", "-o", "X-mount.mkdir", "libvirt", "/etc/libvirt");
   for (const host of HOSTS) mkdirSync(join(IMAGES, host));
   await Promise.all([here.start(), there.start()]);
+  // A migration's socket and the journal of qualify's guest are among libvirt's files. The page runs on kvm-a.
+  await run("env", ...here.sharing, "true");
+  cluster.wrappers.set("kvm-b", ["unshare", "--mount", ...there.sharing]);
   await here.define("&lt;i&gt;mail", join(IMAGES, "mail.img"));
   await there.define("web", join(IMAGES, "web.img"));
   await there.virsh("start", "web");

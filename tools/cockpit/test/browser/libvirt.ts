@@ -5,7 +5,7 @@ import { join } from "node:path";
 
 import { DIR, eventually, run, start, write } from "./sandbox";
 
-// The QEMU driver needs its user, whose package would start system services.
+// The QEMU driver needs its user, whose package would start system services. Guests are emulated on every machine.
 const START = `set -e
 for name in /run /var/lib /var/cache /var/log /etc; do
   mkdir -p "$name/libvirt" "$0$name/libvirt"
@@ -14,7 +14,12 @@ done
 { cat /etc/passwd; echo libvirt-qemu:x:64055:64055::/:/bin/false; } > "$0/passwd"
 { cat /etc/group; echo libvirt-qemu:x:64055:; echo kvm:x:64056:; } > "$0/group"
 for file in passwd group; do mount --bind "$0/$file" "/etc/$file"; done
+[ ! -e /dev/kvm ] || mount --bind /dev/null /dev/kvm
 exec libvirtd -f "$0/libvirtd.conf" -p "$0/libvirtd.pid"`;
+
+const SHARE = `set -e
+for name in /run /var/log; do mount --bind "$0$name/libvirt" "$name/libvirt"; done
+exec "$@"`;
 
 const QEMU_CONF = `capability_filters = ["cpu-unavailable-features"]
 security_driver = "none"
@@ -36,9 +41,18 @@ export class Libvirt {
 
   constructor(private readonly host: "kvm-a" | "kvm-b") {}
 
+  /** A command that gives its mount namespace this libvirt's sockets and logs, and then runs its arguments. */
+  get sharing(): string[] {
+    return ["sh", "-c", SHARE, dirOf(this.host)];
+  }
+
   async start(): Promise<void> {
     const dir = dirOf(this.host);
     write(join(dir, "etc/libvirt/qemu.conf"), QEMU_CONF);
+    // Unlike two hosts, these have different run directories, so a migrating definition is rewritten.
+    const rewrite = `sed 's|${DIR}/kvm-./run/|${DIR}/${this.host}/run/|g'`;
+    const hook = `#!/bin/sh\n[ "$2" = migrate ] && exec ${rewrite}\ncat > /dev/null\n`;
+    write(join(dir, "etc/libvirt/hooks/qemu.d/paths"), hook, 0o755);
     write(
       join(dir, "libvirtd.conf"),
       `unix_sock_dir = "${dir}"\nauth_unix_rw = "none"\nhost_uuid = "${crypto.randomUUID()}"\n`,
