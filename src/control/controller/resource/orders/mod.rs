@@ -426,15 +426,15 @@ impl Resource {
         }
         let blockers = self.promotion_blockers(cx);
         // The peer's last beacon may say that it serves although it has died since: its next beacon decides, or its
-        // silence. That does not apply if this replica is not in sync: then the peer may go on serving unheard. Other
-        // reasons, such as data on the peer, do not go away with its silence either.
+        // silence. That does not apply if this replica is not in sync: then the peer may go on serving unheard.
         let heard = self
             .peer
             .is_heard_since(self.commands.since().unwrap_or(cx.now));
         let newest = self.record().newest();
         let counts = newest.is_some_and(|view| view.in_sync.contains(cx.me.node));
         let serves = |blocker: &Blocker| matches!(blocker, Blocker::PeerActive { .. });
-        // It may also describe a replica that was removed a moment ago, and has a blank successor by now.
+        // The beacon may also describe a replica that was removed a moment ago, and has a blank successor by now. No
+        // other reason goes away with the peer's silence.
         let has_old_data = blockers.contains(&Blocker::LeftOver { here: false });
         let claim_may_be_stale = !heard && (has_old_data || counts && blockers.iter().any(serves));
         if !claim_may_be_stale && blockers.iter().any(|blocker| !blocker.may_pass()) {

@@ -5,7 +5,7 @@
 //! checks after every event that at most one node serves and that it has every acknowledged write. A *view* is the
 //! three voters' numbered record of the Primary and the in-sync replicas; an *order* is an operator's command.
 
-use replicator::types::{InSync, View};
+use replicator::types::{InSync, NodeId, View};
 
 use crate::controller::tests::world::{A, B, T, Weather, World, ms};
 use crate::controller::*;
@@ -83,6 +83,19 @@ fn an_old_replica_on_a_peer_that_runs_prevents_a_new_resource() {
     world.run(ms(500));
     let left_over = Blocker::LeftOver { here: false };
     assert!(world.blockers(AGAIN).contains(&left_over));
+}
+
+#[test]
+fn an_old_replica_on_a_peer_that_has_just_died_does_not() {
+    let mut world = World::pair(504);
+    end(&mut world, A);
+    world.attach(B);
+    world.run(ms(200));
+    world.renew_disk(A);
+    world.kill(B);
+    world.order_within(AGAIN, A, Order::Primary, ms(5_000));
+    world.run_until(ms(5_000), |world| world.serves(A));
+    assert_eq!(world.view(A).in_sync, InSync::only(NodeId::ALL[A]));
 }
 
 /// Scenario: a host dies, its resource is removed meanwhile, and a new guest gets the name. The host comes back with
