@@ -44,12 +44,14 @@ dir=/run/virsh-$node
 mkdir -p $dir
 pid=$(cat $dir/pid 2> /dev/null)
 case $1 in
-  domstate)
-    if [ "$2" = immortal ]; then echo "running (booted)"
-    elif [ -z "$pid" ]; then echo "shut off (unknown)"
-    elif ! kill -0 $pid 2> /dev/null; then echo "shut off (crashed)"
-    elif [ -e $dir/paused ]; then echo "paused (starting up)"
-    else echo "running (booted)"; fi ;;
+  domstats)
+    # libvirt's numbers for the state and its reason.
+    is() { printf 'state.state=%s\nstate.reason=%s\n' $1 $2; }
+    if [ "$4" = immortal ]; then is 1 1 # running, booted
+    elif [ -z "$pid" ]; then is 5 0 # shut off, unknown
+    elif ! kill -0 $pid 2> /dev/null; then is 5 3 # shut off, crashed
+    elif [ -e $dir/paused ]; then is 3 11 # paused, starting up
+    else is 1 1; fi ;;
   start)
     touch $dir/paused
     qemu-guest /guest.sh guest=$2 /run/$node/nbd/vm-web.sock < /dev/null > /dev/null 2>&1 &
