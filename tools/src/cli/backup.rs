@@ -18,9 +18,9 @@ pub(crate) enum BackupCommand {
     /// Back up a resource into a directory: in full the first time, then only what has changed
     ///
     /// Reads a snapshot on this host, which may be the Primary or, to spare that, an up-to-date Secondary. Without
-    /// snapshots it works on the Primary while the resource is unused. The backups are a chain of qcow2 files that
-    /// either host can continue, with the guest's definition, UEFI variables and TPM state. An interrupted backup
-    /// leaves the earlier ones whole.
+    /// snapshots it works only on the Primary, where it reads a running guest's disks through QEMU. The backups are a
+    /// chain of qcow2 files that either host can continue, with the guest's definition, UEFI variables and TPM state.
+    /// An interrupted backup leaves the earlier ones whole.
     Backup(Box<BackupArgs>),
     /// Overwrite a resource with a backup, on both replicas
     ///
