@@ -646,10 +646,8 @@ catalogue! {
         "to see the difference: twinadm apply --force --dry-run",
         "merge the edits on one node, then there: twinadm apply --force",
     ];
-    /// The other data node runs a version that cannot receive configuration files.
-    CannotReceiveFiles = "E0511", exit::REFUSED, [
-        "upgrade that node; or copy the files by hand, then on both data nodes: twinadm adjust",
-    ];
+    /// Another node runs a version that cannot receive or read the configuration files.
+    CannotReceiveFiles = "E0511", exit::REFUSED, ["upgrade that node, then run the command again"];
     /// This node already has keys.
     KeysExist = "E0440", exit::REFUSED, [
         "keep them; to replace all keys of the cluster while it runs: twinadm identity rotate",

@@ -233,7 +233,8 @@ impl Apply<'_> {
                     ErrorId::CannotReceiveFiles,
                     "the files are not applied",
                     why,
-                ));
+                )
+                .next("upgrade that node; or copy the files by hand, then on both data nodes: twinadm adjust"));
             }
             _ => return Err(report),
         };
