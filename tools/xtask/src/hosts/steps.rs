@@ -361,8 +361,15 @@ fn migrate_paused(lab: &Lab) -> Result<()> {
     without_guest_boot(lab, || {
         // The last report may still be on its way through the serial port.
         lab.run(primary, "virsh suspend web; sleep 1")?;
-        let before = writes()?;
+        let mut before = writes()?;
         lab.run(primary, &format!("twinadm move vm-web {target}"))?;
+        // Before 10.0, QEMU takes its disks over only by running for a moment (docs/guests.md#live-migration).
+        let version =
+            "dpkg --compare-versions $(dpkg-query -Wf '${Version}' qemu-system-x86) ge 1:10";
+        if lab.attempt(target, version)?.exit == Some(1) {
+            lab.run(target, "sleep 1")?;
+            before = writes()?;
+        }
         // The daemon has several looks at the guest meanwhile.
         lab.run(target, "sleep 10; virsh domstate web | grep -x paused")?;
         expect(writes()? == before, "the paused guest has run")?;
