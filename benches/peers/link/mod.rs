@@ -42,12 +42,10 @@ use crate::report::Report;
 const VOLUME_MIB_MIN: usize = 48;
 const VOLUME_MIB_MAX: usize = 256;
 
-pub(crate) fn measure_all(options: &Options) -> Result<Report> {
-    // Ctrl-C ends the run between two measurements, so that it removes its loop devices and files.
-    let interrupt = Interrupt::on_signals()?;
+pub(crate) fn measure_all(options: &Options, interrupt: &Interrupt) -> Result<Report> {
     let busy = measure::busy(Duration::from_millis(200));
     let links = options.link_rates.iter().map(|&mbit| {
-        measure_link(mbit, options, &interrupt).with_context(|| format!("at {mbit} Mbit/s"))
+        measure_link(mbit, options, interrupt).with_context(|| format!("at {mbit} Mbit/s"))
     });
     Ok(report::of(
         &links.collect::<Result<Vec<_>>>()?,
