@@ -22,6 +22,9 @@ sim --rows [--seeds N] [--base B] [--table FILE]       the numbered scenarios, e
 sim --row R [--seed S [-v]] [--hours H]                one of them; --hours is the length of row 80
 sim --journal FILE                                     what a client of real nodes saw, as chaos records it";
 
+/// After how many seeds a run says how far it is.
+const PROGRESS_EVERY: u64 = 2000;
+
 #[derive(Debug, Default)]
 struct Arguments {
     seeds: Option<u64>,
@@ -155,9 +158,13 @@ fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
         .map(|minutes| Duration::from_secs(minutes * 60));
     let clock = sim::run::Stopwatch::start();
     let threads = arguments.threads.unwrap_or(2);
-    let next = |nr| {
-        let in_time = limit.is_none_or(|limit| clock.elapsed() < limit);
-        (nr < seeds && in_time).then_some(base + nr)
+    let next = |nr: u64| {
+        let elapsed = clock.elapsed();
+        let is_due = nr < seeds && limit.is_none_or(|limit| elapsed < limit);
+        if is_due && nr > 0 && nr.is_multiple_of(PROGRESS_EVERY) {
+            eprintln!("sim: {}", progress(nr, seeds, elapsed, limit));
+        }
+        is_due.then_some(base + nr)
     };
     let run = |seed| match arguments.how.twice {
         true => run_seed_twice(seed),
@@ -182,6 +189,17 @@ fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
     }
     let marked = tell_marks() || !arguments.marks;
     report(&summary) & written.is_ok() & marked
+}
+
+/// How far a run is that ends after `seeds` or at the `limit`, whichever comes first.
+#[allow(clippy::cast_precision_loss, reason = "figures for people")]
+fn progress(done: u64, seeds: u64, elapsed: Duration, limit: Option<Duration>) -> String {
+    let seconds = elapsed.as_secs_f64();
+    let rate = per_second(done, seconds);
+    let by_seeds = seeds as f64 / rate;
+    let total = limit.map_or(by_seeds, |limit| by_seeds.min(limit.as_secs_f64()));
+    let (percent, minutes) = (100.0 * seconds / total, (total - seconds) / 60.0);
+    format!("{percent:.0} %, {rate:.1} seeds/s, {minutes:.0} min left")
 }
 
 /// Prints the coverage marks that no run reached, and returns whether all were reached.
@@ -293,4 +311,21 @@ fn report(summary: &Summary) -> bool {
         summary.seeds - failed as u64
     );
     failed == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_towards_the_nearer_end() {
+        let minutes = |count: u64| Duration::from_secs(count * 60);
+        for (limit, line) in [
+            (None, "10 %, 50.0 seeds/s, 18 min left"),
+            (Some(minutes(60)), "10 %, 50.0 seeds/s, 18 min left"),
+            (Some(minutes(8)), "25 %, 50.0 seeds/s, 6 min left"),
+        ] {
+            assert_eq!(progress(6000, 60_000, minutes(2), limit), line);
+        }
+    }
 }
