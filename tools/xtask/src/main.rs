@@ -240,7 +240,7 @@ const VERBS: &[Verb] = &[
     Verb {
         name: "build",
         synopsis: "[SET...]",
-        summary: "only build programs that parts of a release share: tests simulator verbs next packages static released",
+        summary: "only build programs that parts of a release share: tests simulator verbs next packages trials static released",
         run: release::build,
     },
     Verb {

@@ -75,9 +75,11 @@ pub(crate) fn build_release() -> Outcome {
 pub(crate) const BUILD_CHECKED: &str =
     "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
 
+/// It is built on its own, or the programs would get its features. It starts those in the directory above it.
+pub(crate) const FAILOVER_DRIVER: &str = "--release --locked -p campaigns --example failover";
+
 pub(crate) fn failover(arguments: &[String]) -> Outcome {
-    // On its own, or the programs would get its features. It starts those in the directory above it.
-    let mut trials = run::cargo("run --release --locked -p campaigns --example failover --");
+    let mut trials = run::cargo(&format!("run {FAILOVER_DRIVER} --"));
     Ok(build_release()? && run::passes(trials.args(arguments))?)
 }
 

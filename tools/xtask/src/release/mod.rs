@@ -4,6 +4,7 @@
 //! Each part has a log and a result in `target/reports/release/COMMIT/`. A later call runs only the parts that have not
 //! passed. With `--since`, earlier commits count too: a fix need not cost the hours of all other parts again.
 
+mod lanes;
 mod parts;
 mod sets;
 
@@ -11,6 +12,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use self::parts::{GROUP_MINUTES, GROUPS, Part, part};
 use self::sets::Set;
@@ -185,7 +187,7 @@ fn build_and_run(mut due: Vec<&Part>, dir: &Path, commit: &str) -> Result<(), St
         println!("{title}: {}", part.shown());
         part.run(&xtask, dir, commit)
             .map_err(|error| format!("{}: {error}", part.name))?;
-        println!("  {}", part.result(dir));
+        println!("  {}: {}", part.name, part.result(dir));
         Ok(part.has_passed(dir))
     };
     for set in Set::ALL {
@@ -195,8 +197,15 @@ fn build_and_run(mut due: Vec<&Part>, dir: &Path, commit: &str) -> Result<(), St
             due.retain(|it| !it.needs.contains(&set));
         }
     }
-    for (done, part) in due.iter().enumerate() {
-        run(&format!("part {} of {}", done + 1, due.len()), part)?;
+    let begun = AtomicUsize::new(0);
+    for group in due.chunk_by(|a, b| a.group == b.group) {
+        lanes::run(|lane| {
+            for part in group.iter().filter(|it| it.lane == lane) {
+                let number = begun.fetch_add(1, Ordering::Relaxed) + 1;
+                run(&format!("part {number} of {}", due.len()), part)?;
+            }
+            Ok(())
+        })?;
     }
     Ok(())
 }
@@ -211,7 +220,7 @@ fn summarise(history: &[Tested], names: &[&str]) -> bool {
             continue;
         }
         println!("{group}");
-        let mut minutes = 0.0;
+        let mut times = Vec::new();
         for index in members {
             let (tested, part) = latest(history, index);
             let (name, result) = (&part.name, part.result(&tested.dir));
@@ -220,8 +229,9 @@ fn summarise(history: &[Tested], names: &[&str]) -> bool {
                 tested.commit,
                 part.shown()
             );
-            minutes += minutes_of(&result).unwrap_or(0.0);
+            times.extend(minutes_of(&result).map(|it| (part.lane, it)));
         }
+        let minutes = lanes::minutes(&times);
         println!("  {minutes:.0} of {GROUP_MINUTES} minutes");
     }
     let passed = |index: &usize| has_passed(history, *index);

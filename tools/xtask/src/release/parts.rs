@@ -1,6 +1,7 @@
 //! What a release runs: its parts, their groups, and the programs that each needs.
 
-use super::sets::Set::{self, Next, Packages, Released, Simulator, Static, Tests, Verbs};
+use super::lanes::Lane;
+use super::sets::Set::{self, Next, Packages, Released, Simulator, Static, Tests, Trials, Verbs};
 use crate::{conditions, evidence, hosts, testing, verbs};
 
 const SEEDS: u64 = 50_000;
@@ -24,7 +25,14 @@ pub(super) struct Part {
     pub(super) needs: &'static [Set],
     /// Empty for a build.
     pub(super) group: &'static str,
+    pub(super) lane: Lane,
     pub(super) variable: Option<(&'static str, &'static str)>,
+}
+
+impl Part {
+    fn in_lane(self, lane: Lane) -> Self {
+        Self { lane, ..self }
+    }
 }
 
 pub(super) fn part(
@@ -37,6 +45,7 @@ pub(super) fn part(
         line: line.into(),
         needs,
         group: "",
+        lane: Lane::Main,
         variable: None,
     }
 }
@@ -107,8 +116,9 @@ fn clusters(number: u64) -> Vec<Part> {
             "link",
             "bench-peers --link 1,10 --passes 1",
             &[Tests, Packages],
-        ),
-        part("scenarios", "scenarios", &[Tests, Next, Packages]),
+        )
+        .in_lane(Lane::Alone),
+        part("scenarios", "scenarios", &[Tests, Next, Packages]).in_lane(Lane::Alone),
         part(
             "chaos",
             format!("chaos --trials 100 --seed {number}"),
@@ -121,7 +131,8 @@ fn clusters(number: u64) -> Vec<Part> {
     }
     for profile in ["fast", "default"] {
         let line = format!("failover --trials 100 --profile {profile} --seed {number}");
-        all.push(part(format!("failover-{profile}"), line, &[Packages]));
+        let trials = part(format!("failover-{profile}"), line, &[Packages, Trials]);
+        all.push(trials.in_lane(Lane::Beside));
     }
     all
 }

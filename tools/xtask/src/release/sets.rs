@@ -17,6 +17,8 @@ pub(super) enum Set {
     Next,
     /// What users get.
     Packages,
+    /// The optimised driver of the failover trials.
+    Trials,
     /// For the container image.
     Static,
     /// The packages of the latest release.
@@ -24,12 +26,13 @@ pub(super) enum Set {
 }
 
 impl Set {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Tests,
         Self::Simulator,
         Self::Verbs,
         Self::Next,
         Self::Packages,
+        Self::Trials,
         Self::Static,
         Self::Released,
     ];
@@ -41,6 +44,7 @@ impl Set {
             Self::Verbs => "verbs",
             Self::Next => "next",
             Self::Packages => "packages",
+            Self::Trials => "trials",
             Self::Static => "static",
             Self::Released => "released",
         }
@@ -58,6 +62,9 @@ impl Set {
             Self::Verbs => verbs::build().map(|_| true),
             Self::Next => next::build().map(|_| true),
             Self::Packages => deb::programs(deb::Profile::Release),
+            Self::Trials => {
+                run::passes(&mut run::cargo(&format!("build {}", plan::FAILOVER_DRIVER)))
+            }
             Self::Static => oci::build_native().map(|_| true),
             Self::Released => hosts::released_programs().map(|_| true),
         }
