@@ -75,7 +75,8 @@ pub(crate) fn build_release() -> Outcome {
 pub(crate) const BUILD_CHECKED: &str =
     "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
 
-/// It is built on its own, or the programs would get its features. It starts those in the directory above it.
+/// Cargo's options for the driver of the failover trials. The driver is built apart from the daemons, which would
+/// otherwise get its features. It finds them in the directory above its own.
 pub(crate) const FAILOVER_DRIVER: &str = "--release --locked -p campaigns --example failover";
 
 pub(crate) fn failover(arguments: &[String]) -> Outcome {

@@ -86,7 +86,7 @@ fn an_old_replica_on_a_peer_that_runs_prevents_a_new_resource() {
 }
 
 #[test]
-fn an_old_replica_on_a_peer_that_has_just_died_does_not() {
+fn an_old_replica_on_a_peer_that_has_just_died_prevents_no_new_resource() {
     let mut world = World::pair(504);
     end(&mut world, A);
     world.attach(B);
