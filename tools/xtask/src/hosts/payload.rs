@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use super::error::{Error, Result, at, succeed};
 use super::{guest, image};
@@ -21,6 +21,8 @@ pub(super) const MOUNT: &str = "udevadm wait --timeout 300 /dev/disk/by-id/virti
 
 /// Where a machine finds its contents.
 pub(super) const CURRENT: &str = "/mnt/current";
+/// The same packages as users get them, which take over a minute longer to install.
+pub(super) const SHIPPED: &str = "/mnt/shipped";
 pub(super) const RELEASED: &str = "/mnt/released";
 pub(super) const GUEST: &str = "/mnt/guest.img";
 pub(super) const UEFI_GUEST: &str = "/mnt/uefi-guest.img";
@@ -44,21 +46,41 @@ pub(super) fn disk(dir: &Path) -> PathBuf {
 pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
     let current = packages.current.clone().map_or_else(build_current, Ok)?;
     let files = dir.join("payload");
-    copy_packages(&current, &files.join("current"))?;
+    copy_packages(&current, &files.join("shipped"), copy)?;
+    copy_packages(&current, &files.join("current"), copy_lean)?;
     if packages.needs_released {
         let build = || build_released(RELEASES[packages.release].1);
         let released = packages.released.clone().map_or_else(build, Ok)?;
-        copy_packages(&released, &files.join("released"))?;
+        copy_packages(&released, &files.join("released"), copy_lean)?;
     }
     guest::assemble(dir)?;
-    let program = guest::program(dir);
-    fs::copy(&program, files.join("guest.img")).map_err(at(&program))?;
+    copy(&guest::program(dir), &files.join("guest.img"))?;
     guest::build_uefi_disk(dir, &files.join("uefi-guest.img"))?;
     image::make_filesystem(&files, &disk(dir), "1G")?;
     image::remove(&files)
 }
 
-fn copy_packages(from: &Path, to: &Path) -> Result<()> {
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    fs::copy(from, to).map(drop).map_err(at(from))
+}
+
+/// Copies a package without compression and line tables, on which an emulated processor would spend most of its
+/// installation.
+fn copy_lean(from: &Path, to: &Path) -> Result<()> {
+    let tree = to.with_extension("tree");
+    let mut unpack = Command::new("dpkg-deb");
+    succeed(unpack.arg("--raw-extract").arg(from).arg(&tree))?;
+    // Smaller programs are scripts.
+    let strip = "-type f -perm -100 -size +1M -exec strip --strip-debug {} +";
+    succeed(Command::new("find").arg(&tree).args(strip.split(' ')))?;
+    image::remove(&tree.join("DEBIAN/md5sums"))?;
+    let mut pack = Command::new("dpkg-deb");
+    pack.args(["-Znone", "--root-owner-group", "--build"]);
+    succeed(pack.arg(&tree).arg(to).stdout(Stdio::null()))?;
+    image::remove(&tree)
+}
+
+fn copy_packages(from: &Path, to: &Path, copy: fn(&Path, &Path) -> Result<()>) -> Result<()> {
     fs::create_dir_all(to).map_err(at(to))?;
     let entries = fs::read_dir(from).map_err(at(from))?;
     let files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
@@ -71,7 +93,7 @@ fn copy_packages(from: &Path, to: &Path) -> Result<()> {
             let what = format!("{} needs exactly one {package}_*.deb", from.display());
             return Err(Error::Unexpected(what));
         };
-        fs::copy(file, to.join(format!("{package}.deb"))).map_err(at(file))?;
+        copy(file, &to.join(format!("{package}.deb")))?;
     }
     Ok(())
 }

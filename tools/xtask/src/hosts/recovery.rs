@@ -8,7 +8,7 @@ use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::pages::Page;
-use super::payload::CURRENT;
+use super::payload::SHIPPED;
 use super::steps::daemon_of;
 
 pub(super) const INSTALLING: Page = Page {
@@ -32,7 +32,7 @@ pub(super) fn install(lab: &Lab) -> Result<()> {
         let commands = INSTALLING.block(&format!("./{}_*.deb", daemon_of(node).0))?;
         let script = format!(
             "echo 'APT::Get::Assume-Yes true; Dpkg::Use-Pty 0;' > /etc/apt/apt.conf.d/unattended
-            for it in {CURRENT}/*.deb; do cp $it $(basename $it .deb)_current.deb; done
+            for it in {SHIPPED}/*.deb; do cp $it $(basename $it .deb)_current.deb; done
             {commands}"
         );
         lab.run(node, &script).map(drop)
