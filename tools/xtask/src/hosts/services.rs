@@ -311,6 +311,8 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
 
 /// Backs Samba's volume up while it serves, and restores it the manual's way. The client's later files are lost.
 pub(super) fn back_up(lab: &Lab) -> Result<()> {
+    // An emulated host that also starts or stops PostgreSQL needs longer for a snapshot than writes may be held.
+    settle(lab)?;
     let service = SERVICES[0];
     let host = service.home;
     let marker = "/srv/files/marker";
