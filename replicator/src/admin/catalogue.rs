@@ -201,8 +201,8 @@ catalogue! {
 
     /// A voter's store is new: the voter has no vote until an operator readmits it.
     VoterForgot = "W0155", exit::DEGRADED, ["twinadm voter readmit NODE"];
-    /// Guests' writes wait, because an operator suspended them.
-    WritesSuspended = "W0150", exit::UNAVAILABLE, ["once the snapshots are taken: twinadm resume-io RES"];
+    /// Guests' writes wait for a snapshot, or because of `suspend-io`.
+    WritesSuspended = "W0150", exit::UNAVAILABLE, ["after suspend-io, once your snapshots are taken: twinadm resume-io RES"];
     /// A volume was resized, and the files still have the old `size`.
     SizeDiffers = "W0151", exit::OK, ["twinadm set RES.volume.VOL.size SIZE"];
     /// Degraded: one of several paths to the peer does not work.

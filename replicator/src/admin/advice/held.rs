@@ -91,9 +91,11 @@ fn no_copy(resource: &ResourceStatus) -> Advice {
 fn suspended(resource: &ResourceStatus) -> Advice {
     Advice {
         problem: Some(ErrorId::WritesSuspended),
-        status: "an operator suspended writes: guests' writes wait, reads continue".to_owned(),
+        status: "writes are suspended for snapshots: guests' writes wait, reads continue"
+            .to_owned(),
         action: Some(format!(
-            "once the snapshots are taken: twinadm resume-io {}",
+            "`snapshot create` and `backup` resume them automatically. After `suspend-io`, once your snapshots are \
+             taken: twinadm resume-io {}",
             resource.name
         )),
     }

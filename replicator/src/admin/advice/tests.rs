@@ -22,6 +22,20 @@ fn a_healthy_resource_needs_no_words() {
     assert_eq!(conclude(|_| ()), (None, None, 0));
 }
 
+/// The engine does not know whether a backup or a person has suspended them.
+#[test]
+fn suspended_writes_are_blamed_on_nobody_and_resumed_by_hand_only_after_suspend_io() {
+    let mut status = healthy();
+    status.resources[0].suspended = Some("user".to_owned());
+    let resource = status.concluded().resources.remove(0);
+    assert_eq!(resource.problem.as_deref(), Some("W0150"));
+    assert!(!resource.status.unwrap().contains("operator"));
+    let action = resource.action.unwrap();
+    let (own, by_hand) = action.split_once("After `suspend-io`").unwrap();
+    assert!(own.contains("`backup` resume them") && !own.contains("resume-io"));
+    assert!(by_hand.ends_with(&format!("twinadm resume-io {}", resource.name)));
+}
+
 #[test]
 fn a_resource_that_is_not_up_is_no_problem() {
     let (problem, ..) = conclude(|status| {
