@@ -22,7 +22,7 @@ fn a_healthy_resource_needs_no_words() {
     assert_eq!(conclude(|_| ()), (None, None, 0));
 }
 
-/// The engine does not know whether a backup or a person has suspended them.
+/// The engine does not know whether a backup or a person has suspended writes.
 #[test]
 fn suspended_writes_are_blamed_on_nobody_and_resumed_by_hand_only_after_suspend_io() {
     let mut status = healthy();

@@ -19,9 +19,9 @@ pub(crate) const RELEASES: [(&str, &str); 3] = [
 pub(super) const MOUNT: &str = "udevadm wait --timeout 300 /dev/disk/by-id/virtio-payload
     mount -r /dev/disk/by-id/virtio-payload /mnt";
 
-/// Where a machine finds its contents.
+/// Where a machine finds its contents. [`copy_lean`] has repacked all packages but those in [`SHIPPED`].
 pub(super) const CURRENT: &str = "/mnt/current";
-/// The same packages as users get them, which take over a minute longer to install.
+/// The current packages, byte for byte as users get them.
 pub(super) const SHIPPED: &str = "/mnt/shipped";
 pub(super) const RELEASED: &str = "/mnt/released";
 pub(super) const GUEST: &str = "/mnt/guest.img";
@@ -64,8 +64,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map(drop).map_err(at(from))
 }
 
-/// Copies a package without compression and line tables, on which an emulated processor would spend most of its
-/// installation.
+/// Repacks a package without compression and line tables. An emulated machine then installs it in half the time.
 fn copy_lean(from: &Path, to: &Path) -> Result<()> {
     let tree = to.with_extension("tree");
     let mut unpack = Command::new("dpkg-deb");
