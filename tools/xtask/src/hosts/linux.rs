@@ -45,7 +45,7 @@ pub(super) fn install() -> String {
 }
 
 /// All but the first two are for speed under emulation.
-const KERNEL_ARGUMENTS: &str =
+pub(super) const KERNEL_ARGUMENTS: &str =
     "console=ttyS0 quiet no_timer_check mitigations=off cryptomgr.notests nowatchdog";
 
 /// The script that prints the records in the image `file`, or fails if its filesystem is damaged.

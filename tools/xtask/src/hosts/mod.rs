@@ -19,6 +19,7 @@ mod encryption;
 mod error;
 mod guest;
 mod image;
+mod import;
 mod kvm;
 mod lab;
 mod linux;

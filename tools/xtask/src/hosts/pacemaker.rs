@@ -1,8 +1,6 @@
-//! The story `pacemaker`: volumes as block devices of the hosts. A machine is imported, and PostgreSQL fails over under
-//! Pacemaker. Both use the commands of the manual.
+//! The story `pacemaker`: PostgreSQL on a mapped volume fails over under Pacemaker, by the commands of the manual.
 
 use super::error::Result;
-use super::guest::{DOMAIN_HEAD, DOMAIN_TAIL};
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::HOSTS;
@@ -10,19 +8,10 @@ use super::network::Node::{self, Arbitrator, KvmA};
 use super::pages::Page;
 use super::steps::expect;
 
-const MIGRATING: Page = Page {
-    text: include_str!("../../../../docs/migrating.md"),
-    // A directory stands in for the old machine.
-    differences: &[("40GiB", "256MiB"), ("old:/ ", "arb:/srv/old/ ")],
-};
-
 const PACEMAKER: Page = Page {
     text: include_str!("../../../../docs/pacemaker.md"),
     differences: &[("40GiB", "256MiB"), ("/17/", "/$(ls /usr/lib/postgresql)/")],
 };
-
-/// A small Linux system in /srv/old, whose initramfs mounts the first partition, and whose init reports `I`.
-const OLD_MACHINE: &str = include_str!("old_machine.sh");
 
 /// The timeouts allow for emulated machines, which stall for seconds.
 const COROSYNC: &str = "totem {
@@ -54,34 +43,8 @@ nodelist {
 const PSQL: &str = "env PGCONNECT_TIMEOUT=10 /usr/lib/postgresql/*/bin/psql -qAt -v ON_ERROR_STOP=1 \
     'host=192.168.1.50 user=postgres sslmode=disable tcp_user_timeout=10000 keepalives_idle=5 keepalives_interval=2'";
 
-fn create_pools(lab: &Lab) -> Result<()> {
-    lab.run_on(&HOSTS, &format!("vgs vg0 || vgcreate vg0 {DATA_DISK}"))
-}
-
-pub(super) fn import(lab: &Lab) -> Result<()> {
-    create_pools(lab)?;
-    lab.run(Arbitrator, OLD_MACHINE)?;
-    lab.run(KvmA, &MIGRATING.block("old:/ ")?)?;
-    let known = lab.reports(KvmA, 'I')?.len();
-    let boot = "</type><kernel>/var/lib/libvirt/images/vmlinuz</kernel><initrd>/var/lib/libvirt/images/initrd.img</initrd>\
-        <cmdline>console=ttyS0 quiet mitigations=off cryptomgr.notests no_timer_check init_on_alloc=0</cmdline>";
-    let head = DOMAIN_HEAD
-        .replace("</type>", boot)
-        .replace(">16<", ">192<");
-    let start = format!(
-        "{}
-        echo \"{head}$(twinadm guest xml vm-old){DOMAIN_TAIL}\" > old.xml
-        virsh create old.xml
-        {{ twinadm map vm-old 2>&1 || true; }} | grep E0561",
-        MIGRATING.block("vmlinuz")?
-    );
-    lab.run(KvmA, &start)?;
-    lab.wait_for_report(KvmA, 'I', known)?;
-    lab.run(KvmA, "virsh destroy web").map(drop)
-}
-
 pub(super) fn set_up(lab: &Lab) -> Result<()> {
-    create_pools(lab)?;
+    lab.run_on(&HOSTS, &format!("vgcreate vg0 {DATA_DISK}"))?;
     let prepare = format!(
         "echo \"listen_addresses = '*'\" >> /etc/postgresql/*/main/postgresql.conf
         echo 'host all all 192.168.1.0/24 trust' >> /etc/postgresql/*/main/pg_hba.conf
@@ -180,13 +143,11 @@ mod tests {
     /// The machines are not part of CI, so this is what notices a page that the story no longer fits.
     #[test]
     fn the_manual_has_the_commands_that_the_story_runs() {
-        for (page, words, command) in [
-            (MIGRATING, "old:/ ", "arb:/srv/old/ "),
-            (MIGRATING, "vmlinuz", "/var/lib/libvirt/images"),
-            (PACEMAKER, "twinadm create", "--size 256MiB"),
-            (PACEMAKER, "map=true", "pcs cluster cib-push"),
+        for (words, command) in [
+            ("twinadm create", "--size 256MiB"),
+            ("map=true", "pcs cluster cib-push"),
         ] {
-            assert!(page.block(words).unwrap().contains(command), "{words}");
+            assert!(PACEMAKER.block(words).unwrap().contains(command), "{words}");
         }
     }
 }

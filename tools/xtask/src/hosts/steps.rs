@@ -11,8 +11,8 @@ use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::{CURRENT, GUEST, RELEASED};
 use super::{
-    backups, container, conversion, daily, defaults, disaster, encryption, kvm, nfs, pacemaker,
-    protection, qualify, recovery, services, ups,
+    backups, container, conversion, daily, defaults, disaster, encryption, import, kvm, nfs,
+    pacemaker, protection, qualify, recovery, services, ups,
 };
 
 pub(super) struct Step {
@@ -94,6 +94,7 @@ pub(super) const STEPS: &[Step] = &[
     step("kvm-stop", "pause it; `stop` shuts it down cleanly, and `start` boots it", kvm::stop),
     step("kvm-fence", "cut its host off, which kills it before the peer boots it", kvm::fence),
     step("kvm-cut", "cut its host's power; it fails over", kvm::cut_power),
+    check("import", "map a volume, fill its partition by rsync, boot a guest from it", import::run),
     step("services", "set up Samba and PostgreSQL by the manual, and a client that writes to both", services::set_up),
     step("services-restart", "`reexec` and kill -9 a daemon under its service", services::restart_daemon),
     step("services-cut", "cut the power of each host; its service fails over, and later back", services::cut_each),
@@ -107,7 +108,6 @@ pub(super) const STEPS: &[Step] = &[
     step("nfs-fence", "cut kvm-b off: its exports end", nfs::fence),
     step("nfs-cut", "cut the power of kvm-a", nfs::cut_power),
     check("new-guest", "`create`, `virt-install`, `guest protect`, `guest release`", protection::new_guest),
-    check("import", "map a volume, fill its partition by rsync, boot a guest from it", pacemaker::import),
     step("pcs", "put PostgreSQL under Pacemaker, and start a client", pacemaker::set_up),
     step("pcs-reexec", "`reexec` the daemon under PostgreSQL", pacemaker::restart_daemon),
     step("pcs-cut", "cut the power under PostgreSQL, and find every committed row", pacemaker::cut_power),
@@ -181,7 +181,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     (
         "kvm",
         "kvm-boot install init relax kvm-qualify kvm-guest kvm-protect kvm-backup kvm-migrate kvm-stop kvm-fence \
-         kvm-cut",
+         kvm-cut import",
     ),
     (
         "recovery",
@@ -190,7 +190,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "pacemaker",
-        "boot install cluster pcs pcs-reexec pcs-cut pcs-standby import",
+        "boot install cluster pcs pcs-reexec pcs-cut pcs-standby",
     ),
     (
         "services",
