@@ -57,12 +57,22 @@ pub(crate) struct Astray {
     pub(crate) report: ErrorReport,
 }
 
+/// The awaited guests that do not run on the other node.
+#[derive(Default)]
+pub(crate) struct Absent {
+    pub(crate) astray: Vec<Astray>,
+    /// How many are off because a `stop` or `cluster stop` came meanwhile. Their moves have not failed.
+    pub(crate) stopped: usize,
+}
+
 /// How far a guest has come on the other node.
 enum Arrival {
     /// It does not run yet; why, if that is known.
     Open(Option<String>),
     /// It runs on the other node.
     Runs,
+    /// An operator no longer wants it to run.
+    Stopped,
     /// It will not run on the other node without help.
     Astray(Fate),
 }
@@ -115,6 +125,9 @@ impl Awaited<'_> {
         }
         let (id, before) = (self.resource.id(), self.activation);
         let here = self.board.read(|board| here(board, id, before));
+        let is_stopped = self
+            .board
+            .read(|board| board.power.stays_off(&self.resource.name) || board.power.stop.is_on());
         match (here, there) {
             (Some(arrival), _) => arrival,
             (None, Some(guest)) if guest.phase().is_running() => {
@@ -124,6 +137,7 @@ impl Awaited<'_> {
                     false => Arrival::Open(None),
                 }
             }
+            (None, _) if is_stopped => Arrival::Stopped,
             (None, Some(guest)) => {
                 self.looks = 0;
                 let why = guest.why.clone();
@@ -237,18 +251,17 @@ pub(crate) fn await_guest<'a>(
     })
 }
 
-/// Waits until each guest runs on the other node or is back here, within [`arrival_timeout`]. Returns those that
-/// do not run on the other node.
+/// Waits until each guest runs on the other node, is back here or was stopped, within [`arrival_timeout`].
 pub(crate) fn see_guests_start(
     settings: &Settings,
     board: &Board,
     peers: &PeerClient,
     mut awaited: Vec<Awaited<'_>>,
     voice: &mut Voice<'_>,
-) -> Vec<Astray> {
+) -> Absent {
     let peer = settings.peer_name();
     let (began, mut timeout) = (clock::now(), PATIENCE);
-    let mut astray = Vec::new();
+    let mut absent = Absent::default();
     while !awaited.is_empty() {
         let said = peers.peer_status(None);
         let phases = awaited.iter().filter_map(|it| {
@@ -264,6 +277,10 @@ pub(crate) fn see_guests_start(
             let there = resource_of(said.as_deref(), &it.resource.name);
             let fate = match it.look(there) {
                 Arrival::Runs => return false,
+                Arrival::Stopped => {
+                    absent.stopped += 1;
+                    return false;
+                }
                 Arrival::Open(why) if !is_over => {
                     it.tell(why, peer, voice);
                     return true;
@@ -271,7 +288,7 @@ pub(crate) fn see_guests_start(
                 Arrival::Open(why) => Fate::Unseen(why),
                 Arrival::Astray(fate) => fate,
             };
-            astray.push(Astray {
+            absent.astray.push(Astray {
                 resource: Arc::clone(&it.resource),
                 is_back: matches!(fate, Fate::Back | Fate::Nowhere(_)),
                 report: it.report(&fate),
@@ -285,7 +302,7 @@ pub(crate) fn see_guests_start(
             board.wait(ASK_EVERY, |board| board.stopping.then_some(()));
         }
     }
-    astray
+    absent
 }
 
 /// The new `timeout`, once the guests were seen in `phases`. It does not run out while the other node creates one of

@@ -226,7 +226,8 @@ impl Drain<'_> {
                 }
             }
         }
-        for astray in see_guests_start(self.settings, self.board, self.peers, awaited, voice) {
+        let absent = see_guests_start(self.settings, self.board, self.peers, awaited, voice);
+        for astray in absent.astray {
             let (name, report) = (astray.resource.name.clone(), astray.report);
             voice.tell(format!("{}: {}", report.what, report.why));
             match astray.is_back {

@@ -129,18 +129,20 @@ impl Mover {
             && *changed
         {
             let domain = awaited.domain().to_owned();
-            if let Some(astray) = see_guests_start(
+            let mut absent = see_guests_start(
                 &self.settings,
                 &self.board,
                 &self.peers,
                 vec![awaited],
                 voice,
-            )
-            .pop()
-            {
+            );
+            if let Some(astray) = absent.astray.pop() {
                 return name_kill(Err(astray.report), resource, kill);
             }
-            *message += &format!("; {domain} runs there");
+            *message += &match absent.stopped {
+                0 => format!("; {domain} runs there"),
+                _ => format!("; {domain} does not run there: another command has stopped it"),
+            };
         }
         name_kill(outcome, resource, kill)
     }

@@ -87,6 +87,25 @@ fn a_stopped_guest_stays_off_on_the_target() {
 }
 
 #[test]
+fn a_guest_that_is_stopped_during_a_move_or_drain_is_not_waited_for() {
+    for (line, ending) in [
+        ("move web kvm-b", "another command has stopped it"),
+        ("node drain", "kvm-b"),
+    ] {
+        let (a, b) = pair();
+        a.set_guest(Guest::IgnoresShutdown);
+        let moving = a.spawn(line);
+        a.wait_for("kvm-a: shut down guest");
+
+        a.run("stop web --force").assert_changed();
+
+        let message = moving.finish().assert_changed();
+        assert!(message.contains(ending), "{message}");
+        assert!(b.serves("web") && !b.runs_guest() && !a.runs_guest());
+    }
+}
+
+#[test]
 fn a_move_of_a_demoted_resource_promotes_the_target() {
     let (a, b) = pair();
     a.run("secondary data").assert_changed();
