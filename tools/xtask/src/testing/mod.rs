@@ -147,15 +147,9 @@ fn slow_tier() -> Outcome {
     let mut session = Session::new(&suite, Selection::Tier(Tier::Slow))?;
     // All of them, so that each program's own list of tests is compared with the scan.
     let programs = suite.all_programs();
-    // The optimised daemon comes last, so that it is the one that stays in `target/debug`.
-    let builds = || vec![build_packages(&programs), targets::build_optimised_daemon()];
     // Begins while packages are downloaded. The step `build` repeats it, and says what is wrong.
-    let early = builds();
-    let early = std::thread::spawn(move || {
-        for mut build in early {
-            run::output(&mut build);
-        }
-    });
+    let mut early = build_packages(&programs);
+    let early = std::thread::spawn(move || run::output(&mut early));
     // Already now: neither the installation nor the build of a large crate uses both cores.
     let proofs = beside::start(proofs::steps());
     session.report.check("packages", || {
@@ -167,7 +161,7 @@ fn slow_tier() -> Outcome {
     session
         .report
         .build("early build", || Ok(early.join().is_ok()));
-    let is_built = session.build("build", builds());
+    let is_built = session.build("build", vec![build_packages(&programs)]);
     let mut share = Share::new();
     let proof_times = ("TWINBLK_TEST_PROOF_TIMES", share.tests.clone().into());
     session.harness.variables.push(proof_times);
@@ -211,6 +205,7 @@ fn long_tier() -> Outcome {
     session.report.check("packages", has_packages);
     let started = suite.started_packages(selection);
     let mut builds = build_exactly(&suite.programs(selection), &started);
+    // Last, so that it is the daemon that stays in `target/debug`.
     builds.push(targets::build_optimised_daemon());
     if session.build("build", builds) {
         session.run("process", Group::Process);

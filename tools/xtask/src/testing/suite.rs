@@ -59,6 +59,8 @@ impl Suite {
         };
         let first = usize::try_from(seed).unwrap_or_default() % SAMPLE_EVERY;
         let long = suite.selected(Selection::Tier(Tier::Long));
+        // The optimised daemon takes minutes to build.
+        let long = long.filter(|(_, test)| !MEASURE_MEMORY.contains(&test.name.as_str()));
         let sample = long.skip(first).step_by(SAMPLE_EVERY);
         suite.sample = sample.map(|(_, test)| test.name.clone()).collect();
         suite
@@ -197,6 +199,16 @@ mod tests {
         assert!(!suite.needs_optimised_daemon(Selection::Matching(&words)));
         suite.programs[1].1[0].name = MEASURE_MEMORY[0].to_owned();
         assert!(suite.needs_optimised_daemon(Selection::Matching(&words)));
+    }
+
+    #[test]
+    fn no_sample_makes_the_slow_tier_need_an_optimised_daemon() {
+        let mut suite = Suite::read().unwrap();
+        for seed in (0..).take(SAMPLE_EVERY) {
+            suite = Suite::new(suite.tiers, suite.programs, seed);
+            assert!(!suite.needs_optimised_daemon(Selection::Tier(Tier::Slow)));
+            assert!(suite.needs_optimised_daemon(Selection::Tier(Tier::Long)));
+        }
     }
 
     #[test]
