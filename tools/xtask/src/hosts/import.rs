@@ -18,7 +18,7 @@ const MIGRATING: Page = Page {
 const OLD_MACHINE: &str = include_str!("old_machine.sh");
 
 pub(super) fn run(lab: &Lab) -> Result<()> {
-    // The story's own guest may have the serial port.
+    // The guest `web` may be using the serial port on which the new guest reports.
     lab.run(KvmA, "twinadm stop web")?;
     lab.run(Arbitrator, OLD_MACHINE)?;
     lab.run(KvmA, &MIGRATING.block("old:/ ")?)?;

@@ -59,7 +59,7 @@ impl Suite {
         };
         let first = usize::try_from(seed).unwrap_or_default() % SAMPLE_EVERY;
         let long = suite.selected(Selection::Tier(Tier::Long));
-        // The optimised daemon takes minutes to build.
+        // The tests of memory stay out: they need the optimised daemon, which takes minutes to build.
         let long = long.filter(|(_, test)| !MEASURE_MEMORY.contains(&test.name.as_str()));
         let sample = long.skip(first).step_by(SAMPLE_EVERY);
         suite.sample = sample.map(|(_, test)| test.name.clone()).collect();
