@@ -66,6 +66,7 @@ use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::decisions::note_history;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
@@ -573,7 +574,8 @@ impl ControlHandler for Dispatcher {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        power::route(&self.settings, &self.board, &mut call, asker);
+        let voice = &mut Voice::new(answers);
+        power::route(&self.settings, &self.board, &mut call, asker, voice);
         let reply = match check(&self.settings, &call, asker) {
             Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
             Ok(None) => match &call.command {

@@ -23,6 +23,8 @@ pub(super) struct Controllers {
     resources: BTreeMap<ResourceId, Placement>,
     /// Why every move is refused.
     pub(super) move_blocker: Option<Blocker>,
+    /// The host that knows neither a view nor its peer's claims.
+    pub(super) uninformed: Option<NodeId>,
 }
 
 /// The newest view of a resource, and how its Primary came to serve.
@@ -46,6 +48,7 @@ impl Controllers {
         Self {
             resources: ids.map(|id| (id, first())).collect(),
             move_blocker: None,
+            uninformed: None,
         }
     }
 
@@ -191,10 +194,11 @@ impl Controllers {
             handed_over: false,
             view: view.number,
         };
+        let is_informed = self.uninformed != Some(node);
         ResourceSnapshot {
             activated: self.serves(node, resource),
-            view: Some(view),
-            peer: network.has_beacons().then_some(peer),
+            view: is_informed.then_some(view),
+            peer: (is_informed && network.has_beacons()).then_some(peer),
             move_blocker: self.move_blocker,
             ..known_to_the_controller(true)
         }

@@ -134,6 +134,12 @@ impl Host {
         (self.cluster).change(|state| state.controllers.move_blocker = Some(blocker));
     }
 
+    /// Sets whether this host has heard who serves the resources. A daemon that has just started has not.
+    pub(crate) fn set_informed(&self, is_informed: bool) {
+        let uninformed = (!is_informed).then_some(self.id);
+        (self.cluster).change(|state| state.controllers.uninformed = uninformed);
+    }
+
     /// Advances the clock of the guest's state machine. Commands use the real clock.
     pub(crate) fn advance_guest_clock(&self, time: Duration) {
         self.change(|node| node.supervisor.advance(time));

@@ -32,8 +32,17 @@ pub(crate) struct Power<'a> {
     pub(crate) peers: &'a PeerClient,
 }
 
+/// For a daemon that has just started to hear its peer.
+const LOCATION_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Readdresses a call about a workload to the host that has it.
-pub(crate) fn route(settings: &Settings, board: &Board, call: &mut Call, asker: Asker) {
+pub(crate) fn route(
+    settings: &Settings,
+    board: &Board,
+    call: &mut Call,
+    asker: Asker,
+    voice: &mut Voice<'_>,
+) {
     if let Command::Power(PowerRequest::Workload { resource, .. }) = &call.command
         && let Some(resource) = settings
             .resources()
@@ -42,9 +51,23 @@ pub(crate) fn route(settings: &Settings, board: &Board, call: &mut Call, asker: 
         && settings.node().is_data()
         && asker.relayed_by.is_none()
     {
+        let is_known = |board: &BoardState| is_located(settings, board, &resource);
+        if !board.read(is_known) {
+            let (peer, name) = (settings.peer_name(), &resource.name);
+            voice.tell(format!("waiting for {peer} to say whether it has {name}"));
+            board.wait(LOCATION_TIMEOUT, |board| is_known(board).then_some(()));
+        }
         let is_there = board.read(|board| is_on_peer(settings, board, &resource));
         call.node = is_there.then(|| settings.peer_name().to_owned());
     }
+}
+
+/// Whether this host knows where the resource is. If it neither serves it nor hears the peer, that may have taken over.
+fn is_located(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
+    let known = board.controller_state(resource.id());
+    serves(board, resource)
+        || known.is_some_and(|it| it.peer.is_some())
+        || is_on_peer(settings, board, resource)
 }
 
 /// Whether the peer serves the resource, or would without a command.

@@ -164,6 +164,42 @@ fn a_secondary_that_cannot_reach_the_primary_stores_no_stop() {
 }
 
 #[test]
+fn a_daemon_that_has_just_started_learns_where_the_guest_is_before_it_acts() {
+    for (line, runs) in [("stop web", false), ("restart web", true)] {
+        let (a, b) = pair();
+        b.set_informed(false);
+        let mut command = b.spawn(line);
+        assert_eq!(
+            command.progress(),
+            "waiting for kvm-a to say whether it has web"
+        );
+
+        b.set_informed(true);
+
+        let message = command.finish().assert_changed();
+        assert!(!message.contains("warning"), "{message}");
+        assert_eq!(a.take_events()[0], "kvm-a: shut down guest");
+        assert_eq!(a.runs_guest(), runs);
+    }
+}
+
+/// This test takes three seconds, in which the host waits for its peer.
+#[test]
+fn a_host_that_cannot_know_where_the_guest_is_says_so_and_its_advice_stops_it() {
+    let (a, b) = pair();
+    a.set(Peer::Away);
+    b.set_informed(false);
+
+    let message = b.run("stop web").assert_changed();
+
+    let warning =
+        "if kvm-a has taken web over, web still runs there; to stop it, on kvm-a: twinadm stop web";
+    assert!(message.ends_with(warning) && a.runs_guest(), "{message}");
+    a.run("stop web").assert_changed();
+    assert!(!a.runs_guest());
+}
+
+#[test]
 fn an_older_peer_prevents_a_stop_but_not_a_restart() {
     let (a, b) = pair();
     b.set(Peer::Older);

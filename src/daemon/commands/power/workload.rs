@@ -14,7 +14,7 @@ use replicator::types::{GuestPhase, ResourceId};
 use super::backup::{end_reserving_backup, reserving_backup};
 use super::cluster::check_not_stopped;
 use super::exchange::{exchange, pull};
-use super::{Power, agreement, is_on_peer};
+use super::{Power, agreement, is_located, is_on_peer};
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{
     STOP_GRACE, ask_guest, has_guest, time_to_exit, time_to_shut_down, time_to_stop,
@@ -167,6 +167,14 @@ impl<'a> Workload<'a> {
         };
         if stays_off || self.action == PowerAction::Stop {
             message += &agreement::caveat(self.power, &self.resource.name, shared);
+        }
+        if self.action == PowerAction::Stop
+            && !board.read(|board| is_located(settings, board, self.resource))
+        {
+            let (name, peer) = (&self.resource.name, settings.peer_name());
+            message += &format!(
+                "\nwarning: if {peer} has taken {name} over, {domain} still runs there; to stop it, on {peer}: twinadm stop {name}"
+            );
         }
         if let Some(why) = shown
             .astray
