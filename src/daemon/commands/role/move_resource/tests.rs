@@ -106,6 +106,25 @@ fn a_guest_that_is_stopped_during_a_move_or_drain_is_not_waited_for() {
 }
 
 #[test]
+fn a_guest_that_a_cluster_stop_keeps_off_is_not_waited_for() {
+    let (a, b) = pair();
+    a.set_guest(Guest::IgnoresShutdown);
+    let moving = a.spawn("move web kvm-b");
+    a.wait_for("kvm-a: shut down guest");
+    let mut stopping = a.spawn("cluster stop");
+    stopping.progress();
+    a.sync_with_peer();
+
+    a.set_guest(Guest::ShutDown);
+
+    let message = moving.finish().assert_changed();
+    assert!(message.ends_with("has stopped it"), "{message}");
+    assert!(!a.runs_guest() && !b.runs_guest());
+    a.run("cluster start").assert_changed();
+    stopping.finish().assert_refused(Code::PowerRefused);
+}
+
+#[test]
 fn a_move_of_a_demoted_resource_promotes_the_target() {
     let (a, b) = pair();
     a.run("secondary data").assert_changed();
