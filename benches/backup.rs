@@ -1,4 +1,4 @@
-//! The cost of backups, with real daemons. Run it with `cargo xtask bench-backup [DIR [PROGRAMS]]`; DIR needs 6 GiB.
+//! The cost of backups, with real daemons. Run it with `cargo xtask bench-backup [DIR]`; DIR needs 6 GiB.
 //! It mounts an XFS in a file there, so it needs root.
 //!
 //! The full backup and `qemu-img convert` take turns. Both read the same blocks from a cold cache, and both end when
@@ -32,13 +32,16 @@ const ROUNDS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn main() -> Result<()> {
-    let mut paths = std::env::args().skip(1).filter(|it| it != "--bench");
-    let dir = PathBuf::from(paths.next().unwrap_or_else(|| "/var/tmp".to_owned()));
-    let own = std::env::current_exe()?;
-    let beside = own.ancestors().nth(2).context("no directory")?;
-    let programs = paths
-        .next()
-        .map_or_else(|| beside.to_owned(), PathBuf::from);
+    let (mut dir, mut programs) = (PathBuf::from("/var/tmp"), None);
+    // `cargo bench` adds that word.
+    let mut words = std::env::args().skip(1).filter(|it| it != "--bench");
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--programs" => programs = words.next(),
+            _ => dir = word.into(),
+        }
+    }
+    let programs = std::path::absolute(programs.context("name the programs: --programs DIR")?)?;
 
     // First, since the kernel reports only the largest of all children that have ended.
     let pair = serving(&dir, &programs, LARGE_LEN)?;

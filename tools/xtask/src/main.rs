@@ -153,8 +153,8 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "bench-backup",
-        synopsis: "[DIR] [PROGRAMS]",
-        summary: "a backup's speed beside qemu-img convert, what it writes, and its memory for 10 TiB: [DIR [PROGRAMS]]",
+        synopsis: "[DIR] [--programs DIR]",
+        summary: "a backup's speed beside qemu-img convert, what it writes, and its memory for 10 TiB: [DIR], --programs DIR",
         run: plan::bench_backup,
     },
     Verb {

@@ -25,14 +25,19 @@ pub(crate) fn demo(arguments: &[String]) -> Outcome {
     run::passes(command.arg("demo").args(arguments))
 }
 
-/// The benchmark as `cargo bench` builds it: with the `dev` profile, in which its clients are optimised, and with the
+/// A benchmark as `cargo bench` builds it: with the `dev` profile, in which its clients are optimised, and with the
 /// features of all development builds, whose libraries it shares.
-pub(crate) fn peers_benchmark() -> std::process::Command {
-    targets::cargo("bench --profile dev", &["benches"], "--bench peers")
+pub(crate) fn benchmark(name: &str) -> std::process::Command {
+    targets::cargo(
+        "bench --profile dev",
+        &["benches"],
+        &format!("--bench {name}"),
+    )
 }
 
-pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
-    let mut command = peers_benchmark();
+/// Runs a benchmark with the programs of the packages, unless `arguments` name others.
+fn bench(name: &str, arguments: &[String]) -> Outcome {
+    let mut command = benchmark(name);
     command.arg("--").args(arguments);
     if !arguments
         .iter()
@@ -45,22 +50,23 @@ pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
             .arg("--programs")
             .arg(run::target_dir().join("release"));
     }
-    run::passes(
-        command
-            .arg("--reports")
-            .arg(run::target_dir().join("reports")),
+    run::passes(&mut command)
+}
+
+pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
+    let reports = run::target_dir().join("reports").display().to_string();
+    bench(
+        "peers",
+        &[arguments, &["--reports".into(), reports]].concat(),
     )
 }
 
-/// The benchmark finds the programs that it starts in its own profile's directory.
 pub(crate) fn bench_sizes(arguments: &[String]) -> Outcome {
-    let mut command = run::cargo("bench --locked -p benches --bench sizes --");
-    Ok(build_release()? && run::passes(command.args(arguments))?)
+    bench("sizes", arguments)
 }
 
 pub(crate) fn bench_backup(arguments: &[String]) -> Outcome {
-    let mut command = run::cargo("bench --locked -p benches --bench backup --");
-    Ok(build_release()? && run::passes(command.args(arguments))?)
+    bench("backup", arguments)
 }
 
 /// The programs of the packages. Whatever needs optimised programs takes these, so they are built once.

@@ -133,7 +133,7 @@ pub(crate) fn bench(arguments: &[String]) -> Outcome {
 
 /// Builds the program of `bench-peers`, which has the client; returns its path.
 fn build_client() -> Result<PathBuf, String> {
-    let output = plan::peers_benchmark()
+    let output = plan::benchmark("peers")
         .args(["--no-run", "--message-format=json-render-diagnostics"])
         .stderr(std::process::Stdio::inherit())
         .output();
