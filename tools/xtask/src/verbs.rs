@@ -4,6 +4,7 @@
 //! an optimised build.
 
 use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -99,23 +100,41 @@ pub(crate) fn verbs(arguments: &[String]) -> Outcome {
         return run::passes(&mut command);
     };
     println!("looking for the planted bug `{}`", bug.name);
-    let output = command
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|error| error.to_string())?;
-    let report = String::from_utf8_lossy(&output.stdout);
-    // A run that cannot start fails, too.
-    let is_found = report.contains("\nFAILED: seed ");
+    let is_found = fails_a_round(&mut command).map_err(|error| error.to_string())?;
     println!(
-        "{report}the planted bug was {}",
+        "the planted bug was {}",
         if is_found { "found" } else { "NOT found" }
     );
     Ok(is_found)
 }
 
+/// Passes the output of the model test on as it comes. The exit code would not do: a run that cannot start fails, too.
+fn fails_a_round(command: &mut Command) -> io::Result<bool> {
+    let mut child = command.stdout(Stdio::piped()).spawn()?;
+    let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let mut has_failed = false;
+    for line in BufReader::new(output).lines().map_while(Result::ok) {
+        println!("{line}");
+        has_failed |= line.starts_with("FAILED: seed ");
+    }
+    child.wait().map(|_| has_failed)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_failed_round_finds_a_planted_bug() {
+        for (line, is_found) in [
+            ("FAILED: seed 1, round 2", true),
+            ("cannot start a cluster", false),
+        ] {
+            let mut model = Command::new("sh");
+            model.args(["-c", "echo seed 1; echo \"$0\"; exit 1", line]);
+            assert_eq!(fails_a_round(&mut model).unwrap(), is_found);
+        }
+    }
 
     #[test]
     fn every_planted_bug_finds_its_line() {
