@@ -30,6 +30,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
 use clap::ValueEnum;
 use clap::builder::RangedU64ValueParser;
@@ -53,8 +54,8 @@ pub struct Options {
     /// Determines verbs and faults, but not their timing [default: a new one]
     #[arg(long)]
     seed: Option<u64>,
-    /// Clusters that run at once
-    #[arg(long, default_value_t = 12, value_parser = positive())]
+    /// Clusters that run at once; six keep two cores busy
+    #[arg(long, default_value_t = 6, value_parser = positive())]
     jobs: usize,
     /// Number of the first round
     #[arg(long, default_value_t = 0)]
@@ -128,6 +129,8 @@ pub fn run(options: &Options) -> bool {
     println!("seed {seed}");
     let end = options.from.saturating_add(options.rounds);
     let (next, stop) = (&AtomicUsize::new(options.from), &AtomicBool::new(false));
+    // Clusters run side by side and end together, so an estimate from those that have ended would be far too long.
+    let played = &AtomicUsize::new(0);
     let (mut total, mut failures) = (Tally::default(), 0);
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
@@ -140,7 +143,7 @@ pub fn run(options: &Options) -> bool {
                     }
                     let rounds = first..end.min(first + options.per_cluster);
                     let mut tally = Tally::default();
-                    let failure = run_cluster(options, seed, rounds, stop, &mut tally);
+                    let failure = run_cluster(options, seed, rounds, stop, played, &mut tally);
                     stop.fetch_or(failure.is_some() && !options.keep_going, Ordering::Relaxed);
                     drop(sender.send((tally, failure)));
                 }
@@ -152,7 +155,8 @@ pub fn run(options: &Options) -> bool {
                 failures += 1;
                 println!("{report}");
             }
-            println!("{}", total.progress(options.rounds, begun.elapsed()));
+            let done = played.load(Ordering::Relaxed);
+            println!("{}", progress(done, options.rounds, begun.elapsed()));
         }
     });
     let mut gaps = total.gaps();
@@ -162,12 +166,20 @@ pub fn run(options: &Options) -> bool {
     failures == 0 && gaps.is_empty()
 }
 
-/// Returns the report of a failure.
+fn progress(done: usize, rounds: usize, elapsed: Duration) -> String {
+    let seconds = elapsed.as_secs_f64();
+    let (percent, rate) = (100 * done / rounds, done.max(1) as f64 / seconds);
+    let eta = (rounds - done) as f64 / rate;
+    format!("{percent:3}%  {done}/{rounds} rounds in {seconds:.0} s  {rate:.1}/s  eta {eta:.0} s")
+}
+
+/// Counts its rounds in `played`, and returns the report of a failure.
 fn run_cluster(
     options: &Options,
     seed: u64,
     rounds: Range<usize>,
     stop: &AtomicBool,
+    played: &AtomicUsize,
     tally: &mut Tally,
 ) -> Option<String> {
     let (first, deck) = (rounds.start, options.deck());
@@ -178,11 +190,13 @@ fn run_cluster(
     let mut session = Session::new(&mut lab, tally);
     let mut last = first;
     let mut wanted = rounds.take_while(|_| !stop.load(Ordering::Relaxed));
-    let played = wanted.try_for_each(|round| {
+    let result = wanted.try_for_each(|round| {
         last = round;
-        session.play(&deck, seed, round)
+        let result = session.play(&deck, seed, round);
+        played.fetch_add(1, Ordering::Relaxed);
+        result
     });
-    let result = played.and_then(|()| session.finish());
+    let result = result.and_then(|()| session.finish());
     if options.verbose {
         print!("{}", lab.transcript());
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
 use clap::ValueEnum;
 use testkit::guest::Condition;
@@ -89,15 +88,6 @@ impl Tally {
         let missing =
             wanted.filter(|&it| self.count(Event::Round) >= LONG_RUN && self.count(it) == 0);
         missing.map(|it| format!("{it:?}")).collect()
-    }
-
-    pub(crate) fn progress(&self, rounds: usize, elapsed: Duration) -> String {
-        let (done, seconds) = (self.count(Event::Round), elapsed.as_secs_f64());
-        let (percent, rate) = (100 * done / rounds, done.max(1) as f64 / seconds);
-        let eta = (rounds - done) as f64 / rate;
-        format!(
-            "{percent:3}%  {done}/{rounds} rounds in {seconds:.0} s  {rate:.1}/s  eta {eta:.0} s"
-        )
     }
 }
 
