@@ -33,7 +33,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 fn main() -> Result<()> {
     let (mut dir, mut programs) = (PathBuf::from("/var/tmp"), None);
-    // `cargo bench` adds that word.
+    // `cargo bench` adds `--bench`.
     let mut words = std::env::args().skip(1).filter(|it| it != "--bench");
     while let Some(word) = words.next() {
         match word.as_str() {

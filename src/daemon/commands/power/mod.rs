@@ -32,7 +32,7 @@ pub(crate) struct Power<'a> {
     pub(crate) peers: &'a PeerClient,
 }
 
-/// For a daemon that has just started to hear its peer.
+/// How long a command waits to learn where its resource is. A daemon that has just started has not heard its peer yet.
 const LOCATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Readdresses a call about a workload to the host that has it.
@@ -62,7 +62,7 @@ pub(crate) fn route(
     }
 }
 
-/// Whether this host knows where the resource is. If it neither serves it nor hears the peer, that may have taken over.
+/// Whether this host knows where the resource is. A peer that it does not hear may have taken the resource over.
 fn is_located(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> bool {
     let known = board.controller_state(resource.id());
     serves(board, resource)
