@@ -4,8 +4,12 @@
 //! An operation is work for the kernel; a wake-up is a system call, and at depth 1 most of the latency. A busy machine
 //! adds wake-ups, since completions that would have come together come one by one. So writes are counted in many short
 //! stretches, and the best one shows what this code needs when nothing disturbs it.
+//!
+//! The volumes are in memory. On a slow disk every stretch would include a publication of the shard's state, which
+//! allocates, and no completions would come together.
 
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -14,12 +18,13 @@ use core::time::Duration;
 use nbd_frontend::ClientCommand;
 use nix::errno::Errno;
 use replicator::io::{
-    Backend, BackendKind, Completion, Op, OpKey, Socket, Token, Wait, Waker, clock, open_backend,
+    Backend, BackendKind, Completion, FileRoute, Op, OpKey, Socket, Token, Wait, Waker, clock,
+    open_backend,
 };
 
 use super::pair::Pair;
 use super::rig::Guest;
-use test_common::allocations;
+use test_common::{TestDir, allocations};
 
 #[global_allocator]
 static ALLOCATOR: allocations::Counting = allocations::Counting;
@@ -73,6 +78,19 @@ fn metered() -> Result<Box<dyn Backend>, Errno> {
     Ok(Box::new(Metered { inner, meter }))
 }
 
+/// Sends an operation on a file in memory to the ring, as if it were on a block device. Otherwise the event loop would
+/// carry it out itself.
+fn as_on_a_device(mut op: Op) -> Op {
+    if let Op::Write { file, .. } | Op::Sync { file } = &mut op {
+        file.route = FileRoute::Ring;
+    }
+    // On a device this is only a flag of the same operation. On tmpfs it would send the write to a thread.
+    if let Op::Write { durable, .. } = &mut op {
+        *durable = false;
+    }
+    op
+}
+
 impl Backend for Metered {
     fn kind(&self) -> BackendKind {
         self.inner.kind()
@@ -88,7 +106,7 @@ impl Backend for Metered {
 
     fn submit(&mut self, token: Token, op: Op) -> OpKey {
         self.meter.ops.fetch_add(1, Ordering::Relaxed);
-        self.inner.submit(token, op)
+        self.inner.submit(token, as_on_a_device(op))
     }
 
     fn cancel(&mut self, key: OpKey) {
@@ -188,7 +206,8 @@ fn idle_wake_ups() -> f64 {
 
 #[test]
 fn a_write_and_an_idle_second_cost_no_more_than_they_must() {
-    let mut pair = Pair::start_with(metered, [None, None]);
+    let memory = TestDir::under(Path::new("/dev/shm"), "costs");
+    let mut pair = Pair::routed_in(memory, metered, [None, None], |_| {}, |direct| direct);
     pair.add_b();
     let mut guest = pair.a.client();
     let one = best(&mut guest, 1, false);

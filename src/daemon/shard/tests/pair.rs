@@ -54,11 +54,22 @@ impl Pair {
     /// Like [`Self::prepared`]; `route` gets A's addresses, and returns those that B dials.
     pub(super) fn routed(
         backend: MakeBackend,
+        security: [Option<Arc<Security>>; 2],
+        prepare: impl Fn(&mut Node),
+        route: impl FnOnce([SocketAddr; 2]) -> [SocketAddr; 2],
+    ) -> Self {
+        Self::routed_in(TestDir::new("shard"), backend, security, prepare, route)
+    }
+
+    /// Like [`Self::routed`], with the files of both nodes in `dir`.
+    pub(super) fn routed_in(
+        dir: TestDir,
+        backend: MakeBackend,
         [security_a, security_b]: [Option<Arc<Security>>; 2],
         prepare: impl Fn(&mut Node),
         route: impl FnOnce([SocketAddr; 2]) -> [SocketAddr; 2],
     ) -> Self {
-        let dir = Arc::new(TestDir::new("shard"));
+        let dir = Arc::new(dir);
         let listeners = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").unwrap());
         let [address, second] = [0, 1].map(|nr: usize| listeners[nr].local_addr().unwrap());
         // A path where nobody answers: the next one is tried.
