@@ -15,6 +15,14 @@ pub(crate) const RELEASES: [(&str, &str); 3] = [
     ("0.1.0", "42b3211952ea"),
 ];
 
+/// For releases before the latest, which serve only as the start of an upgrade: their speed does not matter.
+const QUICK_BUILD: [(&str, &str); 4] = [
+    ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"),
+    ("CARGO_PROFILE_RELEASE_LTO", "off"),
+    ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
+    ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
+];
+
 /// Mounts the disk in a machine, whose agent may answer before udev has made the link.
 pub(super) const MOUNT: &str = "udevadm wait --timeout 300 /dev/disk/by-id/virtio-payload
     mount -r /dev/disk/by-id/virtio-payload /mnt";
@@ -128,6 +136,9 @@ fn build_released(commit: &str) -> Result<PathBuf> {
         succeed(tar.current_dir(&source).arg("-xf").arg(&archive))?;
         let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
         cargo.env(version::COMMIT_VARIABLE, commit);
+        if commit != RELEASES[0].1 {
+            cargo.envs(QUICK_BUILD);
+        }
         succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
     })?;
     Ok(target.join("deb"))
