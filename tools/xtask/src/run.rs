@@ -106,6 +106,16 @@ pub(crate) fn output(command: &mut Command) -> Option<String> {
         .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Like [`output`], but all that the command prints also appears on our own output, as it comes.
+pub(crate) fn echoed_output(command: &mut Command) -> Result<Option<String>, String> {
+    let mut all = String::new();
+    let has_passed = by_lines(command, |line| {
+        println!("{line}");
+        all.extend([line, "\n"]);
+    })?;
+    Ok(has_passed.then_some(all))
+}
+
 /// Whether `program` is on PATH, or in a directory that only root has on PATH.
 pub(crate) fn has_program(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -127,4 +137,16 @@ pub(crate) fn shown(command: &Command) -> String {
 
 fn cannot_start(command: &Command, error: &std::io::Error) -> String {
     format!("cannot start `{}`: {error}", shown(command))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn echoed_output_is_returned_only_after_success() {
+        let run = |script| echoed_output(Command::new("sh").args(["-c", script]));
+        assert_eq!(run("echo a; printf b"), Ok(Some("a\nb\n".to_owned())));
+        assert_eq!(run("echo a; exit 1"), Ok(None));
+    }
 }

@@ -279,7 +279,7 @@ fn meet(parts: &mut Log) -> Outcome {
     let mut command =
         run::cargo("test --locked --profile sim -p replicator --lib -- --ignored --nocapture");
     command.args(["tests::meetings", "tests::orders"]);
-    let Some(told) = run::output(&mut command) else {
+    let Some(told) = run::echoed_output(&mut command)? else {
         println!("FAILED: {}", run::shown(&command));
         return Ok(false);
     };
@@ -287,7 +287,6 @@ fn meet(parts: &mut Log) -> Outcome {
         let is_its = |line: &&str| line.split(' ').next() == Some(search);
         let line = told.lines().rfind(is_its);
         let line = line.ok_or("it does not say how far it came")?;
-        println!("{line}");
         parts.add("meet", line)?;
     }
     crash_images(parts)
@@ -297,7 +296,7 @@ fn crash_images(parts: &mut Log) -> Outcome {
     let mut command = run::cargo(
         "test --locked --profile sim -p replicator --test crash_images -- --show-output",
     );
-    let Some(told) = run::output(&mut command) else {
+    let Some(told) = run::echoed_output(&mut command)? else {
         println!("FAILED: {}", run::shown(&command));
         return Ok(false);
     };
