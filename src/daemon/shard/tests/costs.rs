@@ -5,8 +5,7 @@
 //! adds wake-ups, since completions that would have come together come one by one. So writes are counted in many short
 //! stretches, and the best one shows what this code needs when nothing disturbs it.
 //!
-//! The volumes are in memory. On a slow disk every stretch would include a publication of the shard's state, which
-//! allocates, and no completions would come together.
+//! The volumes are in memory, since the completions of a slow disk never come together.
 
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -32,6 +31,9 @@ static ALLOCATOR: allocations::Counting = allocations::Counting;
 /// Writes in each stretch: more than are in flight at once, and few enough that some stretch is undisturbed.
 const WRITES: u64 = 64;
 const STRETCHES: usize = 60;
+/// A shard publishes its state twice a second, which allocates. On a busy machine a stretch therefore has only as many
+/// writes as fit into this time, so that most stretches lie between two publications.
+const STRETCH_TIME: Duration = Duration::from_millis(150);
 
 /// The Primary receives, writes, sends to the peer, gets the acknowledgement and answers; the Secondary receives,
 /// writes and acknowledges.
@@ -145,6 +147,17 @@ fn count() -> Cost {
     }
 }
 
+/// How many writes the next stretch has. `paces` has the time for one write in each earlier stretch. Their median
+/// decides, so that a single stall changes nothing.
+fn stretch_length(paces: &mut [Duration], depth: u64) -> u64 {
+    paces.sort_unstable();
+    let Some(median) = paces.get(paces.len() / 2) else {
+        return WRITES;
+    };
+    let fitting = STRETCH_TIME.as_nanos() / median.as_nanos().max(1);
+    u64::try_from(fitting).unwrap().clamp(2 * depth, WRITES)
+}
+
 /// What each write costs when `write` makes `writes` of them.
 fn cost(writes: f64, write: impl FnOnce()) -> Cost {
     let before = count();
@@ -168,13 +181,13 @@ fn best(guest: &mut Guest, depth: u64, fua: bool) -> Cost {
         });
     };
     let mut nr = 0;
-    let mut stretch = || {
-        let end = nr + WRITES;
+    let mut stretch = |writes: u64| {
+        let end = nr + writes;
         for first in nr..nr + depth {
             submit(guest, first);
         }
         nr += depth;
-        for _ in 0..WRITES {
+        for _ in 0..writes {
             assert!(guest.next_reply().unwrap().result.is_ok());
             if nr < end {
                 submit(guest, nr);
@@ -182,8 +195,13 @@ fn best(guest: &mut Guest, depth: u64, fua: bool) -> Cost {
             }
         }
     };
-    let writes = f64::from(u32::try_from(WRITES).unwrap());
-    let stretches: Vec<Cost> = (0..STRETCHES).map(|_| cost(writes, &mut stretch)).collect();
+    let (mut stretches, mut paces) = (Vec::new(), Vec::new());
+    for _ in 0..STRETCHES {
+        let writes = u32::try_from(stretch_length(&mut paces, depth)).unwrap();
+        let begin = clock::now();
+        stretches.push(cost(writes.into(), || stretch(writes.into())));
+        paces.push(clock::now().since(begin) / writes);
+    }
     let least = |of: fn(&Cost) -> f64| stretches.iter().map(of).fold(f64::MAX, f64::min);
     Cost {
         ops: least(|cost| cost.ops),
