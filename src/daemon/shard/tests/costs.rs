@@ -28,7 +28,7 @@ use test_common::{TestDir, allocations};
 #[global_allocator]
 static ALLOCATOR: allocations::Counting = allocations::Counting;
 
-/// Writes in each stretch: more than are in flight at once, and few enough that some stretch is undisturbed.
+/// The most writes in a stretch: more than are in flight at once, and few enough that some stretch is undisturbed.
 const WRITES: u64 = 64;
 const STRETCHES: usize = 60;
 /// A shard publishes its state twice a second, which allocates. On a busy machine a stretch therefore has only as many
@@ -80,13 +80,13 @@ fn metered() -> Result<Box<dyn Backend>, Errno> {
     Ok(Box::new(Metered { inner, meter }))
 }
 
-/// Sends an operation on a file in memory to the ring, as if it were on a block device. Otherwise the event loop would
-/// carry it out itself.
+/// Has the ring carry out writes and flushes, as it does for a block device. For a file in memory, the event loop would
+/// carry them out itself.
 fn as_on_a_device(mut op: Op) -> Op {
     if let Op::Write { file, .. } | Op::Sync { file } = &mut op {
         file.route = FileRoute::Ring;
     }
-    // On a device this is only a flag of the same operation. On tmpfs it would send the write to a thread.
+    // On a device, a durable write is the same operation with one more flag. On tmpfs it would go to a thread.
     if let Op::Write { durable, .. } = &mut op {
         *durable = false;
     }
