@@ -45,6 +45,7 @@ pub(super) struct Run<'a> {
 struct State {
     stage: StageName,
     stage_began: Instant,
+    longest_start: Duration,
     checks: Vec<Check>,
     suggestions: Vec<Suggestion>,
 }
@@ -60,6 +61,7 @@ impl<'a> Run<'a> {
         let state = State {
             stage: schedule.0.first().copied().unwrap_or(StageName::Cleanup),
             stage_began: now(),
+            longest_start: Duration::ZERO,
             checks: Vec::new(),
             suggestions: Vec::new(),
         };
@@ -136,6 +138,16 @@ impl<'a> Run<'a> {
     pub(super) fn time_left(&self) -> Duration {
         let deadline = self.schedule.deadline(self.state().stage);
         deadline.saturating_sub(now() - self.began)
+    }
+
+    /// The longest time that the guest has needed in this run, from `start` to its first record.
+    pub(super) fn longest_start(&self) -> Duration {
+        self.state().longest_start
+    }
+
+    pub(super) fn note_start(&self, time: Duration) {
+        let longest = &mut self.state().longest_start;
+        *longest = time.max(*longest);
     }
 
     /// Runs a verb here, with `--node`, `--yes` and `-o json`.

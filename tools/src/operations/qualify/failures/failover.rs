@@ -15,11 +15,17 @@ use crate::operations::qualify::text::quantity;
 
 pub(super) const ID: &str = "failover";
 
-/// With less time, a slow start of the guest would count as none.
-pub(super) const TIME_NEEDED: Duration = Duration::from_secs(60);
+/// How long a guest that runs may take to write before the cut.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// From the end of the cut until the guest must write.
+/// What a check takes besides the start of the guest: the cut, the resync and the audit.
+const TIME_BESIDES_START: Duration = Duration::from_secs(30);
+
+/// From the end of the cut until the guest must write, on hosts that start it quickly.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The same when the time of the stage is running out.
+const START_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// Leaves the voters time for their disks even with `fast` timing.
 const CUT_MIN: Duration = Duration::from_secs(5);
@@ -61,7 +67,7 @@ pub(super) fn check(
         return Ok(());
     }
     let before = guest.acknowledged(run)?;
-    if (guest.wait_for_records(run, host, before, TIME_NEEDED)?).is_none() {
+    if (guest.wait_for_records(run, host, before, WRITE_TIMEOUT)?).is_none() {
         record(Check::failed(ID, "the guest does not write before the cut"));
         return Ok(());
     }
@@ -91,6 +97,17 @@ pub(super) fn check(
     }
     record(finding.check(host, survivor, plan.scope, time));
     audit(run, guest, host)
+}
+
+/// The time that a check needs on hosts that have taken up to `longest_start` to start the guest.
+pub(super) fn time_needed(longest_start: Duration) -> Duration {
+    TIME_BESIDES_START + longest_start.max(START_TIMEOUT_MIN)
+}
+
+/// However little time is left, a start that is about as slow as the earlier ones must not count as none.
+fn start_timeout(time_left: Duration, longest_start: Duration) -> Duration {
+    let usual = time_left.clamp(START_TIMEOUT_MIN, START_TIMEOUT);
+    usual.max(2 * longest_start)
 }
 
 /// How long a host is cut off whose peer takes over after `takeover_seconds`.
@@ -132,7 +149,7 @@ fn watch(
     if is_blind && writes_within(Duration::ZERO)? {
         return Ok(writes(false));
     }
-    if writes_within(run.time_left().clamp(TIME_NEEDED / 2, START_TIMEOUT))? {
+    if writes_within(start_timeout(run.time_left(), run.longest_start()))? {
         return Ok(writes(true));
     }
     let status = scratch_on(run, survivor).and_then(|it| it.guest);
@@ -197,6 +214,22 @@ mod tests {
         let all = [Timing::FAST, Timing::DEFAULT, Timing::RELAXED];
         let seconds = all.map(|it| cut_time(Some(it.grant.as_secs_f64())).as_secs());
         assert_eq!(seconds, [5, 5, 14]);
+    }
+
+    #[test]
+    fn hosts_that_start_the_guest_slowly_get_the_time_for_it() {
+        // Seconds: the longest start, the time left, the time needed, and the timeout.
+        for (start, left, needed, timeout) in [
+            (3, 400, 60, 90),
+            (3, 45, 60, 45),
+            (3, 0, 60, 30),
+            (84, 400, 114, 168),
+            (84, 45, 114, 168),
+        ] {
+            let [start, left] = [start, left].map(Duration::from_secs);
+            assert_eq!(time_needed(start).as_secs(), needed);
+            assert_eq!(start_timeout(left, start).as_secs(), timeout);
+        }
     }
 
     #[test]

@@ -60,13 +60,14 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
             return Ok(());
         }
     };
+    let failover_time = failover::time_needed(run.longest_start());
     // The first failover brings the guest to the second host, and the second one brings it back.
     for (host, survivor) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
         attempt(run, leases::ID, host, leases::TIME_NEEDED, || {
             serve_on(run, host)?;
             leases::check(run, host)
         })?;
-        attempt(run, failover::ID, host, failover::TIME_NEEDED, || {
+        attempt(run, failover::ID, host, failover_time, || {
             serve_on(run, host)?;
             failover::check(run, &guest, host, survivor)
         })?;

@@ -43,7 +43,7 @@ use super::run::{Run, describe};
 use crate::client::local;
 use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
 use crate::context::Failure;
-use crate::context::clock::{Deadline, POLL};
+use crate::context::clock::{Deadline, POLL, now};
 use crate::operations::guest::socket_of;
 
 /// Time from the start of QEMU to the first record, which is mostly that of an emulated BIOS.
@@ -183,9 +183,10 @@ fn can_migrate(run: &Run<'_>) -> Result<bool, Failure> {
     Ok(run.context.load_config()?.config.net.tls != Tls::Off)
 }
 
-/// Starts the guest on `node`, which serves its volume, and waits until it writes.
-fn start(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
-    let name = run.resource();
+/// Starts the guest on `node`, which serves its volume, and waits until it writes. Returns that record, and how long
+/// all this took.
+fn start(run: &Run<'_>, node: &str) -> Result<(Record, Duration), Failure> {
+    let (name, began) = (run.resource(), now());
     if scratch_status(run, &run.node)?.guest.is_none() {
         // The guest has nothing to save, so a stop need not ask it.
         let mut keys = vec![("domain", name), ("on-demote", "destroy")];
@@ -196,9 +197,12 @@ fn start(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
         order(run, &words.collect::<Vec<_>>())?;
     }
     let started = order(run, &["start", name]).and_then(|()| next_record(run, node));
-    started.inspect_err(|failure| {
+    let record = started.inspect_err(|failure| {
         FAILED_START.get_or_init(|| describe(failure));
-    })
+    })?;
+    let time = began.elapsed();
+    run.note_start(time);
+    Ok((record, time))
 }
 
 /// Stops the guest, and has `node` serve its volume.

@@ -17,7 +17,6 @@ use super::records::{Ledger, Record};
 use super::replica::Replica;
 use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, start, survey};
 use crate::context::Failure;
-use crate::context::clock::now;
 use crate::operations::config::adjust::apply_files;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::{Run, describe};
@@ -50,7 +49,6 @@ pub(in crate::operations::qualify) fn run(run: &Run<'_>) -> Result<(), Failure> 
     let mut stage = Stage {
         run,
         pause_max: platform.uses_kvm.then_some(PAUSE_MAX),
-        step_time: STEP_TIME_MIN,
         running: None,
     };
     let (node, peer) = (run.node.as_str(), run.peer.as_str());
@@ -85,8 +83,6 @@ struct Stage<'a> {
     run: &'a Run<'a>,
     /// `None` for an emulated guest, whose pauses say little about real ones.
     pause_max: Option<Duration>,
-    /// How long a step is expected to take on these hosts: as long as a start did.
-    step_time: Duration,
     /// Where the guest runs, and its last known record.
     running: Option<(&'a str, Record)>,
 }
@@ -124,10 +120,7 @@ impl<'a> Stage<'a> {
         }
         self.run.step(&format!("starting the guest on {node}"));
         self.running = None;
-        let started = park(self.run, node).and_then(|()| {
-            let began = now();
-            Ok((start(self.run, node)?, began.elapsed()))
-        });
+        let started = park(self.run, node).and_then(|()| start(self.run, node));
         let (record, time) = match started {
             Ok(started) => started,
             Err(failure) => {
@@ -136,7 +129,6 @@ impl<'a> Stage<'a> {
             }
         };
         self.running = Some((node, record));
-        self.step_time = self.step_time.max(time);
         let message = format!("the guest writes {} after the command", seconds(time));
         let figure = Figure::new("time to start", time.as_secs_f64(), Unit::Seconds);
         self.run
@@ -357,7 +349,9 @@ impl<'a> Stage<'a> {
 
     /// Records a skipped check unless there is time for so many steps. Those before the second start count it, too.
     fn has_time(&self, id: &str, subject: &str, steps: u32) -> bool {
-        let has_time = self.run.time_left() >= self.step_time * steps;
+        // A step is expected to take as long as a start did on these hosts.
+        let step_time = self.run.longest_start().max(STEP_TIME_MIN);
+        let has_time = self.run.time_left() >= step_time * steps;
         if !has_time {
             let check = Check::skipped(id, "the time for this stage is used up").about(subject);
             self.run.record(check.next("twinadm qualify --only guest"));
