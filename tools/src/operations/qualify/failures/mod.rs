@@ -40,6 +40,35 @@ pub(super) enum Probe {
     Leases,
 }
 
+/// The kinds of checks in this stage.
+#[derive(Clone, Copy, Debug)]
+enum Trial {
+    Leases,
+    Failover,
+    Arbitrator,
+}
+
+impl Trial {
+    const fn id(self) -> &'static str {
+        match self {
+            Self::Leases => leases::ID,
+            Self::Failover => failover::ID,
+            Self::Arbitrator => arbitrator::ID,
+        }
+    }
+
+    /// A check that begins with less time would fail for the lack of it. If the guest `must_move` to the other host
+    /// first, that costs one more start.
+    fn time_needed(self, must_move: bool, longest_start: Duration) -> Duration {
+        let own = match self {
+            Self::Leases => leases::TIME_NEEDED,
+            Self::Failover => failover::time_needed(longest_start),
+            Self::Arbitrator => arbitrator::TIME_NEEDED,
+        };
+        own + longest_start * u32::from(must_move)
+    }
+}
+
 pub(super) fn answer(
     context: &Context,
     resource: &str,
@@ -60,14 +89,13 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
             return Ok(());
         }
     };
-    let failover_time = failover::time_needed(run.longest_start());
     // The first failover brings the guest to the second host, and the second one brings it back.
     for (host, survivor) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
-        attempt(run, leases::ID, host, leases::TIME_NEEDED, || {
+        attempt(run, Trial::Leases, host, || {
             serve_on(run, host)?;
             leases::check(run, host)
         })?;
-        attempt(run, failover::ID, host, failover_time, || {
+        attempt(run, Trial::Failover, host, || {
             serve_on(run, host)?;
             failover::check(run, &guest, host, survivor)
         })?;
@@ -76,21 +104,26 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
         run.record(Check::skipped(arbitrator::ID, "the cluster has none"));
         return Ok(());
     };
-    attempt(run, arbitrator::ID, node, arbitrator::TIME_NEEDED, || {
+    attempt(run, Trial::Arbitrator, node, || {
         run.settle()?;
         arbitrator::check(run, &guest, node)
     })
 }
 
-/// Runs a check that records its own result. Its error fails that check, and does not end the stage.
+/// Runs a check of `node` that records its own result. Its error fails that check, and does not end the stage.
 fn attempt(
     run: &Run<'_>,
-    id: &str,
+    trial: Trial,
     node: &str,
-    time_needed: Duration,
     check: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    if run.time_left() < time_needed {
+    let guest_host = match trial {
+        Trial::Leases | Trial::Failover => node,
+        Trial::Arbitrator => &run.node,
+    };
+    let must_move = scratch_on(run, guest_host).is_none_or(|it| it.role != Some(Role::Primary));
+    let id = trial.id();
+    if run.time_left() < trial.time_needed(must_move, run.longest_start()) {
         let skipped = Check::skipped(id, "the time for this stage is used up");
         run.record(skipped.about(node).next("twinadm qualify --only failures"));
     } else if let Err(failure) = check() {
@@ -154,4 +187,27 @@ fn audit(run: &Run<'_>, guest: &Guest, node: &str) -> Result<(), Failure> {
     };
     run.record(check.about(format!("after the cut of {node}")));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_needs_time_for_each_start_of_the_guest() {
+        // Seconds: the longest start, and the time needed without and with a move.
+        for (trial, start, needed) in [
+            (Trial::Leases, 3, [15, 18]),
+            (Trial::Failover, 3, [60, 63]),
+            (Trial::Arbitrator, 3, [20, 23]),
+            (Trial::Leases, 84, [15, 99]),
+            (Trial::Failover, 84, [114, 198]),
+            (Trial::Arbitrator, 84, [20, 104]),
+        ] {
+            let start = Duration::from_secs(start);
+            let found =
+                [false, true].map(|must_move| trial.time_needed(must_move, start).as_secs());
+            assert_eq!(found, needed, "{trial:?}");
+        }
+    }
 }
