@@ -41,8 +41,7 @@ pub(super) fn check(run: &Run<'_>, guest: &Guest, arbitrator: &str) -> Result<()
         record(plan.failure(ID, arbitrator));
         return Ok(());
     }
-    let before = guest.acknowledged(run)?;
-    if (guest.wait_for_records(run, &run.node, before, REQUEST_TIMEOUT)?).is_none() {
+    if guest.writes_on(run, &run.node)?.is_none() {
         record(Check::failed(ID, "the guest does not write before the cut"));
         return Ok(());
     }

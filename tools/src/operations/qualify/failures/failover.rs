@@ -15,9 +15,6 @@ use crate::operations::qualify::text::quantity;
 
 pub(super) const ID: &str = "failover";
 
-/// How long a guest that runs may take to write before the cut.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// What a check takes besides the start of the guest: the cut, the resync and the audit.
 const TIME_BESIDES_START: Duration = Duration::from_secs(30);
 
@@ -66,11 +63,10 @@ pub(super) fn check(
         record(plan.failure(ID, host));
         return Ok(());
     }
-    let before = guest.acknowledged(run)?;
-    if (guest.wait_for_records(run, host, before, WRITE_TIMEOUT)?).is_none() {
+    let Some(before) = guest.writes_on(run, host)? else {
         record(Check::failed(ID, "the guest does not write before the cut"));
         return Ok(());
-    }
+    };
     let time = cut_time(plan.fate.after_seconds);
     run.step(&format!("cutting {host} off for {} s", time.as_secs()));
     let cut = match Cut::begin(run, host, plan.scope, time)? {

@@ -90,6 +90,14 @@ impl Guest {
         Ok(audit::ledger(run)?.highest().into())
     }
 
+    /// Waits until the guest writes on `node`, where it may still be booting. Returns the highest record that was
+    /// acknowledged before, or `None` if no other one follows.
+    pub(super) fn writes_on(&self, run: &Run<'_>, node: &str) -> Result<Option<u64>, Failure> {
+        let before = self.acknowledged(run)?;
+        let next = self.wait_for_records(run, node, before, WRITE_TIMEOUT)?;
+        Ok(next.map(|_| before))
+    }
+
     /// Waits until the guest has written a record above `after` on `node`, and returns its number.
     pub(super) fn wait_for_records(
         &self,
