@@ -121,8 +121,7 @@ fn attempt(
         Trial::Leases | Trial::Failover => node,
         Trial::Arbitrator => &run.node,
     };
-    let must_move = scratch_on(run, guest_host).is_none_or(|it| it.role != Some(Role::Primary));
-    let id = trial.id();
+    let (id, must_move) = (trial.id(), !serves(run, guest_host));
     if run.time_left() < trial.time_needed(must_move, run.longest_start()) {
         let skipped = Check::skipped(id, "the time for this stage is used up");
         run.record(skipped.about(node).next("twinadm qualify --only failures"));
@@ -136,7 +135,7 @@ fn attempt(
 /// Waits until `host` serves with its peer in sync. Moves the guest there, unless a failover has done so.
 fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
     let resource = run.resource();
-    if scratch_on(run, host).is_some_and(|it| is_mirroring(&it)) {
+    if serves(run, host) && wait_for_scratch(run, host, RESYNC_TIMEOUT, is_mirroring)? {
         return Ok(());
     }
     run.settle()?;
@@ -151,6 +150,10 @@ fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
 /// The scratch resource as `host` sees it; `None` while that host cannot be asked.
 fn scratch_on(run: &Run<'_>, host: &str) -> Option<ResourceStatus> {
     status_of(&run.on(host), run.resource())
+}
+
+fn serves(run: &Run<'_>, host: &str) -> bool {
+    scratch_on(run, host).is_some_and(|it| it.role == Some(Role::Primary))
 }
 
 fn is_mirroring(resource: &ResourceStatus) -> bool {
