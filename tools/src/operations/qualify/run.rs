@@ -12,7 +12,7 @@ use super::child;
 use super::hosts::Hosts;
 use super::outcome::{Check, StageName, Suggestion};
 use super::probe::{Probe, misunderstood};
-use super::schedule::Schedule;
+use super::schedule::{Schedule, step_timeout};
 use super::scratch;
 use crate::client::local::no_such_resource;
 use crate::context::clock::{Deadline, POLL, now, pause};
@@ -21,9 +21,6 @@ use crate::operations::task::Task;
 
 /// The daemon ends a probe after this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(150);
-
-/// How long a verb may go on after the time of its stage.
-const OVERTIME_MAX: Duration = Duration::from_secs(30);
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -170,7 +167,8 @@ impl<'a> Run<'a> {
         words: &[&str],
     ) -> Result<child::Printed, Failure> {
         self.check_in()?;
-        let deadline = Deadline::after(Some(self.time_left() + OVERTIME_MAX));
+        let timeout = step_timeout(self.time_left(), self.longest_start());
+        let deadline = Deadline::after(Some(timeout));
         let check_in = || match deadline.is_over() {
             true => {
                 let what = format!("twinadm {} has not ended", words.join(" "));

@@ -12,6 +12,15 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(600);
 /// A person pulls the plug, and the host boots.
 const POWER_CUT_TIME_MAX: Duration = Duration::from_secs(3600);
 
+/// How long a step may go on after the time of its stage.
+const OVERTIME_MAX: Duration = Duration::from_secs(30);
+
+/// How long a step is given before it counts as failed. However little time is left, one that is about as slow as the
+/// earlier starts of the guest is no failure.
+pub(super) fn step_timeout(time_left: Duration, longest_start: Duration) -> Duration {
+    (time_left + OVERTIME_MAX).max(2 * longest_start)
+}
+
 /// The time that is set aside for a stage.
 pub(super) const fn budget(stage: StageName) -> Duration {
     Duration::from_secs(match stage {
@@ -64,6 +73,15 @@ mod tests {
             Schedule(vec![Guest, Cleanup]).deadline(Guest).as_secs(),
             560
         );
+    }
+
+    #[test]
+    fn no_step_fails_because_the_guest_starts_as_slowly_as_before() {
+        // Seconds: the time left, the longest start, and the timeout.
+        for (left, start, timeout) in [(200, 0, 230), (0, 3, 30), (200, 84, 230), (45, 84, 168)] {
+            let [left, start] = [left, start].map(Duration::from_secs);
+            assert_eq!(step_timeout(left, start).as_secs(), timeout);
+        }
     }
 
     #[test]
