@@ -24,7 +24,7 @@ const DISK_LEN: usize = 1280 << 20;
 const RUN_TIMEOUT: Duration = Duration::from_secs(150);
 
 fn has_prerequisites() -> bool {
-    can_run() && have(&["mkfs.ext4"])
+    can_run() && have(&["mkfs.ext4", "losetup"])
 }
 
 /// A pair whose `kvm-b` can lose power.
@@ -133,6 +133,15 @@ impl Site {
         self.cluster.kill(B);
         wait_until("the filesystem is unmounted", PATIENCE, || {
             program("umount", &[&self.mount_point()]).code == Some(0)
+        });
+        // The mount namespaces of other tests have copied the mount, and keep its page cache until its directory goes.
+        fs::remove_dir_all(self.mount_point()).unwrap();
+        fs::create_dir(self.mount_point()).unwrap();
+        let image = self.dir.join("disk").display().to_string();
+        wait_until("the loop device is gone", PATIENCE, || {
+            program("losetup", &["--associated", &image])
+                .ok()
+                .is_empty()
         });
         self.disk.heal();
         self.disk.ignore_flushes(false);
