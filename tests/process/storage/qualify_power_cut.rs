@@ -242,6 +242,8 @@ fn a_disk_that_ignores_flushes_is_named_and_the_advice_repairs_what_else_it_has_
     require!(has_prerequisites());
     let mut site = Site::drained();
     site.start();
+    // The records that follow a vote would push it out of the usual cache, and onto the disk.
+    site.disk.set_cache_limit(DISK_LEN);
     site.disk.ignore_flushes(true);
     site.wait_for_votes();
     site.cut_power();

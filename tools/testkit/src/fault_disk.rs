@@ -22,7 +22,7 @@ use nbd_frontend::proto::request::{HeaderFormat, RequestHeader};
 /// Bytes that most disks write as a whole: a power cut leaves them as they were or as they were written, and so it may
 /// tear a block.
 pub const SECTOR_LEN: usize = 512;
-/// Bytes of writes in a cache. A full one makes its oldest writes durable.
+/// Bytes of writes in a cache, unless a test sets another limit. A full one makes its oldest writes durable.
 const CACHE_LEN: usize = 16 << 20;
 /// Second half of the greeting in the protocol's first handshake, which has no negotiation.
 const OLD_STYLE_MAGIC: u64 = 0x0000_4202_8186_1253;
@@ -125,6 +125,11 @@ impl FaultDisk {
         self.shared.lock().ignores_flushes = ignores;
     }
 
+    /// From now on, the cache holds up to `len` bytes of writes.
+    pub fn set_cache_limit(&self, len: usize) {
+        self.shared.lock().cache_limit = len;
+    }
+
     /// The bytes that writes did not reach, and those that they reached instead.
     pub fn spoilt(&self) -> Vec<Range<usize>> {
         self.shared.lock().spoilt.clone()
@@ -192,6 +197,7 @@ struct Content {
     cached: VecDeque<(usize, Vec<u8>)>,
     /// Bytes of these writes.
     cached_len: usize,
+    cache_limit: usize,
     ignores_flushes: bool,
     /// Requests that touch these bytes meet this fault.
     bad: Option<(Fault, Range<usize>)>,
@@ -217,6 +223,7 @@ impl Content {
             durable: vec![0; len],
             cached: VecDeque::new(),
             cached_len: 0,
+            cache_limit: CACHE_LEN,
             ignores_flushes: false,
             bad: None,
             spoilt: Vec::new(),
@@ -261,7 +268,7 @@ impl Content {
         self.now[start..start + data.len()].copy_from_slice(&data);
         self.cached_len += data.len();
         self.cached.push_back((start, data));
-        while self.cached_len > CACHE_LEN {
+        while self.cached_len > self.cache_limit {
             self.write_oldest();
         }
     }
