@@ -18,8 +18,9 @@ pub(crate) enum DiagnosisCommand {
     ///
     /// Runs `doctor`, measures the network and the disks, starts, migrates, backs up and restores a tiny guest, and
     /// cuts each node off in turn. It works on a scratch resource, announces its load, and asks you to confirm that
-    /// unless you add --yes. It takes at most ten minutes, and leaves nothing behind, even after a crash. A check that
-    /// would stop other guests is skipped without --disturb. The exit code is 0 if it has passed, and 1 if not.
+    /// unless you add --yes. It takes up to ten minutes, or longer if guests start very slowly. It leaves nothing
+    /// behind, even after a crash. A check that would stop other guests is skipped without --disturb. The exit code is
+    /// 0 if it has passed, and 1 if not.
     Qualify(Qualify),
     /// Collect states, decisions, files, logs and metadata for support
     ///
