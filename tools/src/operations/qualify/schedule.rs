@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::outcome::StageName;
 
-/// The longest run, unless it waits for a power cut.
+/// The time that is planned for a run, unless it waits for a power cut.
 const RUN_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// A person pulls the plug, and the host boots.
@@ -15,8 +15,8 @@ const POWER_CUT_TIME_MAX: Duration = Duration::from_secs(3600);
 /// How long a step may go on after the time of its stage.
 const OVERTIME_MAX: Duration = Duration::from_secs(30);
 
-/// How long a step is given before it counts as failed. However little time is left, one that is about as slow as the
-/// earlier starts of the guest is no failure.
+/// How long a step is given before it counts as failed. A step may include a start of the guest, so it gets at least
+/// twice the longest start so far.
 pub(super) fn step_timeout(time_left: Duration, longest_start: Duration) -> Duration {
     (time_left + OVERTIME_MAX).max(2 * longest_start)
 }

@@ -100,7 +100,7 @@ pub(super) fn time_needed(longest_start: Duration) -> Duration {
     TIME_BESIDES_START + longest_start.max(START_TIMEOUT_MIN)
 }
 
-/// However little time is left, a start that is about as slow as the earlier ones must not count as none.
+/// How long to wait for the guest after the cut: at least twice its longest start, however little time is left.
 fn start_timeout(time_left: Duration, longest_start: Duration) -> Duration {
     let usual = time_left.clamp(START_TIMEOUT_MIN, START_TIMEOUT);
     usual.max(2 * longest_start)
