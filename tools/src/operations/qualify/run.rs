@@ -42,6 +42,8 @@ pub(super) struct Run<'a> {
 struct State {
     stage: StageName,
     stage_began: Instant,
+    /// How long after the start of the run the stage must end.
+    deadline: Duration,
     longest_start: Duration,
     checks: Vec<Check>,
     suggestions: Vec<Suggestion>,
@@ -55,9 +57,11 @@ impl<'a> Run<'a> {
         schedule: Schedule,
         may_disturb: bool,
     ) -> Self {
+        let stage = schedule.0.first().copied().unwrap_or(StageName::Cleanup);
         let state = State {
-            stage: schedule.0.first().copied().unwrap_or(StageName::Cleanup),
+            stage,
             stage_began: now(),
+            deadline: schedule.deadline(stage),
             longest_start: Duration::ZERO,
             checks: Vec::new(),
             suggestions: Vec::new(),
@@ -133,8 +137,17 @@ impl<'a> Run<'a> {
 
     /// How long this stage may still take.
     pub(super) fn time_left(&self) -> Duration {
-        let deadline = self.schedule.deadline(self.state().stage);
-        deadline.saturating_sub(now() - self.began)
+        self.state().deadline.saturating_sub(now() - self.began)
+    }
+
+    /// Sets time aside for a check that begins now. Returns `false` if there is too little, so that it must be skipped.
+    pub(super) fn reserve(&self, time: Duration) -> bool {
+        let mut state = self.state();
+        let admitted = self
+            .schedule
+            .admit(state.deadline, now() - self.began + time);
+        state.deadline = admitted.unwrap_or(state.deadline);
+        admitted.is_some()
     }
 
     /// The longest time that the guest has needed in this run, from `start` to its first record.
@@ -233,6 +246,7 @@ impl<'a> Run<'a> {
     pub(super) fn begin_stage(&self, stage: StageName) {
         let mut state = self.state();
         (state.stage, state.stage_began) = (stage, now());
+        state.deadline = self.schedule.deadline(stage);
     }
 
     pub(super) fn take_checks(&self) -> Vec<Check> {

@@ -1,6 +1,7 @@
 //! Divides the ten minutes of a run among its stages. Pure.
 //!
-//! A stage may use all the time that the later ones do not need, so a quick stage leaves more to a slow one.
+//! A stage may use all the time that the later ones do not need, so a quick stage leaves more to a slow one. A stage
+//! that runs alone is given more time when it needs it, because that is how a user makes up for skipped checks.
 
 use std::time::Duration;
 
@@ -50,6 +51,15 @@ impl Schedule {
         }
     }
 
+    /// The deadline of a stage once it begins a check that would be over at `end`. `None`: the check is skipped.
+    pub(super) fn admit(&self, deadline: Duration, end: Duration) -> Option<Duration> {
+        match self.0[..] {
+            // `end` is an estimate, and the deadline also limits how long the check may wait.
+            [only, StageName::Cleanup] => Some(deadline.max(end + budget(only))),
+            _ => (end <= deadline).then_some(deadline),
+        }
+    }
+
     /// Percent done, and the time that may be left, when `stage` has run for `elapsed`.
     pub(super) fn progress(&self, stage: StageName, elapsed: Duration) -> (u128, Duration) {
         let whole: Duration = self.0.iter().copied().map(budget).sum();
@@ -82,6 +92,20 @@ mod tests {
             let [left, start] = [left, start].map(Duration::from_secs);
             assert_eq!(step_timeout(left, start).as_secs(), timeout);
         }
+    }
+
+    #[test]
+    fn a_stage_that_runs_alone_skips_no_check_for_lack_of_time() {
+        let deadlines = |stages: &[StageName]| {
+            let (schedule, deadline) = (Schedule(stages.to_vec()), Duration::from_secs(560));
+            let admit = |end| schedule.admit(deadline, Duration::from_secs(end));
+            [100, 560, 700].map(|end| admit(end).map(|it| it.as_secs()))
+        };
+        for stage in [Guest, Failures] {
+            assert_eq!(deadlines(&[stage, Cleanup]), [560, 760, 900].map(Some));
+        }
+        let together = deadlines(&[Guest, Failures, Cleanup]);
+        assert_eq!(together, [Some(560), Some(560), None]);
     }
 
     #[test]

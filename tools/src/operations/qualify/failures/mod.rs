@@ -122,7 +122,7 @@ fn attempt(
         Trial::Arbitrator => &run.node,
     };
     let (id, must_move) = (trial.id(), !serves(run, guest_host));
-    if run.time_left() < trial.time_needed(must_move, run.longest_start()) {
+    if !run.reserve(trial.time_needed(must_move, run.longest_start())) {
         let skipped = Check::skipped(id, "the time for this stage is used up");
         run.record(skipped.about(node).next("twinadm qualify --only failures"));
     } else if let Err(failure) = check() {

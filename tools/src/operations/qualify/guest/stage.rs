@@ -351,7 +351,7 @@ impl<'a> Stage<'a> {
     fn has_time(&self, id: &str, subject: &str, steps: u32) -> bool {
         // A step is expected to take as long as a start did on these hosts.
         let step_time = self.run.longest_start().max(STEP_TIME_MIN);
-        let has_time = self.run.time_left() >= step_time * steps;
+        let has_time = self.run.reserve(step_time * steps);
         if !has_time {
             let check = Check::skipped(id, "the time for this stage is used up").about(subject);
             self.run.record(check.next("twinadm qualify --only guest"));
