@@ -549,7 +549,7 @@ impl Guest {
             (Order::Forget, Ok(()), _) => self.probe.note_saved_memory_discarded(),
             // The hypervisor reports the guest's state, but not which storage backs its disk.
             (Order::Inspect, Err(_), Some(_)) if self.probe.has_seen_domain() => {
-                self.stopping.fail()
+                self.stopping.note_failed_inspection()
             }
             (Order::Forget, Err(_), _) => {
                 self.probe.schedule_at(now.plus(PROBE_INTERVAL_SECONDARY))

@@ -31,7 +31,7 @@ const ORDERS_MAX: usize = 100;
 /// The condition of the guest on one host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Guest {
-    /// It starts and shuts down at once. This ends any of the next three conditions.
+    /// It starts and shuts down at once. This ends any of the next four conditions.
     Healthy,
     /// It does not react to the power button.
     IgnoresShutdown,
@@ -39,6 +39,8 @@ pub(crate) enum Guest {
     FailsToStart,
     /// The host has too little memory for it.
     LacksMemory,
+    /// The hypervisor tells its state, but is too slow to tell its disks.
+    CannotBeInspected,
     /// Somebody pauses it now.
     Paused,
     /// Like [`Self::Paused`], but no probe has seen that yet.
@@ -191,6 +193,8 @@ impl Supervisor {
                 board.resource(id).guest.shown = shown;
                 board.resource(id).guest.condition = condition;
                 board.resource(id).guest.exits = exits;
+                board.resource(id).guest.has_libvirt_failed_stop =
+                    self.machine.has_hypervisor_failed_stop();
                 if has_answer {
                     board.power.starts.remove(&id);
                 }
@@ -286,6 +290,9 @@ impl Hypervisor {
             Order::Kill(_) => {
                 note("kill");
                 self.end(Ended::Crashed);
+            }
+            Order::Inspect if self.condition == Guest::CannotBeInspected => {
+                return Err(Fault::TimedOut);
             }
             Order::Look | Order::Glance | Order::Inspect | Order::Forget => {}
             Order::Guard(_) | Order::Freeze(_) | Order::Thaw(_) => {}

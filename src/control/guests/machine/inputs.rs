@@ -45,6 +45,9 @@ pub trait GuestInputs {
     /// Whether the hypervisor did not answer the last probe.
     fn is_hypervisor_silent(&self) -> bool;
 
+    /// Whether the stop has failed before the request reached the guest, through a fault of the hypervisor.
+    fn has_hypervisor_failed_stop(&self) -> bool;
+
     /// Notes that the target of a migration has all of the guest, and that its process here is exiting. The process
     /// only holds memory from now on. Takes effect with the next [`Guest::handle_role`].
     fn note_departed(&mut self);
@@ -141,6 +144,10 @@ impl GuestInputs for Guest {
 
     fn is_hypervisor_silent(&self) -> bool {
         self.probe.is_unresponsive()
+    }
+
+    fn has_hypervisor_failed_stop(&self) -> bool {
+        self.stopping.has_hypervisor_failed()
     }
 
     fn note_departed(&mut self) {

@@ -67,6 +67,8 @@ pub(super) struct Stopping {
     owed: u8,
     request: Request,
     failed: bool,
+    /// The hypervisor has failed to check the storage or to deliver the request, and has delivered no other one.
+    is_obstructed: bool,
     /// The last order before the stop request, until a later order has probed the guest. The probes of this order and
     /// of earlier ones may be stale.
     unchecked_since: Option<OrderId>,
@@ -88,6 +90,7 @@ impl Stopping {
             owed: 0,
             request: Request::Unchecked,
             failed: false,
+            is_obstructed: false,
             unchecked_since: Some(last),
         }
     }
@@ -119,6 +122,10 @@ impl Stopping {
         self.failed
     }
 
+    pub(super) fn has_hypervisor_failed(&self) -> bool {
+        self.failed && self.is_obstructed
+    }
+
     /// Whether the guest was probed since the last request began.
     pub(super) fn has_probed(&self) -> bool {
         self.unchecked_since.is_none()
@@ -146,6 +153,7 @@ impl Stopping {
             true => Request::Delivered,
             false => Request::Unchecked,
         };
+        self.is_obstructed = self.request != Request::Delivered;
         self.repeat_at = Some(now.plus(match delivered {
             true if self.owed > 0 => WAKE_UP_TIME,
             true => SHUTDOWN_REPEAT_INTERVAL,
@@ -153,8 +161,8 @@ impl Stopping {
         }));
     }
 
-    pub(super) fn fail(&mut self) {
-        self.failed = true;
+    pub(super) fn note_failed_inspection(&mut self) {
+        (self.failed, self.is_obstructed) = (true, true);
     }
 
     pub(super) fn end_step(&mut self, now: Instant) {
@@ -259,5 +267,36 @@ impl Stopping {
         self.repeat_at.take_if(|at| now >= *at && has_time)?;
         self.owed = self.owed.saturating_sub(1);
         Some(Action::Shutdown(deadline))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hypervisor_is_blamed_only_if_no_request_has_reached_the_guest() {
+        let timeout = Duration::from_secs(60);
+        let steps = [StopStep::Shutdown(timeout)];
+        for (deliveries, is_blamed) in [
+            ([false, false], true),
+            ([false, true], false),
+            ([true, false], false),
+        ] {
+            let mut stopping = Stopping::default();
+            stopping.set(Stop::Asked, OrderId(0));
+            stopping.next_step(Instant::ZERO, &steps, false);
+            for delivered in deliveries {
+                stopping.note_asked(Instant::ZERO, delivered);
+            }
+            assert!(!stopping.has_hypervisor_failed(), "there is still time");
+            stopping.next_step(Instant::ZERO.plus(timeout), &steps, false);
+            assert!(stopping.has_failed());
+            assert_eq!(
+                stopping.has_hypervisor_failed(),
+                is_blamed,
+                "{deliveries:?}"
+            );
+        }
     }
 }

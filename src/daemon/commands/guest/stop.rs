@@ -215,6 +215,18 @@ fn still_runs_report(
                  there stays there"
             ));
     }
+    if end == StopEnd::Stays
+        && board.read(|it| it.known(resource.id()).guest.has_libvirt_failed_stop)
+    {
+        let why = "it was not asked to shut down, because libvirt has failed or not answered";
+        let domain = quoted(domain);
+        return ErrorReport::new(ErrorId::GuestStays, what, why)
+            .next(format!(
+                "on {node}, check the load and libvirt's daemon; run the command again when \
+                 `virsh dumpxml {domain}` answers promptly"
+            ))
+            .next("or kill it: the same command with --force");
+    }
     let why = match (end, stop) {
         (StopEnd::TimedOut, _) => "it could not be stopped in time",
         (_, Stop::KeptOff) => "it runs again, and no command asked to stop it",

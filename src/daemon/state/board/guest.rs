@@ -46,6 +46,8 @@ pub struct GuestBoard {
     pub(crate) exits: ExitBoard,
     /// It could not be started here, because libvirt does not answer.
     pub(crate) is_libvirt_silent: bool,
+    /// libvirt has not passed on the request of [`GuestShown::stop_failed`].
+    pub(crate) has_libvirt_failed_stop: bool,
     /// The volumes for which it needs no connection: it does not use them, or connects without an error.
     pub(crate) harmless_unconnected: Option<Unconnected>,
     /// Whether both hosts have its definition, UEFI variables and TPM state.

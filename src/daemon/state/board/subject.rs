@@ -126,6 +126,7 @@ subjects! {
         each condition: Option<Condition> = guest.condition;
         each exits: ExitBoard = guest.exits;
         each is_libvirt_silent: bool = guest.is_libvirt_silent;
+        each has_libvirt_failed_stop: bool = guest.has_libvirt_failed_stop;
     }
     /// What commands want of guests and services.
     workload_requests: WorkloadRequests {

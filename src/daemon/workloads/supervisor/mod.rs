@@ -540,6 +540,8 @@ impl Guests {
             *step.condition(resource) = condition;
             step.exits(resource).clone_from(&one.exits);
             *step.is_libvirt_silent(resource) = is_silent;
+            *step.has_libvirt_failed_stop(resource) =
+                has_libvirt && one.guest.has_hypervisor_failed_stop();
             if is_news {
                 self.settings.power().add_news(step);
             }

@@ -323,9 +323,26 @@ fn a_guest_that_ignores_the_shutdown_and_may_not_be_destroyed_keeps_its_resource
 
     a.advance_guest_clock(SHUTDOWN_TIMEOUT);
 
-    moving.finish().assert_refused(Code::GuestStays);
+    let report = moving.finish().assert_refused(Code::GuestStays);
+    assert_eq!(report.why, "it did not stop as `on-demote` says");
     assert_eq!(a.take_events(), ["kvm-a: shut down guest"]);
     assert!(a.serves("web") && a.runs_guest());
+}
+
+#[test]
+fn a_guest_is_not_blamed_when_libvirt_does_not_answer() {
+    let (a, b) = pair();
+    a.set_guest(Guest::CannotBeInspected);
+    let report = a.run("move web kvm-b").assert_refused(Code::GuestStays);
+    assert_eq!(
+        report.why,
+        "it was not asked to shut down, because libvirt has failed or not answered"
+    );
+    assert_undisturbed(&a);
+
+    a.set_guest(Guest::Healthy);
+    a.run("move web kvm-b").assert_changed();
+    assert!(b.runs_guest());
 }
 
 mod advice {
