@@ -67,7 +67,7 @@ pub(super) struct Stopping {
     owed: u8,
     request: Request,
     failed: bool,
-    /// The hypervisor has failed to check the storage or to deliver the request, and has delivered no other one.
+    /// The guest has not been asked yet, because the hypervisor failed to check its storage or to deliver the request.
     is_obstructed: bool,
     /// The last order before the stop request, until a later order has probed the guest. The probes of this order and
     /// of earlier ones may be stale.
