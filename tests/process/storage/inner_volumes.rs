@@ -1,19 +1,15 @@
 //! `volume add --size`, `resize --extend` and `volume del` on a resource with several volumes.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::symlink;
-use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
-use replicator::admin::OPERATION_LOCKS;
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
 use crate::storage::volume_add::bytes;
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::wait_for;
+use crate::support::stepped::Stepped;
 
 const MIB: u64 = 1 << 20;
 
@@ -204,46 +200,13 @@ fn a_resize_excludes_other_changes(cluster: &Cluster) {
 
 /// Runs `twinadm` on `kvm-a`, and kills it at the first request for which `is_time` holds, which the daemon does not get.
 /// Returns `false` if there is none.
-fn kill_at_request(
-    cluster: &Cluster,
-    words: &[&str],
-    mut is_time: impl FnMut(&str) -> bool,
-) -> bool {
-    let (real, relayed) = (cluster.run_dir(A), cluster.dir.join("relay"));
-    fs::create_dir_all(&relayed).unwrap();
-    fs::remove_file(relayed.join("control.sock")).ok();
-    symlink(real.join(OPERATION_LOCKS), relayed.join(OPERATION_LOCKS)).ok();
-    let listener = UnixListener::bind(relayed.join("control.sock")).unwrap();
-    listener.set_nonblocking(true).unwrap();
-    let usual = cluster.adm_command(A, words);
-    let arguments = usual
-        .get_args()
-        .map(|it| if it == real { relayed.as_os_str() } else { it });
-    let mut command = Command::new(usual.get_program());
-    let mut child = command
-        .args(arguments)
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let is_killed = loop {
-        let next = wait_for("a request, or the end", PATIENCE, || {
-            match listener.accept() {
-                Ok((client, _)) => Some(Some(client)),
-                Err(_) => child.try_wait().unwrap().map(|_| None),
-            }
-        });
-        let Some(mut client) = next else { break false };
-        let mut request = String::new();
-        BufReader::new(&client).read_line(&mut request).unwrap();
-        if is_time(&request) {
-            child.kill().unwrap();
-            break true;
-        }
-        let mut daemon = UnixStream::connect(real.join("control.sock")).unwrap();
-        daemon.write_all(request.as_bytes()).unwrap();
-        std::thread::spawn(move || std::io::copy(&mut daemon, &mut client));
-    };
-    assert_eq!(child.wait().unwrap().success(), !is_killed);
+fn kill_at_request(cluster: &Cluster, words: &[&str], is_time: impl FnMut(&str) -> bool) -> bool {
+    let mut command = Stepped::start(cluster, A, words);
+    let is_killed = command.run_until(is_time);
+    match is_killed {
+        true => command.kill(),
+        false => drop(command.finish().ok()),
+    }
     is_killed
 }
 

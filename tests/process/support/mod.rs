@@ -9,5 +9,6 @@ pub(crate) mod libvirt;
 pub(crate) mod newer_version;
 pub(crate) mod programs;
 pub(crate) mod reflinks;
+pub(crate) mod stepped;
 mod voter_records;
 pub(crate) mod webhook;
