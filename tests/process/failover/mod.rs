@@ -8,6 +8,7 @@ mod forced_promotion;
 mod impaired_links;
 pub(crate) mod node_drain;
 mod node_replace;
+mod overtaken_replacement;
 mod packet_loss;
 mod placement;
 mod planned_move;

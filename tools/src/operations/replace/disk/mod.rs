@@ -5,7 +5,8 @@
 //! The resource stays where it is. Guests of a Primary use the peer's disk until everything is copied to the new one.
 //!
 //! Invariant: the metadata of the old replica are given up only while the peer reports that it has everything, or if
-//! they never held anything; and no disk is taken from guests for one that cannot be used.
+//! they never held anything; and no disk is taken from guests for one that cannot be used. A Secondary's
+//! working replica comes up again if the peer fails just as it goes down.
 
 mod plan;
 mod pool;
@@ -97,10 +98,14 @@ fn run(
     let typed = (old.again.as_str(), arguments.yes_overwrite.as_slice());
     create_md::judge(context, &selectors, may_forget, &held_disks(known), typed)?;
     let peer = known.and_then(|it| it.peers.first()).map(|it| &it.node);
-    let serves = known.is_some_and(|it| it.role == Some(Role::Primary));
     if let Some(known) = known.filter(|it| !context.dry_run && works(it, new)) {
         check_is_meant(&there, known, new)?;
     }
+    // This node may have taken over while the question or a slow node was waited for, and `down` would then stop the
+    // guests. The role is read last, because asking the peer can take that long, too.
+    check_given_up(&there, name, &here, &old)?;
+    let latest = snapshot(&there, Some(name))?.resources.remove(0);
+    let serves = latest.role == Some(Role::Primary);
     let forget = || {
         // The daemon may still know the old path.
         let changes = apply_files(&there, Some(name.clone()), false)?;
@@ -117,7 +122,18 @@ fn run(
             Step::Detach => Verb::Detach { resource, volume },
             Step::Down => Verb::Down { resource, force },
             Step::CreateMetadata => {
-                forget().map_err(|failure| while_down(failure, name, state, &old))?;
+                let check = || check_given_up(&there, name, &here, &old);
+                // Before the daemon reads the files, it can still go back to the old disk.
+                let made = match check() {
+                    Ok(_) => forget(),
+                    Err(refusal) if !serves && put_back(&there, &latest) => {
+                        // The advice depends on the role, which may have changed again.
+                        let refusal = check().err().unwrap_or(refusal);
+                        return Err(after_put_back(refusal, &latest, new).into());
+                    }
+                    Err(refusal) => Err(refusal.into()),
+                };
+                made.map_err(|failure| while_down(failure, name, state, &old))?;
                 return Ok(());
             }
             Step::Attach => Verb::Attach { resource, volume },
@@ -186,6 +202,44 @@ fn works(known: &ResourceStatus, disk: &cli::NodeDisk) -> bool {
         let path = it.disk_path.as_ref().map(PathBuf::from);
         it.disk == Some(DiskState::UpToDate) && path.as_ref() == Some(&disk.path)
     })
+}
+
+/// Whether the replica is in use, and all its disks are up to date. Pure.
+fn is_current(status: &ResourceStatus) -> bool {
+    let up_to_date = |it: &VolumeStatus| it.disk == Some(DiskState::UpToDate);
+    !status.volumes.is_empty() && status.volumes.iter().all(up_to_date)
+}
+
+/// Undoes `down` if the replica was current `before`, and the daemon still has its paths. Returns whether it is up.
+fn put_back(there: &Context, before: &ResourceStatus) -> bool {
+    let name = &before.name;
+    let paths = |status: &ResourceStatus| {
+        Vec::from_iter(status.volumes.iter().map(|it| it.disk_path.clone()))
+    };
+    let now = snapshot(there, Some(name));
+    let has_old_paths =
+        now.is_ok_and(|it| it.resources.iter().all(|it| paths(it) == paths(before)));
+    let resource = name.clone();
+    is_current(before) && has_old_paths && give_one(there, name, Verb::Up { resource }).is_ok()
+}
+
+/// Adds to a refusal what [`put_back`] has left behind. Pure.
+fn after_put_back(
+    refusal: ErrorReport,
+    before: &ResourceStatus,
+    new: &cli::NodeDisk,
+) -> ErrorReport {
+    let name = &before.name;
+    let refusal = refusal.next(format!(
+        "{name} was down on this node for a moment, and is up again with its old disk"
+    ));
+    match works(before, new) {
+        true => refusal,
+        false => refusal.next(format!(
+            "do not restart this daemon before you have repeated the command: the files already name {}",
+            new.path.display()
+        )),
+    }
 }
 
 /// Refuses if the daemon did not take the new path from the files: it would attach the old disk with the new metadata.
@@ -366,8 +420,7 @@ fn check_peer_has_all(
             .next(format!("on {peer}: twinadm up {name}"))
             .next(again));
     };
-    let up_to_date = |it: &VolumeStatus| it.disk == Some(DiskState::UpToDate);
-    if theirs.volumes.is_empty() || !theirs.volumes.iter().all(up_to_date) {
+    if !is_current(theirs) {
         let why = format!("{peer} has no disk that is up to date: there may be no other copy");
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!("on {peer}: twinadm status {name}"))
@@ -405,9 +458,14 @@ fn only_copy(known: &ResourceStatus, what: String, peer: &str) -> ErrorReport {
         Some(Role::Primary) => format!("twinadm secondary {name}, and then "),
         _ => String::new(),
     };
+    // Nothing is copied from a replica that is down.
+    let up = match known.up {
+        true => String::new(),
+        false => format!("twinadm up {name} && "),
+    };
     ErrorReport::new(ErrorId::OnlyCopyMissing, what, why)
         .next(format!(
-            "if the old disk still works, let {peer} catch up first: twinadm wait-sync {name}"
+            "if the old disk still works, let {peer} catch up first: {up}twinadm wait-sync {name}"
         ))
         .next(format!(
             "if the old disk is lost permanently, or cannot be read in some place: {first}see what force would lose: \
