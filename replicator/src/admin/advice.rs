@@ -849,12 +849,15 @@ fn held_besides(resource: &ResourceStatus, advice: Advice) -> Advice {
     }
     let name = &resource.name;
     let order = format!("to serve it here: twinadm primary {name}");
+    let has_only_copy = |peer: &PeerStatus| resource.in_sync == [peer.node.as_str()];
+    let is_behind = resource.peers.iter().any(has_only_copy);
     Advice {
         status: format!("demoted by hand, so no node serves it; {}", advice.status),
-        action: Some(match advice.action {
-            Some(action) => format!("{order}; otherwise: {action}"),
-            None => order,
-        }),
+        action: match advice.action {
+            action if is_behind => action,
+            Some(action) => Some(format!("{order}; otherwise: {action}")),
+            None => Some(order),
+        },
         ..advice
     }
 }

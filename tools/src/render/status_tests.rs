@@ -2,7 +2,7 @@
 
 use replicator::admin::text::{Detail, resource_line, status_text};
 use replicator::admin::*;
-use replicator::types::{DiskState, Role};
+use replicator::types::{ConnectionState, DiskState, Role};
 
 use super::samples::{down, healthy, quorum_lost, resyncing};
 
@@ -89,6 +89,23 @@ fn a_held_resource_and_one_that_is_down_say_so() {
         "{shown}"
     );
     assert!(shown.contains("\nvm-web up:no\n"), "{shown}");
+}
+
+#[test]
+fn a_node_that_is_behind_is_not_advised_to_serve_a_held_resource() {
+    let action = |in_sync: &[&str]| {
+        let mut status = healthy();
+        let resource = &mut status.resources[0];
+        resource.held = true;
+        resource.in_sync = in_sync.iter().map(ToString::to_string).collect();
+        resource.peers[0].connection = ConnectionState::StandAlone;
+        status.concluded().resources.remove(0).action.unwrap()
+    };
+    assert_eq!(action(&["kvm-b"]), "twinadm connect vm-db");
+    assert_eq!(
+        action(&["kvm-a", "kvm-b"]),
+        "to serve it here: twinadm primary vm-db; otherwise: twinadm connect vm-db"
+    );
 }
 
 /// Story: the Primary's disk failed, and `secondary` was run there instead of `move`. Until somebody brings a new disk,
