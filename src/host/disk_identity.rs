@@ -1,19 +1,24 @@
 //! Identifies a disk independently of its path. The identity stays the same when a disk is renamed or appears in
 //! another place, and is another one if a disk was created again under the old name.
 //!
-//! A logical volume and a partition have a UUID, a disk has a serial number, a file has its inode and the time of its
-//! creation; a loop device counts as the file behind it. What cannot be read is not known, which is no error.
+//! A logical volume and a partition have a UUID, a ZFS volume has a GUID, a disk has a serial number, a file has its
+//! inode and the time of its creation; a loop device counts as the file behind it. What cannot be read is not known,
+//! which is no error.
 
 use std::fs::{self, Metadata};
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use nix::sys::statfs::statfs;
 use replicator::admin::rfc3339_seconds;
 use replicator::types::DeviceIdentity;
 
+use crate::program::Program;
+
+/// `zfs` hangs while its pool is suspended, and an attach has ten seconds for all its disks.
+const ZFS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Length of each of the two UUIDs by which the device-mapper knows a logical volume: that of its group, which
 /// changes with `vgsplit`, and its own.
 const LVM_UUID_LEN: usize = 32;
@@ -143,8 +148,21 @@ fn of_device(number: u64) -> DeviceIdentity {
     let facts = Facts {
         attribute: &|name| read(&sysfs.join(name)),
         properties: [read(&sysfs.join("uevent")), udev],
+        zfs_guid: &zfs_guid,
     };
     facts.identity()
+}
+
+/// The GUID of a dataset, which stays the same for its whole life (zfsprops(7)).
+fn zfs_guid(dataset: &str) -> Option<u64> {
+    let zfs = Program::new("zfs").args(["get", "-Hp", "-o", "value", "guid", dataset]);
+    zfs.run(ZFS_TIMEOUT)
+        .ok()?
+        .success()
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 /// What the system says about a block device.
@@ -153,6 +171,8 @@ struct Facts<'a> {
     attribute: &'a dyn Fn(&str) -> Option<String>,
     /// Lines `KEY=VALUE` of the kernel, and of udev, which knows more of them on older kernels.
     properties: [Option<String>; 2],
+    /// Asks ZFS for the GUID of a dataset.
+    zfs_guid: &'a dyn Fn(&str) -> Option<u64>,
 }
 
 impl Facts<'_> {
@@ -168,6 +188,15 @@ impl Facts<'_> {
             // A partition table of DOS that has no id, so the UUID is not unique.
             let uuid = uuid.filter(|uuid| !uuid.starts_with("00000000-"));
             return DeviceIdentity::new("partition", &uuid.unwrap_or_default());
+        }
+        let mut links = self
+            .properties
+            .iter()
+            .flatten()
+            .flat_map(|text| text.lines());
+        if let Some(dataset) = links.find_map(|line| line.strip_prefix("S:zvol/")) {
+            let guid = (self.zfs_guid)(dataset).map(|guid| guid.to_string());
+            return DeviceIdentity::new("zvol", &guid.unwrap_or_default());
         }
         if let Some(uuid) = self.property("MD_UUID") {
             return DeviceIdentity::new("array", &uuid);
@@ -235,6 +264,7 @@ mod tests {
         let facts = Facts {
             attribute: &attribute,
             properties: [None, Some(udev.to_owned())],
+            zfs_guid: &|dataset| (dataset == "tank/web").then_some(4711),
         };
         facts.identity().as_text().to_owned()
     }
@@ -294,6 +324,15 @@ mod tests {
         assert_eq!(merging, [false, false, true, true, false]);
         let may_go_back = names.map(|name| has_snapshot(&dir.join(name)));
         assert_eq!(may_go_back, [true, false, true, false, false]);
+    }
+
+    #[test]
+    fn a_zfs_volume_is_known_by_its_guid() {
+        assert_eq!(
+            identity(&[], "S:tank/web\nS:zvol/tank/web\nI:9\n"),
+            "zvol 4711"
+        );
+        assert_eq!(identity(&[], "S:zvol/suspended/web\n"), "");
     }
 
     #[test]
