@@ -70,6 +70,7 @@ use crate::types::{
 };
 
 pub use disk::device_identity::OtherDevice;
+pub use disk::evidence;
 pub use disk::replica_identity::KnownReplicas;
 pub use input::{AdminRequest, AttachRequest, DiskReply, GuestKind, GuestRequest, Input};
 pub use memory::Memory;
@@ -304,7 +305,7 @@ impl Engine {
             AdminRequest::Grow { to, joins } => self.begin_grow(to, joins, out),
             AdminRequest::Shorten { to, view } => self.begin_shorten(to, view, out),
             AdminRequest::Volumes(row) => self.set_row(row, out),
-            AdminRequest::Devices(devices) => self.disk.note_devices(&devices),
+            AdminRequest::Devices(devices) => self.disk.note_devices(&self.config, &devices),
             AdminRequest::Unmaps(places) => self.guests.set_own_unmaps(places),
             AdminRequest::AheadTerms(terms) => self.set_ahead_terms(terms),
             AdminRequest::Protocol(protocol) => self.set_protocol(protocol, out),

@@ -143,6 +143,10 @@ steps! {
         busy: it.peer.is_idle(),
     }
     // After all that waits for a moment without a metadata operation.
+    tick_samples {
+        waits: it.disk.are_samples_due(it.now, it.authority.is_taking_over()),
+        due: it.disk.samples_deadline(it.authority.is_taking_over()),
+    }
     pump_writeback {
         busy: it.disk.ops().meta_ops() > 0,
     }

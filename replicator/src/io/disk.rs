@@ -64,8 +64,11 @@ pub enum OpenError {
     },
     /// It is not the disk that the metadata were last used with, and it is not empty.
     #[error(
-        "its metadata was last used with {expected}, but {path} is {found}, with {content} on it (repair-md, if that \
-         holds the same data)"
+        "{}, with {content} on it (repair-md, if that holds the same data)",
+        match found.is_other_than(expected) {
+            true => format!("its metadata was last used with {expected}, but {} is {found}", path.display()),
+            false => format!("{} is not recognised by its content as the disk that was last used", path.display()),
+        }
     )]
     Exchanged {
         /// Path of the device.

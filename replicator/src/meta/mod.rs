@@ -14,6 +14,7 @@ mod options;
 pub mod page;
 mod put_back;
 pub mod recovery;
+pub(crate) mod samples;
 pub mod superblock;
 
 pub use activity_log::{Acquire, ActivityLog, Begin, Transaction};
@@ -24,6 +25,7 @@ pub use options::{Conversion, Granularity, MetaOptions};
 pub use page::{MetaPage, PAGE_LEN};
 pub use put_back::{go_on_with_older_data, note_undone_resync};
 pub use recovery::{FormatPlan, Loader, MetaError, Recovered, format, probe};
+pub use samples::SAMPLES_OFFSET;
 pub use superblock::{Features, NewReplica, ReplicaState, Superblock, SuperblockWriter};
 
 use crate::types::fixed::FieldLayout;

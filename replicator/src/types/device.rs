@@ -3,7 +3,7 @@
 //!
 //! An identity is one readable line whose first word is the kind of device: `LV 3xgPqk-…`,
 //! `file 4711 of 2026-12-20T07:11:22.159Z`, `disk naa.5000c500a1b2c3d4`. If the system offers nothing of that
-//! kind, the identity is unknown, and nothing is concluded from it. How it is found out is not decided here.
+//! kind, the identity is unknown, and the disk is recognised by its content alone.
 
 use core::fmt;
 
@@ -67,6 +67,12 @@ impl DeviceIdentity {
     #[must_use]
     pub fn is_known(&self) -> bool {
         !self.0.is_empty()
+    }
+
+    /// Whether another device would normally have another identity. Plain dm-crypt has only the name under which it
+    /// was opened.
+    pub(crate) fn is_unique(&self) -> bool {
+        self.is_known() && !self.0.starts_with("mapped CRYPT-")
     }
 
     /// Whether this is certainly another device than `other`. After a kernel update, a disk may be identified

@@ -3,7 +3,9 @@
 //! Each state is recorded before anything relies on it: "in sync as of this view" before guests are served, "resync
 //! target" before the first block from the source is written, "failed" in two places (R23).
 
+use super::evidence::Evidence;
 use super::ops::{DiskOp, EndedMeta, MetaThen};
+use super::sampler::Sampler;
 use super::{AttachState, LocalDisk};
 use crate::engine::{
     Action, AttachError, AttachRequest, CloseReason, DiskCommand, Engine, Event, GrowEnd,
@@ -43,7 +45,14 @@ impl Attaching {
 }
 
 impl Engine {
+    /// Says what the disks of the next attach have shown. Without this, an attach compares only their identities, and
+    /// no samples are kept.
+    pub fn set_evidence(&mut self, evidence: Evidence) {
+        self.disk.evidence = Some(evidence);
+    }
+
     pub(crate) fn attach(&mut self, request: AttachRequest, out: &mut Outbox) {
+        let evidence = self.disk.evidence.take();
         if request.filled {
             // Even if this attempt is refused: the next one may not know of it.
             self.missed.forget();
@@ -73,6 +82,8 @@ impl Engine {
         }
         self.forget_replica();
         self.disk.integrity = None;
+        self.disk.sampler = evidence.map(Sampler::new);
+        self.disk.note_devices(&self.config, &request.devices);
         self.authority.raise_seal(request.seal);
         let recorded = request.known.last.filter(|_| request.known.cache_lost);
         crate::rare!(
@@ -289,6 +300,7 @@ impl Engine {
         let clean = result.is_ok();
         if clean && !self.disk.detach_failed {
             self.disk.close_all_pages(self.now, out);
+            self.disk.record_samples(self.now, out);
         }
         // This flush does not bring back writes that an earlier boot lost, or an earlier flush of this detach.
         let cached = self.disk.kept_volatile();
@@ -394,6 +406,9 @@ impl LocalDisk {
         }
         if !is_ok {
             self.ops.note_meta_failure();
+            if let Some(sampler) = &mut self.sampler {
+                sampler.note_error();
+            }
         }
         match &mut self.replica {
             Some(replica) if !is_ok => replica.superblock.fall_back(),

@@ -4,7 +4,7 @@
 //! peer's. If a disk was recreated, or is another one by now, none of that is true.
 //!
 //! ```text
-//!   the same disks, or not known ── attached as usual
+//!   the same disks, by identity or by content (`evidence.rs`) ── attached as usual
 //!   another disk ┬─ nothing was copied to it yet, or nobody else has the data of the old one: refused,
 //!                │  because an administrator must decide
 //!                └─ otherwise attached, but doubted: not in sync, and no base for a resync. Every block is
@@ -29,7 +29,7 @@ use crate::engine::resize::volumes::{has_all, row_of_replica};
 use crate::engine::{AttachError, AttachRequest, EngineConfig, Outbox, ReplicaMark};
 use crate::meta::superblock::trim_devices;
 use crate::meta::{Recovered, ReplicaState, Superblock};
-use crate::types::{BlockCount, DeviceIdentity, Instant, View, ViewNumber};
+use crate::types::{BlockCount, DeviceIdentity, Instant, Places, View, ViewNumber};
 
 /// A disk that is not the one the metadata know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +54,22 @@ pub(super) fn exchanged(
         place,
         expected: known.clone(),
         found: found.clone(),
+    })
+}
+
+/// The first of `count` volumes whose disk is among the `rejected` ones.
+pub(super) fn unproven(
+    known: &[DeviceIdentity],
+    found: &[DeviceIdentity],
+    rejected: Places,
+    count: usize,
+) -> Option<OtherDevice> {
+    let place = (0..count).find(|place| rejected.has(*place))?;
+    let [expected, found] = [known, found].map(|all| all.get(place).cloned().unwrap_or_default());
+    Some(OtherDevice {
+        place,
+        expected,
+        found,
     })
 }
 
@@ -176,8 +192,27 @@ impl LocalDisk {
     ) -> Option<OtherDevice> {
         let replica = self.replica.as_ref()?;
         let volumes = config.row.up_to(reaches).count();
-        let known = &replica.superblock.current().devices;
-        exchanged(known, &replica.devices, volumes)
+        let superblock = replica.superblock.current();
+        self.other_device(
+            &superblock.devices,
+            &replica.devices,
+            volumes,
+            superblock.put_back,
+        )
+    }
+
+    /// The first of `count` volumes whose disk is not the replica's. The samples of metadata that were `put_back` say
+    /// nothing, and such a replica is doubted anyway.
+    pub(super) fn other_device(
+        &self,
+        known: &[DeviceIdentity],
+        found: &[DeviceIdentity],
+        count: usize,
+        put_back: bool,
+    ) -> Option<OtherDevice> {
+        let by_content =
+            || unproven(known, found, self.rejected_places(), count).filter(|_| !put_back);
+        exchanged(known, found, count).or_else(by_content)
     }
 
     /// A disk of `view` that is not the one the metadata know, unless the replica is doubted already.
@@ -207,7 +242,10 @@ impl LocalDisk {
     }
 
     /// Takes note of the disks of further volumes, which wait to join.
-    pub(crate) fn note_devices(&mut self, devices: &[DeviceIdentity]) {
+    pub(crate) fn note_devices(&mut self, config: &EngineConfig, devices: &[DeviceIdentity]) {
+        if let Some(sampler) = &mut self.sampler {
+            sampler.note_devices(&config.row, devices);
+        }
         if let Some(replica) = &mut self.replica {
             replica.devices = remembered(&replica.devices, devices, devices.len());
         }
@@ -215,7 +253,9 @@ impl LocalDisk {
 
     /// Makes the present disks those of the metadata, and returns them for the record. The caller is about to record
     /// that nothing on them is believed.
-    pub(crate) fn take_devices(&mut self) -> Vec<DeviceIdentity> {
+    pub(crate) fn take_devices(&mut self, config: &EngineConfig) -> Vec<DeviceIdentity> {
+        // The pump records the samples after the caller's record. In the other order, a crash would leave a trusted disk.
+        self.accept_samples(config.row.count());
         let Some(replica) = &mut self.replica else {
             return Vec::new();
         };

@@ -40,8 +40,12 @@ impl LocalDisk {
         out: &mut Outbox,
     ) -> Option<GrowthStep> {
         let Growth { run, size, view } = growth;
-        let replica = self.replica.as_mut()?;
         let row = config.row.up_to(size);
+        if !self.is_doubted() && self.accept_samples(row.count()) {
+            // Before a view counts on a new volume: its slot may still describe an earlier disk.
+            self.record_samples(now, out);
+        }
+        let replica = self.replica.as_mut()?;
         let name = row.identity(config.resource);
         let devices = remembered(&[], &replica.devices, row.count());
         let joined = row.is_several().then_some(row);

@@ -75,6 +75,10 @@ impl LocalDisk {
         self.integrity
             .as_ref()
             .is_some_and(|it| it.map.has_waiting())
+            || self
+                .sampler
+                .as_ref()
+                .is_some_and(|sampler| sampler.has_waiting())
     }
 
     /// Pages of the map in memory.

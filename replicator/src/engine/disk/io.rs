@@ -25,6 +25,21 @@ impl Engine {
         let may_flush = what.writes_durably() && !self.disk.is_write_through();
         let on = Devices::of(&self.config.row, &command).with_flush(may_flush);
         let key = self.disk.ops.begin_disk(what, on);
+        if let Some(command) =
+            self.disk
+                .admit_to_samples(self.now, &self.config.row, key, command, out)
+        {
+            self.submit_through_map(key, (what, on), command, out);
+        }
+    }
+
+    fn submit_through_map(
+        &mut self,
+        key: Key,
+        (what, on): (DiskOp, Devices),
+        command: DiskCommand,
+        out: &mut Outbox,
+    ) {
         if let Some(command) = self.disk.admit_to_map(
             self.now,
             &self.config,
@@ -174,6 +189,9 @@ impl Engine {
                 if then == MetaThen::MapOpened {
                     self.on_map_opened(Err(error), out);
                 }
+                if then == MetaThen::Samples {
+                    self.on_samples_recorded(Err(error), out);
+                }
             }
         }
         ended
@@ -240,6 +258,7 @@ impl Engine {
             MetaThen::Closed => self.on_close_recorded(out),
             MetaThen::MapRead(run) => self.on_map_read(run, reply, out),
             MetaThen::MapOpened => self.on_map_opened(Ok(()), out),
+            MetaThen::Samples => self.on_samples_recorded(Ok(()), out),
             MetaThen::MapClosed => {
                 self.disk
                     .close_next_pages(self.now, self.authority.is_taking_over(), out)
@@ -270,6 +289,11 @@ impl Engine {
         if result.is_ok() && self.disk.shared_flush.awaits_proof() {
             return;
         }
+        match (&mut self.disk.sampler, result) {
+            (Some(sampler), Ok(())) => sampler.end_flush(),
+            (Some(sampler), Err(_)) => sampler.note_error(),
+            (None, _) => {}
+        }
         let mut ended = self
             .disk
             .shared_flush
@@ -280,6 +304,28 @@ impl Engine {
         }
         self.disk.shared_flush.finish(ended);
         self.disk.begin_shared_flush(self.now, &self.config, out);
+    }
+
+    // --- The samples -------------------------------------------------------------------------
+
+    fn on_samples_recorded(&mut self, result: Result<(), DiskError>, out: &mut Outbox) {
+        let Some(sampler) = &mut self.disk.sampler else {
+            return;
+        };
+        for (op, command) in sampler.end_record(&self.config.row, result.is_ok()) {
+            match (result, self.disk.ops.disk_op(op)) {
+                (Ok(()), Some((what, on))) if what != DiskOp::Late => {
+                    self.submit_through_map(op, (what, on), command, out);
+                }
+                // A write that was given up has no lock on its blocks any more.
+                _ => self.end_disk_op(op, Err(result.err().unwrap_or(DiskError::Timeout)), out),
+            }
+        }
+    }
+
+    pub(crate) fn tick_samples(&mut self, out: &mut Outbox) {
+        self.disk
+            .tick_samples(self.now, self.authority.is_taking_over(), out);
     }
 
     // --- The integrity map -------------------------------------------------------------------

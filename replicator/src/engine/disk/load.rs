@@ -5,8 +5,7 @@
 
 use super::attach::{AttachStage, Attaching};
 use super::device_identity::{
-    are_recognised, devices_of, exchanged, is_put_back, is_reverted, is_unvouched,
-    keep_age_visible, recorded,
+    are_recognised, devices_of, is_put_back, is_reverted, is_unvouched, keep_age_visible, recorded,
 };
 use super::ops::MetaThen;
 use super::replica::Replica;
@@ -18,6 +17,7 @@ use crate::engine::resync::primary_target::check_own_resync;
 use crate::engine::{
     Action, AttachError, AttachRequest, Engine, EngineConfig, Event, MetaPage, OtherDevice, Outbox,
 };
+use crate::meta::superblock::Sampling;
 use crate::meta::{Conversion, MetaError, Recovered, ReplicaState, Superblock, SuperblockWriter};
 use crate::types::{BlockCount, DeviceIdentity, Instant, VolumeRow};
 
@@ -122,7 +122,10 @@ impl Engine {
         }
         let reaches = request.known.blocks.map_or(superblock.size, BlockCount);
         let volumes = self.config.row.up_to(reaches).count();
-        let other = exchanged(&superblock.devices, &request.devices, volumes);
+        let put_back = is_put_back(request, found);
+        let other =
+            self.disk
+                .other_device(&superblock.devices, &request.devices, volumes, put_back);
         if let Some(device) = &other {
             let blank = superblock.state == ReplicaState::Blank;
             if blank || request.known.only_copy {
@@ -133,7 +136,13 @@ impl Engine {
         }
         // Only volumes of the view count: one that waits to join may have had any disk.
         let known = &superblock.devices[..volumes.min(superblock.devices.len())];
-        let devices = devices_of(request, known, self.config.row.count());
+        // A disk that was judged by its content must not inherit an identity: the disk that has it may return, stale.
+        let inherited = if self.disk.sampler.is_some() {
+            &[]
+        } else {
+            known
+        };
+        let devices = devices_of(request, inherited, self.config.row.count());
         Ok(Judgement {
             arrival,
             row: recorded_row(superblock, self.config.resource, &self.config.row),
@@ -141,7 +150,7 @@ impl Engine {
             recorded: recorded(&superblock.devices, &devices, volumes),
             devices,
             other,
-            put_back: is_put_back(request, found),
+            put_back,
             reverted: arrival == Arrival::Known && is_reverted(request, known, superblock.state),
             unvouched: is_unvouched(request, superblock),
             lost_volatile: arrival == Arrival::OnlyCopy
@@ -267,9 +276,15 @@ impl LocalDisk {
             true => MetaThen::Nothing,
             false => MetaThen::Attached,
         };
+        self.record_samples(now, out);
+        let sampling = self
+            .sampler
+            .as_ref()
+            .map_or(Sampling::Absent, |_| Sampling::Kept);
         self.record(
             now,
             |superblock| {
+                superblock.set_sampling(sampling);
                 superblock.open = true;
                 superblock.zero_proven &= !request.filled;
                 superblock.put_back = judged.put_back;

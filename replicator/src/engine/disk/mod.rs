@@ -1,11 +1,12 @@
 //! The local replica: its devices, its metadata, and the operations on both. [`LocalDisk`] has them all.
 //!
 //! `attach` and `load` take a `replica` into use and out of it. `tracking` and `writeback` keep its bitmap and activity
-//! log. Each operation is in `ops` until `io` hands its result on, passes the `integrity` map, and is watched for a
-//! `stall`. Data become durable by the `shared_flush`, or by durable writes (`write_through`, `fua`).
+//! log. Each operation is in `ops` until `io` hands its result on, passes the `sampler` and the `integrity` map, and is
+//! watched for a `stall`. Data become durable by the `shared_flush`, or by durable writes (`write_through`, `fua`).
 
 pub(super) mod attach;
 pub(super) mod device_identity;
+pub mod evidence;
 pub(super) mod fua;
 pub(super) mod growth;
 pub(super) mod integrity;
@@ -14,6 +15,7 @@ pub(super) mod load;
 pub(super) mod ops;
 pub(super) mod replica;
 pub(super) mod replica_identity;
+mod sampler;
 pub(super) mod shared_flush;
 pub(super) mod stall;
 pub(super) mod tracking;
@@ -21,10 +23,12 @@ mod write_through;
 pub(super) mod writeback;
 
 use self::attach::Attaching;
+use self::evidence::Evidence;
 use self::fua::FuaTrial;
 use self::integrity::Integrity;
 use self::ops::PendingOps;
 use self::replica::Replica;
+use self::sampler::Sampler;
 use self::shared_flush::SharedFlush;
 use self::stall::Stall;
 use super::Counters;
@@ -39,6 +43,10 @@ pub(crate) struct LocalDisk {
     replica: Option<Replica>,
     /// It outlives its replica until the next attach, since operations under way use it.
     integrity: Option<Box<Integrity>>,
+    /// What the executor has found out about the disks of the next attach.
+    evidence: Option<Evidence>,
+    /// It lives as long as `integrity`. `None`: the executor has given no evidence.
+    sampler: Option<Box<Sampler>>,
     /// The replica whose disk may have lost its cache, until it is attached again. The metadata and the voter store may
     /// both have been unable to record that yet.
     lost_cache: Option<ReplicaId>,
@@ -67,6 +75,8 @@ impl LocalDisk {
             attaching: None,
             replica: None,
             integrity: None,
+            evidence: None,
+            sampler: None,
             lost_cache: None,
             marked_failed: None,
             coarse: false,

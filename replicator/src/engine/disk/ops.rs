@@ -371,6 +371,14 @@ impl LocalDisk {
         if what.writes_plainly() {
             self.shared_flush.note_plain_write();
         }
+        if let Some(sampler) = &mut self.sampler
+            && (what.writes_plainly() || what.writes_durably())
+        {
+            match result {
+                Ok(_) => sampler.end_write(op, what.writes_durably()),
+                Err(_) => sampler.note_error(),
+            }
+        }
         // A durable write fails as a flush does, unless the disk is only full and no cache had anything to lose. Two
         // disks of one size run full at the same write, and must not both be written off.
         let is_only_full =
@@ -485,12 +493,17 @@ pub(crate) enum MetaThen {
     MapOpened,
     /// Pages of the integrity map have their checksums back.
     MapClosed,
+    /// The sample page is written.
+    Samples,
 }
 
 impl MetaThen {
-    /// Whether it need not follow once the disk is given up. Operations on data that wait for the map still count (R14),
-    /// and end only with it.
+    /// Whether it need not follow once the disk is given up. Operations on data that wait for the map or the samples
+    /// still count (R14), and end only with it.
     fn may_be_given_up(self) -> bool {
-        !matches!(self, Self::Invalidated | Self::MapRead(_) | Self::MapOpened)
+        !matches!(
+            self,
+            Self::Invalidated | Self::MapRead(_) | Self::MapOpened | Self::Samples
+        )
     }
 }

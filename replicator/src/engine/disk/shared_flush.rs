@@ -139,6 +139,9 @@ impl LocalDisk {
         if shared.cache == Cache::Dirty {
             shared.cache = Cache::Flushing;
         }
+        if let Some(sampler) = &mut self.sampler {
+            sampler.begin_flush();
+        }
         let command = DiskCommand::Flush;
         // A volume may have been added since the flush was requested.
         let now_on = Devices::of(&config.row, &command);

@@ -189,7 +189,7 @@ impl Engine {
         self.disk.forget_marks_beyond(BlockCount(0));
         self.disk.settle();
         self.ahead_record.change(false);
-        let devices = self.disk.take_devices();
+        let devices = self.disk.take_devices(&self.config);
         self.disk.record(
             self.now,
             |superblock| {

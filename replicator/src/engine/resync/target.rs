@@ -469,7 +469,7 @@ impl Engine {
         };
         let (id, marked) = (session.id, self.disk.dirty_blocks() > 0);
         // A resync of marked blocks alone does not change which devices are recorded.
-        let devices = sync.full.then(|| self.disk.take_devices());
+        let devices = sync.full.then(|| self.disk.take_devices(&self.config));
         self.peer.begin_recording();
         if sync.coarse {
             self.disk.set_coarse(true);
@@ -634,7 +634,7 @@ impl Engine {
         if self.invalidate.begin_recording() {
             self.disk.set_coarse(true);
         }
-        let devices = self.disk.take_devices();
+        let devices = self.disk.take_devices(&self.config);
         let known = known_view(&self.authority, &self.disk);
         self.disk.record(
             self.now,

@@ -4,6 +4,7 @@
 //! one being written, the other is whole. The newest valid copy counts. Nothing here ever answers "blank" for
 //! an area that is merely damaged.
 
+mod autoclear;
 mod devices;
 mod fresh;
 mod segments;
@@ -24,6 +25,7 @@ use crate::types::{
     ViewNumber, VolumeId, VolumeRow,
 };
 
+pub(crate) use autoclear::Sampling;
 pub(crate) use devices::RawDevices;
 pub use devices::trim as trim_devices;
 pub(crate) use segments::RawSegments;
@@ -145,7 +147,7 @@ pub struct Superblock {
     /// The devices that the replica was last used with, in the order of the volumes. Unknown ones at the end
     /// are left out.
     pub devices: Vec<DeviceIdentity>,
-    /// Feature bits that this version does not know, kept as found.
+    /// Feature bits that follow from no other field. Unknown ones are kept as found.
     pub features: Features,
 }
 
@@ -223,9 +225,10 @@ impl Superblock {
         self.boot_id = 0;
     }
 
-    /// Records that blocks may have changed without their checksums: otherwise good data would be refused.
+    /// Records that blocks may have changed without their checksums and samples: otherwise good data would be refused.
     pub fn forget_checksums(&mut self) {
         self.map_era = 0;
+        self.set_sampling(Sampling::Waived);
     }
 
     /// Records that others wrote to the disk while it was not attached: no mark says what differs since. A new
@@ -480,6 +483,7 @@ impl Superblock {
         let mut page = ZERO_PAGE;
         page[..size_of::<RawSuperblock>()].copy_from_slice(raw.as_bytes());
         mark_sectors(&mut page);
+        autoclear::put(&mut page, self.features.compat);
         devices::put(&mut page, &self.devices);
         if let Some(row) = self.row.as_ref().filter(|it| !it.is_plain()) {
             segments::put(&mut page, row);
@@ -510,7 +514,7 @@ impl Superblock {
             return Err(SuperblockError::Damaged);
         }
         let features = Features {
-            compat: raw.features_compat.get(),
+            compat: autoclear::valid(page, raw.features_compat.get()),
             ro_compat: raw.features_ro_compat.get(),
             incompat: raw.features_incompat.get(),
         };

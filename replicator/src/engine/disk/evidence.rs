@@ -1,0 +1,287 @@
+//! Decides from identity and content whether a disk is the one that the metadata describe
+//! (docs/dev/design.md#disk-identity).
+//!
+//! Example: a disk without a serial number is replaced by a blank one, and the metadata are on another device. Only
+//! the recorded samples of its content show that this disk must neither serve nor be copied to the peer.
+//!
+//! The executor gathers the [`Evidence`] before an attach, on a thread that may block, and gives it to
+//! [`Engine::set_evidence`](crate::engine::Engine::set_evidence). From then on the engine keeps the samples true.
+
+#[cfg(test)]
+mod tests;
+
+use super::sampler::VolumeSamples;
+use crate::meta::Superblock;
+use crate::meta::page::{PageBytes, ZERO_PAGE};
+use crate::meta::samples::{self, Content, SECTOR_LEN, SECTORS_PER_BLOCK, Sample};
+use crate::meta::superblock::Sampling;
+use crate::types::{BlockCount, BlockIndex, DeviceIdentity, ReplicaId, VolumeRow};
+
+/// If at least this many samples hold data and all of them differ, no stray write explains that.
+const CONCLUSIVE_SAMPLES: usize = 4;
+/// The sectors with a partition table and with ext4's superblock. Zeroes there tell an empty volume from a used disk.
+const SIGNATURE_SECTORS: [u64; 2] = [0, 2];
+/// Blocks that are searched for first samples, besides evenly spaced ones: those at 0, 4 KiB, 64 KiB and 1 MiB.
+const LIKELY_BLOCKS: [u64; 4] = [0, 1, 16, 256];
+const SPACED_BLOCKS: u64 = 16;
+
+/// A data disk that is offered for a replica.
+pub trait Candidate {
+    /// Its identity according to the system.
+    fn identity(&self) -> DeviceIdentity;
+    /// Its configured path.
+    fn path(&self) -> &[u8];
+    /// Reads a block; `None` if that fails.
+    fn read(&self, block: BlockIndex) -> Option<PageBytes>;
+    /// Whether no data is found in its first `blocks`; `None` if it cannot be read.
+    fn is_blank(&self, blocks: BlockCount) -> Option<bool>;
+}
+
+/// A disk's identity, compared with the recorded one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Identity {
+    Same,
+    Other,
+    /// It had none, and has none.
+    Absent,
+    /// It had none, and has one now.
+    Gained,
+    /// It had one, and has none that can be compared with that.
+    Lost,
+}
+
+impl Identity {
+    fn of(recorded: &DeviceIdentity, found: &DeviceIdentity) -> Self {
+        match (recorded.is_unique(), found.is_unique()) {
+            _ if found.is_other_than(recorded) => Self::Other,
+            (true, true) if recorded == found => Self::Same,
+            (true, _) => Self::Lost,
+            (false, true) => Self::Gained,
+            (false, false) => Self::Absent,
+        }
+    }
+}
+
+/// A disk's content, compared with the recorded samples.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    /// The metadata claim nothing about the content.
+    Waived,
+    /// A checksum matches, and no sample differs.
+    Matches,
+    /// The samples show no data, and neither does the disk.
+    Empty,
+    /// No sample differs, but no checksum is recorded either.
+    Inconclusive,
+    /// An older version has left no samples, and the disk holds data.
+    Unsampled,
+    /// The same, but no data is found on the disk.
+    UnsampledBlank,
+    Unreadable,
+    Differs,
+    /// Nothing of the sampled data is there.
+    Replaced,
+}
+
+/// Whether the disk counts as the replica's. `is_moved`: its configured path has changed.
+fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
+    use Comparison::{
+        Differs, Empty, Inconclusive, Matches, Replaced, Unreadable, Unsampled, UnsampledBlank,
+        Waived,
+    };
+    match (identity, content) {
+        // A copied partition table and `vgcfgrestore` give a new disk the identity of the old one.
+        (Identity::Other, _) | (_, Replaced) => false,
+        (_, Waived | Matches) | (Identity::Same, Empty) => true,
+        _ if is_moved => false,
+        // One bad sector must not cost a replica that is known to be the same disk.
+        (Identity::Same, _) | (_, Empty) => true,
+        // Nothing could tell these from an unchanged disk, which has to come back unattended.
+        (Identity::Absent, Inconclusive) | (Identity::Absent | Identity::Gained, Unsampled) => true,
+        (_, Inconclusive | Unsampled | UnsampledBlank | Unreadable | Differs) => false,
+    }
+}
+
+/// A recorded sample, and the present content of its sector; `None` if that cannot be read.
+type Reading = (Sample, Option<Content>);
+
+fn has_equal_checksum(&(sample, found): &Reading) -> bool {
+    matches!(sample.content, Content::Data(_)) && found == Some(sample.content)
+}
+
+fn compare(readings: &[Reading], is_blank: impl Fn() -> Option<bool>) -> Comparison {
+    let differs =
+        |(sample, found): &Reading| found.is_some_and(|found| !sample.content.admits(found));
+    let data = || {
+        readings
+            .iter()
+            .filter(|(sample, _)| sample.content != Content::Zero)
+    };
+    if readings.iter().any(differs) {
+        let is_gone = data().all(differs)
+            && (data().count() >= CONCLUSIVE_SAMPLES || is_blank() == Some(true));
+        if is_gone {
+            Comparison::Replaced
+        } else {
+            Comparison::Differs
+        }
+    } else if readings.iter().any(has_equal_checksum) {
+        Comparison::Matches
+    } else if readings.iter().any(|(_, found)| found.is_none()) {
+        Comparison::Unreadable
+    } else if data().count() == 0 && is_blank() == Some(true) {
+        Comparison::Empty
+    } else {
+        Comparison::Inconclusive
+    }
+}
+
+/// The result for one disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// It is the replica's disk.
+    Trusted,
+    /// It is not trusted, but has some of the replica's data: it is a copy, or an older state.
+    Related,
+    /// It would have to show its content, and cannot be read.
+    Unreadable,
+    /// Nothing connects it with the replica.
+    Foreign,
+}
+
+/// What the disks of a replica have shown before an attach.
+#[derive(Clone, Debug)]
+pub struct Evidence {
+    pub(super) replica: ReplicaId,
+    pub(super) volumes: Vec<VolumeSamples>,
+}
+
+impl Evidence {
+    /// Starts from the replica's metadata. `page` is the one at [`SAMPLES_OFFSET`](crate::meta::SAMPLES_OFFSET).
+    #[must_use]
+    pub fn new(superblock: &Superblock, page: &PageBytes) -> Self {
+        let is_kept = superblock.sampling() == Sampling::Kept;
+        let mut slots =
+            samples::decode(if is_kept { page } else { &ZERO_PAGE }, superblock.replica);
+        slots.truncate(
+            slots
+                .iter()
+                .rposition(Option::is_some)
+                .map_or(0, |last| last + 1),
+        );
+        Self {
+            replica: superblock.replica,
+            volumes: slots.into_iter().map(VolumeSamples::unexamined).collect(),
+        }
+    }
+
+    /// Examines the disk of the volume at `place` in `row`.
+    pub fn examine(
+        &mut self,
+        superblock: &Superblock,
+        row: &VolumeRow,
+        place: usize,
+        disk: &impl Candidate,
+    ) -> Verdict {
+        let volume = VolumeSamples::at(&mut self.volumes, place);
+        let blocks = row.mapped_blocks(place, superblock.size);
+        let is_waived =
+            superblock.is_new() || superblock.sampling() == Sampling::Waived || blocks.0 == 0;
+        let slot = volume.slot().filter(|_| !is_waived);
+        let readings = slot
+            .as_ref()
+            .map_or_else(Vec::new, |slot| read_samples(&slot.samples, blocks, disk));
+
+        let path = crc32c::crc32c(disk.path());
+        let is_moved = slot
+            .as_ref()
+            .is_some_and(|slot| ![0, path].contains(&slot.path));
+        let recorded = superblock.devices.get(place).cloned().unwrap_or_default();
+        let identity = Identity::of(&recorded, &disk.identity());
+        let content = match slot {
+            _ if is_waived => Comparison::Waived,
+            Some(_) => compare(&readings, || disk.is_blank(blocks)),
+            None => match disk.is_blank(blocks) {
+                Some(true) => Comparison::UnsampledBlank,
+                Some(false) => Comparison::Unsampled,
+                None => Comparison::Unreadable,
+            },
+        };
+        let is_related = readings.iter().any(has_equal_checksum);
+        let verdict = match is_trusted(identity, content, is_moved) {
+            true => Verdict::Trusted,
+            false if is_related => Verdict::Related,
+            false if content == Comparison::Unreadable => Verdict::Unreadable,
+            false => Verdict::Foreign,
+        };
+
+        volume.begin(path, verdict == Verdict::Trusted);
+        // A resync does not write the blocks that are equal, so a rejected disk needs its own samples, too.
+        let is_accepted = verdict == Verdict::Trusted;
+        if is_accepted {
+            for (sample, found) in readings {
+                volume.resume(sample, found);
+            }
+        }
+        if !(is_accepted && is_related) {
+            // After a crash, or a copy by another program, what is read here may only be in the disk's cache.
+            let is_flushed = is_accepted && !superblock.open && !is_waived;
+            for sample in first_samples(blocks, disk, identity != Identity::Same) {
+                volume.add_found(sample, is_flushed);
+            }
+        }
+        verdict
+    }
+}
+
+fn sectors_of(block: u64, bytes: &PageBytes) -> impl Iterator<Item = Sample> {
+    let sectors = (block * SECTORS_PER_BLOCK..).zip(bytes.chunks_exact(SECTOR_LEN));
+    sectors.map(|(sector, bytes)| Sample {
+        sector,
+        content: Content::of(bytes),
+    })
+}
+
+fn read_samples(samples: &[Sample], blocks: BlockCount, disk: &impl Candidate) -> Vec<Reading> {
+    let read = |sector: u64| {
+        let block = sector / SECTORS_PER_BLOCK;
+        let bytes = disk.read(BlockIndex(block))?;
+        let found = sectors_of(block, &bytes).find(|found| found.sector == sector)?;
+        Some(found.content)
+    };
+    let inside = samples
+        .iter()
+        .filter(|sample| sample.sector / SECTORS_PER_BLOCK < blocks.0);
+    inside
+        .map(|sample| (*sample, read(sample.sector)))
+        .collect()
+}
+
+/// Samples of data that no write has shown to the engine, as on an adopted disk. The search ends at a read error,
+/// since a failing disk may take seconds for each.
+fn first_samples(blocks: BlockCount, disk: &impl Candidate, with_zeroes: bool) -> Vec<Sample> {
+    let spaced = (1..=SPACED_BLOCKS).map(|nr| blocks.0.saturating_sub(1) * nr / SPACED_BLOCKS);
+    let mut found = Vec::new();
+    for block in LIKELY_BLOCKS
+        .into_iter()
+        .chain(spaced)
+        .filter(|block| *block < blocks.0)
+    {
+        let Some(bytes) = disk.read(BlockIndex(block)) else {
+            break;
+        };
+        let sectors = || sectors_of(block, &bytes);
+        match sectors().find(|sample| sample.content != Content::Zero) {
+            Some(sample) => found.push(sample),
+            None if with_zeroes => {
+                found.extend(sectors().filter(|sample| SIGNATURE_SECTORS.contains(&sample.sector)))
+            }
+            None => {}
+        }
+        if found.len() >= CONCLUSIVE_SAMPLES {
+            break;
+        }
+    }
+    found
+}

@@ -1,0 +1,191 @@
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::meta::{MetaOptions, NewReplica, PAGE_LEN, ReplicaState};
+use crate::types::{NodeId, ResourceId, VolumeId};
+
+/// Each block is full of one byte.
+#[derive(Clone, Default)]
+struct Disk {
+    serial: &'static str,
+    path: &'static str,
+    blocks: BTreeMap<u64, u8>,
+    is_dead: bool,
+}
+
+impl Disk {
+    fn filled(&self, blocks: core::ops::Range<u64>, byte: u8) -> Self {
+        let mut disk = self.clone();
+        disk.blocks.extend(blocks.map(|block| (block, byte)));
+        disk
+    }
+
+    fn moved(&self) -> Self {
+        Self {
+            path: "/dev/vdc",
+            ..self.clone()
+        }
+    }
+}
+
+impl Candidate for Disk {
+    fn identity(&self) -> DeviceIdentity {
+        DeviceIdentity::new("disk", self.serial)
+    }
+
+    fn path(&self) -> &[u8] {
+        self.path.as_bytes()
+    }
+
+    fn read(&self, block: BlockIndex) -> Option<PageBytes> {
+        (!self.is_dead).then(|| [self.blocks.get(&block.0).copied().unwrap_or(0); PAGE_LEN])
+    }
+
+    fn is_blank(&self, _: BlockCount) -> Option<bool> {
+        (!self.is_dead).then(|| self.blocks.values().all(|byte| *byte == 0))
+    }
+}
+
+fn used_disk(serial: &'static str) -> Disk {
+    let disk = Disk {
+        serial,
+        path: "/dev/vdb",
+        ..Disk::default()
+    };
+    disk.filled(0..512, 7)
+}
+
+struct Metadata(Superblock, PageBytes);
+
+impl Metadata {
+    /// As a version without samples leaves them.
+    fn released(disk: &Disk) -> Self {
+        let mut superblock = Superblock::blank(NewReplica {
+            resource: ResourceId(1),
+            volume: VolumeId(0),
+            node: NodeId::A,
+            replica: ReplicaId(2),
+            size: BlockCount(512),
+            options: MetaOptions::default(),
+            zero_proven: false,
+        });
+        superblock.state = ReplicaState::Outdated;
+        superblock.devices = vec![disk.identity()];
+        Self(superblock, ZERO_PAGE)
+    }
+
+    fn sampled(disk: &Disk) -> Self {
+        let mut metadata = Self::released(disk);
+        assert_eq!(metadata.attach(disk), Verdict::Trusted);
+        metadata
+    }
+
+    fn attach(&mut self, disk: &Disk) -> Verdict {
+        let mut evidence = Evidence::new(&self.0, &self.1);
+        let verdict = evidence.examine(&self.0, &VolumeRow::only(VolumeId(0)), 0, disk);
+        let page = samples::encode(&vec![evidence.volumes[0].slot()], self.0.replica);
+        self.1.copy_from_slice(&page.bytes);
+        self.0.set_sampling(Sampling::Kept);
+        verdict
+    }
+}
+
+#[test]
+fn a_disk_without_identity_is_known_by_its_content_and_may_come_back() {
+    let disk = used_disk("");
+    let mut metadata = Metadata::sampled(&disk);
+    for (other, verdict) in [
+        (disk.filled(0..512, 0), Verdict::Foreign),
+        (disk.filled(0..512, 9), Verdict::Foreign),
+        (disk.filled(16..17, 9), Verdict::Related),
+        (
+            Disk {
+                is_dead: true,
+                ..disk.clone()
+            },
+            Verdict::Unreadable,
+        ),
+    ] {
+        assert_eq!(metadata.attach(&other), verdict);
+        assert_eq!(metadata.attach(&other), verdict, "a second try");
+        assert_eq!(metadata.attach(&disk), Verdict::Trusted);
+    }
+    assert_eq!(metadata.attach(&disk.moved()), Verdict::Trusted);
+}
+
+#[test]
+fn a_cloned_identity_proves_nothing_and_a_lost_one_costs_nothing() {
+    let disk = used_disk("naa.1");
+    let with = |serial| Disk {
+        serial,
+        ..disk.clone()
+    };
+    for (other, verdict) in [
+        (disk.filled(0..512, 0), Verdict::Foreign),
+        (disk.filled(0..512, 9), Verdict::Foreign),
+        (disk.filled(16..17, 9).moved(), Verdict::Related),
+        (disk.filled(16..17, 9), Verdict::Trusted),
+        (with("naa.2"), Verdict::Related),
+        (with("t10.ATA"), Verdict::Trusted),
+        (with(""), Verdict::Trusted),
+    ] {
+        assert_eq!(Metadata::sampled(&disk).attach(&other), verdict);
+    }
+}
+
+#[test]
+fn released_metadata_accept_no_blank_disk_without_identity_until_the_operator_does() {
+    let blank = used_disk("").filled(0..512, 0);
+    for serial in ["", "naa.1"] {
+        let mut metadata = Metadata::released(&used_disk(serial));
+        assert_eq!(metadata.attach(&blank), Verdict::Foreign);
+        assert_eq!(metadata.attach(&blank), Verdict::Foreign);
+        metadata.0.forget_checksums();
+        assert_eq!(metadata.attach(&blank), Verdict::Trusted);
+        assert_eq!(metadata.attach(&blank), Verdict::Trusted);
+    }
+}
+
+#[test]
+fn samples_do_not_count_after_an_older_version_has_used_the_replica() {
+    let disk = used_disk("");
+    let mut metadata = Metadata::sampled(&disk);
+    let mut page = metadata.0.encode();
+    assert_eq!(
+        Superblock::decode(&page).unwrap().sampling(),
+        Sampling::Kept
+    );
+    page[380] = 0;
+    crate::meta::page::seal(&mut page, 12);
+    metadata.0 = Superblock::decode(&page).unwrap();
+    assert_eq!(metadata.attach(&disk.filled(0..512, 9)), Verdict::Trusted);
+}
+
+/// Each of three samples is equal, different or unreadable, with every identity and path.
+#[test]
+fn unknown_never_permits_trust_in_a_disk() {
+    use Identity::{Absent, Gained, Lost, Other, Same};
+    let (yes, no) = (Some(Content::Data(5)), Some(Content::Data(6)));
+    let sample = Sample {
+        sector: 0,
+        content: Content::Data(5),
+    };
+    for code in 0..27 {
+        let found = [1, 3, 9].map(|digit| [yes, no, None][code / digit % 3]);
+        for is_blank in [Some(true), Some(false), None] {
+            let content = compare(&found.map(|found| (sample, found)), || is_blank);
+            let is_shown = found.contains(&yes) && !found.contains(&no);
+            for is_moved in [false, true] {
+                assert!(!is_trusted(Other, content, is_moved));
+                for unknown in [Absent, Gained, Lost] {
+                    assert_eq!(
+                        is_trusted(unknown, content, is_moved),
+                        is_shown,
+                        "{found:?}"
+                    );
+                }
+            }
+            assert_eq!(is_trusted(Same, content, true), is_shown, "{found:?}");
+        }
+    }
+}

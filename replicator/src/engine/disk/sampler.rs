@@ -1,0 +1,268 @@
+//! Keeps the recorded samples of the data disks true while these are written (`evidence.rs` reads them).
+//!
+//! Invariant: whenever the power fails, every recorded sample is true of its disk. So an unchanged disk is always
+//! recognised. A sample is recorded only after a flush, and a write that contradicts one waits for a record without it.
+
+mod volume;
+
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use self::volume::Write;
+use super::evidence::Evidence;
+use super::ops::MetaThen;
+use super::{AttachState, LocalDisk};
+use crate::engine::{DiskCommand, Outbox};
+use crate::meta::samples::{self, Slots};
+use crate::meta::{MetaPage, PAGE_LEN};
+use crate::types::slab::Key;
+use crate::types::{DeviceIdentity, Instant, Places, ReplicaId, VolumeRow};
+
+pub(super) use self::volume::VolumeSamples;
+
+/// Mean time between records of newer samples, each of which may make a few later writes wait.
+const INTERVAL: Duration = Duration::from_secs(60);
+/// The same if a disk has no identity, so that only its samples tell it from an older copy.
+const INTERVAL_ANONYMOUS: Duration = Duration::from_secs(1);
+/// Records that may come before their time after a quiet period.
+const BURST: u32 = 3;
+
+/// The samples of the replica that was attached last.
+#[derive(Clone, Debug)]
+pub(super) struct Sampler {
+    replica: ReplicaId,
+    volumes: Vec<VolumeSamples>,
+    /// The records that a crash could leave, oldest first. The last `writing` of them are on their way.
+    records: VecDeque<Slots>,
+    writing: usize,
+    /// Writes that contradict one of `records`; bounded by the engine's operations in flight.
+    waiting: Vec<(Key, DiskCommand)>,
+    /// The volumes can claim more than the newest record does.
+    has_news: bool,
+    interval: Duration,
+    /// The time until which the records so far have used up their rate.
+    paced_until: Instant,
+}
+
+/// The parts of a write, each with the place of its volume; none for another command.
+fn writes<'c>(
+    row: &'c VolumeRow,
+    command: &'c DiskCommand,
+) -> impl Iterator<Item = (usize, Write<'c>)> {
+    let written = match command {
+        DiskCommand::Write { range, payload } => Some((*range, Some(&payload[..]))),
+        DiskCommand::Zeroes { range, .. } => Some((*range, None)),
+        DiskCommand::Read(_) | DiskCommand::Flush => None,
+    };
+    written.into_iter().flat_map(move |(range, bytes)| {
+        row.locate(range).filter_map(move |piece| {
+            let skipped = usize::try_from(piece.in_row.start().0 - range.start().0).ok()?;
+            let bytes = bytes.map(|bytes| &bytes[skipped * PAGE_LEN..]);
+            Some((piece.place, Write::new(piece.on_disk?, bytes)))
+        })
+    })
+}
+
+fn contradicts(row: &VolumeRow, command: &DiskCommand, record: &Slots) -> bool {
+    writes(row, command).any(
+        |(place, write)| matches!(record.get(place), Some(Some(slot)) if write.contradicts(slot)),
+    )
+}
+
+impl Sampler {
+    pub(super) fn new(evidence: Evidence) -> Box<Self> {
+        Box::new(Self {
+            replica: evidence.replica,
+            volumes: evidence.volumes,
+            records: VecDeque::new(),
+            writing: 0,
+            waiting: Vec::new(),
+            has_news: false,
+            interval: INTERVAL,
+            paced_until: Instant::ZERO,
+        })
+    }
+
+    /// The volumes of `row` have these `devices` from now on.
+    pub(super) fn note_devices(&mut self, row: &VolumeRow, devices: &[DeviceIdentity]) {
+        let is_identified =
+            |place: usize| devices.get(place).is_some_and(DeviceIdentity::is_unique);
+        self.interval = match row.disk_places().all(is_identified) {
+            true => INTERVAL,
+            false => INTERVAL_ANONYMOUS,
+        };
+        let gone = self.volumes.iter_mut().skip(row.count());
+        gone.for_each(VolumeSamples::release);
+    }
+
+    fn must_wait(&self, row: &VolumeRow, command: &DiskCommand) -> bool {
+        self.records
+            .iter()
+            .any(|record| contradicts(row, command, record))
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// A write has ended well.
+    pub(super) fn end_write(&mut self, op: Key, is_durable: bool) {
+        for volume in &mut self.volumes {
+            self.has_news |= volume.end_write(op, is_durable);
+        }
+    }
+
+    pub(super) fn begin_flush(&mut self) {
+        self.volumes.iter_mut().for_each(VolumeSamples::begin_flush);
+    }
+
+    pub(super) fn end_flush(&mut self) {
+        for volume in &mut self.volumes {
+            self.has_news |= volume.end_flush();
+        }
+    }
+
+    /// A write or flush has failed, be it of data or of metadata on the same disk.
+    pub(super) fn note_error(&mut self) {
+        self.volumes.iter_mut().for_each(VolumeSamples::note_error);
+    }
+
+    fn slots(&self) -> Slots {
+        self.volumes.iter().map(VolumeSamples::slot).collect()
+    }
+
+    /// The newest record, with no more than the volumes still claim. It adds nothing, since a sector that is written
+    /// again and again would then cost a record each time.
+    fn weakened(&self) -> Slots {
+        let mut slots = self.slots();
+        for (slot, old) in slots
+            .iter_mut()
+            .zip(self.records.back().into_iter().flatten())
+        {
+            let (Some(slot), Some(old)) = (slot, old) else {
+                continue;
+            };
+            let all = slot.samples.clone();
+            slot.samples.retain_mut(|sample| {
+                let old = old.samples.iter().find(|old| old.sector == sample.sector);
+                if let Some(old) = old.filter(|old| old.content.admits(sample.content)) {
+                    sample.content = old.content;
+                }
+                old.is_some()
+            });
+            if slot.samples.is_empty() {
+                slot.samples = all;
+            }
+        }
+        slots
+    }
+
+    fn begin_record(&mut self, slots: Slots) -> MetaPage {
+        let page = samples::encode(&slots, self.replica);
+        self.records.push_back(slots);
+        self.writing += 1;
+        page
+    }
+
+    /// A record has ended. Returns the writes that may go on, or all that waited if it has failed.
+    pub(super) fn end_record(&mut self, row: &VolumeRow, is_ok: bool) -> Vec<(Key, DiskCommand)> {
+        if is_ok {
+            self.records.drain(..self.records.len() - self.writing);
+        }
+        self.writing -= 1;
+        let all = core::mem::take(&mut self.waiting).into_iter();
+        let (waiting, ended) = all.partition(|(_, command)| is_ok && self.must_wait(row, command));
+        self.waiting = waiting;
+        ended
+    }
+}
+
+impl LocalDisk {
+    /// The volumes whose disks have not shown that they are the replica's.
+    pub(super) fn rejected_places(&self) -> Places {
+        let volumes = self.sampler.iter().flat_map(|sampler| &sampler.volumes);
+        let rejected = volumes
+            .enumerate()
+            .filter(|(_, volume)| volume.is_rejected());
+        rejected.map(|(place, _)| place).collect()
+    }
+
+    /// Makes the disks of the first `count` volumes the replica's. Returns whether there is anything to record.
+    pub(super) fn accept_samples(&mut self, count: usize) -> bool {
+        let Some(sampler) = &mut self.sampler else {
+            return false;
+        };
+        for place in 0..count {
+            if VolumeSamples::at(&mut sampler.volumes, place).accept() {
+                (sampler.has_news, sampler.paced_until) = (true, Instant::ZERO);
+            }
+        }
+        sampler.has_news
+    }
+
+    /// Returns the command if it may go on now. Otherwise [`Sampler::end_record`] returns it.
+    pub(super) fn admit_to_samples(
+        &mut self,
+        now: Instant,
+        row: &VolumeRow,
+        op: Key,
+        command: DiskCommand,
+        out: &mut Outbox,
+    ) -> Option<DiskCommand> {
+        let Some(sampler) = &mut self.sampler else {
+            return Some(command);
+        };
+        for (place, write) in writes(row, &command) {
+            let volume = VolumeSamples::at(&mut sampler.volumes, place);
+            // A volume that joins is zeroed before any record names its disk.
+            sampler.has_news |= volume.accept();
+            volume.begin_write(op, &write);
+        }
+        if !sampler.must_wait(row, &command) {
+            return Some(command);
+        }
+        let coming = sampler.records.back().filter(|_| sampler.writing > 0);
+        let needs_record = coming.is_none_or(|record| contradicts(row, &command, record));
+        sampler.waiting.push((op, command));
+        if needs_record {
+            let page = sampler.begin_record(sampler.weakened());
+            self.meta_write(now, vec![page], MetaThen::Samples, out);
+        }
+        None
+    }
+
+    /// Records everything that the volumes can claim now.
+    pub(super) fn record_samples(&mut self, now: Instant, out: &mut Outbox) {
+        let Some(sampler) = &mut self.sampler else {
+            return;
+        };
+        sampler.has_news = false;
+        let slots = sampler.slots();
+        if sampler.records.back() != Some(&slots) {
+            let page = sampler.begin_record(slots);
+            self.meta_write(now, vec![page], MetaThen::Samples, out);
+        }
+    }
+
+    /// When newer samples are to be recorded. Not during a takeover, which waits for every operation.
+    pub(crate) fn samples_deadline(&self, takes_over: bool) -> Option<Instant> {
+        let sampler = self.sampler.as_ref().filter(|sampler| sampler.has_news)?;
+        let burst = Instant::ZERO.plus(sampler.interval * BURST);
+        (self.state == AttachState::Attached && !takes_over)
+            .then(|| Instant::ZERO.plus(sampler.paced_until.since(burst)))
+    }
+
+    pub(crate) fn are_samples_due(&self, now: Instant, takes_over: bool) -> bool {
+        self.samples_deadline(takes_over)
+            .is_some_and(|due| due <= now)
+    }
+
+    pub(super) fn tick_samples(&mut self, now: Instant, takes_over: bool, out: &mut Outbox) {
+        if self.are_samples_due(now, takes_over)
+            && let Some(sampler) = &mut self.sampler
+        {
+            sampler.paced_until = sampler.paced_until.max(now).plus(sampler.interval);
+            self.record_samples(now, out);
+        }
+    }
+}

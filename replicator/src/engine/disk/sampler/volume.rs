@@ -1,0 +1,273 @@
+//! The sampled sectors of one volume, and what may be claimed of each although the disk has a volatile cache.
+
+use core::ops::Range;
+
+use crate::meta::samples::{Content, SAMPLES_MAX, SECTOR_LEN, SECTORS_PER_BLOCK, Sample, Slot};
+use crate::types::BlockRange;
+use crate::types::slab::Key;
+
+/// The samples that have been unchanged for longest stay, since they cost nothing. The others follow the newest
+/// writes, and so tell the disk from an older copy of it.
+const COLD_SAMPLES: usize = 5;
+
+/// The part of a write that is on one disk.
+pub(super) struct Write<'w> {
+    sectors: Range<u64>,
+    /// `None` for zeroes.
+    bytes: Option<&'w [u8]>,
+}
+
+impl<'w> Write<'w> {
+    pub(super) fn new(blocks: BlockRange, bytes: Option<&'w [u8]>) -> Self {
+        let sectors = blocks.start().0 * SECTORS_PER_BLOCK..blocks.end().0 * SECTORS_PER_BLOCK;
+        Self { sectors, bytes }
+    }
+
+    /// What it writes to `sector`; `None` if it leaves that alone.
+    fn content_of(&self, sector: u64) -> Option<Content> {
+        if !self.sectors.contains(&sector) {
+            return None;
+        }
+        let at = usize::try_from(sector - self.sectors.start).ok()? * SECTOR_LEN;
+        Some(self.bytes.map_or(Content::Zero, |bytes| {
+            Content::of(&bytes[at..at + SECTOR_LEN])
+        }))
+    }
+
+    /// Whether it makes a sample of `slot` false.
+    pub(super) fn contradicts(&self, slot: &Slot) -> bool {
+        slot.samples.iter().any(|sample| {
+            let content = self.content_of(sample.sector);
+            content.is_some_and(|content| !sample.content.admits(content))
+        })
+    }
+}
+
+/// How far the newest content of a sector is on its way to the medium.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Writing(Key),
+    Cached,
+    /// The flush under way covers it.
+    Flushing,
+    /// It is durable, or nothing more will be known after an error.
+    Settled,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Tracked {
+    newest: Sample,
+    stage: Stage,
+    /// What is true of the sector even if the power fails now.
+    claim: Option<Content>,
+}
+
+impl Tracked {
+    fn note_durable(&mut self) {
+        (self.stage, self.claim) = (Stage::Settled, Some(self.newest.content));
+    }
+}
+
+/// Whether the samples are those of the disk that is attached.
+#[derive(Clone, Debug)]
+enum Standing {
+    Accepted,
+    /// No disk was examined. The recorded slot stays, since the configuration may lack the volume by mistake.
+    Unexamined(Option<Slot>),
+    /// The disk is not the replica's. The recorded slot stays, so that the right one can come back.
+    Rejected(Option<Slot>),
+}
+
+/// The samples of one volume, ordered by the time of their last change.
+#[derive(Clone, Debug)]
+pub(in crate::engine::disk) struct VolumeSamples {
+    standing: Standing,
+    path: u32,
+    tracked: Vec<Tracked>,
+}
+
+impl VolumeSamples {
+    pub(in crate::engine::disk) fn unexamined(recorded: Option<Slot>) -> Self {
+        Self {
+            standing: Standing::Unexamined(recorded),
+            path: 0,
+            tracked: Vec::with_capacity(SAMPLES_MAX),
+        }
+    }
+
+    /// The entry for `place`, which is added if the volume is new.
+    pub(in crate::engine::disk) fn at(volumes: &mut Vec<Self>, place: usize) -> &mut Self {
+        if volumes.len() <= place {
+            volumes.resize_with(place + 1, || Self::unexamined(None));
+        }
+        &mut volumes[place]
+    }
+
+    /// The disk with this checksum of its path was examined.
+    pub(in crate::engine::disk) fn begin(&mut self, path: u32, is_trusted: bool) {
+        self.standing = match is_trusted {
+            true => Standing::Accepted,
+            false => Standing::Rejected(self.slot()),
+        };
+        self.path = path;
+    }
+
+    /// Continues with a recorded sample, unless the disk contradicts it.
+    pub(in crate::engine::disk) fn resume(&mut self, recorded: Sample, found: Option<Content>) {
+        let content = found.unwrap_or(recorded.content);
+        if recorded.content.admits(content) {
+            self.add(Tracked {
+                newest: Sample {
+                    content,
+                    ..recorded
+                },
+                stage: if content == recorded.content {
+                    Stage::Settled
+                } else {
+                    Stage::Cached
+                },
+                claim: Some(recorded.content),
+            });
+        }
+    }
+
+    /// Adds a sample that was read from the disk.
+    pub(in crate::engine::disk) fn add_found(&mut self, newest: Sample, is_flushed: bool) {
+        self.add(Tracked {
+            newest,
+            stage: if is_flushed {
+                Stage::Settled
+            } else {
+                Stage::Cached
+            },
+            claim: is_flushed.then_some(newest.content),
+        });
+    }
+
+    /// What may be recorded now.
+    pub(in crate::engine::disk) fn slot(&self) -> Option<Slot> {
+        let claimed = |tracked: &Tracked| {
+            Some(Sample {
+                content: tracked.claim?,
+                ..tracked.newest
+            })
+        };
+        match &self.standing {
+            Standing::Unexamined(recorded) | Standing::Rejected(recorded) => recorded.clone(),
+            Standing::Accepted => Some(Slot {
+                path: self.path,
+                samples: self.tracked.iter().filter_map(claimed).collect(),
+            }),
+        }
+    }
+
+    pub(super) fn is_rejected(&self) -> bool {
+        matches!(self.standing, Standing::Rejected(_))
+    }
+
+    /// Makes the attached disk the replica's. Returns whether that changes anything.
+    pub(super) fn accept(&mut self) -> bool {
+        let before = core::mem::replace(&mut self.standing, Standing::Accepted);
+        !matches!(before, Standing::Accepted)
+    }
+
+    /// The disk has left the configuration, and another one may get its place.
+    pub(super) fn release(&mut self) {
+        *self = Self::unexamined(self.slot());
+    }
+
+    fn add(&mut self, new: Tracked) {
+        if self
+            .tracked
+            .iter()
+            .any(|old| old.newest.sector == new.newest.sector)
+        {
+            return;
+        }
+        if self.tracked.len() == SAMPLES_MAX {
+            let has_data = |old: &Tracked| old.newest.content != Content::Zero;
+            let zeroes = self.tracked.iter().position(|old| !has_data(old));
+            self.tracked.remove(zeroes.unwrap_or(COLD_SAMPLES));
+        }
+        self.tracked.push(new);
+    }
+
+    /// Weakens the claims that `write` would make false, and may take a new sample from it.
+    pub(super) fn begin_write(&mut self, op: Key, write: &Write<'_>) {
+        let stage = Stage::Writing(op);
+        // One new sample for each flush is enough, once there is no room.
+        let wants_sample = self.tracked.len() < SAMPLES_MAX
+            || self.tracked[SAMPLES_MAX - 1].stage == Stage::Settled;
+        for nr in (0..self.tracked.len()).rev() {
+            let Tracked { newest, claim, .. } = self.tracked[nr];
+            let written = write.content_of(newest.sector);
+            let Some(content) = written.filter(|content| claim != Some(*content)) else {
+                continue;
+            };
+            self.tracked.remove(nr);
+            if content != Content::Zero {
+                let had_data = claim.is_some_and(|claim| claim != Content::Zero);
+                self.tracked.push(Tracked {
+                    newest: Sample { content, ..newest },
+                    stage,
+                    claim: had_data.then_some(Content::AnyData),
+                });
+            }
+        }
+        if wants_sample && let Some(bytes) = write.bytes {
+            let sectors = write.sectors.clone().zip(bytes.chunks_exact(SECTOR_LEN));
+            let mut samples = sectors.map(|(sector, bytes)| Sample {
+                sector,
+                content: Content::of(bytes),
+            });
+            if let Some(newest) = samples.find(|sample| sample.content != Content::Zero) {
+                self.add(Tracked {
+                    newest,
+                    stage,
+                    claim: None,
+                });
+            }
+        }
+    }
+
+    /// A write has succeeded. Returns whether more can be claimed now.
+    pub(super) fn end_write(&mut self, op: Key, is_durable: bool) -> bool {
+        match is_durable {
+            true => self.advance(Stage::Writing(op), Tracked::note_durable),
+            false => {
+                self.advance(Stage::Writing(op), |tracked| tracked.stage = Stage::Cached);
+                false
+            }
+        }
+    }
+
+    pub(super) fn begin_flush(&mut self) {
+        self.advance(Stage::Cached, |tracked| tracked.stage = Stage::Flushing);
+    }
+
+    /// The flush has succeeded. Returns whether more can be claimed now.
+    pub(super) fn end_flush(&mut self) -> bool {
+        self.advance(Stage::Flushing, Tracked::note_durable)
+    }
+
+    /// The disk may have lost whatever is not durable yet, and a later flush would not tell (promise 6).
+    pub(super) fn note_error(&mut self) {
+        self.tracked.retain_mut(|tracked| {
+            tracked.stage = Stage::Settled;
+            tracked.claim.is_some()
+        });
+    }
+
+    fn advance(&mut self, from: Stage, step: impl Fn(&mut Tracked)) -> bool {
+        let mut has_advanced = false;
+        for tracked in self
+            .tracked
+            .iter_mut()
+            .filter(|tracked| tracked.stage == from)
+        {
+            step(tracked);
+            has_advanced = true;
+        }
+        has_advanced
+    }
+}

@@ -1,0 +1,163 @@
+//! The sample page: what a few sectors of each data disk hold, so that a disk without a serial number can be told from
+//! a blank one (docs/dev/on-disk-format.md#samples).
+//!
+//! Each volume has its own slot with its own checksum. A slot lies within one sector, so a crash leaves it old or new.
+
+use zerocopy::little_endian::{U32, U64};
+use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
+
+use super::layout::SUPERBLOCK_OFFSETS;
+use super::page::{MetaPage, PAGE_LEN, PageBytes, ZERO_PAGE};
+use crate::types::{ByteOffset, ReplicaId, VolumeRow};
+
+/// Position of the sample page in the metadata area, just before the second superblock copy.
+pub const SAMPLES_OFFSET: ByteOffset = ByteOffset(SUPERBLOCK_OFFSETS[1].0 - PAGE_LEN as u64);
+
+/// A sample is one sector, since a power cut may tear a block but leaves each sector old or new.
+pub(crate) const SECTOR_LEN: usize = 512;
+pub(crate) const SECTORS_PER_BLOCK: u64 = (PAGE_LEN / SECTOR_LEN) as u64;
+/// Most samples of one volume.
+pub(crate) const SAMPLES_MAX: usize = 8;
+const SLOT_LEN: usize = PAGE_LEN / VolumeRow::VOLUMES_MAX;
+
+/// What a sector holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Content {
+    Zero,
+    /// Anything but zeroes: the sector is being overwritten.
+    AnyData,
+    /// Data with this checksum, which is at least 2.
+    Data(u32),
+}
+
+impl Content {
+    pub(crate) fn of(sector: &[u8]) -> Self {
+        match sector == &ZERO_PAGE[..SECTOR_LEN] {
+            true => Self::Zero,
+            false => Self::Data(crc32c::crc32c(sector).max(2)),
+        }
+    }
+
+    /// Whether this is true of a sector that holds `actual`.
+    pub(crate) fn admits(self, actual: Self) -> bool {
+        self == actual || (self == Self::AnyData && actual != Self::Zero)
+    }
+}
+
+/// A sector, counted from the start of its disk, and its content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sample {
+    pub(crate) sector: u64,
+    pub(crate) content: Content,
+}
+
+/// The record of one volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Slot {
+    /// Checksum of the disk's configured path; 0 if that is unknown.
+    pub(crate) path: u32,
+    pub(crate) samples: Vec<Sample>,
+}
+
+/// The slots by place; `None` for one that is damaged or was never written.
+pub(crate) type Slots = Vec<Option<Slot>>;
+
+#[derive(FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct RawSlot {
+    crc: U32,
+    path: U32,
+    count: U32,
+    sectors: [U64; SAMPLES_MAX],
+    contents: [U32; SAMPLES_MAX],
+}
+
+impl RawSlot {
+    fn checksum(&self, replica: ReplicaId) -> u32 {
+        let owner = crc32c::crc32c(&replica.0.to_le_bytes());
+        crc32c::crc32c_append(owner, &self.as_bytes()[size_of::<U32>()..])
+    }
+}
+
+pub(crate) fn encode(slots: &Slots, replica: ReplicaId) -> MetaPage {
+    let mut page = ZERO_PAGE;
+    for (bytes, slot) in page.chunks_exact_mut(SLOT_LEN).zip(slots) {
+        let Some(slot) = slot else { continue };
+        let mut raw = RawSlot::new_zeroed();
+        raw.path = slot.path.into();
+        for (nr, sample) in slot.samples.iter().enumerate() {
+            raw.count += 1;
+            raw.sectors[nr] = sample.sector.into();
+            raw.contents[nr] = U32::new(match sample.content {
+                Content::Zero => 0,
+                Content::AnyData => 1,
+                Content::Data(checksum) => checksum,
+            });
+        }
+        raw.crc = raw.checksum(replica).into();
+        bytes[..size_of::<RawSlot>()].copy_from_slice(raw.as_bytes());
+    }
+    MetaPage::new(SAMPLES_OFFSET, &page)
+}
+
+pub(crate) fn decode(page: &PageBytes, replica: ReplicaId) -> Slots {
+    let sample = |(sector, content): (&U64, U32)| Sample {
+        sector: sector.get(),
+        content: match content.get() {
+            0 => Content::Zero,
+            1 => Content::AnyData,
+            checksum => Content::Data(checksum),
+        },
+    };
+    let slot = |bytes| {
+        let (raw, _) = RawSlot::read_from_prefix(bytes).ok()?;
+        let sectors = raw.sectors.get(..raw.count.get() as usize)?;
+        (raw.crc.get() == raw.checksum(replica)).then(|| Slot {
+            path: raw.path.get(),
+            samples: sectors.iter().zip(raw.contents).map(sample).collect(),
+        })
+    };
+    page.chunks_exact(SLOT_LEN).map(slot).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::{Layout, MetaOptions};
+    use crate::types::BlockCount;
+
+    #[test]
+    fn a_slot_has_its_documented_bytes_and_counts_only_if_it_is_intact_and_this_replicas() {
+        let contents = [Content::Zero, Content::AnyData, Content::Data(0xbeef)];
+        let samples = (5..).zip(contents);
+        let samples = Vec::from_iter(samples.map(|(sector, content)| Sample { sector, content }));
+        let mut slots = vec![None; VolumeRow::VOLUMES_MAX];
+        slots[1..3].fill(Some(Slot { path: 9, samples }));
+        let written = encode(&slots, ReplicaId(7));
+        assert_eq!(written.offset, ByteOffset(516_096));
+        let mut page = PageBytes::try_from(&written.bytes[..]).unwrap();
+        assert_eq!(
+            page[260..277],
+            [9, 0, 0, 0, 3, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 6]
+        );
+        assert_eq!(page[332..342], [0, 0, 0, 0, 1, 0, 0, 0, 0xef, 0xbe]);
+        assert_eq!(decode(&page, ReplicaId(7)), slots);
+        assert!(decode(&page, ReplicaId(8)).iter().all(Option::is_none));
+        slots[1] = None;
+        for at in SLOT_LEN..SLOT_LEN + size_of::<RawSlot>() {
+            page[at] ^= 0x80;
+            assert_eq!(decode(&page, ReplicaId(7)), slots, "byte {at}");
+            page[at] ^= 0x80;
+        }
+    }
+
+    #[test]
+    fn the_longest_activity_log_ends_before_the_sample_page() {
+        let options = MetaOptions {
+            al_slots: 65_534,
+            ..MetaOptions::default()
+        };
+        let layout = Layout::for_volume(BlockCount(1 << 30), options).unwrap();
+        assert!(u64::from(1 + layout.ring_pages()) * PAGE_LEN as u64 <= SAMPLES_OFFSET.0);
+    }
+}

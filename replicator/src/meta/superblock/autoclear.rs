@@ -1,0 +1,66 @@
+//! Compatible features that end when a version that does not know them writes the superblock.
+//!
+//! Example: after a downgrade, guests write, and nobody updates the sample page. The next upgrade must not refuse the
+//! disk for that. Older versions keep unknown compatible bits, but zero the end of the first sector. So these bits are
+//! repeated there, and count only if both places have them.
+
+use super::{RawSuperblock, Superblock};
+use crate::meta::page::PageBytes;
+
+const SAMPLES_KEPT: u64 = 1 << 0;
+const SAMPLES_WAIVED: u64 = 1 << 1;
+const EXPENDABLE: u64 = 1 << 2;
+const ALL: u64 = SAMPLES_KEPT | SAMPLES_WAIVED | EXPENDABLE;
+const REPEATED_AT: usize = size_of::<RawSuperblock>();
+
+/// Whether the sample page describes the disks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sampling {
+    /// The replica was last used by a version that takes no samples.
+    Absent,
+    Kept,
+    /// The content has changed in a way that the metadata account for, as after `repair-md --yes`.
+    Waived,
+}
+
+pub(super) fn put(page: &mut PageBytes, compat: u64) {
+    page[REPEATED_AT] = (compat & ALL).to_le_bytes()[0];
+}
+
+/// The bits of `compat` that still count.
+pub(super) fn valid(page: &PageBytes, compat: u64) -> u64 {
+    compat & (!ALL | u64::from(page[REPEATED_AT]))
+}
+
+impl Superblock {
+    pub(crate) fn sampling(&self) -> Sampling {
+        match self.features.compat & (SAMPLES_KEPT | SAMPLES_WAIVED) {
+            SAMPLES_KEPT => Sampling::Kept,
+            SAMPLES_WAIVED => Sampling::Waived,
+            _ => Sampling::Absent,
+        }
+    }
+
+    pub(crate) fn set_sampling(&mut self, sampling: Sampling) {
+        self.features.compat &= !(SAMPLES_KEPT | SAMPLES_WAIVED);
+        self.features.compat |= match sampling {
+            Sampling::Absent => 0,
+            Sampling::Kept => SAMPLES_KEPT,
+            Sampling::Waived => SAMPLES_WAIVED,
+        };
+    }
+
+    /// Records that unrecognised data on the disks of this new replica are left over from earlier volumes, or that the
+    /// operator has given them up.
+    #[must_use]
+    pub fn expendable(mut self) -> Self {
+        self.features.compat |= EXPENDABLE;
+        self
+    }
+
+    /// Whether the replica was made [expendable](Self::expendable).
+    #[must_use]
+    pub fn is_expendable(&self) -> bool {
+        self.features.compat & EXPENDABLE != 0
+    }
+}
