@@ -94,6 +94,10 @@ use volumes::{aim, draw_joining, draw_peer_timeout, draw_row, draw_tearing, spre
 pub use voters::VOTERS_FROM;
 use voters::draw_voters;
 
+/// First seed whose nodes record samples of their disks; with odd seeds, the disks have no identity. Seeds from
+/// [`LOAD_FROM`] on keep their runs.
+pub const SAMPLES_FROM: u64 = 28_000_000_000_000;
+
 /// Blocks in a 4 MiB activity-log extent.
 const EXTENT_BLOCKS: u64 = 1024;
 /// Hottest blocks of a volume: all requests go there, so that they collide.

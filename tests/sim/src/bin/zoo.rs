@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use sim::plan::{
-    COMPLETE_FROM, FAST_PATHS_FROM, HASTE_FROM, IMPAIRED_FROM, PACKING_FROM, Plan, SEGMENTS_FROM,
-    STREAMS_FROM,
+    COMPLETE_FROM, FAST_PATHS_FROM, HASTE_FROM, IMPAIRED_FROM, PACKING_FROM, Plan, SAMPLES_FROM,
+    SEGMENTS_FROM, STREAMS_FROM,
 };
 use sim::planted;
 use sim::replay::{How, replay};
@@ -171,6 +171,8 @@ fn first_seed(name: &str) -> u64 {
         IMPAIRED_FROM
     } else if name.starts_with("paced-") {
         STREAMS_FROM
+    } else if name.starts_with("sample-") {
+        SAMPLES_FROM
     } else if name.starts_with("packing-") {
         PACKING_FROM
     } else if name.starts_with("segment-") {

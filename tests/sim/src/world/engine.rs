@@ -136,6 +136,7 @@ impl World {
             let nowhere = AdminRequest::Unmaps(Places::from_bits(0));
             self.step_engine(node, Input::Admin(nowhere));
         }
+        self.offer_evidence(node);
         self.step_engine(node, Input::Admin(AdminRequest::Attach(Box::new(request))));
     }
 

@@ -75,6 +75,9 @@ impl World {
     }
 
     fn identity(&self, node: NodeId, place: usize) -> DeviceIdentity {
+        if self.is_anonymous() {
+            return DeviceIdentity::default();
+        }
         let numbers = &self.nodes[node.index()].exchanged.numbers;
         let number = numbers.get(&place).copied().unwrap_or_default();
         identity_of(node, place, number)
@@ -95,6 +98,10 @@ impl World {
         let there = place < target.disks.count() && is_free;
         // A disk that was put in by mistake is only taken out to put the old one back.
         if !there || !target.is_quiet() || target.exchanged.is_foreign {
+            return;
+        }
+        // Without a sample, nothing tells one anonymous disk from another (docs/guarantees.md#assumptions).
+        if self.is_anonymous() && !self.has_checksum(node, place) {
             return;
         }
         let ranges = self.blocks_of(node, place);
@@ -212,6 +219,9 @@ impl World {
     /// Whether the node would recognise what is in the drawer.
     pub(super) fn is_remembered(&self, node: NodeId) -> bool {
         let (place, number) = match &self.nodes[node.index()].exchanged.drawer {
+            Some(Taken::Disk { place, .. }) if self.is_anonymous() => {
+                return self.is_rejected(node, *place);
+            }
             Some(Taken::Disk { place, number, .. }) => (*place, *number),
             Some(Taken::Newest(image)) => return !self.is_outdated(node, image),
             Some(Taken::Replica { id, .. }) => {

@@ -69,6 +69,7 @@ mod placement;
 mod removal;
 mod restores;
 mod rude;
+mod samples;
 mod segments;
 pub mod stage;
 mod strikes;

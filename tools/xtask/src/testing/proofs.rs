@@ -18,7 +18,7 @@ const CORPUS: &str = "tests/seeds.txt";
 const FRESH_SEEDS: &str = "1200";
 
 /// First of the new seeds. From here on every kind of fault is drawn, and every seventh run is a series of takeovers.
-pub(crate) const FRESH_FROM: u64 = 27_000_000_000_000;
+pub(crate) const FRESH_FROM: u64 = 28_000_000_000_000;
 
 /// How many of the new seeds are run again, twice each: both runs must have the same events.
 const TWICE_SEEDS: &str = "50";

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sim::checkers::Violation;
 use sim::clock::MILLIS;
-use sim::plan::{Plan, STREAMS_FROM};
+use sim::plan::{Plan, SAMPLES_FROM};
 use sim::replay::{How, replay};
 use sim::run::{Summary, campaign, run_seed, run_seed_twice};
 
@@ -239,7 +239,7 @@ fn processor_seconds() -> Option<f64> {
 fn fresh_base() -> u64 {
     use std::hash::{BuildHasher, Hasher};
     let hasher = std::collections::hash_map::RandomState::new().build_hasher();
-    STREAMS_FROM + hasher.finish() % 1_000_000_000
+    SAMPLES_FROM + hasher.finish() % 1_000_000_000
 }
 
 fn tell(seed: u64, violation: &Violation) {
