@@ -14,6 +14,15 @@
 
 pub use replicator::admin::NewDisk;
 
+use super::evidence::Fact;
+
+/// Whether a new replica's disk without a known signature counts as holding data, as plain dm-crypt or a raw database
+/// does. Its metadata may say that its content is protected, or that it is expendable.
+#[must_use]
+pub fn may_hold_data(is_protected: bool, is_expendable: bool, is_blank: Fact) -> bool {
+    is_protected || (!is_expendable && is_blank != Fact::Yes)
+}
+
 /// What the peer says about its disks of a new resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerDisks {
@@ -168,6 +177,32 @@ mod tests {
             still_zeroes,
             volume_bytes: 40 << 30,
         }]
+    }
+
+    #[test]
+    fn unknown_never_permits_a_first_promotion_over_the_peer() {
+        let with = |is_blank| {
+            disk(
+                may_hold_data(false, false, is_blank).then_some("data"),
+                None,
+            )
+        };
+        for here in Fact::ALL.map(with) {
+            for is_blank in Fact::ALL {
+                let there = PeerDisks::Listed(with(is_blank).to_vec());
+                assert_eq!(
+                    decide(Some(&here), &there, false).is_ok(),
+                    is_blank == Fact::Yes
+                );
+                assert!(decide(Some(&here), &there, true).is_ok());
+                assert!(
+                    may_hold_data(true, true, is_blank) && !may_hold_data(false, true, is_blank)
+                );
+            }
+            for silent in [PeerDisks::TimedOut, PeerDisks::Unknown(String::new())] {
+                assert!(decide(Some(&here), &silent, false).is_err());
+            }
+        }
     }
 
     #[test]

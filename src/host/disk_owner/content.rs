@@ -71,6 +71,18 @@ pub fn content_of(disk: &Path) -> io::Result<Content> {
     content_before(disk, ByteLen::ALL)
 }
 
+/// Whether no data is found on a disk before `end`, recognised or not. May block, like any read.
+///
+/// # Errors
+/// If it cannot be read.
+pub fn is_blank(disk: &Path, end: ByteLen) -> io::Result<bool> {
+    // A filesystem knows where a sparse file has data, which may be between the sampled places.
+    match disk.is_file().then(|| is_still_zero(disk, end)).flatten() {
+        Some(is_zero) => Ok(is_zero),
+        None => Ok(content_before(disk, end)? == Content::Nothing),
+    }
+}
+
 /// The disk, its length up to `end`, and a buffer for one of its ends.
 fn open(disk: &Path, end: ByteLen) -> io::Result<(File, u64, Vec<u8>)> {
     let file = File::open(disk)?;

@@ -21,7 +21,9 @@ use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
 use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
-use twinblk_host::disk_owner::{Content, content_of, is_still_zero, likeness_of, superblock_in};
+use twinblk_host::disk_owner::{
+    Content, content_of, is_blank, is_still_zero, likeness_of, superblock_in,
+};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
 /// dozen reads.
@@ -269,19 +271,26 @@ fn look_at(meta: &MetaPlace, disks: &[PathBuf]) -> Vec<NewDisk> {
     };
     // After a failure of its disk everything is copied, be it from this replica or to it.
     let zero_proven = own.zero_proven && own.state == ReplicaState::Blank;
-    let disk = |(place, disk): (usize, &PathBuf)| NewDisk {
-        disk: disk.display().to_string(),
-        content: match content_of(disk) {
-            Ok(Content::Known(what)) => Some(what.to_owned()),
-            // The metadata may know of data that are not recognised, such as what a guest wrote directly.
-            Ok(Content::Nothing | Content::Unknown) | Err(_) => {
-                own.is_protected().then(|| "data".to_owned())
+    let disk = |(place, disk): (usize, &PathBuf)| {
+        let (found, end) = (content_of(disk), meta.before(disk));
+        let content = match found {
+            Ok(Content::Known(what)) => Some(what),
+            _ => {
+                let is_blank = is_blank(disk, end).ok().into();
+                first_promotion::may_hold_data(own.is_protected(), own.is_expendable(), is_blank)
+                    .then_some("data")
             }
-        },
-        likeness: likeness_of(disk, meta.before(disk)).ok(),
-        // Counts as written to only if a block is certainly not zero: the attach has examined the disk, too.
-        still_zeroes: zero_proven.then(|| is_still_zero(disk, meta.before(disk)).unwrap_or(true)),
-        volume_bytes: volume_len(&own, place).0,
+        };
+        // Disks whose data lie between the compared places would all be alike.
+        let is_comparable = content.is_none() || !matches!(found, Ok(Content::Nothing));
+        NewDisk {
+            disk: disk.display().to_string(),
+            content: content.map(str::to_owned),
+            likeness: likeness_of(disk, end).ok().filter(|_| is_comparable),
+            // Counts as written to only if a block is certainly not zero: the attach has examined the disk, too.
+            still_zeroes: zero_proven.then(|| is_still_zero(disk, end).unwrap_or(true)),
+            volume_bytes: volume_len(&own, place).0,
+        }
     };
     disks.iter().enumerate().map(disk).collect()
 }

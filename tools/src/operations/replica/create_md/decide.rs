@@ -137,6 +137,8 @@ pub(super) struct Recipe {
     pub(super) same: Option<ReplicaId>,
     /// The disk holds data: nothing is copied over them until an operator has decided whose data count.
     pub(super) protects: bool,
+    /// Unrecognised data on the disks may be overwritten without a further question.
+    pub(super) is_expendable: bool,
     /// The metadata file does not exist yet.
     pub(super) make_file: bool,
     /// The area holds the metadata of a replica, which will be lost.
@@ -273,6 +275,7 @@ pub(super) fn decide(
         zero_proven,
         same: None,
         protects: false,
+        is_expendable: false,
         make_file: matches!(meta, MetaFacts::Missing),
         forget,
     })

@@ -8,7 +8,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Superblock;
 use twinblk_host::config::size_text;
 use twinblk_host::disk_identity;
-use twinblk_host::disk_owner::{Content, content_of, superblock_in};
+use twinblk_host::disk_owner::{Content, content_of, is_blank, superblock_in};
 
 use super::decide::Wanted;
 use super::probe::{Disk, failed};
@@ -114,10 +114,13 @@ pub(super) fn holds_data(
     let mut holds = false;
     for (volume, disk) in wanted.volumes.iter().zip(disks) {
         let failed = |error| failed(&volume.disk, &error);
+        let is_named = yes_overwrite.contains(&volume.disk);
         let Content::Known(content) = content_of(&volume.disk).map_err(failed)? else {
+            // Plain dm-crypt and raw databases have no signature.
+            holds |=
+                !(is_named && force || is_blank(&volume.disk, disk.facts().len).map_err(failed)?);
             continue;
         };
-        let is_named = yes_overwrite.contains(&volume.disk);
         holds |= !(is_named && force);
         // Behind the device of DRBD are its metadata.
         let is_known = is_named || disk.facts().drbd.is_some();

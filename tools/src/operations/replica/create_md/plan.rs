@@ -99,6 +99,12 @@ impl<'c> Plan<'c> {
             let given_up = (typed.yes_overwrite.as_slice(), typed.force);
             recipe.protects = fate == Fate::Kept && holds_data(wanted, disks, given_up)?;
         }
+        recipe.is_expendable = match terms.typed {
+            Some(typed) => {
+                fate == Fate::Overwritten || (typed.force && !typed.yes_overwrite.is_empty())
+            }
+            None => terms.holds != Holds::Data,
+        };
         // If the caller says what the disks hold, zeroes are data like any other. With `Same` the other disk may hold
         // data that this one has lost.
         recipe.zero_proven &= matches!(terms.holds, Holds::Unknown | Holds::LeftOvers);

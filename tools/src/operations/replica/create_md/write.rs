@@ -61,6 +61,7 @@ fn superblock(wanted: &Wanted, recipe: &Recipe, replica: ReplicaId) -> Superbloc
     match recipe.same {
         Some(content) => new.assumed_to_hold(content),
         None if recipe.protects => new.protected(),
+        None if recipe.is_expendable => new.expendable(),
         None => new,
     }
 }
