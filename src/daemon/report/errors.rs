@@ -231,6 +231,11 @@ pub(crate) fn attach_failure_words(failure: &AttachFailure) -> String {
                  writes"
                     .to_owned()
             }
+            AttachError::OtherDevice { device, .. } if !device.found.is_other_than(&device.expected) => {
+                "the disk is not recognised by its content as the one that was last used (repair-md, if it holds the \
+                 same data)"
+                    .to_owned()
+            }
             AttachError::OtherDevice { device, blank } => format!(
                 "its metadata was {} with {}, but the disk is now {} (repair-md, if that holds the same data)",
                 if *blank { "made" } else { "last used" },

@@ -26,10 +26,10 @@ const OTHER: &str = "vm-mail";
 /// Loop devices over files, detached when dropped. Declared before the cluster that uses them, so
 /// that they go after it.
 #[derive(Default)]
-struct Loops(Vec<String>);
+pub(super) struct Loops(Vec<String>);
 
 impl Loops {
-    fn attach(&mut self, file: &Path, sector: &str) -> PathBuf {
+    pub(super) fn attach(&mut self, file: &Path, sector: &str) -> PathBuf {
         // Two losetups may try the same device. The one that comes second has it open for a moment, as a guest would.
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock();

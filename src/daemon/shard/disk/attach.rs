@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use core::time::Duration;
 
 use nix::errno::Errno;
+use replicator::engine::evidence::Evidence;
 use replicator::io::OpenError;
 use replicator::types::slab::Key;
 use replicator::types::{Instant, NodeId, ResourceId};
@@ -37,8 +38,14 @@ pub(super) struct Attaching {
     refused: Option<OpenError>,
     retry_at: Instant,
     give_up_at: Instant,
-    /// What the thread has found on the disks that it has opened.
-    markers: Arc<Mutex<Markers>>,
+    findings: Arc<Mutex<Findings>>,
+}
+
+/// What the thread has found on the disks that it has opened.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) markers: Markers,
+    pub(super) evidence: Option<Evidence>,
 }
 
 impl Attaching {
@@ -46,8 +53,8 @@ impl Attaching {
         &self.setup
     }
 
-    pub(super) fn take_markers(&self) -> Markers {
-        std::mem::take(&mut *self.markers.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(super) fn take_findings(&self) -> Findings {
+        std::mem::take(&mut *self.findings.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -82,7 +89,7 @@ impl Attacher {
             refused: None,
             retry_at: now,
             give_up_at: now.plus(ATTACH_WAIT),
-            markers: Arc::default(),
+            findings: Arc::default(),
         };
         self.pending.insert(key, attaching);
     }
@@ -144,10 +151,10 @@ impl Attacher {
         );
         let (queue, name) = (io.queue(), resource.name.clone());
         let path = first_of(&attaching.setup.disks);
-        let (row, markers) = (resource.row.clone(), Arc::clone(&attaching.markers));
+        let (row, findings) = (resource.row.clone(), Arc::clone(&attaching.findings));
         let open = move || {
             let opened = catch_unwind(AssertUnwindSafe(|| opening.open()));
-            let devices = opened.unwrap_or_else(|_| {
+            let opened = opened.unwrap_or_else(|_| {
                 // A bug; but without an answer the resource could never be attached again.
                 tracing::error!(
                     resource = name,
@@ -156,10 +163,12 @@ impl Attacher {
                 let errno = Errno::EIO;
                 Err(OpenError::Os { path, errno })
             });
-            if let Ok(((disks, _), _)) = devices.as_deref() {
-                let found = Markers::read(&row, disks);
-                *markers.lock().unwrap_or_else(PoisonError::into_inner) = found;
-            }
+            let devices = opened.map(|(devices, identified, evidence)| {
+                let markers = Markers::read(&row, &devices.0);
+                *findings.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Findings { markers, evidence };
+                Box::new((devices, identified))
+            });
             queue.send(ShardCommand::Opened {
                 resource: id,
                 order,

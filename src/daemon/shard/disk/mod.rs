@@ -186,7 +186,11 @@ impl Disks {
             known: setup.stored.known,
             seal: setup.stored.seal,
         };
-        replica.markers = attaching.take_markers();
+        let found = attaching.take_findings();
+        replica.markers = found.markers;
+        if let Some(evidence) = found.evidence {
+            resource.set_evidence(evidence);
+        }
         replica.open(key, resource.setup(), devices, &self.pool);
         // Before the attach, since the handshake that follows it tells the peer.
         self.tell_abilities(io, resources, key);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, fchmod, fstat};
+use replicator::engine::evidence::Evidence;
 use replicator::io::{Disk, DiskNumber, OpenError};
 use replicator::meta::{Layout, MetaOptions, Superblock};
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, NodeId, VolumeRow};
@@ -80,7 +81,7 @@ impl Opening {
     }
 
     /// Opens the devices, and checks that they belong to the resource. May block.
-    pub(super) fn open(&self) -> Result<Box<(Devices, Identified)>, OpenError> {
+    pub(super) fn open(&self) -> Result<(Devices, Identified, Option<Evidence>), OpenError> {
         let (disks, meta) = (&self.disks, &self.meta);
         let mut devices = (self.opener)(disks, meta)
             .inspect_err(|error| self.expected.note_writer(error, disks, meta))?;
@@ -88,9 +89,16 @@ impl Opening {
         let own = self
             .expected
             .check((disks, meta), &devices, &identified.devices)?;
+        // Devices that are too short are closed on this thread.
+        row_len(&self.expected.row, disks, &devices.0)?;
+        let mut evidence = None;
         if let Some(own) = &own {
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
+            self.expected.protect_if_filled(own, meta, &devices)?;
+            evidence = self
+                .expected
+                .examine((disks, meta), &devices, &identified)?;
             make_room(&mut devices.1, own, self.options.for_area_with(own.options));
             // A mistyped path may lead to a file that other users need.
             let disks = devices.0.iter().zip(&identified.devices);
@@ -102,9 +110,7 @@ impl Opening {
         identified.filled = own.is_some_and(|own| {
             is_filled(&own, &devices.0) || may_be_written(&self.socket, &own, &devices.0)
         });
-        // Devices that are too short are closed on this thread.
-        row_len(&self.expected.row, disks, &devices.0)?;
-        Ok(Box::new((devices, identified)))
+        Ok((devices, identified, evidence))
     }
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use replicator::engine::KnownReplicas;
+use replicator::engine::evidence::{Evidence, Verdict};
 use replicator::io::disk::disk_error;
 use replicator::io::{BufferPool, Disk, OpenError};
 use replicator::meta::layout::{BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
@@ -24,8 +25,11 @@ use super::open::Devices;
 use super::outside_writes::first_written;
 use crate::daemon::shard::offline_metadata::{change_locked, change_superblock};
 use twinblk_host::config::MetaPlace;
-use twinblk_host::disk_identity::{self, path_of};
-use twinblk_host::disk_owner::{Content, Neighbour, content_of, is_still_zero, owner_among};
+use twinblk_host::disk_evidence::{self, OfferedDisk};
+use twinblk_host::disk_identity::{self, Identified, path_of};
+use twinblk_host::disk_owner::{
+    Content, Neighbour, content_of, is_blank, is_still_zero, owner_among,
+};
 use twinblk_host::disk_users;
 
 /// What is known about an attach before its devices are opened.
@@ -60,12 +64,59 @@ impl Expected {
             if known != Some(found) {
                 self.check_one(path, disk, found)?;
             }
-            let exchanged = known.filter(|it| found.is_other_than(it));
-            if let Some(known) = exchanged.filter(|_| self.is_copied_to(&own, place)) {
-                check_empty(path, disk, (known, found))?;
-            }
         }
         Ok(Some(own))
+    }
+
+    /// Compares the disks with the recorded samples. A disk that is not the replica's is refused here if a resync would
+    /// overwrite somebody's data on it; the engine deals with the others.
+    pub(super) fn examine(
+        &self,
+        (paths, place): (&[PathBuf], &MetaPlace),
+        (disks, meta): &Devices,
+        identified: &Identified,
+    ) -> Result<Option<Evidence>, OpenError> {
+        // Read again, since outside writes may just have been recorded.
+        let Some(mut own) = own_superblock(&place.path, meta)? else {
+            return Ok(None);
+        };
+        if identified.reverting {
+            own.forget_checksums();
+        }
+        let mut evidence = disk_evidence::recorded(&own, &opened_place(meta));
+        let offered = paths.iter().zip(disks).zip(&identified.devices);
+        for (place, ((path, disk), found)) in self.row.disk_places().zip(offered) {
+            let offered = OfferedDisk::new(path, path_of(disk.file()), found.clone());
+            let verdict = evidence.examine(&own, &self.row, place, &offered);
+            let needed = self.row.mapped_blocks(place, own.size).bytes();
+            if verdict == Verdict::Unreadable && disk.len() >= needed {
+                // The error may pass, so this attach is repeated.
+                let (path, errno) = (path.clone(), Errno::EIO);
+                return Err(OpenError::Os { path, errno });
+            }
+            if verdict != Verdict::Trusted && self.is_copied_to(&own, place) {
+                let known = own.devices.get(place).cloned().unwrap_or_default();
+                check_empty(path, disk, (&known, found), verdict)?;
+            }
+        }
+        Ok(Some(evidence))
+    }
+
+    /// Protects an image that was copied to a new replica after `create-md`, as that would have done. The peer may
+    /// become the first Primary while this node cannot be asked.
+    pub(super) fn protect_if_filled(
+        &self,
+        own: &Superblock,
+        place: &MetaPlace,
+        (disks, meta): &Devices,
+    ) -> Result<(), OpenError> {
+        let was_empty = own.state == ReplicaState::Blank && own.zero_proven;
+        let has_data =
+            |disk: &Disk| matches!(is_blank(&path_of(disk.file()), disk.len()), Ok(false));
+        if !was_empty || own.is_expendable() || !disks.iter().any(has_data) {
+            return Ok(());
+        }
+        record_outside_writes(place, meta, false)
     }
 
     /// Records that a guest or a loop device has a disk of this replica, if that is why the configured `disks` cannot
@@ -103,16 +154,7 @@ impl Expected {
         };
         let disk = disk.display();
         tracing::warn!("somebody wrote to {disk} while its resource was down");
-        let is_only_copy = self.known.only_copy && self.alone;
-        let note = |own: &mut Superblock| own.note_outside_writes(is_only_copy);
-        let opened = MetaPlace {
-            path: path_of(meta.file()),
-            origin: meta.origin(),
-        };
-        change_locked(&opened, note).map_err(|error| OpenError::Os {
-            path: place.path.clone(),
-            errno: errno_of(&error),
-        })
+        record_outside_writes(place, meta, self.known.only_copy && self.alone)
     }
 
     /// Whether a guest has a disk that holds data of this replica. `found`: the configured path that a guest has. It
@@ -232,24 +274,50 @@ pub(super) fn is_filled(own: &Superblock, disks: &[Disk]) -> bool {
     is_proven && !disks.iter().all(is_zero)
 }
 
+/// Refuses a disk with data, unless these have no signature and are a copy of the replica's.
 fn check_empty(
     path: &Path,
     disk: &Disk,
     (expected, found): (&DeviceIdentity, &DeviceIdentity),
+    verdict: Verdict,
 ) -> Result<(), OpenError> {
-    match content_of(&path_of(disk.file())) {
-        Ok(Content::Known(content)) => Err(OpenError::Exchanged {
-            path: path.to_path_buf(),
-            expected: expected.clone(),
-            found: found.clone(),
-            content,
-        }),
-        Ok(Content::Nothing | Content::Unknown) => Ok(()),
-        Err(error) => Err(OpenError::Os {
-            path: path.to_path_buf(),
-            errno: errno_of(&error),
-        }),
+    let opened = path_of(disk.file());
+    let failed = |error| OpenError::Os {
+        path: path.to_path_buf(),
+        errno: errno_of(&error),
+    };
+    let content = match content_of(&opened).map_err(failed)? {
+        Content::Known(content) => content,
+        _ if verdict == Verdict::Related || is_blank(&opened, disk.len()).map_err(failed)? => {
+            return Ok(());
+        }
+        Content::Nothing | Content::Unknown => "data",
+    };
+    Err(OpenError::Exchanged {
+        path: path.to_path_buf(),
+        expected: expected.clone(),
+        found: found.clone(),
+        content,
+    })
+}
+
+fn opened_place(meta: &Disk) -> MetaPlace {
+    MetaPlace {
+        path: path_of(meta.file()),
+        origin: meta.origin(),
     }
+}
+
+fn record_outside_writes(
+    place: &MetaPlace,
+    meta: &Disk,
+    is_only_copy: bool,
+) -> Result<(), OpenError> {
+    let note = |own: &mut Superblock| own.note_outside_writes(is_only_copy);
+    change_locked(&opened_place(meta), note).map_err(|error| OpenError::Os {
+        path: place.path.clone(),
+        errno: errno_of(&error),
+    })
 }
 
 #[cfg(test)]

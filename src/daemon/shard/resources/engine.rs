@@ -1,5 +1,6 @@
 //! What the shard needs of an engine, so that it can be driven by a simpler one in tests.
 
+use replicator::engine::evidence::Evidence;
 use replicator::engine::{Engine, EngineConfig, HeldReason, Input, MarkRun, Outbox, Snapshot};
 use replicator::types::{BlockCount, BlockRange, Instant, OpId, Role, VolumeRow};
 
@@ -29,6 +30,10 @@ pub trait ReplicationEngine {
     fn peer_unmaps(&self, place: usize) -> bool {
         let _ = place;
         true
+    }
+    /// See [`Engine::set_evidence`].
+    fn set_evidence(&mut self, evidence: Evidence) {
+        drop(evidence);
     }
     /// See [`Engine::set_write_through`].
     fn set_write_through(&mut self, write_through: bool) {
@@ -103,6 +108,10 @@ impl ReplicationEngine for Engine {
 
     fn peer_unmaps(&self, place: usize) -> bool {
         Engine::peer_unmaps(self, place)
+    }
+
+    fn set_evidence(&mut self, evidence: Evidence) {
+        Engine::set_evidence(self, evidence);
     }
 
     fn set_write_through(&mut self, write_through: bool) {

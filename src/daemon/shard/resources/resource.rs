@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use core::time::Duration;
 
+use replicator::engine::evidence::Evidence;
 use replicator::engine::{Action, Counters, GuestKind, HeldReason, Input, Outbox, Snapshot};
 use replicator::io::clock;
 use replicator::protocol::Message;
@@ -89,6 +90,10 @@ impl Resource {
 
     pub(crate) fn set_write_through(&mut self, write_through: bool) {
         self.engine.set_write_through(write_through);
+    }
+
+    pub(crate) fn set_evidence(&mut self, evidence: Evidence) {
+        self.engine.set_evidence(evidence);
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {

@@ -7,15 +7,18 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use replicator::admin::{ErrorId, ErrorReport};
+use replicator::engine::evidence::Verdict;
 use replicator::meta::inspect::{CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{
     Inspection, Loader, MetaError, MetaPage, PAGE_LEN, Recovered, ReplicaState, Superblock,
     go_on_with_older_data,
 };
-use replicator::types::DeviceIdentity;
+use replicator::types::{DeviceIdentity, VolumeRow};
 use twinblk_host::config::Config;
+use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
+use twinblk_host::disk_users::is_device;
 use twinblk_host::meta_area::MetaArea;
 
 use super::area;
@@ -45,6 +48,9 @@ pub(crate) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, Er
     let mut steps = steps(seen);
     steps.extend(other_disk(wanted, seen).map(|other| {
         let path = other.path.display();
+        if !other.found.is_other_than(&other.expected) {
+            return format!("accept {path}, although its content is not recognised");
+        }
         format!(
             "accept {path} ({}) in place of the disk that was used before ({})",
             other.found, other.expected
@@ -81,10 +87,18 @@ pub(crate) fn check_confirmed(
         if !yes {
             let path = other.path.display();
             let what = format!("{path} is not accepted as the disk of {label} without --yes");
-            let why = format!(
-                "the metadata was used last with {}, but the disk is now {}: add --yes only if it holds the same data",
-                other.expected, other.found
-            );
+            let OtherDisk {
+                expected, found, ..
+            } = &other;
+            let cause = match found.is_other_than(expected) {
+                true => format!(
+                    "the metadata was used last with {expected}, but the disk is now {found}"
+                ),
+                false => {
+                    "its content does not show that it is the disk that was used last".to_owned()
+                }
+            };
+            let why = format!("{cause}: add --yes only if it holds the same data");
             return Err(ErrorReport::new(ErrorId::NeedsYes, what, why));
         }
     }
@@ -126,16 +140,26 @@ struct OtherDisk {
 /// The first disk that is not the one which the metadata name. Only people know whether it holds the same data: an
 /// attach assumes nothing.
 fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
-    let known = &seen.contents.as_ref()?.superblock.devices;
-    let disks = wanted.disks.iter().zip(known);
-    let mut others = disks.filter_map(|(path, expected)| {
-        let found = disk_identity::at(path);
-        found.is_other_than(expected).then(|| OtherDisk {
-            path: path.clone(),
-            expected: expected.clone(),
-            found,
-        })
-    });
+    let superblock = &seen.contents.as_ref()?.superblock;
+    let row = superblock
+        .row
+        .clone()
+        .unwrap_or_else(|| VolumeRow::only(superblock.volume));
+    let mut evidence = disk_evidence::recorded(superblock, &wanted.place);
+    let disks = wanted.disks.iter().enumerate();
+    let mut others = disks
+        .filter(|(_, path)| path.is_file() || is_device(path))
+        .filter_map(|(place, path)| {
+            let found = disk_identity::at(path);
+            let offered = OfferedDisk::new(path, path.clone(), found.clone());
+            (evidence.examine(superblock, &row, place, &offered) != Verdict::Trusted).then(|| {
+                OtherDisk {
+                    path: path.clone(),
+                    expected: superblock.devices.get(place).cloned().unwrap_or_default(),
+                    found,
+                }
+            })
+        });
     others.next()
 }
 

@@ -131,7 +131,7 @@ pub(crate) fn take_back(file: &MetaArea, new: &Superblock, lost: &Standing) -> i
 }
 
 fn again(new: &Superblock, lost: &Standing) -> Superblock {
-    Superblock {
+    let mut superblock = Superblock {
         data_generation: Some(lost.data_generation),
         state: ReplicaState::InSync { since: lost.view },
         last_view: lost.view,
@@ -150,7 +150,10 @@ fn again(new: &Superblock, lost: &Standing) -> Superblock {
             options: new.options,
             zero_proven: false,
         })
-    }
+    };
+    // The operator vouches for the content, even if a volume is blank.
+    superblock.forget_checksums();
+    superblock
 }
 
 fn disks(wanted: &Wanted) -> String {

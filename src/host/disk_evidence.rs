@@ -1,0 +1,81 @@
+//! Reads from real disks what [`Evidence`] needs, so that an attach and `repair-md` judge a disk alike.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::OFlag;
+use replicator::engine::evidence::{Candidate, Evidence};
+use replicator::meta::page::PageBytes;
+use replicator::meta::{PAGE_LEN, SAMPLES_OFFSET, Superblock};
+use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, DeviceIdentity};
+
+use crate::config::MetaPlace;
+use crate::disk_owner::is_blank;
+
+/// The samples that the metadata at `meta` record. A page that cannot be read counts as damaged.
+#[must_use]
+pub fn recorded(superblock: &Superblock, meta: &MetaPlace) -> Evidence {
+    let page = read_page(&meta.path, meta.origin.0 + SAMPLES_OFFSET.0);
+    Evidence::new(superblock, &page.unwrap_or([0; PAGE_LEN]))
+}
+
+/// A file or block device to examine.
+#[derive(Debug)]
+pub struct OfferedDisk<'p> {
+    configured: &'p Path,
+    opened: PathBuf,
+    identity: DeviceIdentity,
+}
+
+impl<'p> OfferedDisk<'p> {
+    /// The disk with the `configured` path, which is read through `opened`.
+    #[must_use]
+    pub fn new(configured: &'p Path, opened: PathBuf, identity: DeviceIdentity) -> Self {
+        Self {
+            configured,
+            opened,
+            identity,
+        }
+    }
+}
+
+impl Candidate for OfferedDisk<'_> {
+    fn identity(&self) -> DeviceIdentity {
+        self.identity.clone()
+    }
+
+    fn path(&self) -> &[u8] {
+        self.configured.as_os_str().as_bytes()
+    }
+
+    fn read(&self, block: BlockIndex) -> Option<PageBytes> {
+        read_page(&self.opened, block.0 * BLOCK_LEN).ok()
+    }
+
+    fn is_blank(&self, blocks: BlockCount) -> Option<bool> {
+        is_blank(&self.opened, blocks.bytes()).ok()
+    }
+}
+
+/// Reads past the page cache where possible, since that may still hold the content of the previous disk.
+fn read_page(path: &Path, offset: u64) -> io::Result<PageBytes> {
+    #[repr(align(4096))]
+    struct Aligned(PageBytes);
+
+    let mut page = Aligned([0; PAGE_LEN]);
+    let mut read = |flags: OFlag| {
+        let file = File::options()
+            .read(true)
+            .custom_flags(flags.bits())
+            .open(path)?;
+        file.read_exact_at(&mut page.0, offset)
+    };
+    match read(OFlag::O_DIRECT) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => read(OFlag::empty())?,
+        result => result?,
+    }
+    Ok(page.0)
+}
