@@ -5,11 +5,11 @@
 //! The resource stays where it is. Guests of a Primary use the peer's disk until everything is copied to the new one.
 //!
 //! Invariant: the metadata of the old replica are given up only while the peer reports that it has everything, or if
-//! they never held anything; and no disk is taken from guests for one that cannot be used. A Secondary's
-//! working replica comes up again if the peer fails just as it goes down.
+//! they never held anything; and no disk is taken from guests for one that cannot be used.
 
 mod plan;
 mod pool;
+mod switch;
 
 use std::path::PathBuf;
 
@@ -23,13 +23,13 @@ use twinblk_host::config::{Config, ResourceConfig, size_text};
 
 use self::plan::{Step, plan};
 pub(crate) use self::pool::replace_disk_in_pool;
+use self::switch::Switch;
 use crate::cli;
 use crate::cli::selector::{Selector, VolumeName};
 use crate::client::local;
 use crate::client::orders::{give_one, snapshot};
 use crate::context::{Context, Failure};
-use crate::operations::config::adjust::apply_files;
-use crate::operations::provision::new_replica::{check_sizes, order_like};
+use crate::operations::provision::new_replica::{ReplicaDisks, check_sizes, order_like};
 use crate::operations::replica::create_md;
 use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::{Worth, worth};
@@ -51,14 +51,22 @@ pub(crate) fn replace_disk(
     })
 }
 
-/// `moved`: the old replica, if the files no longer name its metadata.
+/// Disks that `--pool` has created, and that the files need not name yet.
+struct Created<'a> {
+    /// The resource with their paths.
+    resource: &'a ResourceConfig,
+    disks: &'a ReplicaDisks,
+    /// The command, to be typed again.
+    again: &'a str,
+}
+
 fn run(
     context: &Context,
     task: &Task,
     named: VolumeName<'_>,
     arguments: &cli::ReplaceDiskArgs,
     new: &cli::NodeDisk,
-    moved: Option<Worth>,
+    created: Option<&Created<'_>>,
 ) -> Result<u8, Failure> {
     let name = &named.resource.to_owned();
     let config = context.load_config()?.config;
@@ -76,15 +84,19 @@ fn run(
         ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
     })?;
     named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
-    check_files(&config, resource, named.number, new)?;
+    let wanted = created.map_or(resource, |created| created.resource);
+    check_files(&config, wanted, named.number, new)?;
     let there = Context {
         node: Some(here.clone()),
         ..context.clone()
     };
     let old = Old {
-        replica: moved.or(worth(&config, resource, &here)?),
+        replica: worth(&config, resource, &here)?,
         yes_discard: arguments.yes_discard,
-        again: format!("twinadm replace-disk {name} {}", quoted(&new.text())),
+        again: match created {
+            Some(created) => created.again.to_owned(),
+            None => format!("twinadm replace-disk {name} {}", quoted(&new.text())),
+        },
     };
     let may_forget = check_given_up(&there, name, &here, &old)?;
     let status = snapshot(&there, Some(name))?;
@@ -96,7 +108,22 @@ fn run(
         peer: None,
     }];
     let typed = (old.again.as_str(), arguments.yes_overwrite.as_slice());
-    create_md::judge(context, &selectors, may_forget, &held_disks(known), typed)?;
+    let mut planned = config.clone();
+    for listed in planned
+        .resources
+        .iter_mut()
+        .filter(|listed| listed.name == *name)
+    {
+        listed.clone_from(wanted);
+    }
+    create_md::judge_with(
+        context,
+        &planned,
+        &selectors,
+        may_forget,
+        &held_disks(known),
+        typed,
+    )?;
     let peer = known.and_then(|it| it.peers.first()).map(|it| &it.node);
     if let Some(known) = known.filter(|it| !context.dry_run && works(it, new)) {
         check_is_meant(&there, known, new)?;
@@ -106,15 +133,15 @@ fn run(
     check_given_up(&there, name, &here, &old)?;
     let latest = snapshot(&there, Some(name))?.resources.remove(0);
     let serves = latest.role == Some(Role::Primary);
-    let forget = || {
-        // The daemon may still know the old path.
-        let changes = apply_files(&there, Some(name.clone()), false)?;
-        check_taken(name, &changes)?;
-        // Much may have happened since the first check, and from here on there is no way back.
-        let may_forget = check_given_up(&there, name, &here, &old)?;
-        create_md::make(context, &selectors, may_forget, create_md::Holds::Unknown)
+    let switch = Switch {
+        context: &there,
+        here: &here,
+        config: &config,
+        listed: resource,
+        wanted,
+        before: &latest,
+        old: &old,
     };
-    let state = if serves { "without its disk" } else { "down" };
     let steps = plan(serves).map(|it| (it, it.text(name, new)));
     let executed = task.execute(&steps, |(step, _)| {
         let (resource, volume, force) = (name.clone(), None, false);
@@ -122,19 +149,8 @@ fn run(
             Step::Detach => Verb::Detach { resource, volume },
             Step::Down => Verb::Down { resource, force },
             Step::CreateMetadata => {
-                let check = || check_given_up(&there, name, &here, &old);
-                // Before the daemon reads the files, it can still go back to the old disk.
-                let made = match check() {
-                    Ok(_) => forget(),
-                    Err(refusal) if !serves && put_back(&there, &latest) => {
-                        // The advice depends on the role, which may have changed again.
-                        let refusal = check().err().unwrap_or(refusal);
-                        return Err(after_put_back(refusal, &latest, new).into());
-                    }
-                    Err(refusal) => Err(refusal.into()),
-                };
-                made.map_err(|failure| while_down(failure, name, state, &old))?;
-                return Ok(());
+                switch.run(&selectors)?;
+                return Ok(created.map_or(Ok(()), |created| created.disks.finish())?);
             }
             Step::Attach => Verb::Attach { resource, volume },
             Step::Up => Verb::Up { resource },
@@ -210,38 +226,6 @@ fn is_current(status: &ResourceStatus) -> bool {
     !status.volumes.is_empty() && status.volumes.iter().all(up_to_date)
 }
 
-/// Undoes `down` if the replica was current `before`, and the daemon still has its paths. Returns whether it is up.
-fn put_back(there: &Context, before: &ResourceStatus) -> bool {
-    let name = &before.name;
-    let paths = |status: &ResourceStatus| {
-        Vec::from_iter(status.volumes.iter().map(|it| it.disk_path.clone()))
-    };
-    let now = snapshot(there, Some(name));
-    let has_old_paths =
-        now.is_ok_and(|it| it.resources.iter().all(|it| paths(it) == paths(before)));
-    let resource = name.clone();
-    is_current(before) && has_old_paths && give_one(there, name, Verb::Up { resource }).is_ok()
-}
-
-/// Adds to a refusal what [`put_back`] has left behind. Pure.
-fn after_put_back(
-    refusal: ErrorReport,
-    before: &ResourceStatus,
-    new: &cli::NodeDisk,
-) -> ErrorReport {
-    let name = &before.name;
-    let refusal = refusal.next(format!(
-        "{name} was down on this node for a moment, and is up again with its old disk"
-    ));
-    match works(before, new) {
-        true => refusal,
-        false => refusal.next(format!(
-            "do not restart this daemon before you have repeated the command: the files already name {}",
-            new.path.display()
-        )),
-    }
-}
-
 /// Refuses if the daemon did not take the new path from the files: it would attach the old disk with the new metadata.
 fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> {
     let is_kept = |it: &&ConfigChange| {
@@ -314,20 +298,6 @@ fn held_disks(known: Option<&ResourceStatus>) -> Vec<PathBuf> {
     volumes
         .filter_map(|volume| volume.disk_path.clone().map(PathBuf::from))
         .collect()
-}
-
-/// Adds to an error in which `state` the resource is now, and how to continue.
-fn while_down(failure: Failure, name: &str, state: &str, old: &Old) -> Failure {
-    match failure {
-        Failure::Report(report) => {
-            let again = format!(
-                "{name} is {state} on this node now; fix the cause, then: {}",
-                old.again
-            );
-            (*report).next(again).into()
-        }
-        other => other,
-    }
 }
 
 /// Which metadata may be lost now, according to this node and to the peer itself.

@@ -1,4 +1,4 @@
-//! `replace-disk --pool`: creates the new disks, and writes them into the files. The old ones are left as they are.
+//! `replace-disk --pool`: creates the new disks, and replaces the old ones with them. Those are not deleted.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use replicator::types::{DiskState, Role};
 
 use super::plan::plan;
-use super::{Old, check_given_up, check_is_meant, run, works};
+use super::{Created, Old, check_given_up, check_is_meant, run, works};
 use crate::cli::selector::VolumeName;
 use crate::cli::{self, NodeDisk};
 use crate::client::local;
@@ -16,17 +16,10 @@ use crate::context::{Context, Failure};
 use crate::operations::config::apply::check_resource;
 use crate::operations::provision::at;
 use crate::operations::provision::new_replica::{ReplicaDisks, order_like};
-use crate::operations::provision::relocation::{
-    NodePool, apply_paths, file_with_paths, first_free,
-};
+use crate::operations::provision::relocation::{NodePool, file_with_paths, first_free};
 use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::worth;
 use crate::operations::task::{self, Intent, Task};
-
-enum Step {
-    CreateDisks,
-    ApplyPaths,
-}
 
 pub(crate) fn replace_disk_in_pool(
     context: &Context,
@@ -103,42 +96,36 @@ fn replace(
         path: path.to_owned(),
     };
     let (old_paths, disk) = (pool.paths(resource, named.number), on_node(&paths[0]));
-    let steps = [
-        (Step::CreateDisks, missing.commands().join("\n")),
-        (
-            Step::ApplyPaths,
-            format!(
-                "{name}: write the new paths into {}, and apply it",
-                file.path().display()
-            ),
-        ),
-    ];
     if context.dry_run {
-        let first = steps.iter().flat_map(|it| it.1.lines()).map(str::to_owned);
-        let rest = plan(known.role == Some(Role::Primary)).map(|it| it.text(name, &disk));
-        return put_plan(context, &first.chain(rest).collect::<Vec<_>>());
+        let [release, metadata, take] =
+            plan(known.role == Some(Role::Primary)).map(|step| step.text(name, &disk));
+        let write = format!(
+            "{name}: write the new paths into {}, and apply it",
+            file.path().display()
+        );
+        return put_plan(
+            context,
+            &[missing.commands(), vec![release, write, metadata, take]].concat(),
+        );
     }
     if works(&known, &on_node(&old_paths[0])) {
         check_is_meant(context, &known, &on_node(&old_paths[0]))?;
     }
     task.set_data(&old.again, &attempt)?;
-    task.execute(&steps, |(step, text)| {
-        text.lines().for_each(|it| context.tell(it));
-        Ok(match step {
-            Step::CreateDisks => missing.create(),
-            Step::ApplyPaths => {
-                apply_paths(context, &config, resource, &new).and_then(|()| disks.finish())
-            }
-        }?)
+    task.execute(&[missing.commands().join("\n")], |text| {
+        text.lines().for_each(|line| context.tell(line));
+        Ok(missing.create()?)
     })?;
     let confirmed = Context {
         yes: true,
         ..context.clone()
     };
-    let moved = old
-        .replica
-        .filter(|_| new.meta(node) != resource.meta(node));
-    let code = run(&confirmed, task, named, arguments, &disk, moved)?;
+    let created = Created {
+        resource: &new,
+        disks: &disks,
+        again: &old.again,
+    };
+    let code = run(&confirmed, task, named, arguments, &disk, Some(&created))?;
     for path in old_paths.iter().filter(|it| !paths.contains(it)) {
         context.tell(&format!(
             "{name}: {} is no longer used; remove it once the copy has ended",

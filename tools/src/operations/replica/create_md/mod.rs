@@ -144,7 +144,19 @@ pub(crate) fn judge(
     typed: (&str, &[PathBuf]),
 ) -> Result<(), Failure> {
     let config = context.load_config_for(volumes)?.config;
-    for to in wanted_of(context, &config, volumes)? {
+    judge_with(context, &config, volumes, may_forget, held, typed)
+}
+
+/// Like [`judge`], with a configuration that the files need not have yet.
+pub(crate) fn judge_with(
+    context: &Context,
+    config: &Config,
+    volumes: &[Selector],
+    may_forget: Forget,
+    held: &[PathBuf],
+    typed: (&str, &[PathBuf]),
+) -> Result<(), Failure> {
+    for to in wanted_of(context, config, volumes)? {
         let To {
             wanted, resource, ..
         } = &to;

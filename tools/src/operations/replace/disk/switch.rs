@@ -1,0 +1,170 @@
+//! The middle step of `replace-disk`: changes over from the old replica, which is out of use, to the new disks.
+//!
+//! ```text
+//! the view drops the old replica ─▶ the peer has everything ─▶ new paths ─▶ new metadata
+//!                                                           ▲ no file changes before this point
+//! ```
+//!
+//! A replica that the view has dropped cannot take over, so it cannot become the only current copy. If the peer fails
+//! before the new metadata exist, the old replica is put back even so, since it may be the only one left.
+
+use std::time::Duration;
+
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb};
+use replicator::types::Role;
+use twinblk_host::config::{Config, ResourceConfig};
+
+use super::{Old, check_given_up, check_taken, is_current};
+use crate::cli::selector::Selector;
+use crate::client::orders::{give_one, snapshot};
+use crate::context::clock::{Deadline, pause};
+use crate::context::{Context, Failure};
+use crate::operations::config::adjust::apply_files;
+use crate::operations::config::apply::apply_resource;
+use crate::operations::provision::at;
+use crate::operations::provision::relocation::{apply_paths, file_with_paths};
+use crate::operations::replica::create_md::{self, Forget, Holds};
+
+/// How long the Primary may take to drop the old replica. After that, the peer's own report has to do.
+const DROP_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) struct Switch<'a> {
+    /// For this node's daemon.
+    pub(super) context: &'a Context,
+    pub(super) here: &'a str,
+    pub(super) config: &'a Config,
+    /// The resource as the files had it when the command began.
+    pub(super) listed: &'a ResourceConfig,
+    /// The resource with the new disks.
+    pub(super) wanted: &'a ResourceConfig,
+    /// The status just before the old replica was taken out of use.
+    pub(super) before: &'a ResourceStatus,
+    pub(super) old: &'a Old,
+}
+
+impl Switch<'_> {
+    pub(super) fn run(&self, selectors: &[Selector]) -> Result<(), Failure> {
+        self.await_drop();
+        self.check().map_err(|refusal| self.put_back(refusal))?;
+        let may_forget = self
+            .take_paths()
+            .map_err(|refusal| self.restore_paths(refusal))?;
+        match create_md::make(self.context, selectors, may_forget, Holds::Unknown) {
+            Err(Failure::Report(report)) => Err(self.left_unused(*report).into()),
+            made => made.map(drop),
+        }
+    }
+
+    fn check(&self) -> Result<Forget, ErrorReport> {
+        check_given_up(self.context, &self.listed.name, self.here, self.old)
+    }
+
+    fn serves(&self) -> bool {
+        self.before.role == Some(Role::Primary)
+    }
+
+    /// Without a Primary the view does not change.
+    fn await_drop(&self) {
+        let peer = self.before.peers.first().filter(|_| !self.serves());
+        let primary = at(self.context, peer.map_or(self.here, |peer| &peer.node));
+        let counts_on_it = |status: &ResourceStatus| {
+            status.role == Some(Role::Primary)
+                && status.in_sync.iter().any(|node| node == self.here)
+        };
+        let deadline = Deadline::after(Some(DROP_TIMEOUT));
+        while !deadline.is_over()
+            && snapshot(&primary, Some(&self.listed.name))
+                .is_ok_and(|status| status.resources.iter().any(counts_on_it))
+        {
+            pause(POLL_INTERVAL);
+        }
+    }
+
+    fn take_paths(&self) -> Result<Forget, ErrorReport> {
+        if self.wanted != self.listed {
+            apply_paths(self.context, self.config, self.listed, self.wanted)?;
+        }
+        self.adjust()?;
+        // The new metadata may overwrite the old ones.
+        self.check()
+    }
+
+    fn adjust(&self) -> Result<(), ErrorReport> {
+        let name = &self.listed.name;
+        check_taken(name, &apply_files(self.context, Some(name.clone()), false)?)
+    }
+
+    /// Undoes [`Self::take_paths`] and `down`. Paths that the administrator has written stay.
+    fn restore_paths(&self, refusal: ErrorReport) -> ErrorReport {
+        if self.wanted == self.listed {
+            return self.put_back(refusal);
+        }
+        let restore = || {
+            file_with_paths(self.context, self.config, self.wanted, self.listed)?.save()?;
+            self.adjust()
+        };
+        if restore().is_err() {
+            return self.left_unused(refusal);
+        }
+        let refusal = self.put_back(refusal);
+        // Last, since it may wait for the peer. One that is away gets the file when it returns.
+        apply_resource(self.context, &self.listed.name).ok();
+        refusal
+    }
+
+    /// Undoes `down` if the replica was current, and the daemon has its paths.
+    fn put_back(&self, refusal: ErrorReport) -> ErrorReport {
+        let name = &self.listed.name;
+        let paths = |status: &ResourceStatus| {
+            Vec::from_iter(status.volumes.iter().map(|volume| volume.disk_path.clone()))
+        };
+        let has_old_paths = snapshot(self.context, Some(name)).is_ok_and(|now| {
+            now.resources
+                .iter()
+                .all(|now| paths(now) == paths(self.before))
+        });
+        let up = Verb::Up {
+            resource: name.clone(),
+        };
+        let may_return = !self.serves() && is_current(self.before) && has_old_paths;
+        if !may_return || give_one(self.context, name, up).is_err() {
+            return self.left_unused(refusal);
+        }
+        // The advice depends on the role, which may have changed again.
+        let has_taken_over = self
+            .check()
+            .err()
+            .filter(|now| now.id == ErrorId::OnlyCopyMissing.code());
+        has_taken_over.unwrap_or(refusal).next(format!(
+            "{name} was down on this node for a moment, and is up again with its old disk"
+        ))
+    }
+
+    /// Adds to an error in which state the resource is now, and how to continue.
+    fn left_unused(&self, mut report: ErrorReport) -> ErrorReport {
+        let name = &self.listed.name;
+        let state = if self.serves() {
+            "without its disk"
+        } else {
+            "down"
+        };
+        report = report.next(format!(
+            "{name} is {state} on this node now; fix the cause, then: {}",
+            self.old.again
+        ));
+        let disks = Vec::from_iter(
+            self.before
+                .volumes
+                .iter()
+                .filter_map(|volume| volume.disk_path.as_deref()),
+        );
+        match is_current(self.before) {
+            true => report.next(format!(
+                "until then keep {}, which has the old copy; if the peer is lost: twinadm status {name}",
+                disks.join(", ")
+            )),
+            false => report,
+        }
+    }
+}
