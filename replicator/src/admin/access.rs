@@ -8,7 +8,7 @@
 
 use super::background::BackgroundRequest;
 use super::call::Command;
-use super::guest_state::GuestStateStep;
+use super::guest_state::{GenerationStep, GuestStateStep};
 use super::operation::OperationRequest;
 use super::power::PowerRequest;
 use super::request::Verb;
@@ -82,6 +82,12 @@ impl Access {
             | Command::Content { .. }
             | Command::Readiness(_)
             | Command::Replace(_) => Self::Configure,
+            Command::GuestGeneration { step, .. } => match step {
+                GenerationStep::List
+                | GenerationStep::Restore { .. }
+                | GenerationStep::Begin { .. } => Self::Configure,
+                GenerationStep::Fetch { .. } | GenerationStep::FollowReset { .. } => Self::Peer,
+            },
             Command::LibvirtHook(_) => Self::Local,
             Command::ArrivePaused { .. }
             | Command::CheckFiles { .. }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupEvent;
 use super::content::{ContentQuery, ContentReport};
+use super::guest_state::{GenerationStep, KeptState};
 use super::libvirt_hook::LibvirtAction;
 use super::measurement::{Measurement, PathProbe, VoteTimes};
 use super::notify::{NodeIntent, NotifyDigest, TestDelivery};
@@ -64,6 +65,12 @@ pub enum Command {
     },
     /// Asks which of a host's replicas are on encrypted disks.
     Encryption,
+    /// List, restore or reset the definition, UEFI variables and TPM state of a resource's guest.
+    #[allow(missing_docs, reason = "explained above")]
+    GuestGeneration {
+        resource: String,
+        step: GenerationStep,
+    },
     /// From libvirt's qemu hook: whether libvirt may continue. E0545 refuses.
     LibvirtHook(LibvirtAction),
     /// Measure a node's paths or its voter store.
@@ -166,6 +173,11 @@ pub enum Reply {
     },
     /// The answer to [`Measurement::Votes`].
     Votes(VoteTimes),
+    /// The answer to [`GenerationStep::List`].
+    KeptStates {
+        /// Oldest first.
+        states: Vec<KeptState>,
+    },
     /// A guest, for the other host.
     GuestDescription(GuestDescription),
     /// The answer to [`ReadinessStep::MigrationSource`].

@@ -809,6 +809,10 @@ catalogue! {
     NotNotified = "E0553", exit::FAILED, ["fix that on the node that is named, then: twinadm notify test"];
     /// libvirt could start, save or restore a managed guest in a way that damages its disks.
     LibvirtUnguarded = "W0322", exit::DEGRADED, ["twinadm doctor names the cause and the remedy"];
+    /// A guest's UEFI variables or TPM state are missing or damaged, or do not belong to its definition.
+    GuestStateLost = "W0720", exit::DEGRADED, ["while the guest is off: twinadm guest state DOMAIN --restore"];
+    /// The files name a new disk that has no data yet, and the only reachable copy is on the previous disk.
+    FormerDiskNeeded = "W0721", exit::DEGRADED, ["bring the other host back, or return to the previous disk as twinadm status says"];
     /// A command that paused a guest was interrupted, and the daemon has not resumed the guest yet.
     GuestLeftPaused = "W0323", exit::DEGRADED, ["twinadm tasks shows the cause"];
     /// A managed guest has ended or crashed without `twinadm stop`, and is not started again.

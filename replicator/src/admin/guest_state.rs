@@ -62,3 +62,97 @@ pub struct GuestStateStatus {
     /// Directory with the definition that was changed on this node, and replaced by the Primary's.
     pub replaced: Option<String>,
 }
+
+/// A file of a guest's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum StatePart {
+    /// The UEFI variables.
+    Nvram,
+    /// The permanent state of the TPM.
+    Tpm,
+}
+
+impl StatePart {
+    /// Both.
+    pub const ALL: [Self; 2] = [Self::Nvram, Self::Tpm];
+
+    /// Its name on the command line.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Nvram => "nvram",
+            Self::Tpm => "tpm",
+        }
+    }
+}
+
+impl fmt::Display for StatePart {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Nvram => "UEFI variables",
+            Self::Tpm => "TPM state",
+        })
+    }
+}
+
+/// What a definition says about the guest's state files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StateLayout {
+    /// UUID of the domain.
+    pub uuid: String,
+    /// Path of the UEFI variables.
+    pub nvram: Option<String>,
+    /// Path of the firmware's blank variables, if the definition names the firmware.
+    pub template: Option<String>,
+    /// Path of the TPM state.
+    pub tpm: Option<String>,
+}
+
+impl StateLayout {
+    /// `None` if the guest has no such file.
+    #[must_use]
+    pub fn path(&self, part: StatePart) -> Option<&str> {
+        match part {
+            StatePart::Nvram => self.nvram.as_deref(),
+            StatePart::Tpm => self.tpm.as_deref(),
+        }
+    }
+}
+
+/// What [`Command::GuestGeneration`](super::Command::GuestGeneration) asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+#[allow(
+    missing_docs,
+    reason = "`copy` names a kept state; `None` is the last recorded one"
+)]
+pub enum GenerationStep {
+    /// List the states that this host has kept.
+    List,
+    /// To the Primary: install a state that either host has kept.
+    Restore { copy: Option<String> },
+    /// To the Primary: begin a generation without these files, or if there are none, with the present state.
+    Begin { reset: Vec<StatePart> },
+    /// From the Primary to its peer: give these files up, too.
+    FollowReset { parts: Vec<StatePart> },
+    /// Between hosts; answered by a [`GuestStateReport`], or by `done` if there is no such state.
+    Fetch { copy: Option<String> },
+}
+
+/// A replaced state of a guest.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeptState {
+    /// Its name, which begins with the time of its replacement.
+    pub copy: String,
+    /// The host that has it.
+    pub node: String,
+    /// UUID of the domain.
+    pub uuid: String,
+    /// Its intact files.
+    pub parts: Vec<StatePart>,
+}

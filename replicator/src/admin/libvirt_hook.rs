@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::guest_state::StateLayout;
+
 /// What libvirt does with a domain on this host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -27,6 +29,9 @@ pub struct LibvirtAction {
     pub domain: String,
     /// Paths of the Unix sockets behind its disks.
     pub sockets: Vec<String>,
+    /// Its state files, if they can be replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<StateLayout>,
 }
 
 impl LibvirtAction {
@@ -37,6 +42,7 @@ impl LibvirtAction {
             operation,
             domain,
             sockets,
+            state: None,
         }
     }
 }

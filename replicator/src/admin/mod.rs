@@ -66,7 +66,10 @@ pub use compression::CompressionStatus;
 pub use content::{ContentQuery, ContentReport, Generations, PoolSpace, ResourceIdentity};
 pub use event::{Event, EventKind};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
-pub use guest_state::{GuestStateReport, GuestStateStatus, GuestStateStep};
+pub use guest_state::{
+    GenerationStep, GuestStateReport, GuestStateStatus, GuestStateStep, KeptState, StateLayout,
+    StatePart,
+};
 pub use history::{HISTORY_SCHEMA, HistoryEntry, HistoryReport};
 pub use host::{AddressReport, GuestReport, HOST_SCHEMA, HostReport, StoreReport, VotesReport};
 pub use job::{Job, ResyncSnapshotStep};

@@ -4,13 +4,15 @@
 //! These files are not on the replicated disk, but must match it. For example, a guest that unlocks its disk with a TPM
 //! cannot boot after a failover if the other host has a stale TPM state. So the files flow like the disk's data: only
 //! from the Primary of the newest *view*, the voters' numbered record of who is Primary. A local version is backed up
-//! before it is replaced, unless it is an unchanged copy of an earlier transfer.
+//! before it is replaced, unless it is an unchanged copy of an earlier transfer, and of the same
+//! [generation](super::guest_generation).
 //!
 //! [`Schedule`] says when a transfer is due, [`may_install`] whether its sender is still the right source, and [`Plan`]
 //! what to do with each part.
 
 use core::time::Duration;
 
+use replicator::admin::StatePart;
 use replicator::types::{Instant, NodeId, ViewNumber};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +32,15 @@ pub struct Parts {
 }
 
 impl Parts {
+    /// One of the two files.
+    pub fn file_mut(&mut self, part: StatePart) -> &mut Option<String> {
+        if part == StatePart::Tpm {
+            &mut self.tpm
+        } else {
+            &mut self.nvram
+        }
+    }
+
     /// Whether the UEFI variables and the TPM state equal those of `other`. The definition is ignored.
     pub fn has_files_of(&self, other: &Self) -> bool {
         self.nvram == other.nvram && self.tpm == other.tpm

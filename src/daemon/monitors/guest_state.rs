@@ -1,4 +1,4 @@
-//! Notices changes of guests' definitions, UEFI variables and TPM states, and has them transferred.
+//! Notices changes of guests' definitions, UEFI variables and TPM states, and has them recorded and transferred.
 //!
 //! An idle guest costs three `stat` calls a second. The Primary sends what has changed; the Secondary fetches the
 //! Primary's state again if its own has changed.
@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::rfc3339_seconds;
+use replicator::admin::{Problem, rfc3339_seconds};
 use replicator::io::clock;
-use replicator::types::{Instant, ResourceId};
+use replicator::types::{Instant, ResourceId, ViewNumber};
 
 use super::scheduler::{IDLE, Monitor};
+use crate::daemon::commands::guest::start_guard::record_state;
 use crate::daemon::commands::guest::state::{GuestState, Stamp, Transfer};
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_state::{StateCopies, is_heard, primary_of};
 use crate::daemon::state::history::History;
@@ -55,6 +55,8 @@ struct Stamps {
 #[derive(Default)]
 struct Watch {
     schedule: Schedule<Stamps>,
+    /// The Primary records changes even while it cannot send them.
+    recording: Schedule<Stamps>,
     /// The files that the definition named before the last transfer.
     files: Option<StateFiles>,
     failing_since: Option<Instant>,
@@ -113,6 +115,11 @@ impl Monitor for GuestStateMonitor {
                 self.watches.insert(key, watch);
             }
         }
+        for (id, _) in known.into_keys() {
+            if self.board.read(|board| board.resources.contains_key(&id)) {
+                self.copies.note_problem(id, None);
+            }
+        }
     }
 }
 
@@ -133,6 +140,13 @@ impl Watch {
             return;
         };
         let (local, shown) = (transfer.local(), copy.clone());
+        let problem = match primary == settings.node() {
+            true => self.record(transfer, view, shown.problem.as_ref()),
+            false => None,
+        };
+        if problem != shown.problem {
+            copies.note_problem(id, problem);
+        }
         if !is_heard {
             // The peer's absence is a problem of its own.
             (self.schedule, self.failing_since) = (Schedule::default(), None);
@@ -164,6 +178,30 @@ impl Watch {
         if copy != shown || is_removed {
             copies.note_checked(id, copy, shown.replaced.as_ref().filter(|_| is_removed));
         }
+    }
+
+    /// Records the state if it has changed. Returns the problem that succeeds the one `shown`.
+    fn record(
+        &mut self,
+        transfer: &Transfer<'_>,
+        view: ViewNumber,
+        shown: Option<&Problem>,
+    ) -> Option<Problem> {
+        let local = transfer.local();
+        if !self
+            .recording
+            .is_due(clock::now(), view, &self.stamps(&local))
+        {
+            return shown.cloned();
+        }
+        let before = self.stamps_before_transfer(&local);
+        let found = record_state(transfer);
+        match found {
+            Ok(None) => self.recording.succeeded(view, before),
+            // The transfer reports an error, and a problem can end without a change of the files.
+            _ => self.recording.failed(clock::now(), view),
+        }
+        found.ok().flatten()
     }
 
     fn stamps(&self, local: &GuestState) -> Stamps {
@@ -208,7 +246,6 @@ impl Watch {
             None => format!("of this host; none were received from {peer}"),
         };
         let text = format!("{domain} uses the definition, UEFI variables and TPM state {age}");
-        tracing::warn!(resource = resource.name, "{text}");
-        note_history(settings, history, resource.id(), "guest", None, None, text);
+        transfer.note(history, text);
     }
 }

@@ -18,9 +18,11 @@ use crate::daemon::commands::apply::send::Apply;
 use crate::daemon::commands::backup;
 use crate::daemon::commands::checks::{asker_words, check_known, find_resource, holds_no_data};
 use crate::daemon::commands::guest::check::check_guest;
+use crate::daemon::commands::guest::generations::answer_generation;
 use crate::daemon::commands::guest::libvirt_hook::answer_hook;
 use crate::daemon::commands::guest::readiness::answer_readiness;
 use crate::daemon::commands::guest::receive::{receive_guest, set_paused};
+use crate::daemon::commands::guest::state::GuestStateSteps;
 use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::{Drain, Unmigratable};
@@ -509,10 +511,24 @@ impl Dispatcher {
                 Ok(self.notifier.answer_relay(&receiver, &message))
             }
             Command::NotifyTest => self.notifier.test(),
-            Command::LibvirtHook(action) => {
-                answer_hook(&self.settings, &self.board, &self.history, &action)
-                    .map(Reply::Response)
+            Command::GuestGeneration { resource, step } => {
+                let handles = GuestStateSteps {
+                    settings: &self.settings,
+                    board: &self.board,
+                    peers: &self.peers,
+                    history: &self.history,
+                    copies: &self.state_copies,
+                };
+                answer_generation(&handles, &resource, &step)
             }
+            Command::LibvirtHook(action) => answer_hook(
+                &self.settings,
+                &self.board,
+                &self.peers,
+                &self.history,
+                &action,
+            )
+            .map(Reply::Response),
             Command::Power(request) => {
                 let it = Power {
                     settings: &self.settings,

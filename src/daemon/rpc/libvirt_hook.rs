@@ -17,13 +17,14 @@ use super::control_socket::CONTROL_SOCKET;
 use crate::daemon::commands::guest::libvirt_hook::{disk_sockets, refusal_without_daemon};
 use crate::daemon::os::emergency_log;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use twinblk_control::guests::definition::state_layout;
 
 /// First argument of this process. The others: configuration directory, run directory, domain, operation.
 pub(crate) const HOOK: &str = "--libvirt-hook";
 
 const SCRIPT: &str = include_str!("../../../tools/packaging/libvirt/twinblk");
 
-/// Time for the daemon, which answers from its memory.
+/// Time for the daemon, which does not wait for libvirt.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most bytes of a definition or an answer.
@@ -43,7 +44,8 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     };
     let definition = io::read_to_string(io::stdin().take(INPUT_LEN_MAX)).unwrap_or_default();
     let domain = domain.to_string_lossy().into_owned();
-    let action = LibvirtAction::new(operation, domain, disk_sockets(&definition));
+    let mut action = LibvirtAction::new(operation, domain, disk_sockets(&definition));
+    action.state = state_layout(&definition).ok();
     let Some(report) = refusal(Path::new(config_dir), Path::new(run_dir), &action) else {
         return ExitCode::SUCCESS;
     };

@@ -24,6 +24,7 @@ use super::leave_view::part_from_primaries;
 use super::planned_restart;
 use super::sinks::NodeSink;
 use super::start::Failure;
+use crate::daemon::commands::guest::start_guard::start_guard;
 use crate::daemon::commands::node::adjust::{self, configured as configured_as};
 use crate::daemon::commands::resource::up_down::{
     claim_what_was_up, hand_over_all, has_clients, leave_down, quiesce_all, remove_all, up_again,
@@ -166,6 +167,7 @@ impl DataThreads {
                 &node.settings,
                 &node.history,
                 node.workload_publisher.take(),
+                start_guard(&node.settings, &node.board, &node.peers, &node.history),
                 &node.placement_file,
                 &node.warden,
                 &node.mapper,

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use replicator::admin::Problem;
 use replicator::types::{NodeId, ResourceId, ViewNumber};
 
 use super::board::{BoardState, Publisher, subject};
@@ -16,6 +17,8 @@ pub(crate) struct StateCopy {
     pub(crate) is_overdue: bool,
     /// Directory with a definition that was changed here, and replaced by the Primary's.
     pub(crate) replaced: Option<PathBuf>,
+    /// What is lost on this host, or does not fit.
+    pub(crate) problem: Option<Problem>,
 }
 
 /// Publishes the results of transfers.
@@ -31,6 +34,10 @@ impl StateCopies {
         self.0.publish(|step| step.state_copy(id).replaced = backup);
     }
 
+    pub(crate) fn note_problem(&self, id: ResourceId, problem: Option<Problem>) {
+        self.0.publish(|step| step.state_copy(id).problem = problem);
+    }
+
     /// Shows the result of a check. The saved definition stays as it is, since a transfer may just have set it, unless
     /// it is the one that was `removed`.
     pub(crate) fn note_checked(&self, id: ResourceId, copy: StateCopy, removed: Option<&PathBuf>) {
@@ -40,7 +47,11 @@ impl StateCopies {
                 .replaced
                 .take()
                 .filter(|backup| Some(backup) != removed);
-            *known = StateCopy { replaced, ..copy };
+            *known = StateCopy {
+                replaced,
+                problem: known.problem.take(),
+                ..copy
+            };
         });
     }
 }

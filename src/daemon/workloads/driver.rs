@@ -13,7 +13,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::backend::{Answer, Backend};
 use super::guardian::{self, Charge};
-use super::hypervisor::guest_state::GuestState;
+use super::hypervisor::guest_state::{GuestState, StartGuard};
 use super::memory::SharedRoom;
 use super::process::{Mark, hold};
 use super::stopped::Stopped;
@@ -66,6 +66,7 @@ pub(super) struct Driver {
     pub(super) room: SharedRoom,
     /// `None` for a guest without libvirt.
     pub(super) state: Option<GuestState>,
+    pub(super) start_guard: StartGuard,
 }
 
 /// What was found behind the guest's disk.
@@ -175,8 +176,15 @@ impl Driver {
             Fault::TimedOut => Fault::Said("libvirt does not report its disk".to_owned()),
             fault => fault,
         };
-        match self.inspect(None).map_err(silent)? {
+        let mut definition = self.hypervisor.definition(false);
+        if definition == Err(Fault::NoDomain) {
+            (self.start_guard)(self.id, None)?;
+            definition = self.hypervisor.definition(false);
+        }
+        let definition = definition.map_err(silent)?;
+        match self.judge(None, clock::now(), &definition) {
             None => {
+                (self.start_guard)(self.id, Some(&definition))?;
                 // Here, and not in the state machine: the definition has just been read.
                 let needed = self.build.memory_bytes.unwrap_or(0);
                 self.room
@@ -475,6 +483,7 @@ mod tests {
             newer: Arc::default(),
             room: SharedRoom::default(),
             state: None,
+            start_guard: Arc::new(|_, _| Ok(())),
         }
     }
 

@@ -74,6 +74,7 @@ const LOOKS: &[&str] = &[
     "guest list",
     "guest protect no-guest",
     "guest release no-guest",
+    "guest state no-guest",
     "guest migrate-in no-guest vda --into vm-web",
     "guest migrate-out no-guest vda --to DIR/spare.img",
     "guest bind no-guest vda --into vm-web",

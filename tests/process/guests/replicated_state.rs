@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::{DOMAIN, Hosts, LIMIT, configure, libvirt_of, processes_with};
+use super::{DOMAIN, Hosts, LIMIT, configure, hook_file, libvirt_of, processes_with};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for, wait_until};
 
@@ -63,6 +63,17 @@ fn state(hosts: &Hosts, node: usize) -> [Vec<u8>; 2] {
 fn definition(hosts: &Hosts, node: usize) -> String {
     let words = ["dumpxml", "--inactive", "--security-info", DOMAIN];
     hosts.libvirt(node).virsh(&words).stdout
+}
+
+/// How many run on both hosts. Those of other tests have the same arguments, but other mounts.
+fn swtpms(hosts: &Hosts) -> usize {
+    let root = format!(
+        "{}/libvirt-",
+        hosts.cluster.dir.file_name().unwrap().display()
+    );
+    let all = processes_with(&["--tpmstate", UUID]).into_iter();
+    let mounts = all.filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/mountinfo")).ok());
+    mounts.filter(|mounts| mounts.contains(&root)).count()
 }
 
 fn set_title(hosts: &Hosts, node: usize, title: &str) {
@@ -172,11 +183,149 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
 
     let newer = state(&hosts, B);
     // It ends with its QEMU, and holds the lock on the state until then.
-    wait_until("the first swtpm has ended", LIMIT, || {
-        processes_with(&["--tpmstate", UUID]).len() == 1
-    });
+    wait_until("the first swtpm has ended", LIMIT, || swtpms(&hosts) == 1);
     hosts.regain(A);
     wait_replicated(&hosts, B);
     assert!(state(&hosts, A) == newer, "older state has won");
     assert_contains!(definition(&hosts, A), "<title>journal<");
+}
+
+/// A guest that has run on `kvm-a` and is stopped, with its state, which both hosts have.
+fn stopped() -> Option<(Hosts, [Vec<u8>; 2])> {
+    let hosts = hosts()?;
+    hosts.libvirt(B).virsh(&["undefine", DOMAIN]).ok();
+    run_firmware(&hosts, A, &[fs::read(TEMPLATE).unwrap(), Vec::new()]);
+    let state = stop(&hosts);
+    Some((hosts, state))
+}
+
+fn stop(hosts: &Hosts) -> [Vec<u8>; 2] {
+    hosts.cluster.adm(A, &["stop", RES, "--force"]).ok();
+    wait_until("swtpm has ended", LIMIT, || swtpms(hosts) == 0);
+    wait_replicated(hosts, A);
+    state(hosts, A)
+}
+
+/// How many TPMs libvirt has created on this host.
+fn tpms_made(hosts: &Hosts, node: usize) -> usize {
+    let log = format!("libvirt-{node}/var/log/swtpm/libvirt/qemu/{DOMAIN}-swtpm.log");
+    let log = fs::read_to_string(hosts.cluster.dir.join(log)).unwrap();
+    log.matches("Starting vTPM manufacturing").count()
+}
+
+fn undefine(hosts: &Hosts, node: usize) {
+    hosts
+        .libvirt(node)
+        .virsh(&["undefine", DOMAIN, "--nvram"])
+        .ok();
+}
+
+fn define(hosts: &Hosts, text: &str) {
+    let file = hosts.cluster.dir.join("again.xml");
+    fs::write(&file, text).unwrap();
+    hosts
+        .libvirt(A)
+        .virsh(&["define", file.to_str().unwrap()])
+        .ok();
+}
+
+#[test]
+fn every_start_completes_lost_state_or_is_refused() {
+    let Some((mut hosts, good)) = stopped() else {
+        return;
+    };
+    let (text, files) = (definition(&hosts, A), state_files(&hosts, A));
+    let virsh_start = |hosts: &Hosts| hosts.libvirt(A).virsh(&["start", DOMAIN, "--paused"]);
+    undefine(&hosts, A);
+    hosts
+        .cluster
+        .follow_problem(A, "W0322", "twinadm guest state");
+    assert!(state(&hosts, A) == good);
+
+    fs::write(&files[0], "").unwrap();
+    fs::write(&files[1], &good[1][..700]).unwrap();
+    hosts.cluster.wait_problem(A, "W0720", "has lost");
+    assert!(state(&hosts, B) == good);
+    virsh_start(&hosts).ok();
+    assert!(state(&hosts, A)[0] == good[0]);
+    hosts.cluster.wait_no_problem(A, "W0720");
+    stop(&hosts);
+
+    // Without a record, as after an upgrade, only the peer can help.
+    hosts.cluster.kill(B);
+    hosts.cluster.kill(A);
+    undefine(&hosts, A);
+    fs::remove_dir_all(hosts.cluster.state_dir(A).join("guests")).unwrap();
+    define(&hosts, &text);
+    assert_contains!(virsh_start(&hosts).exits(1), "twinblkd does not answer");
+    hosts.cluster.start(A);
+    hosts.cluster.wait_primary(A);
+    let refused = virsh_start(&hosts).exits(1);
+    assert_contains!(refused, "lacks its TPM state, and kvm-b does not answer");
+    hosts.cluster.rejoin(B);
+    hosts.cluster.follow(A, &refused, "twinadm start");
+    hosts.libvirt(A).virsh(&["suspend", DOMAIN]).ok();
+    assert_eq!(tpms_made(&hosts, A), 1);
+    wait_replicated(&hosts, A);
+
+    // The Secondary loses everything just before a failover, and has no hook.
+    hosts.cluster.wait_both_up_to_date(A);
+    fs::write(hook_file(&hosts.cluster, B), "#!/bin/sh\ncat >/dev/null\n").unwrap();
+    hosts.libvirts[A] = None;
+    undefine(&hosts, B);
+    hosts.lose(A);
+    hosts.wait_guest_within(6 * LIMIT, B, "running");
+    assert_eq!(tpms_made(&hosts, B), 0);
+}
+
+#[test]
+fn a_generation_ends_only_on_request_and_can_be_restored() {
+    let Some((hosts, good)) = stopped() else {
+        return;
+    };
+    let (cluster, text) = (&hosts.cluster, definition(&hosts, A));
+    let verb = |words: &[&str]| cluster.adm(A, &[&["guest", "state", DOMAIN], words].concat());
+    let refuse_and_restore = |why: &str| {
+        let refused = hosts.libvirt(A).virsh(&["start", DOMAIN]).exits(1);
+        assert_contains!(refused, why);
+        cluster.wait_problem(A, "W0720", why);
+        assert!(state(&hosts, B) == good);
+        cluster.follow(A, &refused, "twinadm guest state web --restore");
+        assert!(state(&hosts, A) == good && definition(&hosts, A) == text);
+    };
+    undefine(&hosts, A);
+    define(&hosts, &text.replace("0a9f52c4", "11111111"));
+    refuse_and_restore("its UUID has changed");
+    if Path::new(&TEMPLATE.replace("_4M", "")).exists() {
+        define(&hosts, &text.replace("_4M", ""));
+        refuse_and_restore("another firmware");
+    }
+
+    verb(&["--reset", "tpm"]).ok();
+    cluster.adm(A, &["start", RES]).ok();
+    assert_contains!(verb(&["--reset", "tpm"]).exits(4), "twinadm stop");
+    let [_, blank] = stop(&hosts);
+    assert_eq!(tpms_made(&hosts, A), 2);
+    fs::remove_dir_all(cluster.state_dir(A).join("guests/vm-web/replaced")).unwrap();
+    let listed: serde_json::Value = serde_json::from_str(&verb(&["-o", "json"]).stdout).unwrap();
+    let names = listed["copies"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|kept| kept["copy"].as_str());
+    let generations = Vec::from_iter(names.filter(|name| name.ends_with("-generation")));
+    assert_eq!(generations.len(), 1, "boots end none: {listed}");
+    verb(&["--restore", generations[0]]).ok();
+    assert!(state(&hosts, A) == good && state(&hosts, B) == good);
+
+    let swap_tpm = || fs::write(&state_files(&hosts, A)[1], &blank).unwrap();
+    swap_tpm();
+    refuse_and_restore("its TPM was replaced");
+    swap_tpm();
+    verb(&["--accept"]).ok();
+    assert!(state(&hosts, B)[1] == blank);
+
+    let device = text.find("<tpm").unwrap()..text.find("</tpm>").unwrap() + "</tpm>".len();
+    define(&hosts, &text.replace(&text[device], ""));
+    cluster.adm(A, &["start", RES]).ok();
 }

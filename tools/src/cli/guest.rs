@@ -43,6 +43,11 @@ pub(crate) enum GuestSubcommand {
     /// The guest may run, and keeps running. For vhost-user its memory becomes shared; if its resource has no such
     /// sockets yet, both daemons are restarted in turn. A reboot from within the guest is no new start.
     Transport(GuestTransport),
+    /// List, restore or reset a protected guest's definition, UEFI variables and TPM state
+    ///
+    /// Without an option, lists the replaced states that the hosts have kept. Make changes on the Primary; except for
+    /// --accept, the guest must be off. Each change keeps the state that it replaces.
+    State(GuestState),
     /// List the libvirt guests of a host, and the resources that protect them
     List,
 }
@@ -60,6 +65,26 @@ pub struct Protect {
     /// guest's first disk, on both hosts]
     #[arg(long = "pool", value_name = "[NODE:]VG[/THINPOOL]|/DIR", value_parser = pool)]
     pub pools: Vec<Pool>,
+}
+
+/// `guest state`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct GuestState {
+    /// The libvirt domain
+    #[arg(value_name = "DOMAIN")]
+    pub(crate) domain: String,
+    /// The state to restore, as listed [default: the last complete state]
+    #[arg(value_name = "COPY", requires = "restore", conflicts_with_all = ["accept", "reset"])]
+    pub(crate) copy: Option<String>,
+    /// Put a state back, for example after `virsh undefine`
+    #[arg(long, group = "change")]
+    pub(crate) restore: bool,
+    /// Continue with the present state, although it has another UUID or TPM, or lacks a file
+    #[arg(long, group = "change")]
+    pub(crate) accept: bool,
+    /// Give the guest blank UEFI variables or a blank TPM at its next start
+    #[arg(long, group = "change", value_name = "PART", value_delimiter = ',', value_parser = ["nvram", "tpm"])]
+    pub(crate) reset: Vec<String>,
 }
 
 /// `guest release`.

@@ -5,6 +5,7 @@
 //! them, a Windows guest with BitLocker would ask for its recovery key after a failover. The copy overwrites the same
 //! path on the other host, so paths in system directories are refused, as is state that the other host could not use.
 
+use replicator::admin::StateLayout;
 use roxmltree::Node;
 use thiserror::Error;
 
@@ -96,6 +97,28 @@ pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
         })
     };
     read(domain, files)?
+}
+
+/// Like [`state_files`], with the firmware that the UEFI variables must fit.
+///
+/// # Errors
+/// If the domain has state that cannot be replicated.
+pub fn state_layout(domain: &str) -> Result<StateLayout, UnsupportedState> {
+    let template = |tree: &Tree<'_>| {
+        let os = child(child(tree.top, "domain")?, "os")?;
+        match child(os, "nvram").and_then(|nvram| nvram.attribute("template")) {
+            Some(path) => Some(path.to_owned()),
+            // Distributions name the two halves of a firmware alike.
+            None => {
+                let (before, after) = child(os, "loader")?.text()?.rsplit_once("CODE")?;
+                Some(format!("{before}VARS{after}"))
+            }
+        }
+    };
+    let (files, mut layout) = (state_files(domain)?, StateLayout::default());
+    (layout.uuid, layout.nvram, layout.tpm) = (files.uuid, files.nvram, files.tpm);
+    layout.template = read(domain, template)?;
+    Ok(layout)
 }
 
 fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedState> {

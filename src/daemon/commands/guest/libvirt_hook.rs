@@ -1,15 +1,21 @@
 //! Answers libvirt's qemu hook, by [`twinblk_control::policy::libvirt_hook`].
 //!
-//! libvirt has the domain locked until the hook ends. So nothing here asks libvirt, or waits for a thread that does.
+//! libvirt has the domain locked until the hook ends. So nothing here asks libvirt, and only the repair of a lost
+//! state file waits for a thread that may.
 
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorReport, LibvirtAction, LibvirtOperation};
+use replicator::admin::{
+    Code, ErrorReport, LibvirtAction, LibvirtOperation, StateLayout, StatePart,
+};
 use replicator::types::{NodeId, ResourceId, Role};
 
+use super::start_guard::prepare_start;
+use super::state::Transfer;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::{Outcome, done};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::history::History;
@@ -23,6 +29,7 @@ use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
 pub(crate) fn answer_hook(
     settings: &Settings,
     board: &Board,
+    peers: &PeerClient,
     history: &History,
     action: &LibvirtAction,
 ) -> Outcome {
@@ -47,7 +54,13 @@ pub(crate) fn answer_hook(
             })?;
         }
         match decide(action.operation, facts) {
-            Verdict::Allow => {}
+            Verdict::Allow => {
+                if let Some(layout) = boot_layout(action, facts)
+                    && let Some(guest) = Transfer::of(settings, board, peers, &resource)
+                {
+                    prepare_start(&guest, history, layout)?;
+                }
+            }
             Verdict::Guard => _ = settings.workloads().send(id, WorkloadRequest::Started),
             Verdict::Refuse(refusal) => {
                 let report = report(refusal, &resource.name, &action.domain);
@@ -78,12 +91,41 @@ pub(crate) fn refusal_without_daemon(
     config.resources.iter().find_map(|resource| {
         let facts = configured(&config, run_dir, resource, action)?;
         let Verdict::Refuse(refusal) = decide(action.operation, facts) else {
-            return None;
+            return refusal_of_blank_state(resource, &action.domain, boot_layout(action, facts)?);
         };
         let (name, domain) = (&resource.name, &action.domain);
         let next = format!("on the Primary of {name}: {}", boot_command(domain));
         Some(report(refusal, name, domain).next(next))
     })
+}
+
+/// The state files of the resource's guest, if libvirt is about to boot it. A migration brings its own.
+fn boot_layout(action: &LibvirtAction, facts: Facts) -> Option<&StateLayout> {
+    let boots = action.operation == LibvirtOperation::Prepare && !facts.is_awaited;
+    action
+        .state
+        .as_ref()
+        .filter(|_| boots && facts.is_named && facts.has_volume)
+}
+
+/// Without the daemon the start fails anyway, but only after libvirt has created blank files.
+fn refusal_of_blank_state(
+    resource: &ResourceConfig,
+    domain: &str,
+    layout: &StateLayout,
+) -> Option<ErrorReport> {
+    resource
+        .guest
+        .as_ref()
+        .filter(|guest| guest.replicate_state)?;
+    let is_missing = |path| !std::fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    let part = StatePart::ALL
+        .into_iter()
+        .find(|part| layout.path(*part).is_some_and(is_missing))?;
+    let what = format!("twinblk refuses to start {domain}");
+    let why = format!("this host lacks its {part}, and twinblkd does not answer");
+    let next = format!("once the daemon runs: twinadm start {}", resource.name);
+    Some(ErrorReport::new(Code::LibvirtActionRefused, what, why).next(next))
 }
 
 /// The Unix sockets through which a domain with this definition can write to its disks.

@@ -17,6 +17,8 @@ enum Loss<'a> {
     Renamed(&'a str),
     UndefinedWhileRunning,
     Undefined,
+    /// Undefined, but `replicate-state` has recorded it.
+    Restorable,
 }
 
 #[derive(Default)]
@@ -61,6 +63,9 @@ impl LostDomains {
             let loss = match user {
                 _ if transient.iter().any(|it| it == domain) => Loss::UndefinedWhileRunning,
                 Some((name, _)) => Loss::Renamed(name),
+                None if resource.guest.iter().any(|guest| guest.replicate_state) => {
+                    Loss::Restorable
+                }
                 None => Loss::Undefined,
             };
             // A Secondary without a definition gets the Primary's, or reports that it could not take over.
@@ -88,9 +93,14 @@ fn problem(settings: &Settings, domain: &str, loss: &Loss<'_>) -> Problem {
             "once it stops, it cannot start there again",
             format!("on {node}: {dump} | virsh define /dev/stdin"),
         ),
+        Loss::Restorable => (
+            format!("{domain} is not defined on its Primary {node}"),
+            "libvirt may also have deleted its UEFI variables and TPM state there",
+            format!("on {node}: twinadm guest state {word} --restore"),
+        ),
         Loss::Undefined => (
             format!("{domain} is not defined on its Primary {node}"),
-            "it cannot start there",
+            "it cannot start there, and any UEFI variables and TPM state may have to be copied back before it does",
             format!(
                 "if {peer} has it, there: {dump} > guest.xml; with that file, on {node}: virsh define guest.xml"
             ),

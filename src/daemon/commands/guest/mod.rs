@@ -2,6 +2,7 @@
 
 pub(crate) mod arrival;
 pub(crate) mod check;
+pub(crate) mod generations;
 pub(crate) mod kills;
 pub(crate) mod libvirt_hook;
 pub(crate) mod libvirt_setup;
@@ -11,6 +12,7 @@ pub(crate) mod readiness;
 pub(crate) mod receive;
 mod release;
 pub(crate) mod settle;
+pub(crate) mod start_guard;
 pub(crate) mod state;
 pub(crate) mod stop;
 mod vhost_disks;

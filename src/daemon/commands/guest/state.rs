@@ -9,7 +9,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, Verb};
+use replicator::admin::{
+    Command, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart, Verb,
+};
 use replicator::types::ViewNumber;
 
 use super::stop::has_guest;
@@ -25,7 +27,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 pub(crate) use crate::daemon::workloads::hypervisor::guest_state::{GuestState, Stamp};
-use crate::daemon::workloads::hypervisor::guest_state::{Installed, StateError};
+use crate::daemon::workloads::hypervisor::guest_state::{Installed, Record, StateError, unit_of};
 use twinblk_control::guests::definition::{check_disk, escaped};
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
@@ -33,7 +35,7 @@ use twinblk_host::config::vhost_path;
 use twinblk_host::config::{ResourceConfig, is_no_domain_name};
 
 /// Time for the Primary to read the state, and for a whole transfer. libvirt may be slow on both hosts.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(12);
 const SEND_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The transfer of one guest's state.
@@ -90,9 +92,9 @@ impl GuestStateSteps<'_> {
             GuestStateStep::Define { file, .. } => transfer.define(file),
             GuestStateStep::Pull { .. } => transfer.pull(history, copies),
             GuestStateStep::Fetch { .. } if asker.relayed_by.is_some() => {
-                transfer.check_private().and_then(|()| transfer.read())
+                transfer.check_private().and_then(|()| transfer.read(true))
             }
-            GuestStateStep::Fetch { .. } => transfer.read(),
+            GuestStateStep::Fetch { .. } => transfer.read(false),
         }
     }
 }
@@ -164,26 +166,79 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn read(&self) -> Outcome {
+    /// On the Primary: records the present state, and returns it with the recorded version of each lost file.
+    pub(super) fn record(&self) -> Result<Record, StateError> {
+        let local = self.local();
+        local.settle()?;
+        let definition = local
+            .definition()?
+            .ok_or(StateError::Libvirt(Fault::NoDomain))?;
+        // An unrelated domain of the same name must not become the reference.
+        if self.check_disk(&definition) == Err(Fault::OtherDisk)
+            && local.recorder().read() == Record::default()
+        {
+            return Err(StateError::Libvirt(Fault::OtherDisk));
+        }
+        local.recorder().update(definition)
+    }
+
+    /// Parts that do not fit the record never reach the peer, but a backup takes them as they are.
+    fn read(&self, is_for_peer: bool) -> Outcome {
         let view = self.view_as_primary()?;
         let local = self.local();
-        let state = local.settle().and_then(|()| local.capture());
+        let is_recorded = self
+            .resource
+            .guest
+            .iter()
+            .any(|guest| guest.replicate_state && guest.domain == self.domain);
+        let state = match is_recorded.then(|| self.record()) {
+            Some(Err(StateError::Misfit(_))) if !is_for_peer => local.capture(),
+            Some(record) => record.map(|record| record.state),
+            None => local.settle().and_then(|()| local.capture()),
+        };
         let state = state.map_err(|error| self.failure(&error))?;
         let runs = self.board.read(|it| has_guest(it, self.resource.id()));
         let is_unused = !runs && local.has_received_files(&state);
-        let definition = state.definition.unwrap_or_default();
-        let uses_volume = self.check_disk(&definition);
+        let uses_volume = self.check_disk(state.definition.as_deref().unwrap_or_default());
         uses_volume.map_err(|fault| self.failure(&StateError::Libvirt(fault)))?;
+        Ok(self.report(view, state, is_unused))
+    }
+
+    pub(super) fn report(&self, view: ViewNumber, state: Parts, is_unused: bool) -> Response {
         let [nbd_socket, vhost_socket] = self.sockets();
-        Ok(Response::GuestState(Box::new(GuestStateReport {
+        Response::GuestState(Box::new(GuestStateReport {
             view: view.0,
-            definition,
+            definition: state.definition.unwrap_or_default(),
             nvram: state.nvram,
             tpm: state.tpm,
             is_unused,
             nbd_socket,
             vhost_socket,
-        })))
+        }))
+    }
+
+    /// The state in `report`, with this node's sockets.
+    pub(super) fn parts_of(&self, report: GuestStateReport) -> Parts {
+        let theirs = [report.nbd_socket, report.vhost_socket];
+        Parts {
+            definition: Some(with_sockets(&report.definition, &theirs, &self.sockets())),
+            nvram: report.nvram,
+            tpm: report.tpm,
+        }
+    }
+
+    /// Writes to the log and the resource's history.
+    pub(crate) fn note(&self, history: &History, text: String) {
+        tracing::warn!(resource = self.resource.name, "{text}");
+        note_history(
+            self.settings,
+            history,
+            self.resource.id(),
+            "guest",
+            None,
+            None,
+            text,
+        );
     }
 
     /// Fetches the Primary's state, and installs it here.
@@ -208,14 +263,19 @@ impl<'a> Transfer<'a> {
         let Response::GuestState(report) = answer else {
             return Err(failure(StateError::Malformed));
         };
-        let theirs = [report.nbd_socket, report.vhost_socket];
-        let definition = with_sockets(&report.definition, &theirs, &self.sockets());
-        self.check_disk(&definition)
+        let (view, is_unused) = (ViewNumber(report.view), report.is_unused);
+        let incoming = self.parts_of(*report);
+        self.check_disk(incoming.definition.as_deref().unwrap_or_default())
             .map_err(|_| failure(StateError::Malformed))?;
+        // Earlier versions send whatever they find.
+        let unit = unit_of(&incoming).map_err(failure)?;
+        let is_truncated = |part: &StatePart| unit.file(*part) != unit.whole_file(*part);
+        if let Some(part) = StatePart::ALL.into_iter().find(is_truncated) {
+            return Err(failure(StateError::Truncated(part)));
+        }
         // From here on, a takeover waits with the start of the guest, and a migration with its beginning.
         let lock = local.lock().map_err(failure)?;
-        let (peer, view) = (self.settings.peer(), ViewNumber(report.view));
-        if !may_install(peer, view, before, self.receiver()) {
+        if !may_install(self.settings.peer(), view, before, self.receiver()) {
             return Err(self.refusal("the resource is changing hosts"));
         }
         let own = local.definition().map_err(failure)?;
@@ -225,12 +285,7 @@ impl<'a> Transfer<'a> {
         {
             return Err(failure(StateError::Libvirt(fault)));
         }
-        let incoming = Parts {
-            definition: Some(definition),
-            nvram: report.nvram,
-            tpm: report.tpm,
-        };
-        let installed = local.install(&lock, own, &incoming, report.is_unused);
+        let installed = local.install(&lock, own, &incoming, is_unused);
         Ok(self.announce(history, copies, installed.map_err(failure)?))
     }
 
@@ -245,16 +300,7 @@ impl<'a> Transfer<'a> {
             format!("{node} has the definition, UEFI variables and TPM state of {domain}");
         if let Some(backup) = &backup {
             message += &format!("; its own differed, and are kept in {}", backup.display());
-            tracing::warn!(resource = self.resource.name, "{message}");
-            note_history(
-                self.settings,
-                history,
-                id,
-                "guest",
-                None,
-                None,
-                message.clone(),
-            );
+            self.note(history, message.clone());
         }
         if plan.definition != Step::Keep {
             self.settings.workloads().send(id, WorkloadRequest::Recheck);
@@ -290,14 +336,8 @@ impl<'a> Transfer<'a> {
             }
             return done(is_unbound, format!("{domain} keeps its present definition"));
         }
-        let theirs = [report.nbd_socket, report.vhost_socket];
-        let definition = with_sockets(&report.definition, &theirs, &self.sockets());
-        check(&definition).map_err(failure)?;
-        let state = Parts {
-            definition: Some(definition),
-            nvram: report.nvram,
-            tpm: report.tpm,
-        };
+        let state = self.parts_of(report);
+        check(state.definition.as_deref().unwrap_or_default()).map_err(failure)?;
         local.install(&lock, None, &state, false).map_err(failure)?;
         done(true, format!("{domain} is defined on {node}"))
     }
@@ -331,10 +371,14 @@ impl<'a> Transfer<'a> {
     }
 
     fn ask(&self, step: GuestStateStep, timeout: Duration) -> Outcome {
-        let peer = self.settings.peer_name();
         let resource = self.resource.name.clone();
-        let verb = Verb::GuestState { resource, step };
-        let answer = (self.peers).ask_for(Asker::DAEMON, self.settings.peer(), verb, timeout);
+        self.ask_command(Command::Verb(Verb::GuestState { resource, step }), timeout)
+    }
+
+    pub(super) fn ask_command(&self, command: Command, timeout: Duration) -> Outcome {
+        let peer = self.settings.peer_name();
+        let answer =
+            (self.peers).send_command(Asker::DAEMON, self.settings.peer(), command, timeout);
         match answer {
             None => Err(self.refusal(format!("{peer} does not answer"))),
             Some(Response::Error(it)) if it.id == ErrorId::GuestStateRefused.code() => Err(it),
@@ -346,7 +390,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn view_as_primary(&self) -> Result<ViewNumber, ErrorReport> {
+    pub(super) fn view_as_primary(&self) -> Result<ViewNumber, ErrorReport> {
         match self.board.read(|it| primary_of(it, self.resource.id())) {
             Some((view, primary)) if primary == self.settings.node() => Ok(view),
             _ => Err(self.refusal(format!("{} is not Primary", self.settings.name()))),
@@ -364,7 +408,7 @@ impl<'a> Transfer<'a> {
         })
     }
 
-    fn check_private(&self) -> Result<(), ErrorReport> {
+    pub(super) fn check_private(&self) -> Result<(), ErrorReport> {
         match self.settings.config().is_insecure() {
             true => Err(self.refusal("they contain secrets, and [net] tls is \"off\"")),
             false => Ok(()),
@@ -379,7 +423,7 @@ impl<'a> Transfer<'a> {
         [nbd, vhost_path(self.resource, run_dir)].map(|it| absolute(it).display().to_string())
     }
 
-    fn check_disk(&self, definition: &str) -> Result<(), Fault> {
+    pub(super) fn check_disk(&self, definition: &str) -> Result<(), Fault> {
         let [nbd, vhost] = self.sockets();
         match check_disk(definition, &nbd) {
             Err(Fault::OtherDisk) => check_disk(definition, &vhost),
@@ -387,7 +431,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    fn failure(&self, error: &StateError) -> ErrorReport {
+    pub(super) fn failure(&self, error: &StateError) -> ErrorReport {
         self.refusal(format!("on {}: {error}", self.settings.name()))
     }
 

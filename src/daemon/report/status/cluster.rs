@@ -42,6 +42,12 @@ pub(super) fn cluster_status(
             .chain(board.lacking.iter().flat_map(|it| &it.problem))
             .chain(&board.evacuation)
             .chain(&board.lost_domains)
+            .chain(
+                board
+                    .resources
+                    .values()
+                    .flat_map(|known| &known.guest.state_copy.problem),
+            )
             .chain((board.operations.problems.iter()).filter(|it| !locks_left_over(board, it)))
             .chain(&board.operations.stalled_commands)
             .chain(&board.notify_failures)

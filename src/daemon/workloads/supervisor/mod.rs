@@ -20,6 +20,7 @@ use self::watched::{Watched, settings_of};
 use super::GUARDIANS;
 use super::exit_log::{ExitLog, restart_of};
 use super::freezer::Freezer;
+use super::hypervisor::guest_state::StartGuard;
 use super::hypervisor::overview::Overview;
 use super::hypervisor::virsh::Virsh;
 use super::memory::{SharedRoom, guest_memory};
@@ -103,6 +104,7 @@ pub(crate) fn start(
     settings: &Arc<Settings>,
     history: &Arc<History>,
     publisher: Publisher<subject::Workloads>,
+    start_guard: StartGuard,
     placement_file: &Arc<PlacementFile>,
     warden: &Arc<Warden>,
     mapper: &Arc<Mapper>,
@@ -127,6 +129,7 @@ pub(crate) fn start(
         history: Arc::clone(history),
         board: board.clone(),
         publisher,
+        start_guard,
         placement_file: Arc::clone(placement_file),
         warden: Arc::clone(warden),
         mapper: Arc::clone(mapper),
@@ -167,6 +170,7 @@ struct Guests {
     history: Arc<History>,
     board: Board,
     publisher: Publisher<subject::Workloads>,
+    start_guard: StartGuard,
     placement_file: Arc<PlacementFile>,
     warden: Arc<Warden>,
     mapper: Arc<Mapper>,

@@ -140,6 +140,7 @@ impl Watched {
             room: all.room.clone(),
             state: (guest.qemu.is_none() && service.is_none())
                 .then(|| GuestState::new(&all.settings, &resource.name, &guest.domain)),
+            start_guard: Arc::clone(&all.start_guard),
             inspection: None,
             was_reset: None,
             condition: None,

@@ -2,6 +2,7 @@
 
 mod bind;
 mod list;
+mod state;
 mod xml;
 
 use self::xml::xml;
@@ -23,6 +24,7 @@ pub(crate) fn guest(context: &Context, verb: &GuestSubcommand) -> Result<u8, Fai
         GuestSubcommand::Bind(over) => bind::bind(context, &over.arguments, over.transport),
         GuestSubcommand::Unbind(arguments) => bind::unbind(context, arguments),
         GuestSubcommand::Transport(arguments) => transport::transport(context, arguments),
+        GuestSubcommand::State(arguments) => state::state(context, arguments),
         GuestSubcommand::List => list::list(context),
     }
 }

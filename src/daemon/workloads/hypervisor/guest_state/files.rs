@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::Path;
 
 use nix::fcntl::OFlag;
+use replicator::admin::StatePart;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::StateError;
@@ -70,6 +71,34 @@ pub(super) fn replace(path: &Path, content: &[u8]) -> Result<(), StateError> {
     files::replace_with(path, &fresh, Durability::Durable, write)
         .map(drop)
         .map_err(at(path))
+}
+
+/// Writes one of libvirt's state files, with the directories above it.
+pub(super) fn install(part: StatePart, path: &Path, content: &[u8]) -> Result<(), StateError> {
+    let directory = path.parent().unwrap_or(path);
+    if part == StatePart::Tpm {
+        // The modes are libvirt's, which gives the directory to swtpm's user at each start.
+        create_dir(directory, 0o700, 0o711)?;
+        // swtpm would resume from these, and they belong to the old state.
+        for volatile in ["volatilestate", "savestate"] {
+            remove(&path.with_extension(volatile))?;
+        }
+    } else {
+        create_dir(directory, 0o755, 0o755)?;
+    }
+    replace(path, content)
+}
+
+/// Removes one of libvirt's state files, so that the next start creates a blank one.
+pub(super) fn discard(part: StatePart, path: &Path) -> Result<(), StateError> {
+    match path
+        .parent()
+        .filter(|directory| part == StatePart::Tpm && directory.exists())
+    {
+        // libvirt gives a TPM its certificates only if it has to create this directory.
+        Some(directory) => fs::remove_dir_all(directory).map_err(at(directory)),
+        None => remove(path),
+    }
 }
 
 /// Removes a file durably, if it exists.

@@ -3,21 +3,29 @@
 //! Invariant: what is read existed as a whole at one instant, so it is no worse than what a power cut leaves, which
 //! firmware and TPM are made for. An installation is journalled, and completed before the guest is started.
 
+mod copies;
 mod files;
+mod record;
 mod store;
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::{env, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use nix::fcntl::Flock;
+use replicator::admin::StatePart;
 use replicator::io::clock;
+use replicator::types::ResourceId;
 use ring::digest::{SHA256, digest};
 use thiserror::Error;
 
+use self::copies::Copies;
 pub(crate) use self::files::Stamp;
+use self::record::Recorder;
+pub(crate) use self::record::{Record, unit_of};
 use self::store::{Receipt, Store};
 use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::report::errors::guest_fault;
@@ -25,6 +33,8 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::backend::Backend;
 use twinblk_control::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
 use twinblk_control::guests::{DomainState, Fault};
+use twinblk_control::policy::evidence::Fact;
+use twinblk_control::policy::guest_generation::{CopyKind, Misfit};
 use twinblk_control::policy::guest_state::{Parts, Plan, Step, Versions};
 
 /// Most bytes of all parts together, encoded: they travel in one line of an answer. OVMF's variables need 0.7 MiB.
@@ -38,6 +48,10 @@ const DEFINITIONS: &str = "/etc/libvirt/qemu";
 
 /// Environment variable by which a test names the root of a libvirt's mount namespace, without the node's index.
 const ROOT_OF_TEST: &str = "TWINBLK_TEST_LIBVIRT_ROOT";
+
+/// Completes the state of a resource's guest for a start with this definition. Without one, it restores the definition.
+pub(crate) type StartGuard =
+    Arc<dyn Fn(ResourceId, Option<&str>) -> Result<(), Fault> + Send + Sync>;
 
 /// Why a guest's state cannot be read or installed on this host.
 #[derive(Debug, Error)]
@@ -62,13 +76,17 @@ pub(crate) enum StateError {
     NvramInUse(String),
     #[error("what was received is not the state of this domain")]
     Malformed,
+    #[error("the Primary's file with its {0} is truncated")]
+    Truncated(StatePart),
+    #[error(transparent)]
+    Misfit(#[from] Misfit),
 }
 
 /// What an installation did.
 #[derive(Debug, Default)]
 pub(crate) struct Installed {
     pub(crate) plan: Plan,
-    /// Directory with the state that was replaced, if only this host had it.
+    /// Directory with the state that was replaced, if only this host had it or its generation has ended.
     pub(crate) backup: Option<PathBuf>,
 }
 
@@ -103,6 +121,14 @@ impl GuestState {
         if let Err(error) = Store::new(settings.state_dir(), resource).delete() {
             tracing::warn!(%error, resource, "copies of its guest's state remain");
         }
+    }
+
+    pub(crate) fn recorder(&self) -> Recorder<'_> {
+        Recorder(self)
+    }
+
+    pub(crate) fn copies(&self) -> Copies {
+        self.store.copies()
     }
 
     fn path(&self, absolute: &str) -> PathBuf {
@@ -143,45 +169,58 @@ impl GuestState {
     /// The present state. The guest may run.
     pub(crate) fn capture(&self) -> Result<Parts, StateError> {
         let definition = self.definition()?;
-        let definition = definition.ok_or(StateError::Libvirt(Fault::NoDomain))?;
+        self.capture_with(definition.ok_or(StateError::Libvirt(Fault::NoDomain))?)
+    }
+
+    fn capture_with(&self, definition: String) -> Result<Parts, StateError> {
         self.with_files(&state_files(&definition)?, Some(definition))
     }
 
-    /// swtpm renames its file into place, but QEMU writes in place: a read counts if the next one gives the same.
     fn with_files(
         &self,
         files: &StateFiles,
         definition: Option<String>,
     ) -> Result<Parts, StateError> {
+        let contents = self.read_files([&files.nvram, &files.tpm])?;
+        let [nvram, tpm] = contents.map(|content| content.as_deref().map(encode));
+        let parts = [&definition, &nvram, &tpm].into_iter().flatten();
+        if parts.map(String::len).sum::<usize>() > STATE_LEN_MAX {
+            return Err(StateError::TooLarge);
+        }
+        Ok(Parts {
+            definition,
+            nvram,
+            tpm,
+        })
+    }
+
+    /// swtpm renames its file into place, but QEMU writes in place: a read counts if the next one gives the same.
+    fn read_files(
+        &self,
+        [nvram, tpm]: [&Option<String>; 2],
+    ) -> Result<[Option<Vec<u8>>; 2], StateError> {
         let read = |path: &Option<String>| match path {
             Some(path) => files::read(&self.path(path), STATE_LEN_MAX),
             None => Ok(None),
         };
         let mut last = None;
         for _ in 0..READS_MAX {
-            let contents = Some([read(&files.nvram)?, read(&files.tpm)?]);
-            match (contents == last, contents) {
-                (true, Some(contents)) => {
-                    let [nvram, tpm] = contents.map(|it| it.map(|it| BASE64.encode(it)));
-                    let parts = [&definition, &nvram, &tpm].into_iter().flatten();
-                    if parts.map(String::len).sum::<usize>() > STATE_LEN_MAX {
-                        return Err(StateError::TooLarge);
-                    }
-                    return Ok(Parts {
-                        definition,
-                        nvram,
-                        tpm,
-                    });
-                }
-                (_, contents) => last = contents,
+            let contents = [read(nvram)?, read(tpm)?];
+            if last.as_ref() == Some(&contents) {
+                return Ok(contents);
             }
+            last = Some(contents);
         }
         Err(StateError::Unstable)
     }
 
-    /// Whether `state` is what the last installation has left.
+    pub(crate) fn is_half_installed(&self) -> bool {
+        matches!(self.store.pending(), Ok(Some(_)))
+    }
+
+    /// Whether `state` is what the last installation has left and recorded.
     pub(crate) fn is_as_installed(&self, state: &Parts) -> bool {
-        let is_whole = matches!(self.store.pending(), Ok(None));
+        let is_whole = matches!(self.store.pending(), Ok(None)) && self.store.record().is_some();
         is_whole && (self.store.receipt()).is_some_and(|it| it.installed == digests(state))
     }
 
@@ -221,7 +260,7 @@ impl GuestState {
         }
     }
 
-    fn check_inactive(&self) -> Result<(), StateError> {
+    pub(crate) fn check_inactive(&self) -> Result<(), StateError> {
         match self.virsh.state() {
             Ok(DomainState::Off(_)) | Err(Fault::NoDomain) => Ok(()),
             Ok(_) => Err(StateError::Active),
@@ -242,6 +281,17 @@ impl GuestState {
         let local = self.with_files(&files, definition)?;
         let (before, received) = (self.store.receipt().unwrap_or_default(), digests(incoming));
         let mut installed = digests(&local);
+        // Files that have outlived their definition are judged and kept with the incoming one.
+        let old = Parts {
+            definition: local.definition.clone().or(incoming.definition.clone()),
+            ..local.clone()
+        };
+        let recorder = self.recorder();
+        // A damaged or foreign file is not newer than the sender's.
+        let is_unused = is_unused
+            && recorder
+                .completed(old.clone())
+                .is_ok_and(|record| record.state == old);
         let plan = Plan::of(Versions {
             local: &installed,
             incoming: &received,
@@ -251,18 +301,25 @@ impl GuestState {
         });
         let mut backup = None;
         if plan == Plan::default() {
+            self.record_installed(old)?;
             self.store.set_pending(None)?;
         } else {
             self.check_inactive()?;
-            if plan.backs_up() {
-                backup = Some(self.store.back_up(&local)?);
-            }
             let changed = |step, part: &Option<String>| part.clone().filter(|_| step != Step::Keep);
             let pending = Parts {
                 definition: incoming.definition.clone(),
                 nvram: changed(plan.nvram, &incoming.nvram),
                 tpm: changed(plan.tpm, &incoming.tpm),
             };
+            let new = Parts {
+                definition: incoming.definition.clone(),
+                nvram: pending.nvram.clone().or(local.nvram),
+                tpm: pending.tpm.clone().or(local.tpm),
+            };
+            let of_record = recorder.keep_replaced(&recorder.read().state, &new, Fact::Yes)?;
+            backup = recorder
+                .keep_replaced(&old, &new, (!plan.backs_up()).into())?
+                .or(of_record);
             self.store.set_pending(Some(&pending))?;
             let is_defined = plan.definition == Step::Keep;
             self.apply(&pending, is_defined)?;
@@ -306,8 +363,23 @@ impl GuestState {
             nvram,
             tpm,
         };
+        self.replace(&lock, definition, &incoming)
+    }
+
+    /// On the Primary: makes `state` the guest's, even if the present `definition` has another UUID.
+    pub(crate) fn replace(
+        &self,
+        lock: &InstallLock,
+        mut definition: Option<String>,
+        state: &Parts,
+    ) -> Result<(), StateError> {
+        let checked = self.check_own(&self.files_of(state)?, definition.as_deref());
+        if matches!(checked, Err(StateError::OtherUuid(_))) {
+            self.undefine()?;
+            definition = None;
+        }
         self.store.set_receipt(None)?;
-        self.install(&lock, definition, &incoming, false)?;
+        self.install(lock, definition, state, false)?;
         // With a receipt the peer would take these files for its own older ones, and keep what it has.
         self.store.set_receipt(None)
     }
@@ -360,21 +432,29 @@ impl GuestState {
             }
             return Err(error);
         }
-        let directory = |file: &Path| file.parent().unwrap_or(file).to_owned();
-        if let Some((path, content)) = nvram {
-            files::create_dir(&directory(&path), 0o755, 0o755)?;
-            files::replace(&path, &content)?;
-        }
-        if let Some((path, content)) = tpm {
-            // The modes are libvirt's, which gives the directory to swtpm's user at each start.
-            files::create_dir(&directory(&path), 0o700, 0o711)?;
-            // swtpm would resume from these, and they belong to the old state.
-            for volatile in ["volatilestate", "savestate"] {
-                files::remove(&path.with_extension(volatile))?;
+        for (part, file) in [(StatePart::Nvram, nvram), (StatePart::Tpm, tpm)] {
+            if let Some((path, content)) = file {
+                files::install(part, &path, &content)?;
             }
-            files::replace(&path, &content)?;
         }
+        self.record_installed(self.with_files(&files, pending.definition.clone())?)?;
         self.store.set_pending(None)
+    }
+
+    /// Installed state is meant, even if it does not fit the record. A stale record could refuse it at the next start,
+    /// so one that cannot be replaced is removed.
+    fn record_installed(&self, state: Parts) -> Result<(), StateError> {
+        let recorder = self.recorder();
+        let mut record = recorder.completed(state.clone()).unwrap_or_default();
+        record.state = Parts {
+            definition: state.definition,
+            nvram: state.nvram.or(record.state.nvram),
+            tpm: state.tpm.or(record.state.tpm),
+        };
+        recorder.keep_replaced(&recorder.read().state, &record.state, Fact::Yes)?;
+        recorder
+            .write(&record)
+            .or_else(|_| self.store.set_record(None))
     }
 
     fn define(&self, state: &Parts) -> Result<(), StateError> {
@@ -394,9 +474,14 @@ impl GuestState {
 
     /// Undefines the domain with its files, and returns the directory of their copy.
     pub(crate) fn forget(&self, _lock: &InstallLock) -> Result<PathBuf, StateError> {
+        let backup = self.undefine()?;
+        self.store.set_record(None)?;
+        Ok(backup)
+    }
+
+    fn undefine(&self) -> Result<PathBuf, StateError> {
         self.check_inactive()?;
-        let state = self.capture()?;
-        let backup = self.store.back_up(&state)?;
+        let backup = self.copies().keep(&self.capture()?, CopyKind::Generation)?;
         self.store.set_pending(None)?;
         self.store.set_receipt(None)?;
         // libvirt removes the TPM state by default.
@@ -418,6 +503,10 @@ fn digests(state: &Parts) -> Parts {
         nvram: of(&state.nvram),
         tpm: of(&state.tpm),
     }
+}
+
+fn encode(content: &[u8]) -> String {
+    BASE64.encode(content)
 }
 
 fn decode(part: Option<&str>) -> Result<Option<Vec<u8>>, StateError> {

@@ -2,27 +2,24 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `current` | the [`Record`] |
 //! | `received` | the [`Receipt`] |
 //! | `pending` | the parts of an installation that has begun and not ended |
-//! | `replaced/TIME/` | copies of state that only this host had |
+//! | `replaced/` | the [`Copies`] |
 //! | `*.lock` | nothing |
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
-use replicator::admin::rfc3339_millis;
-use replicator::io::clock;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::copies::Copies;
 use super::files::{self, at};
-use super::{STATE_LEN_MAX, StateError, decode};
+use super::record::Record;
+use super::{STATE_LEN_MAX, StateError};
 use twinblk_control::policy::guest_state::Parts;
-
-/// How many copies of replaced state are kept. The oldest always stays: it is the host's own, from before the first
-/// transfer.
-const COPIES_MAX: usize = 20;
 
 /// Digests of the last state that was installed here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +41,7 @@ impl Store {
         Self { dir }
     }
 
-    /// Whether state was ever received.
+    /// Whether state was ever received or recorded.
     pub(super) fn exists(&self) -> bool {
         self.dir.join("install.lock").exists()
     }
@@ -99,36 +96,17 @@ impl Store {
         }
     }
 
-    /// Keeps a copy of `state`, and returns its directory. An installation that fails again and again leaves one.
-    pub(super) fn back_up(&self, state: &Parts) -> Result<PathBuf, StateError> {
-        let all = self.dir.join("replaced");
-        let entries = fs::read_dir(&all).into_iter().flatten().flatten();
-        let mut copies: Vec<_> = entries.map(|it| it.path()).collect();
-        copies.sort();
-        let definition = state.definition.clone().map(String::into_bytes);
-        let parts = [
-            ("domain.xml", definition),
-            ("nvram", decode(state.nvram.as_deref())?),
-            ("tpm", decode(state.tpm.as_deref())?),
-        ];
-        let has_it = |copy: &&PathBuf| {
-            let read = |name| files::read(&copy.join(name), STATE_LEN_MAX);
-            (parts.iter()).all(|(name, content)| read(name).is_ok_and(|it| it == *content))
-        };
-        if let Some(copy) = copies.last().filter(has_it) {
-            return Ok(copy.clone());
+    pub(super) fn record(&self) -> Option<Record> {
+        self.read("current").ok()?
+    }
+
+    pub(super) fn set_record(&self, record: Option<&Record>) -> Result<(), StateError> {
+        self.write("current", record)
+    }
+
+    pub(super) fn copies(&self) -> Copies {
+        Copies {
+            dir: self.dir.join("replaced"),
         }
-        let copy = all.join(rfc3339_millis(clock::unix_millis()).replace(':', ""));
-        files::create_dir(&copy, 0o700, 0o700)?;
-        for (name, content) in &parts {
-            if let Some(content) = content {
-                files::replace(&copy.join(name), content)?;
-            }
-        }
-        let surplus = (copies.len() + 1).saturating_sub(COPIES_MAX);
-        for old in copies.iter().skip(1).take(surplus) {
-            fs::remove_dir_all(old).ok();
-        }
-        Ok(copy)
     }
 }

@@ -1,0 +1,241 @@
+//! The command `guest state`: lists and restores the kept states of a guest, or begins a new generation on purpose.
+//!
+//! For example, an administrator resets a TPM, finds that the guest asks for its recovery key, and takes that back.
+//! Each change keeps the state that it replaces, so none needs a confirmation.
+
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{
+    Command, ErrorId, ErrorReport, GenerationStep, KeptState, Reply, Response, StatePart,
+};
+use replicator::types::ViewNumber;
+
+use super::state::{FETCH_TIMEOUT, GuestStateSteps, Transfer};
+use crate::daemon::commands::checks::find_resource;
+use crate::daemon::commands::{Outcome, done};
+use crate::daemon::state::guest_state::is_heard;
+use crate::daemon::state::history::History;
+use crate::daemon::state::workload_handle::WorkloadRequest;
+use crate::daemon::workloads::hypervisor::guest_state::{StateError, unit_of};
+use twinblk_control::guests::Fault;
+use twinblk_control::policy::guest_state::Parts;
+
+pub(crate) fn answer_generation(
+    handles: &GuestStateSteps<'_>,
+    name: &str,
+    step: &GenerationStep,
+) -> Result<Reply, ErrorReport> {
+    let (resource, history) = (find_resource(handles.settings, name)?, handles.history);
+    let guest = &Transfer::of(handles.settings, handles.board, handles.peers, &resource)
+        .ok_or_else(|| {
+            let what = format!("twinblk keeps no state of the guest of {name}");
+            ErrorReport::new(
+                ErrorId::GuestStateRefused,
+                what,
+                "its guest table lacks `replicate-state`",
+            )
+            .next(format!("twinadm set {name}.guest.replicate-state true"))
+        })?;
+    let changed = match step {
+        GenerationStep::List => {
+            return Ok(Reply::KeptStates {
+                states: list(guest),
+            });
+        }
+        GenerationStep::Fetch { copy } => {
+            return offer(guest, copy.as_deref()).map(Reply::Response);
+        }
+        GenerationStep::FollowReset { parts } if guest.view_as_primary().is_err() => {
+            return begin(guest, history, parts).map(Reply::Response);
+        }
+        _ if guest.view_as_primary().is_err() => {
+            let why = format!("{} is not the Primary of {name}", guest.settings.name());
+            return Err(unchanged(guest, why).next(format!(
+                "repeat the command with --node {}",
+                guest.settings.peer_name()
+            )));
+        }
+        GenerationStep::Restore { copy } => restore(guest, history, copy.as_deref())?,
+        GenerationStep::Begin { reset } => {
+            let begun = begin(guest, history, reset)?;
+            if !reset.is_empty() {
+                // A transfer deletes no file. A peer that misses this gets the new files after the next start.
+                ask(
+                    guest,
+                    GenerationStep::FollowReset {
+                        parts: reset.clone(),
+                    },
+                    FETCH_TIMEOUT,
+                )
+                .ok();
+            }
+            begun
+        }
+        _ => return Err(unchanged(guest, "the resource is changing hosts")),
+    };
+    handles.copies.note_problem(resource.id(), None);
+    guest
+        .settings
+        .workloads()
+        .send(resource.id(), WorkloadRequest::Recheck);
+    Ok(Reply::Response(match (changed, guest.send()) {
+        (Response::Done { changed, message }, Err(report)) => Response::Done {
+            changed,
+            message: format!("{message}\nwarning: {}: {}", report.what, report.why),
+        },
+        (changed, _) => changed,
+    }))
+}
+
+fn list(guest: &Transfer<'_>) -> Vec<KeptState> {
+    let copies = guest.local().copies();
+    let describe = |name: String| {
+        let unit = unit_of(&copies.read(&name).ok()??).ok()?;
+        let mut kept = KeptState::default();
+        kept.parts.extend(
+            StatePart::ALL
+                .into_iter()
+                .filter(|part| unit.whole_file(*part).is_some()),
+        );
+        (kept.copy, kept.uuid) = (name, unit.layout.uuid);
+        guest.settings.name().clone_into(&mut kept.node);
+        Some(kept)
+    };
+    copies.names().into_iter().filter_map(describe).collect()
+}
+
+/// A copy of this host, or without a name its record.
+fn kept(guest: &Transfer<'_>, copy: Option<&str>) -> Result<Option<Parts>, StateError> {
+    let local = guest.local();
+    match copy {
+        Some(name) => local.copies().read(name),
+        None => Ok(Some(local.recorder().read().state).filter(|state| state.definition.is_some())),
+    }
+}
+
+/// Answers the peer's [`fetch`].
+fn offer(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
+    guest.check_private()?;
+    let state = match kept(guest, copy) {
+        // Earlier versions have installed state without recording it.
+        Ok(None) if copy.is_none() => guest.local().capture().map(Some),
+        state => state,
+    };
+    match state {
+        Ok(Some(state)) => Ok(guest.report(ViewNumber::NONE, state, false)),
+        Ok(None) | Err(StateError::Libvirt(Fault::NoDomain)) => done(false, "there is none"),
+        Err(error) => Err(guest.failure(&error)),
+    }
+}
+
+/// Like [`kept`], from the peer.
+pub(super) fn fetch(
+    guest: &Transfer<'_>,
+    copy: Option<&str>,
+    timeout: Duration,
+) -> Result<Option<Parts>, ErrorReport> {
+    let copy = copy.map(str::to_owned);
+    match ask(guest, GenerationStep::Fetch { copy }, timeout)? {
+        Response::GuestState(report) => Ok(Some(guest.parts_of(*report))),
+        Response::Done { .. } => Ok(None),
+        _ => Err(guest.failure(&StateError::Malformed)),
+    }
+}
+
+fn ask(guest: &Transfer<'_>, step: GenerationStep, timeout: Duration) -> Outcome {
+    if !guest
+        .board
+        .read(|board| is_heard(board, guest.settings.peer()))
+    {
+        return Err(unchanged(
+            guest,
+            format!("{} does not answer", guest.settings.peer_name()),
+        ));
+    }
+    let resource = guest.resource.name.clone();
+    guest.ask_command(Command::GuestGeneration { resource, step }, timeout)
+}
+
+/// Installs a copy of either host, or without a name the recorded state.
+pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str>) -> Outcome {
+    let (domain, node, local) = (guest.domain, guest.settings.name(), guest.local());
+    let state = match kept(guest, copy).map_err(|error| failed(guest, &error))? {
+        Some(own) if copy.is_some() || own.nvram.is_some() || own.tpm.is_some() => Some(own),
+        // A record without files may have been made only after the loss.
+        Some(own) => {
+            let of_peer = fetch(guest, None, FETCH_TIMEOUT).ok().flatten();
+            let uses_volume = own
+                .definition
+                .as_ref()
+                .is_some_and(|text| guest.check_disk(text).is_ok());
+            of_peer
+                .filter(|state| uses_volume && !state.has_files_of(&own))
+                .or(Some(own))
+        }
+        None => fetch(guest, copy, FETCH_TIMEOUT).map_err(|report| {
+            unchanged(
+                guest,
+                format!("{node} has no such state, and {}", report.why),
+            )
+        })?,
+    };
+    let state = state.ok_or_else(|| {
+        unchanged(guest, "neither host has such a state")
+            .next(format!("twinadm guest state {}", quoted(domain)))
+    })?;
+    let install = || {
+        let lock = local.lock()?;
+        let own = local.definition()?;
+        // Another disk may have newer data than the volume, or mark an unrelated domain.
+        for definition in own.iter().chain(&state.definition) {
+            guest.check_disk(definition).map_err(StateError::Libvirt)?;
+        }
+        local.replace(&lock, own, &state)
+    };
+    install().map_err(|error| failed(guest, &error))?;
+    let source = copy.unwrap_or("its last record");
+    let message =
+        format!("{domain} has the definition, UEFI variables and TPM state of {source} again");
+    guest.note(history, message.clone());
+    done(true, message)
+}
+
+fn begin(guest: &Transfer<'_>, history: &History, reset: &[StatePart]) -> Outcome {
+    let (domain, local) = (guest.domain, guest.local());
+    let change = || {
+        local.settle()?;
+        let lock = local.lock()?;
+        if !reset.is_empty() {
+            local.check_inactive()?;
+        }
+        let present = local.capture()?;
+        let definition = present.definition.as_deref().unwrap_or_default();
+        guest.check_disk(definition).map_err(StateError::Libvirt)?;
+        local.recorder().begin_generation(&lock, present, reset)
+    };
+    change().map_err(|error| failed(guest, &error))?;
+    let result = match Vec::from_iter(reset.iter().map(ToString::to_string)) {
+        parts if parts.is_empty() => "continues with its present state".to_owned(),
+        parts => format!("gets blank {} at its next start", parts.join(" and ")),
+    };
+    let message = format!(
+        "{domain} {result}; to list its earlier states: twinadm guest state {}",
+        quoted(domain)
+    );
+    guest.note(history, message.clone());
+    done(true, message)
+}
+
+fn failed(guest: &Transfer<'_>, error: &StateError) -> ErrorReport {
+    let report = unchanged(guest, error.to_string());
+    match error {
+        StateError::Active => report.next(format!("first: twinadm stop {}", guest.resource.name)),
+        _ => report,
+    }
+}
+
+fn unchanged(guest: &Transfer<'_>, why: impl Into<String>) -> ErrorReport {
+    let what = format!("the state of {} cannot be changed", guest.domain);
+    ErrorReport::new(ErrorId::GuestStateRefused, what, why)
+}

@@ -1,0 +1,231 @@
+//! Completes a guest's state before each start, or refuses the start.
+//!
+//! For example, libvirt would give a guest whose TPM state was deleted a blank TPM. A lost file is taken from this
+//! host's record, or else from the peer. A start with complete state takes no lock, writes nothing and asks no peer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport, Problem, StateLayout, StatePart};
+
+use super::generations::{fetch, restore};
+use super::state::Transfer;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::history::History;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::guest_state::{StartGuard, StateError, unit_of};
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::state_layout;
+use twinblk_control::policy::evidence::Fact;
+use twinblk_control::policy::guest_generation::{Finding, Misfit, may_start_blank};
+
+/// Well below the time for which libvirt's hook waits.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a guest is not started.
+enum Refusal {
+    /// The file is nowhere to be had; with the reason if the peer has not answered.
+    Missing(StatePart, Option<ErrorReport>),
+    HalfInstalled,
+    State(StateError),
+}
+
+impl<E: Into<StateError>> From<E> for Refusal {
+    fn from(error: E) -> Self {
+        Self::State(error.into())
+    }
+}
+
+/// The guard for the daemon's own starts, which do not rely on libvirt's hook.
+pub(crate) fn start_guard(
+    settings: &Arc<Settings>,
+    board: &Board,
+    peers: &Arc<PeerClient>,
+    history: &Arc<History>,
+) -> StartGuard {
+    let (settings, board) = (Arc::clone(settings), board.clone());
+    let (peers, history) = (Arc::clone(peers), Arc::clone(history));
+    Arc::new(move |id, definition| {
+        let resource = settings.resources().with_id(id);
+        let guest = resource
+            .as_ref()
+            .and_then(|resource| Transfer::of(&settings, &board, &peers, resource));
+        match (guest, definition.map(state_layout)) {
+            (Some(guest), Some(Ok(layout))) => {
+                prepare_start(&guest, &history, &layout).map_err(|report| {
+                    Fault::Said(format!("{}; {}", report.why, report.next.join("; ")))
+                })
+            }
+            (Some(guest), None) => restore(&guest, &history, None).map(drop).map_err(|report| {
+                tracing::warn!("{}: {}", report.what, report.why);
+                Fault::NoDomain
+            }),
+            (None, None) => Err(Fault::NoDomain),
+            // Its state is not replicated.
+            (_, Some(_)) => Ok(()),
+        }
+    })
+}
+
+/// Does not ask libvirt.
+pub(super) fn prepare_start(
+    guest: &Transfer<'_>,
+    history: &History,
+    layout: &StateLayout,
+) -> Result<(), ErrorReport> {
+    complete(guest, history, layout).map_err(|refusal| report(guest, &refusal))
+}
+
+fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Result<(), Refusal> {
+    let local = guest.local();
+    if local.is_half_installed() {
+        return Err(Refusal::HalfInstalled);
+    }
+    let recorder = local.recorder();
+    // Such files, links for example, exist but are not replicated. Status reports that.
+    let Ok(present) = recorder.present(layout) else {
+        return Ok(());
+    };
+    let record = recorder.read();
+    let recorded = unit_of(&record.state).unwrap_or_default();
+    let (mut lost, mut absent) = (Vec::new(), Vec::new());
+    for part in StatePart::ALL {
+        match recorder.examine(part, &present, &recorded)? {
+            Finding::Lost(content) => lost.push((part, content, &record.state)),
+            Finding::Absent if !record.reset.contains(&part) => absent.push(part),
+            Finding::Absent | Finding::Sound => {}
+        }
+    }
+    let answer = match absent.is_empty() {
+        true => Ok(None),
+        false => fetch(guest, None, PEER_TIMEOUT),
+    };
+    let silence = answer.as_ref().err().cloned();
+    let of_peer = answer.ok().flatten().unwrap_or_default();
+    let peer_unit = unit_of(&of_peer)?;
+    for part in absent {
+        if let Finding::Lost(content) = recorder.examine(part, &present, &peer_unit)? {
+            lost.push((part, content, &of_peer));
+            continue;
+        }
+        let is_first_use = match present.file(part) {
+            Some(_damaged) => Fact::No,
+            None => recorder.is_first_use(part, has_taken_over(guest)),
+        };
+        if !may_start_blank(is_first_use, silence.is_none().then_some(true).into()) {
+            return Err(Refusal::Missing(part, silence));
+        }
+    }
+    for (part, content, source) in lost {
+        recorder.put_back(part, &present, content, source)?;
+        let (domain, reset) = (guest.domain, reset_step(guest, part));
+        guest.note(
+            history,
+            format!(
+                "{domain} had lost its {part}, and starts with the last recorded version; {reset}"
+            ),
+        );
+    }
+    Ok(())
+}
+
+fn has_taken_over(guest: &Transfer<'_>) -> bool {
+    let id = guest.resource.id();
+    let activation = guest
+        .board
+        .read(|board| board.resources.get(&id)?.guest.activation);
+    activation.is_some_and(|activation| activation.taken > 0)
+}
+
+/// On the Primary: records the present state, and returns what the next start would find wrong with it.
+pub(crate) fn record_state(guest: &Transfer<'_>) -> Result<Option<Problem>, StateError> {
+    let (domain, node) = (guest.domain, guest.settings.name());
+    let problem =
+        |what: String| Problem::new(Code::GuestStateLost, what).about(&guest.resource.name);
+    match guest.record() {
+        Ok(record) => Ok(record.lost.first().map(|part| {
+            problem(format!("{domain} has lost its {part} on {node}"))
+                .why("the file is missing or damaged; the next start restores the last recorded version")
+                .steps([restore_step(guest), reset_step(guest, *part)])
+        })),
+        Err(misfit @ StateError::Misfit(_)) => {
+            let ErrorReport { why, next, .. } = report(guest, &misfit.into());
+            let found = problem(format!("{domain} cannot be started on {node}: {why}"));
+            Ok(Some(found.why("a failover would use its previous state").steps(next)))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn command(guest: &Transfer<'_>) -> String {
+    format!(
+        "on {}: twinadm guest state {}",
+        guest.settings.name(),
+        quoted(guest.domain)
+    )
+}
+
+fn restore_step(guest: &Transfer<'_>) -> String {
+    format!(
+        "to get the recorded state back while the guest is off, {} --restore",
+        command(guest)
+    )
+}
+
+fn reset_step(guest: &Transfer<'_>, part: StatePart) -> String {
+    format!(
+        "to give it blank {part} instead, {} --reset {}",
+        command(guest),
+        part.word()
+    )
+}
+
+fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
+    let (name, node, peer) = (
+        &guest.resource.name,
+        guest.settings.name(),
+        guest.settings.peer_name(),
+    );
+    let (why, steps) = match refusal {
+        Refusal::Missing(part, silence) => {
+            let (cause, step) = match silence {
+                Some(report) => (
+                    report.why.clone(),
+                    format!("once {peer} can send the file: twinadm start {name}"),
+                ),
+                None => (
+                    format!("{peer} has no copy"),
+                    format!("to list earlier copies, {}", command(guest)),
+                ),
+            };
+            (
+                format!("{node} lacks its {part}, and {cause}"),
+                vec![step, reset_step(guest, *part)],
+            )
+        }
+        Refusal::HalfInstalled => (
+            "the installation of its replicated state is incomplete".to_owned(),
+            vec![format!("twinadm start {name}")],
+        ),
+        Refusal::State(StateError::Misfit(misfit)) => {
+            let onward = match misfit {
+                Misfit::OtherFirmware => reset_step(guest, StatePart::Nvram),
+                Misfit::OtherUuid(_) | Misfit::OtherTpm => {
+                    format!("if the change is intended, {} --accept", command(guest))
+                }
+            };
+            (misfit.to_string(), vec![restore_step(guest), onward])
+        }
+        Refusal::State(error) => (
+            format!("its state cannot be completed: {error}"),
+            vec![format!("fix that, then: twinadm start {name}")],
+        ),
+    };
+    let what = format!("twinblk refuses to start {}", guest.domain);
+    steps.into_iter().fold(
+        ErrorReport::new(Code::LibvirtActionRefused, what, why),
+        ErrorReport::next,
+    )
+}

@@ -1,0 +1,119 @@
+//! The copies of a guest's replaced state, in `guests/RES/replaced/` of the state directory.
+//!
+//! A copy is a directory with `domain.xml`, `nvram` and `tpm`. Its name is its time and the suffix of its kind.
+
+use std::fs;
+use std::path::PathBuf;
+
+use replicator::admin::rfc3339_millis;
+use replicator::io::clock;
+
+use super::{STATE_LEN_MAX, StateError, decode, encode, files};
+use twinblk_control::policy::guest_generation::CopyKind;
+use twinblk_control::policy::guest_state::Parts;
+
+/// How many copies of each kind are kept. The oldest always stays.
+const COPIES_MAX: usize = 20;
+
+/// Written last, so a directory without it is no copy.
+const DEFINITION: &str = "domain.xml";
+
+pub(crate) struct Copies {
+    pub(super) dir: PathBuf,
+}
+
+impl Copies {
+    /// Oldest first.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let whole = entries.filter(|entry| entry.path().join(DEFINITION).exists());
+        let mut names =
+            Vec::from_iter(whole.filter_map(|entry| entry.file_name().into_string().ok()));
+        names.sort();
+        names
+    }
+
+    pub(crate) fn read(&self, name: &str) -> Result<Option<Parts>, StateError> {
+        // The name may come from a command line.
+        if self.names().iter().all(|known| known != name) {
+            return Ok(None);
+        }
+        let read = |file| files::read(&self.dir.join(name).join(file), STATE_LEN_MAX);
+        Ok(Some(Parts {
+            definition: read(DEFINITION)?.and_then(|bytes| String::from_utf8(bytes).ok()),
+            nvram: read("nvram")?.as_deref().map(encode),
+            tpm: read("tpm")?.as_deref().map(encode),
+        }))
+    }
+
+    /// Keeps a copy of `state`, and returns its directory. An installation that fails again and again adds no more.
+    pub(super) fn keep(&self, state: &Parts, kind: CopyKind) -> Result<PathBuf, StateError> {
+        let suffix = match kind {
+            CopyKind::Generation => "-generation",
+            CopyKind::Unverified => "-unverified",
+            CopyKind::Own => "",
+        };
+        let mut names = self.names();
+        names.retain(|name| name.split_once('Z').is_some_and(|(_, rest)| rest == suffix));
+        let is_equal = |name: &&String| {
+            self.read(name)
+                .is_ok_and(|copy| copy.as_ref() == Some(state))
+        };
+        // An installation may keep both the record and the files.
+        if let Some(name) = names.iter().rev().take(2).find(is_equal) {
+            return Ok(self.dir.join(name));
+        }
+        let path_at = |time| {
+            self.dir
+                .join(rfc3339_millis(time).replace(':', "") + suffix)
+        };
+        let mut time = clock::unix_millis();
+        while path_at(time).exists() {
+            time += 1;
+        }
+        let copy = path_at(time);
+        let parts = [
+            ("nvram", decode(state.nvram.as_deref())?),
+            ("tpm", decode(state.tpm.as_deref())?),
+            (DEFINITION, state.definition.clone().map(String::into_bytes)),
+        ];
+        files::create_dir(&copy, 0o700, 0o700)?;
+        for (name, content) in parts {
+            let written = content.map_or(Ok(()), |bytes| files::replace(&copy.join(name), &bytes));
+            written.inspect_err(|_| drop(fs::remove_dir_all(&copy)))?;
+        }
+        let surplus = (names.len() + 1).saturating_sub(COPIES_MAX);
+        for old in names.iter().skip(1).take(surplus) {
+            fs::remove_dir_all(self.dir.join(old)).ok();
+        }
+        Ok(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_common::TestDir;
+
+    #[test]
+    fn routine_copies_are_bounded_and_displace_no_generation() {
+        let dir = TestDir::new("guest-state-copies");
+        let copies = Copies {
+            dir: dir.join("replaced"),
+        };
+        let state = |number: usize| Parts {
+            definition: Some(number.to_string()),
+            ..Parts::default()
+        };
+        let keep = |number, kind| copies.keep(&state(number), kind).unwrap();
+        let generations = [0, 1, 0, 1].map(|number| keep(number, CopyKind::Generation));
+        for number in 0..COPIES_MAX + 2 {
+            keep(number, CopyKind::Own);
+            keep(number, CopyKind::Unverified);
+        }
+        assert_eq!(copies.names().len(), 2 + 2 * COPIES_MAX);
+        let name = generations[1].file_name().unwrap().to_str().unwrap();
+        assert_eq!(copies.read(name).unwrap(), Some(state(1)));
+        assert_eq!(copies.read(&format!("../replaced/{name}")).unwrap(), None);
+    }
+}

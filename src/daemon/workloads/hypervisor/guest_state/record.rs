@@ -1,0 +1,223 @@
+//! This host's record of a guest's last complete state, by [`twinblk_control::policy::guest_generation`].
+//!
+//! The Primary records each change before its peer gets it, and the peer records what it installs. So either host can
+//! replace a deleted TPM state while the other one is away.
+//!
+//! Nothing here asks libvirt, which does not answer while its hook runs.
+
+use std::fs;
+use std::path::PathBuf;
+
+use replicator::admin::{StateLayout, StatePart};
+use serde::{Deserialize, Serialize};
+
+use super::{GuestState, InstallLock, StateError, decode, encode, files};
+use twinblk_control::guests::definition::state_layout;
+use twinblk_control::policy::evidence::Fact;
+use twinblk_control::policy::guest_generation::{
+    CopyKind, Finding, Misfit, Unit, continues, copy_before_overwrite, examine,
+};
+use twinblk_control::policy::guest_state::Parts;
+
+/// The content of the file `current`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    pub(crate) state: Parts,
+    /// Parts that only the record has: libvirt's files are missing or damaged.
+    pub(crate) lost: Vec<StatePart>,
+    /// Parts that the administrator wants blank, until the next start has created them.
+    pub(crate) reset: Vec<StatePart>,
+}
+
+/// Keeps the [`Record`] of one guest.
+pub(crate) struct Recorder<'a>(pub(super) &'a GuestState);
+
+/// Decodes a state. One without a definition is empty.
+pub(crate) fn unit_of(state: &Parts) -> Result<Unit, StateError> {
+    let layout = state.definition.as_deref().map(state_layout).transpose()?;
+    Ok(Unit {
+        layout: layout.unwrap_or_default(),
+        nvram: decode(state.nvram.as_deref())?,
+        tpm: decode(state.tpm.as_deref())?,
+    })
+}
+
+impl Recorder<'_> {
+    /// Empty if there is none for this domain, or if it cannot be read.
+    pub(crate) fn read(&self) -> Record {
+        let is_own = |record: &Record| self.0.files_of(&record.state).is_ok();
+        self.0.store.record().filter(is_own).unwrap_or_default()
+    }
+
+    /// The files that a start with this layout would use.
+    pub(crate) fn present(&self, layout: &StateLayout) -> Result<Unit, StateError> {
+        let [nvram, tpm] = self.0.read_files([&layout.nvram, &layout.tpm])?;
+        Ok(Unit {
+            layout: layout.clone(),
+            nvram,
+            tpm,
+        })
+    }
+
+    pub(crate) fn examine<'a>(
+        &self,
+        part: StatePart,
+        present: &Unit,
+        recorded: &'a Unit,
+    ) -> Result<Finding<'a>, Misfit> {
+        let template = present
+            .layout
+            .template
+            .as_ref()
+            .and_then(|path| fs::metadata(path).ok());
+        examine(part, present, recorded, template.map(|file| file.len()))
+    }
+
+    /// The next record: `state`, with its lost parts taken from the present record.
+    pub(super) fn completed(&self, mut state: Parts) -> Result<Record, StateError> {
+        let old = self.read();
+        let (present, recorded) = (unit_of(&state)?, unit_of(&old.state).unwrap_or_default());
+        let (mut lost, mut reset) = (Vec::new(), Vec::new());
+        for part in StatePart::ALL {
+            match self.examine(part, &present, &recorded)? {
+                Finding::Sound => {}
+                Finding::Lost(content) => {
+                    *state.file_mut(part) = Some(encode(content));
+                    lost.push(part);
+                }
+                Finding::Absent => {
+                    *state.file_mut(part) = None;
+                    reset.extend(old.reset.contains(&part).then_some(part));
+                }
+            }
+        }
+        Ok(Record { state, lost, reset })
+    }
+
+    /// On the Primary: records the present state, and returns it complete. A full disk must not stop its replication.
+    pub(crate) fn update(&self, definition: String) -> Result<Record, StateError> {
+        let _lock = self.0.lock();
+        let new = self.completed(self.0.capture_with(definition)?)?;
+        if let Err(error) = self.write(&new) {
+            tracing::warn!(%error, domain = self.0.virsh.domain, "the guest's state is not recorded");
+        }
+        Ok(new)
+    }
+
+    /// Replaces the record, after keeping a generation that ends.
+    pub(super) fn write(&self, new: &Record) -> Result<(), StateError> {
+        let old = self.0.store.record().unwrap_or_default();
+        if old == *new {
+            return Ok(());
+        }
+        // A blank file may follow, in a format that does not tell it from a changed one.
+        if old.lost.is_empty() && !new.lost.is_empty() {
+            self.0.copies().keep(&old.state, CopyKind::Generation)?;
+        }
+        self.keep_replaced(&old.state, &new.state, Fact::Yes)?;
+        self.0.store.set_record(Some(new))
+    }
+
+    /// Keeps `old` if `new` must not simply overwrite it. Returns the directory of a copy that is worth a message.
+    pub(super) fn keep_replaced(
+        &self,
+        old: &Parts,
+        new: &Parts,
+        is_shared: Fact,
+    ) -> Result<Option<PathBuf>, StateError> {
+        if old.definition.is_none() {
+            return Ok(None);
+        }
+        let units = unit_of(old).ok().zip(unit_of(new).ok());
+        let is_same = units.map_or(Fact::Unknown, |(old, new)| continues(&old, &new));
+        let Some(kind) = copy_before_overwrite(is_same, is_shared) else {
+            return Ok(None);
+        };
+        let copy = self.0.copies().keep(old, kind)?;
+        Ok((kind != CopyKind::Unverified).then_some(copy))
+    }
+
+    /// Replaces a lost file of `present`. A damaged one is kept, with the definition of `source`.
+    pub(crate) fn put_back(
+        &self,
+        part: StatePart,
+        present: &Unit,
+        content: &[u8],
+        source: &Parts,
+    ) -> Result<(), StateError> {
+        let _lock = self.0.lock()?;
+        let Some(path) = present.layout.path(part).map(|path| self.0.path(path)) else {
+            return Ok(());
+        };
+        if self.present(&present.layout)?.file(part) != present.file(part) {
+            return Err(StateError::Unstable);
+        }
+        if let Some(damaged) = present.file(part) {
+            let mut state = source.clone();
+            *state.file_mut(part) = Some(encode(damaged));
+            self.0.copies().keep(&state, CopyKind::Own)?;
+        }
+        files::install(part, &path, content)
+    }
+
+    /// Begins a generation with the `present` state, less the parts to `reset`. The previous one is kept.
+    pub(crate) fn begin_generation(
+        &self,
+        _lock: &InstallLock,
+        mut present: Parts,
+        reset: &[StatePart],
+    ) -> Result<(), StateError> {
+        let layout = unit_of(&present)?.layout;
+        let mut deleted = Vec::new();
+        if !reset.is_empty() {
+            self.0.copies().keep(&present, CopyKind::Generation)?;
+        }
+        for part in reset {
+            *present.file_mut(*part) = None;
+            deleted.extend(layout.path(*part).map(|path| (*part, self.0.path(path))));
+        }
+        let new = if reset.is_empty() {
+            let absent = StatePart::ALL
+                .into_iter()
+                .filter(|part| present.file_mut(*part).is_none());
+            Record {
+                reset: absent.collect(),
+                state: present,
+                lost: Vec::new(),
+            }
+        } else {
+            // The other part stays as recorded, since its file may be lost, too.
+            let mut record = self.read();
+            if record.state.definition.is_none() {
+                record.state = present;
+            }
+            for part in reset {
+                *record.state.file_mut(*part) = None;
+            }
+            record.reset.extend(reset);
+            record
+        };
+        self.write(&new)?;
+        self.0.store.set_receipt(None)?;
+        deleted
+            .iter()
+            .try_for_each(|(part, path)| files::discard(*part, path))
+    }
+
+    /// Whether the guest has never had this file, by the traces on this host.
+    pub(crate) fn is_first_use(&self, part: StatePart, has_taken_over: bool) -> Fact {
+        let log = format!(
+            "/var/log/swtpm/libvirt/qemu/{}-swtpm.log",
+            self.0.virsh.domain
+        );
+        let receipt = self.0.store.receipt();
+        match receipt.map(|mut receipt| receipt.received.file_mut(part).is_some()) {
+            Some(true) => Fact::No,
+            None if has_taken_over => Fact::Unknown,
+            // The log outlives `virsh undefine`, but may be that of an earlier guest with this name.
+            _ if part == StatePart::Tpm && self.0.path(&log).exists() => Fact::Unknown,
+            _ => Fact::Yes,
+        }
+    }
+}
