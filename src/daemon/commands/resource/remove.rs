@@ -14,6 +14,7 @@ use replicator::types::{NodeId, ResourceId, Role};
 use super::idle_clients::{forget_idle_clients, idle_clients};
 use super::up_down::Claim;
 use crate::daemon::commands::checks::{asker_words, find_resource};
+use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::snapshot::generations;
@@ -78,6 +79,7 @@ impl RemovePart<'_> {
         if step == RemoveStep::Forget && name_fault(name).is_none() {
             // A guest's state includes the secrets of its TPM.
             GuestState::discard_copies(self.settings, name);
+            former_paths::forget(self.settings, name);
             backup::forget(self.settings, name);
             forget_departure(self.settings, name);
             clear_intent(self.settings, self.board, name);

@@ -17,6 +17,7 @@ use crate::daemon::commands::checks::{check_running, no_such_resource, order_res
 use crate::daemon::commands::disk::attach::{
     check_no_guests_live_here, counts_on_only, make_whole,
 };
+use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
 use crate::daemon::commands::resync::control::resyncs_take_turns;
@@ -603,7 +604,10 @@ pub(crate) fn attach_disk(
     let busy_until = clock::now().plus(BUSY_PATIENCE);
     loop {
         match attach_once(settings, board, shards, resource, timeout)? {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                former_paths::note_attached(settings, resource);
+                return Ok(());
+            }
             Err(AttachFailure::Open(error))
                 if error.is_transient() && clock::now() < busy_until =>
             {
@@ -613,6 +617,7 @@ pub(crate) fn attach_disk(
             Err(failure) => {
                 let report =
                     errors::attach_report(&failure, resource, settings.node(), settings.name());
+                let report = former_paths::with_advice(board, resource, report);
                 let has_other_volumes = matches!(
                     failure,
                     AttachFailure::Engine(AttachError::Foreign | AttachError::DeviceTooSmall)

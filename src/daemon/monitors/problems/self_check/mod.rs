@@ -17,6 +17,7 @@ use std::{fs, thread};
 use replicator::admin::{ErrorId, Problem, Severity};
 
 use self::next_start::NextStart;
+use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::node::reexec::restart_harms;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{apply, backup};
@@ -113,6 +114,7 @@ impl SelfCheck {
         }
         let files = self.next_start.files();
         let mut found = disks::unlinked(&self.settings, &self.board, files);
+        found.extend(former_paths::problems(&self.settings, &self.board));
         found.extend(of_node);
         let harms = files
             .into_iter()

@@ -1,0 +1,184 @@
+//! Remembers the paths from which a replica was attached, so that it can be named when the files no longer do.
+//!
+//! For example, `set` names a new disk, and the peer dies before `replace-disk` has filled it. The record is
+//! `replica-paths/RES` in the state directory. Only advice depends on it.
+
+use std::path::PathBuf;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport, Problem};
+use replicator::meta::ReplicaState;
+use replicator::types::DiskState;
+use serde::{Deserialize, Serialize};
+
+use crate::daemon::os::state_file;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_state::is_heard;
+use crate::daemon::state::settings::Settings;
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::disk_owner::superblock_in;
+use twinblk_host::files;
+
+const DIRECTORY: &str = "replica-paths";
+
+/// Number, `disk` and `meta` of each volume.
+type Paths = Vec<(u16, PathBuf, Option<PathBuf>)>;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    last: Paths,
+    previous: Paths,
+}
+
+fn file(settings: &Settings, name: &str) -> PathBuf {
+    settings.state_dir().join(DIRECTORY).join(name)
+}
+
+fn read(settings: &Settings, name: &str) -> Record {
+    let text = state_file::read(&file(settings, name)).unwrap_or_default();
+    serde_json::from_str(&text).unwrap_or_default()
+}
+
+fn paths_of(settings: &Settings, resource: &ResourceConfig) -> Paths {
+    let volumes = resource
+        .volumes
+        .iter()
+        .map(|volume| (volume.id.0, volume.replica(settings.node()).clone()));
+    volumes
+        .map(|(id, paths)| (id, paths.disk, paths.meta))
+        .collect()
+}
+
+/// A failure is only logged: a full disk must not prevent an attach.
+pub(crate) fn note_attached(settings: &Settings, resource: &ResourceConfig) {
+    let (last, previous) = (
+        paths_of(settings, resource),
+        read(settings, &resource.name).last,
+    );
+    if last == previous {
+        return;
+    }
+    let written = files::create_dir_all(&settings.state_dir().join(DIRECTORY), 0o700)
+        .and_then(|()| Ok(serde_json::to_string(&Record { last, previous })?))
+        .and_then(|text| files::replace(&file(settings, &resource.name), &text));
+    if let Err(error) = written {
+        tracing::warn!(%error, resource = resource.name, "the paths of its disks are not recorded");
+    }
+}
+
+pub(crate) fn forget(settings: &Settings, name: &str) {
+    files::remove(&file(settings, name)).ok();
+}
+
+/// One for each resource whose only reachable copy is at its former paths. May block on such a disk.
+pub(crate) fn problems(settings: &Settings, board: &Board) -> Vec<Problem> {
+    let resources = settings.resources().all();
+    resources
+        .iter()
+        .filter_map(|resource| problem(settings, board, resource))
+        .collect()
+}
+
+fn problem(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Problem> {
+    let (known, node) = (board.marks(resource.id()).known, settings.node());
+    let is_peer_failed = board.engine(resource, |engine| {
+        matches!(engine.peer_disk, DiskState::Failed | DiskState::Diskless)
+    });
+    let has_source =
+        !known.only_copy && !is_peer_failed && board.read(|board| is_heard(board, settings.peer()));
+    if has_source || board.engine(resource, |engine| engine.disk == DiskState::UpToDate) {
+        return None;
+    }
+    let record = read(settings, &resource.name);
+    // The view names a new replica only once that has all data.
+    let has_successor = known.last != known.named;
+    let mut former = resource.clone();
+    for (id, disk, meta) in if has_successor {
+        record.previous
+    } else {
+        record.last
+    } {
+        for volume in former.volumes.iter_mut().filter(|volume| volume.id.0 == id) {
+            let paths = &mut volume.replicas[node.index()];
+            (paths.disk, paths.meta) = (disk.clone(), meta.clone());
+        }
+    }
+    let paths = paths_of(settings, &former);
+    if former == *resource || !paths.iter().all(|(_, disk, _)| disk.exists()) {
+        return None;
+    }
+    let superblock = superblock_in(&former.meta(node))?;
+    let is_whole = matches!(
+        superblock.state,
+        ReplicaState::InSync { .. } | ReplicaState::Outdated
+    );
+    (is_whole && Some(superblock.replica) == known.named).then(|| {
+        describe(
+            settings,
+            &resource.name,
+            &paths,
+            known.only_copy,
+            has_successor,
+        )
+    })
+}
+
+fn describe(
+    settings: &Settings,
+    name: &str,
+    paths: &Paths,
+    is_only_copy: bool,
+    has_successor: bool,
+) -> Problem {
+    let (node, peer) = (settings.name(), settings.peer_name());
+    let (mut keys, mut disks) = (String::new(), Vec::new());
+    for (id, disk, meta) in paths {
+        disks.push(disk.to_string_lossy());
+        keys += &format!(
+            " {name}.volume.{id}.disk.{node} {}",
+            quoted(&disk.to_string_lossy())
+        );
+        if let (0, Some(meta)) = (id, meta) {
+            keys += &format!(
+                " {name}.volume.0.meta.{node} {}",
+                quoted(&meta.to_string_lossy())
+            );
+        }
+    }
+    let what = format!(
+        "the data of {name} on {node} is on {}, but the files name other paths",
+        disks.join(", ")
+    );
+    let why = match is_only_copy {
+        true => "it is the only up-to-date copy".to_owned(),
+        false => format!(
+            "a new disk can be filled only from {peer}, whose copy is not available and may be newer"
+        ),
+    };
+    let down = if has_successor {
+        format!("twinadm down {name} && ")
+    } else {
+        String::new()
+    };
+    Problem::new(Code::FormerDiskNeeded, what).about(name).why(why).steps([
+        format!("to use it again, on {node}: {down}twinadm set{keys} && twinadm up {name}"),
+        format!("if `set` is refused, write these paths into the file of {name} on {node}, then run `adjust` and `up` there"),
+    ])
+}
+
+/// Replaces the advice after a failed attach, which would otherwise be to create new metadata.
+pub(crate) fn with_advice(
+    board: &Board,
+    resource: &ResourceConfig,
+    mut report: ErrorReport,
+) -> ErrorReport {
+    let is_about = |problem: &&Problem| {
+        problem.id == Code::FormerDiskNeeded.code()
+            && problem.resource.as_ref() == Some(&resource.name)
+    };
+    if let Some(problem) = board.read(|board| board.self_check.iter().find(is_about).cloned()) {
+        report.why += &format!("; {}", problem.what);
+        report.next = problem.next;
+    }
+    report
+}
