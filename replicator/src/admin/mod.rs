@@ -23,6 +23,7 @@ mod call;
 mod catalogue;
 mod compression;
 mod content;
+mod durability;
 mod event;
 mod guest_check;
 mod guest_state;
@@ -64,6 +65,7 @@ pub use call::{Call, Command, Reply, TunnelStream};
 pub use catalogue::{Code, ErrorId};
 pub use compression::CompressionStatus;
 pub use content::{ContentQuery, ContentReport, Generations, PoolSpace, ResourceIdentity};
+pub use durability::DurabilityStatus;
 pub use event::{Event, EventKind};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::compression::CompressionStatus;
+use super::durability::DurabilityStatus;
 use super::operation::Operation;
 use super::power::WorkloadStatus;
 use super::status::Status;
@@ -29,6 +30,9 @@ pub struct StatusReport {
     /// How this node sends each resource's data. A resource is left out while compression is off and nothing was saved.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compression: Vec<CompressionStatus>,
+    /// Whether each attached disk of this node uses FUA or flushes; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub durability: Vec<DurabilityStatus>,
 }
 
 impl StatusReport {
@@ -59,6 +63,7 @@ impl From<Status> for StatusReport {
             operations: Vec::new(),
             workloads: Vec::new(),
             compression: Vec::new(),
+            durability: Vec::new(),
         }
     }
 }

@@ -11,10 +11,11 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, Shutdown, SockaddrStorage, send};
 
 use super::buffer::AlignedBuf;
+use super::fua::FuaSupport;
 use super::nowait::Nowait;
 use super::send_batch::SendBatch;
+use super::sys;
 use super::zeroed::KnownExtent;
-use super::{sys, write_cache};
 use crate::types::Payload;
 use crate::types::slab::Key;
 
@@ -51,7 +52,7 @@ pub struct IoFile {
 struct OpenFile {
     fd: OwnedFd,
     nowait: Nowait,
-    honours_dsync: bool,
+    fua: FuaSupport,
 }
 
 impl IoFile {
@@ -62,13 +63,15 @@ impl IoFile {
     }
 
     pub(super) fn with_nowait(fd: OwnedFd, route: FileRoute, nowait: Nowait) -> Self {
-        let honours_dsync = write_cache::honours_dsync(fd.as_fd());
-        let open = Arc::new(OpenFile {
-            fd,
-            nowait,
-            honours_dsync,
-        });
+        let fua = FuaSupport::of(fd.as_fd());
+        let open = Arc::new(OpenFile { fd, nowait, fua });
         Self { open, route }
+    }
+
+    /// Whether its durable writes may rely on FUA.
+    #[must_use]
+    pub fn fua(&self) -> &FuaSupport {
+        &self.open.fua
     }
 
     pub(super) fn raw(&self) -> RawFd {
@@ -302,6 +305,18 @@ impl Op {
         }
     }
 
+    /// For a durable write that a ring would make with FUA: what is known about that.
+    pub(super) fn fua(&self) -> Option<&FuaSupport> {
+        match self {
+            Self::Write {
+                file,
+                durable: true,
+                ..
+            } if file.route == FileRoute::Ring => Some(file.fua()),
+            _ => None,
+        }
+    }
+
     /// How the operation is carried out; `None` for socket operations.
     pub(super) fn route(&self) -> Option<FileRoute> {
         match self {
@@ -314,14 +329,8 @@ impl Op {
             Self::Zero { file, .. } if matches!(file.open.nowait, Nowait::Never) => {
                 Some(FileRoute::Threads)
             }
-            // A thread follows the write with `fdatasync`, which every filesystem honours.
-            Self::Write {
-                file,
-                durable: true,
-                ..
-            } if file.route == FileRoute::Ring && !file.open.honours_dsync => {
-                Some(FileRoute::Threads)
-            }
+            // A thread follows the write with `fdatasync`.
+            _ if self.fua().is_some_and(|fua| !fua.is_trusted()) => Some(FileRoute::Threads),
             _ => self.file().map(|file| file.route),
         }
     }

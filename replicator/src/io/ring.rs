@@ -413,6 +413,10 @@ impl Ring {
                 if count > 0 && pending.moved < pending.op.wanted() && !self.closing {
                     return self.push_op(key);
                 }
+                // The write may have passed a new layer that ignores FUA.
+                if !self.closing && pending.op.fua().is_some_and(|fua| !fua.confirm()) {
+                    return self.hand_to_threads(key);
+                }
                 Ok(Done::Count(pending.moved))
             }
         };

@@ -178,14 +178,64 @@ const _: () = assert!(
 /// # Errors
 /// `ENXIO` if device-mapper does not have the device, `EINVAL` if it has several targets.
 pub(super) fn device_mapper_table(control: &impl AsFd, device: u64) -> Result<String, Errno> {
+    let call = ask_for_table(control, device)?;
+    match call.targets().as_deref() {
+        Some([(kind, parameters)]) => Ok(format!("{kind} {parameters}")),
+        _ => Err(Errno::EINVAL),
+    }
+}
+
+/// The type of each target of a device of device-mapper.
+///
+/// # Errors
+/// `EBUSY` if another table is about to replace this one, `EINVAL` if it has more than about sixty targets.
+pub(super) fn device_mapper_targets(
+    control: &impl AsFd,
+    device: u64,
+) -> Result<Vec<String>, Errno> {
+    /// `DM_SUSPEND_FLAG` and `DM_INACTIVE_PRESENT_FLAG`.
+    const CHANGING: u32 = (1 << 1) | (1 << 6);
+    let call = ask_for_table(control, device)?;
+    if call.flags & CHANGING != 0 {
+        return Err(Errno::EBUSY);
+    }
+    let targets = call.targets().ok_or(Errno::EINVAL)?;
+    Ok(targets
+        .into_iter()
+        .map(|(kind, _)| kind.to_owned())
+        .collect())
+}
+
+impl DeviceMapperCall {
+    /// Type and parameters of each target in the answer.
+    #[allow(clippy::host_endian_bytes, reason = "a structure of the kernel")]
+    fn targets(&self) -> Option<Vec<(&str, &str)>> {
+        // Offsets in `struct dm_target_spec`. In an answer, `next` counts from the first target.
+        const NEXT: usize = 20;
+        const TYPE: usize = 24;
+        const PARAMETERS: usize = 40;
+        let text = |at: usize| {
+            CStr::from_bytes_until_nul(self.answer.get(at..)?)
+                .ok()?
+                .to_str()
+                .ok()
+        };
+        let (mut targets, mut at) = (Vec::new(), 0);
+        for _ in 0..self.target_count {
+            targets.push((text(at + TYPE)?, text(at + PARAMETERS)?));
+            at = u32::from_ne_bytes(*self.answer.get(at + NEXT..)?.first_chunk()?) as usize;
+        }
+        Some(targets)
+    }
+}
+
+fn ask_for_table(control: &impl AsFd, device: u64) -> Result<DeviceMapperCall, Errno> {
     /// `DM_STATUS_TABLE_FLAG`: the table is asked for, and not the state.
     const TABLE: u32 = 1 << 4;
     /// `DM_BUFFER_FULL_FLAG`: the answer is not complete.
     const BUFFER_FULL: u32 = 1 << 8;
     /// The answer begins right behind the header, whose length is a multiple of the alignment.
     const HEADER_LEN: u32 = 312;
-    /// Where type and parameters are in the answer (`struct dm_target_spec`).
-    const TEXTS: [usize; 2] = [24, 40];
     let mut call = DeviceMapperCall {
         version: [4, 0, 0],
         data_size: 4096,
@@ -203,17 +253,7 @@ pub(super) fn device_mapper_table(control: &impl AsFd, device: u64) -> Result<St
     // valid for the call.
     unsafe { ioctls::dm_table_status(control.as_fd().as_raw_fd(), (&raw mut call).cast()) }?;
     let is_whole = call.data_start == HEADER_LEN && call.flags & BUFFER_FULL == 0;
-    if call.target_count != 1 || !is_whole {
-        return Err(Errno::EINVAL);
-    }
-    let text = |at: usize| {
-        let text = CStr::from_bytes_until_nul(&call.answer[at..]).ok()?;
-        text.to_str().ok()
-    };
-    let [Some(kind), Some(parameters)] = TEXTS.map(text) else {
-        return Err(Errno::EINVAL);
-    };
-    Ok(format!("{kind} {parameters}"))
+    is_whole.then_some(call).ok_or(Errno::EINVAL)
 }
 
 /// Bytes sent on a TCP socket that the other host has not acknowledged.

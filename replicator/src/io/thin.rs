@@ -21,7 +21,7 @@ use super::op::IoFile;
 use super::sys;
 
 /// Where device-mapper is asked. Only root may.
-const CONTROL: &str = "/dev/mapper/control";
+pub(super) const CONTROL: &str = "/dev/mapper/control";
 
 /// Most bytes that are read at a time.
 const READ_LEN: u64 = 256 << 10;
@@ -74,7 +74,7 @@ fn pool_of_volume(table: &str) -> Option<u64> {
 }
 
 /// Parses `MAJOR:MINOR`.
-fn device_number(word: &str) -> Option<u64> {
+pub(super) fn device_number(word: &str) -> Option<u64> {
     let (major, minor) = word.split_once(':')?;
     Some(makedev(major.parse().ok()?, minor.parse().ok()?))
 }

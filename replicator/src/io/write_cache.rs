@@ -1,37 +1,18 @@
 //! Whether a block device has a volatile cache. Without one, a durable write costs no more than any other.
 //!
-//! The answer is only a hint, and may be stale: `pvmove` can put a cache beneath an open volume. Durable writes carry
-//! `RWF_DSYNC` and no flush is skipped, so the kernel decides for each request what the device needs. Not every
-//! filesystem does that, see [`honours_dsync`].
+//! The answer is only a hint, and may be stale: `pvmove` can put a cache beneath an open volume. A durable write stays
+//! durable all the same, by FUA or by a flush (see [`super::fua`]).
 
 use std::fs;
-use std::os::fd::BorrowedFd;
 use std::path::Path;
 
-use nix::libc::{S_IFBLK, S_IFMT};
-use nix::sys::stat::{fstat, major, minor};
-use nix::sys::statfs::{EXT4_SUPER_MAGIC, fstatfs};
+use nix::sys::stat::{major, minor};
 
 /// Deeper than anybody stacks devices.
-const DEPTH_MAX: usize = 8;
+pub(super) const DEPTH_MAX: usize = 8;
 
 /// The levels of md that pass a durable write on as it is. Those with parity may have a journal to flush.
-const PLAIN_LEVELS: [&str; 4] = ["linear", "raid0", "raid1", "raid10"];
-
-/// Magic of XFS; nix has no name for it with musl (linux/magic.h).
-const XFS_MAGIC: i64 = 0x5846_5342;
-
-/// Whether a direct, asynchronous write with `RWF_DSYNC` is known to be durable when it completes. May block.
-///
-/// A block device gets it with FUA; ext4 and XFS do the same, or sync its range. But each filesystem has to see to that
-/// itself. FUSE only passes the flag to its server, and reports success if that ignores it.
-pub(super) fn honours_dsync(file: BorrowedFd<'_>) -> bool {
-    fstat(file).is_ok_and(|it| it.st_mode & S_IFMT == S_IFBLK)
-        || fstatfs(file).is_ok_and(|it| {
-            let magic = it.filesystem_type();
-            magic == EXT4_SUPER_MAGIC || magic.0 == XFS_MAGIC
-        })
-}
+pub(super) const PLAIN_LEVELS: [&str; 4] = ["linear", "raid0", "raid1", "raid10"];
 
 /// Whether a flush of the block device with this number has nothing to do. That never holds for a thin volume, whose
 /// flushes commit allocations. May block.

@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::store;
 use crate::daemon::net::request::Answers;
 use crate::daemon::report::status::compression::compression;
+use crate::daemon::report::status::durability::durability;
 use crate::daemon::report::status::power::{sort_in_start_order, workloads};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -61,6 +62,8 @@ pub(crate) fn with_operations(
     sort_in_start_order(&mut report.workloads, &settings.resources().all());
     let configured = settings.extensions().compression;
     report.compression = board.read(|board| compression(board, configured, &report.status));
+    let allows_fua = settings.extensions().allows_fua();
+    report.durability = board.read(|board| durability(board, allows_fua, &report.status));
     report.operations = records_of(board, resource);
     report.operations.retain(Operation::is_unfinished);
     report

@@ -14,6 +14,7 @@ use crate::daemon::quorum::store::{Persisted, StoreRequest, StoreSink};
 use crate::daemon::report::decisions::note_transition;
 use crate::daemon::report::transitions::transitions;
 use crate::daemon::shard::api::{ShardEvent, ShardSink};
+use crate::daemon::state::counters::FlushReasons;
 use crate::daemon::state::shard_snapshot::{AttachFailure, ShardSnapshot};
 use crate::daemon::state::shutdown::PanicGuard;
 use crate::daemon::state::snapshots;
@@ -139,6 +140,17 @@ impl ShardSink for NodeSink {
         let operations = self.node.settings.operations();
         operations.half_written.lock().insert(resource, volume);
         operations.add_news();
+    }
+
+    fn allows_fua(&self) -> bool {
+        self.node.settings.extensions().allows_fua()
+    }
+
+    fn tell_flush_reasons(&self, resource: ResourceId, reasons: FlushReasons) {
+        self.node
+            .shards
+            .engines
+            .note_flush_reasons(resource, reasons);
     }
 
     fn compression(&self) -> Compression {

@@ -33,6 +33,7 @@ use crate::daemon::net::isolation::Isolation;
 use crate::daemon::net::security::Security;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::state::attachments::Attachments;
+use crate::daemon::state::counters::FlushReasons;
 use crate::daemon::state::engine_status::EngineStatus;
 use twinblk_host::config::{MetaPlace, NbdAllow, ResourceConfig};
 use twinblk_host::disk_identity::Identified;
@@ -465,6 +466,12 @@ pub trait ShardSink: Send {
     /// Takes the news that a resource was promoted with a half-written volume. It stays locked until a
     /// [`ShardCommand::Lock`] says otherwise.
     fn tell_half_written(&self, _resource: ResourceId, _volume: VolumeId) {}
+    /// The present `[disk] fua`. It is asked for each durable write, so that a change takes effect at once.
+    fn allows_fua(&self) -> bool {
+        true
+    }
+    /// Takes the reasons against FUA for a resource's disks, when they change.
+    fn tell_flush_reasons(&self, _resource: ResourceId, _reasons: FlushReasons) {}
     /// The present `[net] compression`. It is asked for each large payload, so that a change needs no new session.
     fn compression(&self) -> Compression {
         Compression::Off

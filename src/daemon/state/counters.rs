@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use replicator::io::fua::FlushReason;
 use replicator::types::{
-    CompressionState, Instant, LatencyCounts, NodeId, Savings, View, ViewCause,
+    CompressionState, Instant, LatencyCounts, NodeId, Savings, View, ViewCause, VolumeId,
 };
 
 use twinblk_control::controller::Evidence;
+
+/// For the disk of each volume, and for the metadata (`None`): why it does not use FUA.
+pub(crate) type FlushReasons = Vec<(Option<VolumeId>, Option<FlushReason>)>;
 
 /// Counters of one resource since this process started.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +28,8 @@ pub struct Tally {
     pub(crate) compression: CompressionState,
     /// What its links have saved.
     pub(crate) saved: Savings,
+    /// Of the disks that were attached last.
+    pub(crate) flush_reasons: FlushReasons,
     /// Reason of the takeover under way, and since when no node serves, as far as this one knows.
     begun: Option<(&'static str, Instant)>,
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use replicator::types::{CompressionState, Instant, ResourceId, Savings, View};
 
 use super::board::{Publisher, Step, subject};
+use super::counters::FlushReasons;
 use super::shard_snapshot::ShardSnapshot;
 use super::snapshots::Question;
 use twinblk_control::controller::Evidence;
@@ -73,6 +74,11 @@ impl EngineStatus {
             tally.compression = state;
             tally.saved += saved;
         });
+    }
+
+    pub(crate) fn note_flush_reasons(&self, id: ResourceId, reasons: FlushReasons) {
+        self.0
+            .publish(|step| step.tally(id).flush_reasons = reasons);
     }
 
     /// `silent`: how long ago the other node was last heard.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use replicator::types::Compression;
 
 use super::backup::BackupTable;
-use super::canonical::{Entry, Table, optional, text, toml_of};
+use super::canonical::{Entry, Table, Value, optional, text, toml_of};
 use super::diagnostic::{Diagnostic, Findings};
 use super::guest::{RestartPolicy, restart_entry};
 use super::notify::NotifyTable;
@@ -92,6 +92,8 @@ pub struct Extensions {
     pub notify: NotifyTable,
     /// The key `compression` of `[net]`.
     pub compression: Compression,
+    /// `[disk] fua` is `false`.
+    is_fua_disabled: bool,
     /// `restart` of the guests' tables. The default is left out.
     restart: BTreeMap<String, RestartPolicy>,
 }
@@ -115,6 +117,12 @@ impl DraftExtensions {
             && let Some(section) = parent.section("notify", "`[notify]`".to_owned(), found)
         {
             self.read.notify = NotifyTable::read(section, found);
+        }
+        if resource.is_none()
+            && let Some(mut section) = parent.section("disk", "`[disk]`".to_owned(), found)
+        {
+            self.read.is_fua_disabled = section.boolean("fua", found) == Some(false);
+            section.finish(found);
         }
         let what = match resource {
             Some(_) => format!("backup of {}", parent.what()),
@@ -181,6 +189,12 @@ impl Extensions {
         self.restart.get(resource).copied().unwrap_or_default()
     }
 
+    /// The key `fua` of `[disk]`.
+    #[must_use]
+    pub fn allows_fua(&self) -> bool {
+        !self.is_fua_disabled
+    }
+
     fn compression_entry(&self) -> Entry {
         let value = |compression| {
             let word = COMPRESSIONS.iter().find(|it| it.1 == compression);
@@ -204,7 +218,18 @@ impl Extensions {
             repeated: false,
             entries: self.notify.entries(),
         });
-        self.backup.iter().map(table).chain(notify).collect()
+        // Even an empty table would change the digest, which is compared with that of older nodes.
+        let disk = self.is_fua_disabled.then(|| Table {
+            path: vec!["disk".to_owned()],
+            repeated: false,
+            entries: vec![optional("fua", Value::Truth(false), &Value::Truth(true))],
+        });
+        self.backup
+            .iter()
+            .map(table)
+            .chain(notify)
+            .chain(disk)
+            .collect()
     }
 }
 
@@ -234,14 +259,17 @@ impl Extensions {
             top.contains_key(*name)
                 || resources.is_some_and(|all| all.values().any(|it| it.get(*name).is_some()))
         };
-        ["backup", "notify"].into_iter().find(is_written)
+        ["backup", "notify", "disk"].into_iter().find(is_written)
     }
 
-    /// Whether the text of a file has `[net] compression`, which versions before 0.4.0 refuse whatever its value.
-    pub fn has_compression(text: &str) -> bool {
+    /// Whether the text of a file has a key that some versions refuse whatever its value: `[net] compression` before
+    /// 0.4.0, or `[disk]` before 0.5.0.
+    pub fn has_newer_key(text: &str) -> bool {
         let top = text.parse::<toml::Table>().unwrap_or_default();
-        top.get("net")
-            .is_some_and(|it| it.get("compression").is_some())
+        top.contains_key("disk")
+            || top
+                .get("net")
+                .is_some_and(|net| net.get("compression").is_some())
     }
 
     /// These tables, with those of `new` for the selected owners.
@@ -251,6 +279,7 @@ impl Extensions {
             restart: mixed(&self.restart, &new.restart, |it| is_selected(Some(it))),
             notify: if is_selected(None) { new } else { self }.notify.clone(),
             compression: if is_selected(None) { new } else { self }.compression,
+            is_fua_disabled: if is_selected(None) { new } else { self }.is_fua_disabled,
         }
     }
 
@@ -337,13 +366,29 @@ mod tests {
         assert_eq!(read(lz4.to_toml(false)).unwrap(), lz4);
         assert!(!usual.to_toml(false).contains("compression"));
         assert!(usual.to_toml(true).contains("compression = \"off\""));
-        assert!(Extensions::has_compression(&usual.to_toml(true)));
-        assert!(!Extensions::has_compression(&usual.to_toml(false)));
+        assert!(Extensions::has_newer_key(&usual.to_toml(true)));
+        assert!(!Extensions::has_newer_key(&usual.to_toml(false)));
         let (old, new) = (&usual.extensions, &lz4.extensions);
         assert_eq!(new.compression, Compression::Lz4);
         assert_eq!(old.differences(new).len(), 1);
         assert_eq!(old.with(new, |it| it.is_some()), *old);
         assert_eq!(old.with(new, |it| it.is_none()), *new);
+    }
+
+    #[test]
+    fn fua_is_on_by_default_and_its_key_is_kept_from_older_nodes() {
+        let with = |value: &str| with_guest(&format!("[disk]\nfua = {value}"));
+        let (usual, off) = (with_guest("").unwrap(), with("false").unwrap());
+        assert_eq!(with("true").unwrap(), usual);
+        with("'never'").unwrap_err();
+        assert!(usual.tables().iter().all(|table| table.path != ["disk"]));
+        assert_eq!(read(off.to_toml(false)).unwrap(), off);
+        assert!(Extensions::has_newer_key(&off.to_toml(false)));
+        let (old, new) = (&usual.extensions, &off.extensions);
+        assert!(old.allows_fua() && !new.allows_fua());
+        assert_eq!(old.differences(new).len(), 1);
+        assert_eq!(old.with(new, |owner| owner.is_some()), *old);
+        assert_eq!(old.with(new, |owner| owner.is_none()), *new);
     }
 
     #[test]

@@ -119,7 +119,7 @@ fn place_of(table: &Table, nr: usize) -> (Option<String>, String) {
 pub fn is_live_cluster_key(key: &str) -> bool {
     match key.split_once('.') {
         Some(
-            ("resync" | "verify" | "backup" | "notify", _)
+            ("resync" | "verify" | "backup" | "notify" | "disk", _)
             | ("net", "protocol" | "compression")
             | ("log", "level"),
         ) => true,

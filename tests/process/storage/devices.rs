@@ -175,6 +175,35 @@ fn a_predicted_commit_is_durable_on_both_devices_before_its_flush_arrives() {
     assert!(by_the_write >= 30, "{by_the_write}");
 }
 
+#[test]
+fn fua_is_turned_off_while_a_client_commits_and_status_says_so() {
+    require!(am_root() && have(&["losetup"]));
+    let mut loops = Loops::default();
+    let mut cluster = Cluster::new(&Setup::default().timing("default"));
+    let devices = put_on_loops(&mut loops, &cluster);
+    cluster.bring_up();
+    let shown = |node| cluster.adm(node, &["status", "--verbose"]).ok();
+    let mut nbd = cluster.attach(A);
+    for (value, disabled) in [("false", 2), ("true", 0)] {
+        cluster.adm(A, &["set", "disk.fua", value]).ok();
+        for (node, device) in devices.iter().enumerate() {
+            let (text, line) = (shown(node), "uses flushes, since disk.fua is false");
+            assert_eq!(text.matches(line).count(), disabled, "{text}");
+            for _ in 0..20 {
+                let before = flush_count(device);
+                nbd.write(0, &[7; 4096]).unwrap();
+                nbd.flush().unwrap();
+                assert!(flush_count(device) > before);
+            }
+        }
+    }
+    let text = shown(A);
+    assert!(
+        text.contains("/0 uses FUA") || text.contains("without io_uring"),
+        "{text}"
+    );
+}
+
 /// Asserts that commits are durable. Returns whether plain writes still were, afterwards.
 fn commit_under_a_new_cache() -> bool {
     let mut loops = Loops::default();

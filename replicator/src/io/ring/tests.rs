@@ -151,6 +151,30 @@ fn reads_and_writes_whose_nowait_is_refused_are_carried_out_by_a_worker() {
     }
 }
 
+#[test]
+fn a_write_with_fua_is_repeated_with_a_flush_if_the_layers_may_have_changed() {
+    let Ok(mut ring) = Ring::new() else { return };
+    let scratch = Scratch::on_disk();
+    let file = trusted_file(&scratch);
+    let route = || write_of(&file, 1, true).route().unwrap();
+    file.fua().pretend_change();
+    for (is_enabled, expected) in [(false, FileRoute::Threads), (true, FileRoute::Ring)] {
+        file.fua().set_enabled(is_enabled);
+        assert_eq!(route(), expected);
+    }
+    let (key, mut done) = (submitted(&mut ring, write_of(&file, 1, true)), Vec::new());
+    ring.complete(key, 4096, &mut done);
+    assert!(done.is_empty() && file.fua().is_stale());
+    assert_eq!(route(), FileRoute::Threads);
+    while done.is_empty() {
+        ring.turn(Wait::default(), &mut done).unwrap();
+    }
+    assert_eq!(done[0].count(), Ok(4096));
+    assert_eq!(std::fs::read(scratch.path("data")).unwrap(), [1; 4096]);
+    file.fua().inspect();
+    assert!(!file.fua().is_stale());
+}
+
 /// Promise 6.
 #[test]
 fn a_write_that_the_disk_itself_failed_is_not_repeated() {

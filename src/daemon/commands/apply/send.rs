@@ -136,7 +136,7 @@ impl Apply<'_> {
                 unread_schedule(&plan.report.node, &schedule.unwrap_or_default(), &it),
             ),
             Some(Response::Error(it))
-                if it.id == ErrorId::UnknownKey.code() && has_compression(&files) =>
+                if it.id == ErrorId::UnknownKey.code() && has_newer_key(&files) =>
             {
                 Err(refusal_of(&plan.report.node, it))
             }
@@ -273,12 +273,12 @@ fn newer_schedule(files: &FileStates) -> Option<String> {
         .find_map(|it| needs_newer_version(it.offer.as_ref()?.text.as_ref()?))
 }
 
-/// Whether the offered files have a key of the cluster that version 0.3.0 does not know.
-fn has_compression(files: &FileStates) -> bool {
+/// Whether the offered files have a key of the cluster that version 0.3.0 or 0.4.0 does not know.
+fn has_newer_key(files: &FileStates) -> bool {
     let mut texts = files
         .values()
         .filter_map(|it| it.offer.as_ref()?.text.as_ref());
-    texts.any(|text| Extensions::has_compression(text))
+    texts.any(|text| Extensions::has_newer_key(text))
 }
 
 /// Version 0.3.0 also reports a schedule that it cannot read as missing.

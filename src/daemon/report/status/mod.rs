@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 mod compared;
 pub(crate) mod compression;
+pub(crate) mod durability;
 mod guest;
 pub(crate) mod power;
 mod votes;

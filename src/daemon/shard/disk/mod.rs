@@ -38,6 +38,8 @@ use twinblk_host::disk_identity::Identified;
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while they have no cache. On one that has appeared, a durable write may consume the error of a flush.
 const PROBE_INTERVAL_WRITE_THROUGH: Duration = Duration::from_secs(5);
+/// How soon they are checked after a uevent. Until then, their durable writes get flushes.
+const PROBE_INTERVAL_STALE: Duration = Duration::from_secs(1);
 
 /// The devices of all resources of a shard.
 pub(super) struct Disks {
@@ -345,15 +347,18 @@ impl Disks {
         op: OpId,
         command: DiskCommand,
     ) {
+        let durable = resources
+            .get(key)
+            .is_some_and(|resource| resource.engine().is_durable_write(op));
+        if durable {
+            self.follow_fua_setting(io, resources, key);
+        }
         let mut replica = self.replicas.get_mut(key);
         if let Some((replica, resource)) = replica.as_mut().zip(resources.get(key)) {
             replica.markers.note(&resource.setup().row, &command);
         }
         match replica.and_then(Replica::disk_in_use) {
             Some(queue) => {
-                let durable = resources
-                    .get(key)
-                    .is_some_and(|it| it.engine().is_durable_write(op));
                 queue.begin_with(io.backend(), op, command, durable);
             }
             None => {
@@ -372,12 +377,23 @@ impl Disks {
         op: OpId,
         request: MetaRequest,
     ) {
+        self.follow_fua_setting(io, resources, key);
         match self.replicas.get_mut(key).and_then(Replica::meta_in_use) {
             Some(queue) => queue.begin(io.backend(), op, request),
             None => {
                 let result = Err(DiskError::Gone);
                 resources.push(key, Input::MetaDone { op, result });
             }
+        }
+    }
+
+    fn follow_fua_setting(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        if self
+            .replicas
+            .get(key)
+            .is_some_and(|replica| replica.allows_fua() != io.allows_fua())
+        {
+            self.tell_abilities(io, resources, key);
         }
     }
 
@@ -404,6 +420,7 @@ impl Disks {
         let Some(replica) = self.replicas.get_mut(key) else {
             return;
         };
+        probe_if_stale(io, key, &completion.op);
         let refuses_to_unmap = replica.on_disk(io, completion, |input| resources.push(key, input));
         if replica.is_letting_go() {
             self.begin_job(io, resources, key);
@@ -423,6 +440,7 @@ impl Disks {
         let Some(replica) = self.replicas.get_mut(key) else {
             return;
         };
+        probe_if_stale(io, key, &completion.op);
         replica.on_meta(io, completion, |input| resources.push(key, input));
         if replica.is_letting_go() {
             self.begin_job(io, resources, key);
@@ -463,27 +481,37 @@ impl Disks {
     /// Tells the engine whether its devices have a volatile cache, and whether unmapping frees anything. Both may change
     /// while the daemon runs: a logical volume can move to other disks, and frees nothing while it has a snapshot. The
     /// engines on both nodes then let trims do nothing, instead of writing zeroes.
-    fn tell_abilities(&self, io: &mut Reactor, resources: &mut Resources, key: Key) {
-        let Some(queue) = self.replicas.get(key).and_then(Replica::open_queue) else {
+    fn tell_abilities(&mut self, io: &mut Reactor, resources: &mut Resources, key: Key) {
+        let Some((replica, resource)) = self.replicas.get_mut(key).zip(resources.get_mut(key))
+        else {
             return;
         };
-        if queue.block_devices().next().is_some() {
+        replica.update_fua(io, resource.setup());
+        let Some(queue) = replica.open_queue() else {
+            return;
+        };
+        if queue.block_devices().next().is_some()
+            || replica
+                .all_disks()
+                .any(|disk| disk.file().fua().may_change())
+        {
             let interval = match queue.is_write_through() {
                 true => PROBE_INTERVAL_WRITE_THROUGH,
                 false => PROBE_INTERVAL,
             };
-            // Rounded up, so that all resources share one wake-up.
-            let next = io.now().plus(Duration::from_nanos(1));
-            io.set_timer(next.rounded_up(interval), Timer::Probe(key));
+            schedule_probe(io, key, interval);
         }
-        if let Some(resource) = resources.get_mut(key) {
-            resource.set_write_through(queue.is_write_through());
-            // A full pool holds a write for a minute before it fails it. By then this may be the last replica, which
-            // outlives the failure of a plain write, but not that of a durable one.
-            let mut places = 0..resource.setup().row.count();
-            let has_thin = places.any(|place| queue.survey(place).is_some());
-            resource.allow_durable_writes(!has_thin);
-        }
+        // Without FUA, making every write durable would cost a flush for each.
+        let has_fua = replica.allows_fua()
+            && queue
+                .disks()
+                .all(|disk| disk.file().fua().flush_reason().is_none());
+        resource.set_write_through(has_fua && queue.is_write_through());
+        // A full pool holds a write for a minute before it fails it. By then this may be the last replica, which
+        // outlives the failure of a plain write, but not that of a durable one.
+        let mut places = 0..resource.setup().row.count();
+        let has_thin = places.any(|place| queue.survey(place).is_some());
+        resource.allow_durable_writes(!has_thin);
         resources.push(key, Input::Admin(AdminRequest::Unmaps(queue.unmaps())));
     }
 
@@ -530,6 +558,18 @@ impl Disks {
             );
         }
         self.attacher.check_invariants(resources);
+    }
+}
+
+fn schedule_probe(io: &mut Reactor, key: Key, interval: Duration) {
+    // Rounded up, so that all resources share one wake-up.
+    let next = io.now().plus(Duration::from_nanos(1));
+    io.set_timer(next.rounded_up(interval), Timer::Probe(key));
+}
+
+fn probe_if_stale(io: &mut Reactor, key: Key, completed: &Op) {
+    if matches!(completed, Op::Write { file, durable: true, .. } if file.fua().is_stale()) {
+        schedule_probe(io, key, PROBE_INTERVAL_STALE);
     }
 }
 

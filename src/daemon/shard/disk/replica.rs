@@ -2,6 +2,7 @@
 
 use replicator::engine::{Event, Input};
 use replicator::io::disk::DiskKind;
+use replicator::io::fua::FlushReason;
 use replicator::io::{
     BackendKind, BufferPool, Completion, Disk, DiskQueue, IoFile, KnownExtent, MetaQueue,
     OpenError, Unmapping, unmapping, write_cache,
@@ -16,6 +17,7 @@ use super::outside_writes::LastRecord;
 use crate::daemon::shard::api::{AttachFailure, OpenDevices, ResourceSetup, ShardEvent};
 use crate::daemon::shard::reactor::{Owner, Place, Reactor};
 use crate::daemon::shard::resources::Resource;
+use crate::daemon::state::counters::FlushReasons;
 use twinblk_host::config::size_text;
 use twinblk_host::disk_identity;
 
@@ -41,6 +43,10 @@ pub(crate) struct Replica {
     /// Failed disk operations that the engine has not heard of yet, each with the place of its volume; bounded by
     /// the engine's operations in flight.
     errors: Vec<(OpId, usize)>,
+    /// `[disk] fua`, as its devices have it.
+    allows_fua: bool,
+    /// As they were reported last.
+    flush_reasons: FlushReasons,
 }
 
 /// The fields of a [`ShardSnapshot`](crate::daemon::shard::api::ShardSnapshot) that are about devices.
@@ -87,6 +93,37 @@ impl Replica {
         ));
         let origin = meta.origin();
         self.meta = Some(MetaQueue::new(meta, origin, pool.clone(), meta_tokens));
+    }
+
+    /// The data devices in the order of the row, then the metadata area.
+    pub(super) fn all_disks(&self) -> impl Iterator<Item = &Disk> {
+        let data = self.disk.iter().flat_map(DiskQueue::disks);
+        data.chain(self.meta.as_ref().map(MetaQueue::disk))
+    }
+
+    pub(super) fn allows_fua(&self) -> bool {
+        self.allows_fua
+    }
+
+    /// Passes `[disk] fua` on to the devices, and reports what has changed about their layers.
+    pub(super) fn update_fua(&mut self, io: &Reactor, setup: &ResourceSetup) {
+        self.allows_fua = io.allows_fua();
+        let mut reasons = FlushReasons::new();
+        let volumes = setup.row.disk_ids().map(Some).chain([None]);
+        for (volume, disk) in volumes.zip(self.all_disks()) {
+            let fua = disk.file().fua();
+            fua.set_enabled(self.allows_fua);
+            let lacks_ring = disk.backend(io.backend_kind()) != BackendKind::IoUring;
+            reasons.push((
+                volume,
+                fua.flush_reason()
+                    .or(lacks_ring.then_some(FlushReason::NoRing)),
+            ));
+        }
+        if reasons != self.flush_reasons {
+            self.flush_reasons.clone_from(&reasons);
+            io.tell_flush_reasons(setup.resource, reasons);
+        }
     }
 
     /// Reports that the devices cannot be opened.
@@ -284,9 +321,15 @@ impl Replica {
         let found = numbers.map(|number| (number, unmapping::of_device(number)));
         let all = Vec::from_iter(self.queue()?.block_devices()).into_iter();
         let caches = all.map(|number| (number, write_cache::is_write_through(number)));
-        Some(Box::new(move || Outcome::Probed {
-            unmapping: found.collect(),
-            write_through: caches.collect(),
+        let files = Vec::from_iter(self.all_disks().map(|disk| disk.file().clone()));
+        Some(Box::new(move || {
+            for file in files {
+                file.fua().inspect();
+            }
+            Outcome::Probed {
+                unmapping: found.collect(),
+                write_through: caches.collect(),
+            }
         }))
     }
 

@@ -22,6 +22,7 @@ use replicator::types::time::earliest;
 use replicator::types::{Compression, CompressionState, Instant, ResourceId, Savings, VolumeId};
 
 use super::api::{ShardCommand, ShardEvent, ShardHandle, ShardSink, ShardSnapshot};
+use crate::daemon::state::counters::FlushReasons;
 pub(in crate::daemon) use assignment::{SHARDS_MAX, shards_for};
 pub(super) use counter::{Count, Counted};
 pub(super) use group::{LISTENER, ShardGroup};
@@ -169,6 +170,14 @@ impl Reactor {
 
     pub(super) fn tell_half_written(&self, resource: ResourceId, volume: VolumeId) {
         self.sink.tell_half_written(resource, volume);
+    }
+
+    pub(super) fn allows_fua(&self) -> bool {
+        self.sink.allows_fua()
+    }
+
+    pub(super) fn tell_flush_reasons(&self, resource: ResourceId, reasons: FlushReasons) {
+        self.sink.tell_flush_reasons(resource, reasons);
     }
 
     pub(super) fn compression(&self) -> Compression {

@@ -4,7 +4,8 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use replicator::admin::{
-    CompressionStatus, ErrorReport, Operation, ResourceStatus, StatusReport, exit, rfc3339_seconds,
+    CompressionStatus, DurabilityStatus, ErrorReport, Operation, ResourceStatus, StatusReport,
+    exit, rfc3339_seconds,
 };
 
 use crate::cli::{self, StatusSchema};
@@ -83,6 +84,9 @@ fn detail(context: &Context, arguments: &cli::Status) -> Detail {
 fn text(report: &StatusReport, detail: Detail) -> String {
     let mut text = status_text(&report.for_display(), detail);
     if !detail.problems_only {
+        if detail.verbose {
+            text.extend(report.durability.iter().map(DurabilityStatus::line));
+        }
         text.extend(CompressionStatus::summary(&report.compression));
     }
     text.extend(shown_tasks(report, detail.problems_only).map(task_status));

@@ -1,4 +1,5 @@
 # Logical volumes lose NOWAIT, discards and Write Zeroes while they are open, and no replica fails. A disk gains a cache.
+# FUA is used only while all layers honour it.
 # shellcheck shell=dash source=tools/xtask/src/machine/common.sh
 . /common.sh
 export DM_DISABLE_UDEV=1
@@ -19,6 +20,29 @@ serves() {
 }
 # After this many requests the Primary tries NOWAIT again.
 end_backoff() { try dd if=/dev/nbd0 of=/dev/null bs=4K count=1030 iflag=direct; }
+commits() { # COUNT
+  for _ in $(seq "$1"); do
+    dd if=/data of=/dev/nbd0 bs=4K count=1 oflag=direct conv=fsync 2> /dev/null || fail "a commit has failed"
+  done
+}
+# Device-mapper counts a flush as a write.
+requests() { awk '{ print $5 }' "/sys/block/$(dmsetup info -c --noheadings -o blkdevname vg--a-vm)/stat"; }
+# Whether each commit reaches the volume as a write and a flush.
+flushes_each() {
+  before=$(requests)
+  commits 30
+  made=$(($(requests) - before))
+  echo "30 commits took $made requests"
+  [ $made -ge 60 ]
+}
+uses() { # PATTERN
+  for _ in $(seq 70); do
+    commits 5
+    a status -v | grep "vm/0 uses $1" && return
+    sleep 1
+  done
+  fail "status never says: $1"
+}
 
 mkdir -p /etc/lvm
 echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 0 }
@@ -53,6 +77,16 @@ for _ in $(seq 30); do [ -z "$(repair)" ] && break; sleep 1; done
 [ -z "$(repair)" ] || fail "the warning stays"
 serves
 
+chapter FUA on a volume of two segments, and its key
+try lvextend -q -l +1 vg-a/vm /dev/vda:60
+commits 15
+sleep 2
+uses FUA
+flushes_each && fail "FUA is not used"
+try a set disk.fua false
+flushes_each || fail "FUA is used although it is off"
+try a set --unset disk
+
 chapter a thick snapshot
 try a snapshot create vm one --timeout 60s
 serves
@@ -60,9 +94,12 @@ try a snapshot remove vm one
 end_backoff
 
 chapter a cache
+uses FUA
 try lvcreate -q -y -an -L 32M -n fast vg-a
 try lvconvert -q -y --type writecache --cachevol fast --cachesettings block_size=512 vg-a/vm
 try dd if=/dev/nbd0 of=/dev/null bs=4K count=1 iflag=direct
+flushes_each || fail "FUA is used on a writecache"
+uses "flushes.*writecache"
 serves
 try lvconvert -q -y --uncache vg-a/vm
 end_backoff
@@ -73,6 +110,7 @@ lvm pvmove -q --atomic --alloc anywhere -i +900 /dev/vda:0-63 /dev/vda:128-250 &
 is_moving() { dmsetup deps -o devname vg--a-vm | grep -q pvmove; }
 for _ in $(seq 60); do is_moving && break; sleep 1; done
 try is_moving
+uses "flushes.*mirror"
 serves
 try lvm pvmove --abort
 serves

@@ -1,0 +1,34 @@
+//! Whether the attached disks use FUA or flushes, and why.
+
+use replicator::admin::{DurabilityStatus, Status};
+use replicator::io::fua::FlushReason;
+use replicator::types::ResourceId;
+
+use crate::daemon::state::board::BoardState;
+
+/// For the resources of `status`. `is_enabled` is `[disk] fua`, which a shard looks up only when it has a durable write.
+pub(crate) fn durability(
+    board: &BoardState,
+    is_enabled: bool,
+    status: &Status,
+) -> Vec<DurabilityStatus> {
+    let mut all = Vec::new();
+    for resource in &status.resources {
+        let known = board.resources.get(&ResourceId::of_name(&resource.name));
+        let attached = known.filter(|known| {
+            known
+                .shard
+                .as_ref()
+                .is_some_and(|shard| shard.devices.is_some())
+        });
+        for (volume, found) in attached.iter().flat_map(|known| &known.tally.flush_reasons) {
+            let reason = match is_enabled {
+                true => found.as_ref().map(FlushReason::to_string),
+                false => Some(FlushReason::Disabled.to_string()),
+            };
+            let volume = volume.map(|id| u32::from(id.0));
+            all.push(DurabilityStatus::new(resource.name.clone(), volume, reason));
+        }
+    }
+    all
+}
