@@ -25,6 +25,8 @@ pub(super) struct Aftermath {
     pub(super) confirmed_records: u64,
     pub(super) confirmed_vote: Option<Vote>,
     pub(super) replica: Replica,
+    /// How many of the missing records had only FUA to make them durable.
+    pub(super) missing_after_last_flush: Option<u64>,
     pub(super) vote: Result<Option<Vote>, String>,
     /// The scratch resource has been connected since the boot, so a resync may have repaired it.
     pub(super) was_connected: bool,
@@ -35,6 +37,8 @@ pub(super) struct Places {
     pub(super) node: String,
     pub(super) host: String,
     pub(super) disk: String,
+    /// Whether the daemon passes FUA on to that disk, instead of flushing.
+    pub(super) uses_fua: bool,
     pub(super) state_dir: String,
     pub(super) state_disks: Vec<String>,
 }
@@ -52,6 +56,8 @@ enum Cut {
 enum RecordsFinding<'a> {
     Kept,
     Lost(u64),
+    /// All records before the last flush are there.
+    FuaLost(u64),
     Unreadable(&'a str),
     MetadataLost(&'a str),
     Unproven,
@@ -82,9 +88,12 @@ impl Aftermath {
         }
     }
 
-    fn records(&self) -> RecordsFinding<'_> {
+    fn records(&self, uses_fua: bool) -> RecordsFinding<'_> {
         match (&self.replica.missing_records, &self.replica.closing) {
             (Err(why), _) => RecordsFinding::Unreadable(why),
+            (Ok(count @ 1..), _) if uses_fua && self.missing_after_last_flush == Some(*count) => {
+                RecordsFinding::FuaLost(*count)
+            }
             (Ok(count @ 1..), _) => RecordsFinding::Lost(*count),
             (_, Err(why)) => RecordsFinding::MetadataLost(why),
             _ if self.cut() == Cut::Abrupt && self.confirmed_records > 0 => RecordsFinding::Kept,
@@ -135,7 +144,11 @@ pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
         }
         Ending::Booted(aftermath) => {
             let mut cut = cut_check(aftermath.cut(), host);
-            let records = records_check(&aftermath.records(), aftermath.confirmed_records, places);
+            let records = records_check(
+                &aftermath.records(places.uses_fua),
+                aftermath.confirmed_records,
+                places,
+            );
             let votes = votes_check(&aftermath.votes(), places);
             if [&cut, &records, &votes].map(|it| it.verdict) == [Verdict::Passed; 3] {
                 cut = cut.next(format!("to end its standby: twinadm node resume {host}"));
@@ -174,11 +187,13 @@ fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, places: &Places) 
         node, host, disk, ..
     } = places;
     // The drain is repeated because the disk may have lost that, too.
+    let repair = format!(
+        "Other replicas on {host} may be damaged, too, so keep it drained and repair them: twinadm node drain {host}; \
+         then twinadm wait-sync all; then twinadm verify all --repair --keep {node} --wait"
+    );
     let failed = |message: String| {
         Check::failed(ID, message).next(format!(
-            "turn off the write cache of that disk or its controller, or replace it. Other replicas on {host} may be \
-             damaged, too, so keep it drained and repair them: twinadm node drain {host}; then twinadm wait-sync all; \
-             then twinadm verify all --repair --keep {node} --wait"
+            "turn off the write cache of that disk or its controller, or replace it. {repair}"
         ))
     };
     let check = match finding {
@@ -190,6 +205,18 @@ fn records_check(finding: &RecordsFinding<'_>, confirmed: u64, places: &Places) 
              are lost"
         ))
         .with(Figure::new("lost records", *count as f64, Unit::Count)),
+        RecordsFinding::FuaLost(count) => {
+            let message = format!(
+                "the disk under {disk} ignores FUA: it has every record up to the last flush, but has lost {count} \
+                 that were written with FUA after it"
+            );
+            let next = format!(
+                "to use flushes instead: twinadm set disk.fua false\n{repair}\n\
+                 to show that flushes suffice: twinadm qualify --power-cut {host}"
+            );
+            let lost = Figure::new("lost records", *count as f64, Unit::Count);
+            Check::failed(ID, message).next(next).with(lost)
+        }
         RecordsFinding::Unreadable(why) => failed(format!(
             "{disk} cannot be read ({why}): its disk is missing, or acknowledges flushes which it has not made"
         )),
@@ -282,6 +309,7 @@ mod tests {
             node: "kvm-a".to_owned(),
             host: "kvm-b".to_owned(),
             disk: "/dev/vg0/scratch".to_owned(),
+            uses_fua: true,
             state_dir: "/var/lib/twinblk".to_owned(),
             state_disks: vec!["sda".to_owned()],
         };
@@ -299,6 +327,7 @@ mod tests {
             },
             vote: Ok(Some(vote(9, 7))),
             was_connected: false,
+            missing_after_last_flush: Some(0),
         };
         change(&mut aftermath);
         judged(&Ending::Booted(aftermath))
@@ -328,6 +357,20 @@ mod tests {
         let checks = after(|it| it.replica.closing = Err("/dev/vg0/md is gone".to_owned()));
         assert_eq!(verdicts(&checks), [Skipped, Failed, Skipped]);
         assert!(checks[1].message.contains("/dev/vg0/md"));
+    }
+
+    #[test]
+    fn fua_is_blamed_only_if_it_is_used_and_no_flushed_record_is_lost() {
+        for (missing, blames_fua) in [(9, true), (10, false)] {
+            let checks = after(|aftermath| {
+                aftermath.replica.missing_records = Ok(missing);
+                aftermath.missing_after_last_flush = Some(9);
+                assert_eq!(aftermath.records(false), RecordsFinding::Lost(missing));
+            });
+            assert_eq!(verdicts(&checks), [Passed, Failed, Passed]);
+            let next = checks[1].next.as_deref().unwrap();
+            assert_eq!(next.contains("twinadm set disk.fua false"), blames_fua);
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use replicator::admin::{BallotReport, ErrorId, ErrorReport, Verb};
 use replicator::types::SplitMix64;
 
 use super::super::run::Run;
-use super::records::{self, RECORD_LEN, Records};
+use super::records::{self, FLUSHED_WRITES, RECORD_LEN, ROUND_WRITES, Records, SLOTS};
 use super::{command, quorum};
 use crate::client::local::data_node;
 use crate::client::nbd::Nbd;
@@ -31,9 +31,6 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Outlasts the peer's removal from the view.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Plain writes before each FLUSH. The daemon would turn a single one into a write with FUA, and send no flush.
-const FLUSHED_WRITES: usize = 5;
 
 pub(super) struct Load<'a> {
     run: &'a Run<'a>,
@@ -55,6 +52,9 @@ impl<'a> Load<'a> {
             submitted: AtomicU64::new(0),
             durable: AtomicU64::new(0),
         };
+        writer
+            .allocate()
+            .map_err(|error| write_failed(run, &error))?;
         Ok(Self {
             run,
             host,
@@ -122,14 +122,16 @@ impl<'a> Load<'a> {
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             result?;
-            written.map_err(|error| {
-                let what = format!("cannot write to {}", run.resource());
-                ErrorReport::new(ErrorId::DeviceFailed, what, error.to_string())
-                    .next("twinadm status shows the cause")
-                    .into()
-            })
+            written.map_err(|error| write_failed(run, &error))
         })
     }
+}
+
+fn write_failed(run: &Run<'_>, error: &io::Error) -> Failure {
+    let what = format!("cannot write to {}", run.resource());
+    ErrorReport::new(ErrorId::DeviceFailed, what, error.to_string())
+        .next("twinadm status shows the cause")
+        .into()
 }
 
 /// Whether the newest view that this host has proposed or learnt lists `host` as in sync.
@@ -151,6 +153,17 @@ struct Writer {
 }
 
 impl Writer {
+    /// Writes every place of a record. A filesystem flushes after a write that allocates, and so would never use FUA.
+    fn allocate(&self) -> io::Result<()> {
+        const RECORDS_AT_ONCE: usize = 256;
+        let mut nbd = Nbd::connect(&self.socket, &self.export, REPLY_TIMEOUT)?;
+        let filler = vec![0xff; RECORDS_AT_ONCE * RECORD_LEN];
+        for first in (0..SLOTS).step_by(RECORDS_AT_ONCE) {
+            nbd.write_at(records::offset(first), &filler)?;
+        }
+        nbd.drain()
+    }
+
     /// A disk may honour only one of FLUSH and FUA, so they take turns.
     fn write_until(&self, stop: &AtomicBool) -> io::Result<()> {
         let mut nbd = Nbd::connect(&self.socket, &self.export, REPLY_TIMEOUT)?;
@@ -161,8 +174,10 @@ impl Writer {
             nbd.drain()?;
             nbd.submit(ClientCommand::Flush)?;
             self.await_durable(&mut nbd)?;
-            self.submit(&mut nbd, true)?;
-            self.await_durable(&mut nbd)?;
+            for _ in FLUSHED_WRITES..ROUND_WRITES {
+                self.submit(&mut nbd, true)?;
+                self.await_durable(&mut nbd)?;
+            }
             if stop.load(SeqCst) {
                 return Ok(());
             }

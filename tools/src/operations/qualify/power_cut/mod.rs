@@ -24,7 +24,7 @@ use self::judge::{Aftermath, Ending, Places};
 use self::load::Load;
 pub(super) use self::refusal::check;
 pub(super) use self::witness::{Probe, answer};
-use self::witness::{Store, Vote};
+use self::witness::{Replica, Store, Vote};
 use super::run::Run;
 use crate::client::{self, orders::unexpected};
 use crate::context::clock::Deadline;
@@ -68,7 +68,11 @@ fn places(run: &Run, host: &str) -> Result<Places, Failure> {
         return Err(unexpected().into());
     };
     let disk = scratch_status(run, host)?.and_then(|it| it.volumes.into_iter().next()?.disk_path);
+    let disks = run.status(host)?.durability;
     Ok(Places {
+        uses_fua: disks
+            .iter()
+            .any(|disk| disk.resource == run.resource() && disk.volume.is_some() && disk.fua),
         node: run.node.clone(),
         host: host.to_owned(),
         disk: disk.ok_or_else(unexpected)?,
@@ -160,8 +164,11 @@ fn examine(
         (!status.is_some_and(|it| awaits_disk(&it))).then_some(())
     })?;
     let records = load.confirmed();
-    let probe = super::probe::Probe::PowerCut(Probe::Replica(records.clone()));
-    let replica = run.probe(host, probe)?;
+    let read = |records| {
+        run.probe::<Replica>(host, super::probe::Probe::PowerCut(Probe::Replica(records)))
+    };
+    let replica = read(records.clone())?;
+    let missing_after_last_flush = read(records.after_last_flush())?.missing_records.ok();
     // Asked last, so that it covers the whole time in which the disk was read.
     let peers = scratch_status(run, host)?.map_or_else(Vec::new, |it| it.peers);
     let was_connected = peers
@@ -171,6 +178,7 @@ fn examine(
         confirmed_records: records.count(),
         confirmed_vote,
         replica,
+        missing_after_last_flush,
         vote: store.vote,
         was_connected,
     }))

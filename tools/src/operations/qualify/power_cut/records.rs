@@ -1,6 +1,6 @@
 //! The numbered records on the scratch volume: what each holds, where it lies, and which ones a disk lacks.
 //!
-//! The volume is a ring of records. Their content follows from the run's seed and their number, so that neither an
+//! Its start is a ring of records. Their content follows from the run's seed and their number, so that neither an
 //! earlier run nor an earlier lap can stand in for a lost write, and no disk can compress them.
 
 use std::io;
@@ -9,13 +9,18 @@ use std::ops::Range;
 use replicator::types::SplitMix64;
 use serde::{Deserialize, Serialize};
 
-use super::super::scratch;
-
 /// Also what `O_DIRECT` needs of memory, offsets and lengths.
 pub(super) const RECORD_LEN: usize = 4096;
-const SLOTS: u64 = scratch::BYTES / RECORD_LEN as u64;
+/// Few enough to be written once beforehand.
+pub(super) const SLOTS: u64 = 4096;
 /// Most records of one read. It divides `SLOTS`, so no read passes the end of the ring.
 const READ_RECORDS: u64 = 256;
+
+/// A round begins with so many plain writes and a FLUSH. The daemon would turn a single one into a write with FUA.
+pub(super) const FLUSHED_WRITES: u64 = 5;
+/// The rest of a round are writes with FUA. The next flush hides an ignored FUA, so they must take most of the time. A
+/// much longer round would let a disk that ignores only flushes write its cache back.
+pub(super) const ROUND_WRITES: u64 = 64;
 
 pub(super) fn offset(number: u64) -> u64 {
     number % SLOTS * RECORD_LEN as u64
@@ -45,6 +50,16 @@ impl Records {
         Self {
             seed,
             numbers: submitted.saturating_sub(SLOTS)..confirmed,
+        }
+    }
+
+    /// The last of them, which no confirmed flush covers: only FUA has made these durable.
+    pub(super) fn after_last_flush(&self) -> Self {
+        let Range { start, end } = self.numbers;
+        let round = end.saturating_sub(1) / ROUND_WRITES * ROUND_WRITES;
+        Self {
+            seed: self.seed,
+            numbers: start.max(round + FLUSHED_WRITES)..end,
         }
     }
 
@@ -96,7 +111,7 @@ mod tests {
         fn lacks(&self, records: &Records) -> u64 {
             let read = |buffer: &mut [u8], start: u64| {
                 assert_eq!(buffer.as_ptr().align_offset(RECORD_LEN), 0);
-                assert!(start + buffer.len() as u64 <= scratch::BYTES);
+                assert!(start + buffer.len() as u64 <= SLOTS * RECORD_LEN as u64);
                 let places = (start..).step_by(RECORD_LEN);
                 for (record, at) in buffer
                     .as_chunks_mut::<RECORD_LEN>()
@@ -121,6 +136,21 @@ mod tests {
         let mut torn = Disk::with(SEED, 0..300);
         torn.0.get_mut(&offset(17)).unwrap()[3584..].fill(0);
         assert_eq!(torn.lacks(&records), 1);
+    }
+
+    #[test]
+    fn a_disk_that_ignores_fua_lacks_exactly_the_records_after_the_last_flush() {
+        let flushed = ROUND_WRITES + FLUSHED_WRITES;
+        let disk = Disk::with(SEED, 0..flushed);
+        for confirmed in [flushed, flushed + 1, 2 * ROUND_WRITES] {
+            let all = Records::surviving(SEED, confirmed, confirmed + 1);
+            let last = all.after_last_flush();
+            assert_eq!(
+                [disk.lacks(&all), disk.lacks(&last), last.count()],
+                [confirmed - flushed; 3]
+            );
+        }
+        assert_eq!(Records::surviving(SEED, 0, 5).after_last_flush().count(), 0);
     }
 
     #[test]
