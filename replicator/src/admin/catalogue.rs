@@ -849,8 +849,10 @@ catalogue! {
     ScratchTaken = "E0661", exit::REFUSED, [
         "if nothing on it is needed: twinadm secondary twinblk-qualify on its Primary, then twinadm remove twinblk-qualify",
     ];
-    /// A check of `qualify` has failed, or none could run.
+    /// A check of `qualify` has failed.
     NotQualified = "E0662", exit::FAILED, ["follow the advice of its checks, then run it again; twinadm qualify --last shows them"];
+    /// `qualify` has skipped a requested stage, or a part of one.
+    QualificationIncomplete = "E0665", exit::FAILED, ["follow the advice of the skipped checks; twinadm qualify --last shows them"];
     /// `qualify` needs two hosts that have the same version, and runs on one of them.
     CannotQualify = "E0663", exit::REFUSED, ["upgrade both hosts, and run it on either of them"];
     /// `qualify` was interrupted, and its scratch resource is not removed yet.

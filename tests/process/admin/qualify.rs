@@ -129,6 +129,46 @@ fn nothing_begins_unconfirmed_or_on_what_belongs_to_a_user() {
 }
 
 #[test]
+fn a_run_without_a_requested_stage_is_incomplete_and_its_advice_removes_every_obstacle() {
+    let cluster = serving();
+    let run = |line| end(start(&cluster, line));
+    cluster.adm(A, &["node", "drain", "kvm-b"]).ok();
+    cluster.adm(A, &["maintenance", "on"]).ok();
+    cluster.adm(A, &["freeze-automation", "on"]).ok();
+    let plan = run("qualify -n").stdout;
+    assert_contains!(plan, "skip the stage guest", "skip the stage failures");
+    assert!(!plan.contains("cut off"), "{plan}");
+
+    let ran = run("qualify --yes --only failures");
+    let (printed, page) = (ran.stdout.clone(), cluster.dir.join("page.html"));
+    assert_contains!(printed, "\nincomplete: ");
+    assert_contains!(ran.exits(1), "E0665");
+    let last = ["qualify", "--last", "--report", page.to_str().unwrap()];
+    assert_contains!(cluster.adm(B, &last).exits(1), "E0665");
+    assert_contains!(
+        fs::read_to_string(page).unwrap(),
+        "<strong>incomplete",
+        "Needs attention"
+    );
+
+    for (_, command) in printed
+        .lines()
+        .filter_map(|line| line.split_once("next  twinadm "))
+    {
+        cluster.adm(A, &Vec::from_iter(command.split(' '))).ok();
+    }
+    let plan = run("qualify -n").stdout;
+    assert_contains!(plan, "tiny guest\n", "cut off only the scratch resource on");
+    let plan = run("qualify -n --disturb").stdout;
+    assert_contains!(
+        plan,
+        "restart the daemon",
+        "cut off kvm-a, kvm-b, arb",
+        "BOOT AGAIN"
+    );
+}
+
+#[test]
 fn a_cluster_whose_default_is_protocol_a_is_qualified_with_protocol_c() {
     let cluster = serving();
     let failover = format!("{RES}.failover");
@@ -151,7 +191,9 @@ fn the_last_result_is_shown_on_either_host_and_a_lost_peer_fails_the_run() {
     let ran = cluster.adm(A, &["qualify", "--only", "readiness", "-o", "json"]);
     let result: Value = serde_json::from_str(&ran.stdout).expect(&ran.stderr);
     assert_eq!(result["stages"].as_array().unwrap().len(), 1, "{result:#}");
-    let shown: Value = serde_json::from_str(&cluster.adm(B, &last).ok()).unwrap();
+    let again = cluster.adm(B, &last);
+    assert_eq!(again.code, ran.code);
+    let shown: Value = serde_json::from_str(&again.stdout).unwrap();
     assert_eq!(shown["started_unix_millis"], result["started_unix_millis"]);
 
     cluster.kill(B);
@@ -246,6 +288,7 @@ fn a_second_run_removes_what_an_abandoned_one_has_left() {
     // Without libvirt the stage fails, which must leave nothing either.
     let ran = end(start(&cluster, "qualify --yes --only guest"));
     assert!(ran.stdout.contains("hypervisor"), "{ran:?}");
+    assert_contains!(ran.stdout, "twinadm qualify --pool kvm-a:");
     assert!(ran.exits(1).contains("what an earlier run has left"));
     assert_eq!(remains(&cluster), [""; 0]);
 }

@@ -20,7 +20,7 @@ pub(crate) enum DiagnosisCommand {
     /// cuts each node off in turn. It works on a scratch resource, announces its load, and asks you to confirm that
     /// unless you add --yes. It takes up to ten minutes, or longer if guests start very slowly. It leaves nothing
     /// behind, even after a crash. A check that would stop other guests is skipped without --disturb. The exit code is
-    /// 0 if it has passed, and 1 if not.
+    /// 1 if a check has failed or a requested stage is incomplete, and otherwise 0.
     Qualify(Qualify),
     /// Collect states, decisions, files, logs and metadata for support
     ///

@@ -33,6 +33,8 @@ export function QualificationPage() {
   const { cluster, tasks, isAdmin } = useSession();
   const isOnHost = !cluster.arbitrator?.isLocal;
   const last = useQuery<Qualification>(isOnHost && isAdmin ? ["qualify", "--last"] : null);
+  // The exit code repeats the verdict, which the summary shows.
+  const reply = last.data ? { ...last, failure: null } : last;
   const running = tasks.find((it) => it.kind === "qualify" && it.state === "running");
   const start = isOnHost && !running && (
     <CommandButtons variant="primary" commands={[{ kind: "qualify", on: cluster.local }]} />
@@ -51,7 +53,7 @@ export function QualificationPage() {
             failover.
           </p>
         ) : (
-          <Answered reply={last}>{(result) => <Summary result={result} />}</Answered>
+          <Answered reply={reply}>{(result) => <Summary result={result} />}</Answered>
         )}
       </Card>
       {last.data?.stages.map((stage) => (
@@ -66,7 +68,7 @@ function Summary({ result }: { result: Qualification }) {
   const { skipped, notRun } = gapsOf(result);
   return (
     <>
-      <Alert tone={verdict === "skipped" ? "info" : TONES[verdict]} title={headlineOf(result)}>
+      <Alert tone={verdict === "skipped" ? "warning" : TONES[verdict]} title={headlineOf(result)}>
         <p>
           <time>{dateTime(started)}</time> on {node}, in {duration(seconds)}.
           {skipped.length > 0 && ` Skipped: ${skipped.join(", ")}.`}

@@ -15,6 +15,8 @@ export interface Check {
   id: string;
   subject: string | null;
   verdict: Verdict;
+  /** It was skipped, but the run did not ask for it. */
+  optional?: boolean;
   message: string;
   next: string | null;
   figures: Figure[];
@@ -64,24 +66,26 @@ export function headlineOf({ verdict, stages }: Qualification): string {
     case "passed":
       return "Passed";
     case "warning":
-      return `Passed with ${count(found, "warning")}`;
+      return `Completed with ${count(found, "warning")}`;
     case "failed":
       return `${count(found, "check")} failed`;
     case "skipped":
-      return "Nothing was checked";
+      return "Incomplete";
   }
 }
 
-/** The failed checks of all stages, then the warnings. */
+/** The failed checks of all stages, then those that the run lacks, then the warnings. */
 export function findingsOf({ stages }: Qualification): Check[] {
-  const all = stages.flatMap((it) => it.checks);
-  return ["failed", "warning"].flatMap((verdict) => all.filter((it) => it.verdict === verdict));
+  const all = stages.flatMap((stage) => stage.checks).filter((check) => !check.optional);
+  return ["failed", "skipped", "warning"].flatMap((verdict) =>
+    all.filter((it) => it.verdict === verdict),
+  );
 }
 
 /** The stages about which the run says nothing, or not everything. */
 export function gapsOf({ stages }: Qualification): { skipped: string[]; notRun: string[] } {
-  const skipped = stages.flatMap(({ name, verdict, checks }) => {
-    if (verdict === "skipped") return name;
+  const skipped = stages.flatMap(({ name, checks }) => {
+    if (checks.every((check) => check.verdict === "skipped")) return name;
     return checks.some((it) => it.verdict === "skipped") ? `part of ${name}` : [];
   });
   return { skipped, notRun: STAGES.filter((name) => stages.every((it) => it.name !== name)) };

@@ -32,10 +32,11 @@ test("a run is started on a host, with the storage that was entered", () => {
 
 test("the verdict comes with its findings, and with what was skipped or not run", () => {
   assert.equal(headlineOf(SAMPLE), "1 check failed");
-  assert.equal(headlineOf({ ...SAMPLE, verdict: "warning" }), "Passed with 1 warning");
+  assert.equal(headlineOf({ ...SAMPLE, verdict: "warning" }), "Completed with 1 warning");
+  assert.equal(headlineOf({ ...SAMPLE, verdict: "skipped" }), "Incomplete");
   assert.deepEqual(
     findingsOf(SAMPLE).map((it) => it.id),
-    ["link", "disk"],
+    ["link", "backup", "isolation", "disk"],
   );
   assert.deepEqual(gapsOf(SAMPLE), {
     skipped: ["part of guest", "failures"],

@@ -3,7 +3,7 @@
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, StatusReport};
+use replicator::admin::{Code, ErrorId, ErrorReport, Status, StatusReport};
 use replicator::types::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -86,6 +86,14 @@ impl Hosts {
 
     pub(super) fn status(&self, node: &str) -> Result<StatusReport, ErrorReport> {
         status_report(&self.on(node), None)
+    }
+
+    /// Those of [`Self::both`].
+    pub(super) fn statuses(&self) -> Result<Vec<Status>, ErrorReport> {
+        self.both()
+            .into_iter()
+            .map(|node| Ok(self.status(node)?.status))
+            .collect()
     }
 
     /// A short probe, which Ctrl-C does not end.

@@ -47,5 +47,7 @@ pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, 
     };
     let newest = (own.into_iter().chain(theirs)).max_by_key(|it| it.started_unix_millis);
     let what = "there is no result of qualify";
-    newest.ok_or_else(|| ErrorReport::new(Code::NoQualification, what, why).into())
+    newest
+        .map(Qualification::judged_again)
+        .ok_or_else(|| ErrorReport::new(Code::NoQualification, what, why).into())
 }

@@ -16,6 +16,7 @@ mod hardware;
 mod hosts;
 mod html;
 mod last;
+mod obstacles;
 pub(crate) mod outcome;
 mod plan;
 mod power_cut;
@@ -57,7 +58,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     if arguments.last {
         let result = last::newest(context, &hosts)?;
         let text = text::whole(&result, context.color);
-        return show(context, page, &result, &text).map(|()| exit::OK);
+        return show(context, page, &result, &text);
     }
     let plan = Plan::new(context, &hosts, arguments)?;
     if context.dry_run {
@@ -76,16 +77,12 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
             let what = "the result is not kept for --last";
             context.tell_warning(&ErrorReport::new(ErrorId::DirectoryUnusable, what, why));
         }
-        match show(
+        show(
             context,
             page,
             &result,
             &text::ending(&result, context.color),
-        ) {
-            // The exit code is the verdict, whether or not anybody reads the rest.
-            Ok(()) | Err(Failure::ReaderGone) => Ok(exit_of(&result)?),
-            Err(failure) => Err(failure),
-        }
+        )
     })
 }
 
@@ -108,25 +105,27 @@ fn show(
     page: Option<ReportFile>,
     result: &Qualification,
     text: &str,
-) -> Result<(), Failure> {
+) -> Result<u8, Failure> {
     let printed = match context.output {
         Output::Plain => context.put(text),
         Output::Json => context.put_json(result, false),
     };
     let written = page.map_or(Ok(()), |page| page.write(context, result));
-    written.and(printed)
+    match written.and(printed) {
+        // The exit code is the verdict, whether or not anybody reads the rest.
+        Ok(()) | Err(Failure::ReaderGone) => Ok(exit_of(result)?),
+        Err(failure) => Err(failure),
+    }
 }
 
 fn exit_of(result: &Qualification) -> Result<u8, ErrorReport> {
-    let why = match result.verdict {
+    let (code, ending) = match result.verdict {
         Verdict::Passed | Verdict::Warning => return Ok(exit::OK),
-        Verdict::Skipped => "no check could run".to_owned(),
-        Verdict::Failed => {
-            let failed = (result.stages.iter()).filter(|stage| stage.verdict == Verdict::Failed);
-            let names = Vec::from_iter(failed.map(|stage| stage.name.word()));
-            format!("it has failed in: {}", names.join(", "))
-        }
+        Verdict::Skipped => (Code::QualificationIncomplete, "the run is incomplete"),
+        Verdict::Failed => (Code::NotQualified, "it has failed"),
     };
-    let what = "the cluster is not qualified";
-    Err(ErrorReport::new(Code::NotQualified, what, why))
+    let stages = (result.stages.iter()).filter(|stage| stage.verdict == result.verdict);
+    let names = Vec::from_iter(stages.map(|stage| stage.name.word()));
+    let why = format!("{ending} in: {}", names.join(", "));
+    Err(ErrorReport::new(code, "the cluster is not qualified", why))
 }

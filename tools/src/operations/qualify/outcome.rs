@@ -1,7 +1,7 @@
 //! The result of a run: what is printed, stored, and shown by the console. Pure.
 //!
-//! A verdict of a stage or of the whole run is computed from its parts, so that a stage in which nothing could be
-//! checked never counts as passed.
+//! A verdict of a stage or of the whole run is computed from its parts, so that a run beside a drained host, which
+//! has made no failover, never counts as passed.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,8 +16,10 @@ const SCHEMA: &str = "twinblk.qualify/1";
 pub(crate) struct Qualification {
     /// `twinblk.qualify/1`; within `/1` fields are only added.
     pub schema: String,
-    /// The worst verdict of the stages; `skipped` if none but the cleanup has run.
+    /// The worst verdict of the stages: `failed`, then `skipped` for an incomplete run, then `warning`.
     pub verdict: Verdict,
+    /// Whether a requested check has not run. Results that version 0.4.0 has printed lack this.
+    pub incomplete: Option<bool>,
     /// Name of the cluster.
     pub cluster: String,
     /// The host on which the command ran.
@@ -44,13 +46,11 @@ impl Qualification {
         stages: Vec<Stage>,
         suggestions: Vec<Suggestion>,
     ) -> Self {
-        // A cleanup can spoil a run, but proves nothing about the cluster.
-        let has_run = (stages.iter())
-            .any(|stage| stage.name != StageName::Cleanup && stage.verdict != Verdict::Skipped);
-        let verdicts = stages.iter().map(|stage| stage.verdict);
+        let (verdict, is_incomplete) = judge(&stages);
         Self {
             schema: SCHEMA.to_owned(),
-            verdict: Verdict::worst(verdicts.filter(|it| has_run || *it == Verdict::Failed)),
+            verdict,
+            incomplete: Some(is_incomplete),
             cluster,
             node,
             started_unix_millis,
@@ -61,11 +61,37 @@ impl Qualification {
         }
     }
 
+    /// Computes the verdicts of a stored result again. Version 0.4.0 has passed incomplete runs.
+    pub(crate) fn judged_again(mut self) -> Self {
+        for stage in &mut self.stages {
+            let mut checks = std::mem::take(&mut stage.checks);
+            if self.incomplete.is_none() {
+                checks.iter_mut().for_each(Check::upgrade);
+            }
+            *stage = Stage::new(stage.name, stage.seconds, checks);
+        }
+        let (verdict, is_incomplete) = judge(&self.stages);
+        Self {
+            verdict,
+            incomplete: Some(is_incomplete),
+            ..self
+        }
+    }
+
     /// The checks of all stages that have this verdict.
     pub(crate) fn checks(&self, verdict: Verdict) -> impl Iterator<Item = &Check> {
         let all = self.stages.iter().flat_map(|stage| &stage.checks);
         all.filter(move |check| check.verdict == verdict)
     }
+}
+
+/// The verdict of a run, and whether it is incomplete.
+fn judge(stages: &[Stage]) -> (Verdict, bool) {
+    // A cleanup can spoil a run, but proves nothing about the cluster.
+    let is_incomplete = stages.iter().all(|stage| stage.name == StageName::Cleanup)
+        || stages.iter().any(Stage::is_incomplete);
+    let verdicts = stages.iter().map(|stage| stage.verdict);
+    (Verdict::worst(verdicts, is_incomplete), is_incomplete)
 }
 
 /// A part of the run.
@@ -108,7 +134,7 @@ impl StageName {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Stage {
     pub name: StageName,
-    /// The worst verdict of the checks; `skipped` instead of `passed` if the stage's main check has not run.
+    /// The worst verdict of the checks; `skipped` if none has failed, but one that is not optional has not run.
     pub verdict: Verdict,
     /// How long it took.
     pub seconds: f64,
@@ -116,18 +142,36 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    pub(crate) fn new(name: StageName, seconds: f64, checks: Vec<Check>) -> Self {
-        let has_run = |id| (checks.iter()).any(|it| it.id == id && it.verdict != Verdict::Skipped);
-        let verdict = match Verdict::worst(checks.iter().map(|check| check.verdict)) {
-            Verdict::Passed if !name.main_check().is_none_or(has_run) => Verdict::Skipped,
-            worst => worst,
-        };
-        Self {
+    pub(crate) fn new(name: StageName, seconds: f64, mut checks: Vec<Check>) -> Self {
+        for check in &mut checks {
+            // A check that asks for an action has not passed.
+            if check.verdict == Verdict::Passed && check.next.is_some() {
+                check.verdict = Verdict::Warning;
+            }
+        }
+        let mut stage = Self {
             name,
-            verdict,
+            verdict: Verdict::Skipped,
             seconds,
             checks,
-        }
+        };
+        stage.verdict = Verdict::worst(
+            stage.made().map(|check| check.verdict),
+            stage.is_incomplete(),
+        );
+        stage
+    }
+
+    /// The checks that have run.
+    pub(crate) fn made(&self) -> impl Iterator<Item = &Check> {
+        self.checks
+            .iter()
+            .filter(|check| check.verdict != Verdict::Skipped)
+    }
+
+    fn is_incomplete(&self) -> bool {
+        let is_main = |check: &Check| self.name.main_check().is_none_or(|id| check.id == id);
+        !self.made().any(is_main) || self.checks.iter().any(Check::is_missing)
     }
 }
 
@@ -151,13 +195,14 @@ impl Verdict {
         }
     }
 
-    fn worst(all: impl Iterator<Item = Self>) -> Self {
+    fn worst(all: impl Iterator<Item = Self>, is_incomplete: bool) -> Self {
         let rank = |verdict: &Self| match verdict {
-            Self::Skipped => 0,
-            Self::Passed => 1,
-            Self::Warning => 2,
+            Self::Passed => 0,
+            Self::Warning => 1,
+            Self::Skipped => 2,
             Self::Failed => 3,
         };
+        let all = all.chain(is_incomplete.then_some(Self::Skipped));
         all.max_by_key(rank).unwrap_or(Self::Skipped)
     }
 }
@@ -170,6 +215,9 @@ pub(crate) struct Check {
     /// The host, path or disk, such as `kvm-a to kvm-b, path 1`.
     pub subject: Option<String>,
     pub verdict: Verdict,
+    /// It was skipped because the run did not ask for it, so the run is complete without it; absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
     /// What was seen, with the cause of a failure or the reason for skipping.
     pub message: String,
     /// What to do about it.
@@ -194,10 +242,35 @@ impl Check {
         Self::new(id, Verdict::Skipped, message.into())
     }
 
+    /// A skipped check that the run was not asked for.
+    pub(crate) fn optional(id: &str, message: impl Into<String>) -> Self {
+        Self {
+            optional: true,
+            ..Self::skipped(id, message)
+        }
+    }
+
+    /// Whether it makes the run incomplete.
+    pub(crate) fn is_missing(&self) -> bool {
+        self.verdict == Verdict::Skipped && !self.optional
+    }
+
+    /// Converts a check that version 0.4.0 has stored. Only its sentences tell why it was skipped.
+    fn upgrade(&mut self) {
+        const UNREQUESTED: [&str; 2] = ["only a power cut shows", "it would pause the I/O"];
+        self.optional = UNREQUESTED
+            .iter()
+            .any(|start| self.message.starts_with(start));
+        if let Some(next) = &mut self.next {
+            *next = next.replace("node resume --node ", "node resume ");
+        }
+    }
+
     fn new(id: &str, verdict: Verdict, message: String) -> Self {
         Self {
             id: id.to_owned(),
             subject: None,
+            optional: false,
             verdict,
             message,
             next: None,
@@ -314,6 +387,7 @@ mod tests {
         use StageName::{Cleanup, Guest, Speed};
         let passed = || Check::passed("volume", "");
         let skipped = || Check::skipped("b", "");
+        let optional = || Check::optional("b", "");
         let warning = || Check::warning("c", "");
         let failed = || Check::failed("d", "");
         for (stages, expected) in [
@@ -324,8 +398,14 @@ mod tests {
             ),
             (
                 vec![(Speed, vec![passed()]), (Guest, vec![skipped()])],
-                Verdict::Passed,
+                Verdict::Skipped,
             ),
+            (vec![(Cleanup, vec![passed()])], Verdict::Skipped),
+            (vec![(Speed, vec![warning()])], Verdict::Skipped),
+            (vec![(Guest, vec![warning(), skipped()])], Verdict::Skipped),
+            (vec![(Guest, vec![optional()])], Verdict::Skipped),
+            (vec![(Guest, vec![passed(), optional()])], Verdict::Passed),
+            (vec![(Guest, vec![passed().next("act")])], Verdict::Warning),
             (vec![(Speed, vec![warning(), passed()])], Verdict::Warning),
             (
                 vec![(Speed, vec![warning()]), (Cleanup, vec![failed()])],
@@ -344,12 +424,44 @@ mod tests {
         };
         let skipped = || Check::skipped("failover", "");
         assert_eq!(with(&[]), Verdict::Skipped);
+        assert_eq!(
+            with(&[Check::passed("failover", ""), skipped()]),
+            Verdict::Skipped
+        );
         assert_eq!(with(&[skipped(), skipped()]), Verdict::Skipped);
         assert_eq!(with(&[Check::passed("failover", "")]), Verdict::Passed);
         assert_eq!(
             with(&[skipped(), Check::failed("records", "")]),
             Verdict::Failed
         );
+    }
+
+    #[test]
+    fn a_pass_that_version_0_4_0_has_stored_is_judged_again() {
+        let stored = |check: Check| {
+            let mut old = serde_json::to_value(sample()).unwrap();
+            old.as_object_mut().unwrap().remove("incomplete");
+            old["verdict"] = "passed".into();
+            let checks = [Check::passed("volume", ""), check];
+            old["stages"] = serde_json::json!([{ "name": "speed", "verdict": "passed", "seconds": 1, "checks": checks }]);
+            serde_json::from_value::<Qualification>(old)
+                .unwrap()
+                .judged_again()
+        };
+        let flushes = Check::skipped(
+            "flushes",
+            "only a power cut shows whether flushed writes survive",
+        );
+        assert_eq!(stored(flushes).verdict, Verdict::Passed);
+        let note = Check::passed("doctor-guests", "").next("add memory");
+        assert_eq!(stored(note).verdict, Verdict::Warning);
+        let drained = stored(Check::skipped("stage", "").next("twinadm node resume --node b"));
+        assert_eq!(drained.verdict, Verdict::Skipped);
+        assert_eq!(
+            drained.stages[0].checks[1].next.as_deref(),
+            Some("twinadm node resume b")
+        );
+        assert_eq!(sample().judged_again(), sample());
     }
 
     #[test]

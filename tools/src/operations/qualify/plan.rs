@@ -1,22 +1,29 @@
 //! What a run will do, and the refusals that are known before it begins. Changes nothing.
 
-use replicator::admin::text::size;
+use replicator::admin::text::{quoted, size};
 use replicator::admin::{ErrorId, ErrorReport};
 
 use super::cleanup::scratch_resource;
 use super::hosts::{Hosts, is_outage};
-use super::outcome::StageName;
-use super::power_cut;
+use super::outcome::{Check, StageName};
 use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
+use super::{failures, guest, obstacles, power_cut};
 use crate::cli::{self, Pool, QualifyStage};
 use crate::client::local::data_node;
 use crate::context::{Context, Failure};
 use crate::operations::provision::check_thin_resource;
 
+/// How the advice of a check begins another run.
+pub(super) const COMMAND: &str = "twinadm qualify";
+
 pub(super) struct Plan {
     /// Without the cleanup.
     pub(super) stages: Vec<StageName>,
+    /// The stages that cannot run, each with the reasons.
+    skipped: Vec<(StageName, Vec<Check>)>,
+    /// [`COMMAND`] with the pools that were named.
+    pub(super) command: String,
     pub(super) may_disturb: bool,
     pub(super) power_cut: Option<String>,
     pub(super) site: Site,
@@ -48,28 +55,56 @@ impl Plan {
         }
         let mut plan = Self {
             stages: stages(arguments),
+            skipped: Vec::new(),
+            command: command_with(&arguments.pools),
             may_disturb: arguments.disturb,
             power_cut: arguments.power_cut.clone(),
             site: Site::Unneeded,
             steps: Vec::new(),
         };
-        if plan.needs_scratch() {
-            plan.site = match find_site(hosts, &arguments.pools) {
-                Err(failure) if is_outage(&failure) && !context.dry_run => {
-                    Site::Unreachable(failure)
-                }
-                site => site?,
-            };
+        match plan.survey(hosts, &arguments.pools) {
+            Err(failure) if is_outage(&failure) && !context.dry_run => {
+                plan.site = Site::Unreachable(failure);
+                plan.steps = vec!["check the nodes that answer, and skip the rest".to_owned()];
+            }
+            surveyed => surveyed?,
         }
-        plan.steps = plan.announcement(hosts);
         Ok(plan)
     }
 
-    pub(super) fn needs_scratch(&self) -> bool {
-        self.stages.iter().any(|it| *it != StageName::Readiness)
+    fn survey(&mut self, hosts: &Hosts, pools: &[Pool]) -> Result<(), Failure> {
+        if self.needs_scratch() {
+            let statuses = hosts.statuses()?;
+            for &stage in &self.stages {
+                let found = obstacles::of(stage, hosts, &statuses, self.may_disturb);
+                self.skipped
+                    .extend((!found.is_empty()).then_some((stage, found)));
+            }
+        }
+        // No stage may be left.
+        if self.needs_scratch() {
+            self.site = find_site(hosts, pools)?;
+        }
+        self.steps = self.announcement(hosts)?;
+        Ok(())
     }
 
-    fn announcement(&self, hosts: &Hosts) -> Vec<String> {
+    pub(super) fn obstacles_of(&self, stage: StageName) -> Option<&[Check]> {
+        let found = self.skipped.iter().find(|(name, _)| *name == stage);
+        found.map(|(_, checks)| checks.as_slice())
+    }
+
+    pub(super) fn runs(&self, stage: StageName) -> bool {
+        self.stages.contains(&stage) && self.obstacles_of(stage).is_none()
+    }
+
+    pub(super) fn needs_scratch(&self) -> bool {
+        self.stages
+            .iter()
+            .any(|&stage| stage != StageName::Readiness && self.runs(stage))
+    }
+
+    fn announcement(&self, hosts: &Hosts) -> Result<Vec<String>, Failure> {
         let [node, peer] = hosts.both();
         let mut steps = Vec::new();
         if let Site::Found { pools, has_remains } = &self.site {
@@ -79,31 +114,43 @@ impl Plan {
                 "create the scratch resource {NAME} of {size}, in {own} on {node} and {theirs} on {peer}"
             ));
         }
-        let others = match self.may_disturb {
-            true => "other guests pause, move and BOOT AGAIN, as after a real failure",
-            false => "other guests keep running",
-        };
         for stage in &self.stages {
+            if let Some(checks) = self.obstacles_of(*stage) {
+                let why =
+                    Vec::from_iter(checks.iter().map(|check| check.message.as_str())).join("; ");
+                steps.push(format!(
+                    "skip the stage {}, and so end as incomplete: {why}",
+                    stage.word()
+                ));
+                continue;
+            }
             let load = match (stage, &self.power_cut) {
                 (StageName::PowerCut, Some(host)) => power_cut::announcement(node, host),
                 (StageName::Speed, _) => {
                     "load the network and the disks fully for about a minute; other guests' I/O is slower meanwhile"
                         .to_owned()
                 }
-                (StageName::Guest, _) => {
-                    "start, migrate, back up and restore a tiny guest, and restart the daemon".to_owned()
-                }
-                (StageName::Failures, _) => {
-                    format!("write at full speed, and cut each node off in turn; {others}")
-                }
+                (StageName::Guest, _) => guest::announcement(hosts, self.may_disturb)?,
+                (StageName::Failures, _) => failures::announcement(hosts, self.may_disturb)?,
                 _ => "run doctor on both hosts".to_owned(),
             };
             steps.push(format!("{}: {load}", stage.word()));
         }
         let removal = || "remove the scratch resource, its disks and its guest".to_owned();
         steps.extend(self.needs_scratch().then(removal));
-        steps
+        Ok(steps)
     }
+}
+
+fn command_with(pools: &[Pool]) -> String {
+    pools
+        .iter()
+        .fold(COMMAND.to_owned(), |command, Pool { node, place }| {
+            let pool = node
+                .as_ref()
+                .map_or_else(|| place.clone(), |node| format!("{node}:{place}"));
+            format!("{command} --pool {}", quoted(&pool))
+        })
 }
 
 /// In their fixed order, whatever that of `--only` is.

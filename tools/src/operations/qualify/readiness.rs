@@ -101,9 +101,12 @@ fn judge(all: &[Examined], needs_drain: bool) -> Vec<Check> {
             let message = format!("{}: {}", finding.what, finding.why);
             let check = match finding.severity {
                 _ if needs_drain && OF_A_DRAIN.iter().any(|it| it.code() == finding.id) => {
-                    return Check::passed(&id, message);
+                    return Check::passed(
+                        &id,
+                        format!("as the power cut requires, {}", finding.what),
+                    );
                 }
-                Severity::Note => Check::passed(&id, message),
+                Severity::Note => Check::warning(&id, message),
                 Severity::Warning if !DECISIVE.contains(&name) => Check::warning(&id, message),
                 Severity::Warning | Severity::Critical => Check::failed(&id, message),
             };
@@ -153,7 +156,7 @@ mod tests {
             ("doctor-thin-pools", Verdict::Passed),
             ("doctor-lvm", Verdict::Warning),
             ("doctor-caches", Verdict::Failed),
-            ("doctor-syncs", Verdict::Passed),
+            ("doctor-syncs", Verdict::Warning),
             ("doctor-resources", Verdict::Failed),
         ];
         assert_eq!(seen, expected);

@@ -11,6 +11,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use super::child;
 use super::hosts::Hosts;
 use super::outcome::{Check, StageName, Suggestion};
+use super::plan::{COMMAND, Plan};
 use super::probe::{Probe, misunderstood};
 use super::schedule::{Schedule, step_timeout};
 use super::scratch;
@@ -32,7 +33,9 @@ pub(super) struct Run<'a> {
     pub(super) arbitrator: Option<String>,
     /// Whether checks may pause or move other resources.
     pub(super) may_disturb: bool,
-    hosts: &'a Hosts,
+    /// `twinadm qualify` with the pools of this run.
+    command: &'a str,
+    pub(super) hosts: &'a Hosts,
     task: &'a Task,
     schedule: Schedule,
     began: Instant,
@@ -55,7 +58,7 @@ impl<'a> Run<'a> {
         hosts: &'a Hosts,
         task: &'a Task,
         schedule: Schedule,
-        may_disturb: bool,
+        plan: &'a Plan,
     ) -> Self {
         let stage = schedule.0.first().copied().unwrap_or(StageName::Cleanup);
         let state = State {
@@ -71,7 +74,8 @@ impl<'a> Run<'a> {
             node: hosts.node.clone(),
             peer: hosts.peer.clone(),
             arbitrator: hosts.arbitrator.clone(),
-            may_disturb,
+            may_disturb: plan.may_disturb,
+            command: &plan.command,
             hosts,
             task,
             schedule,
@@ -232,7 +236,9 @@ impl<'a> Run<'a> {
     }
 
     /// Adds a check to the stage, even if that breaks off later.
-    pub(super) fn record(&self, check: Check) {
+    pub(super) fn record(&self, mut check: Check) {
+        // Without the same pools, an advised run would be refused, or would test other disks.
+        check.next = check.next.map(|next| next.replace(COMMAND, self.command));
         self.state().checks.push(check);
     }
 

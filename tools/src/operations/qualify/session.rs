@@ -4,10 +4,11 @@
 
 use std::time::{Duration, Instant};
 
-use replicator::admin::{ClusterStatus, Operation, Status};
+use replicator::admin::Operation;
 
 use super::hardware::Hardware;
 use super::hosts::Hosts;
+use super::obstacles::{self, STAGE};
 use super::outcome::{Check, Qualification, Stage, StageName};
 use super::plan::{Plan, Site};
 use super::probe::Probe;
@@ -19,8 +20,6 @@ use crate::context::clock::{now, unix_millis};
 use crate::context::{Context, Failure, Output, interrupt};
 use crate::operations::task::Task;
 
-/// The id of a check that stands for a whole stage.
-const STAGE: &str = "stage";
 const SCRATCH: &str = "scratch-resource";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +52,7 @@ impl<'a> Session<'a> {
     ) -> Self {
         let schedule = Schedule([&plan.stages[..], &[StageName::Cleanup]].concat());
         Self {
-            run: Run::new(context, hosts, task, schedule, plan.may_disturb),
+            run: Run::new(context, hosts, task, schedule, plan),
             hosts,
             task,
             plan,
@@ -102,7 +101,7 @@ impl<'a> Session<'a> {
 
     /// The first checks of the stage `speed` precede everything: on a path that drops large packets, all else hangs.
     fn check_nodes(&mut self) -> Vec<Check> {
-        if self.plan.stages.contains(&StageName::Speed) {
+        if self.plan.runs(StageName::Speed) {
             match speed::check_nodes(&self.run) {
                 Ok(true) => {}
                 Ok(false) => (self.is_peer_usable, self.scratch) = (false, Scratch::Impossible),
@@ -128,8 +127,11 @@ impl<'a> Session<'a> {
             let needs_drain = self.plan.power_cut.is_some();
             return readiness::run(&self.run, self.is_peer_usable, needs_drain);
         }
-        if let Some(check) = self.obstacle(stage)? {
-            self.run.record(check);
+        let obstacles = self.obstacles(stage)?;
+        if !obstacles.is_empty() {
+            obstacles
+                .into_iter()
+                .for_each(|check| self.run.record(check));
             return Ok(());
         }
         self.describe_hosts();
@@ -142,34 +144,34 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Provides the scratch resource for a stage. Returns a check that says why the stage cannot run.
-    fn obstacle(&mut self, stage: StageName) -> Result<Option<Check>, Failure> {
+    /// Provides the scratch resource for a stage. Returns the checks that say why the stage cannot run.
+    fn obstacles(&mut self, stage: StageName) -> Result<Vec<Check>, Failure> {
+        // The administrator has not agreed to a stage that was announced as skipped.
+        if let Some(announced) = self.plan.obstacles_of(stage) {
+            return Ok(announced.to_vec());
+        }
         if self.scratch == Scratch::Impossible {
             let why = "an earlier check has failed, so there is no working scratch resource";
-            return Ok(Some(Check::skipped(STAGE, why)));
+            return Ok(vec![Check::skipped(STAGE, why)]);
         }
         let plan = self.plan;
         let pools = match &plan.site {
             Site::Found { pools, .. } => pools,
             Site::Unreachable(failure) => {
                 self.scratch = Scratch::Impossible;
-                return Ok(Some(failed(SCRATCH, failure)));
+                return Ok(vec![failed(SCRATCH, failure)]);
             }
-            Site::Unneeded => return Ok(None),
+            Site::Unneeded => return Ok(Vec::new()),
         };
-        for node in self.hosts.both() {
-            let status = self.run.status(node)?.status;
-            let ordered = ordered_obstacle(stage, node, node == self.hosts.node, &status.cluster);
-            let risk = risk_of_load(stage, &status).filter(|_| !plan.may_disturb);
-            if let Some(check) = ordered.or(risk) {
-                return Ok(Some(check));
-            }
+        let found = obstacles::of(stage, self.hosts, &self.hosts.statuses()?, plan.may_disturb);
+        if !found.is_empty() {
+            return Ok(found);
         }
         let provided = self.create(pools).and_then(|()| self.run.settle());
-        Ok(provided.err().map(|failure| {
+        Ok(Vec::from_iter(provided.err().map(|failure| {
             self.scratch = Scratch::Impossible;
             failed(SCRATCH, &failure)
-        }))
+        })))
     }
 
     fn create(&mut self, pools: &[String; 2]) -> Result<(), Failure> {
@@ -226,86 +228,5 @@ impl<'a> Session<'a> {
             context.put(&text::stage(&stage, context.color)).ok();
         }
         self.stages.push(stage);
-    }
-}
-
-/// A state that an operator has ordered for `node`, and in which `stage` cannot run. Pure.
-fn ordered_obstacle(
-    stage: StageName,
-    node: &str,
-    is_this_host: bool,
-    cluster: &ClusterStatus,
-) -> Option<Check> {
-    let uses_both = matches!(stage, StageName::Guest | StageName::Failures);
-    let (state, command) = if cluster.standby && (uses_both || is_this_host) {
-        ("is drained", "node resume")
-    } else if cluster.maintenance && uses_both {
-        ("is in maintenance", "maintenance off")
-    } else if cluster.frozen && stage == StageName::Failures {
-        ("has its automation frozen", "freeze-automation off")
-    } else {
-        return None;
-    };
-    let check = Check::skipped(STAGE, format!("{node} {state}"));
-    Some(check.next(format!("twinadm {command} --node {node}")))
-}
-
-/// The load of `stage` may separate the hosts. Without the arbitrator's vote neither could then go on, and all guests
-/// would be killed. Pure.
-fn risk_of_load(stage: StageName, status: &Status) -> Option<Check> {
-    let arbitrator = status.cluster.arbitrator.as_ref()?;
-    let mut others = status
-        .resources
-        .iter()
-        .filter(|it| it.up && it.name != NAME);
-    let at_risk =
-        others.find(|it| !arbitrator.seen || it.without_vote.contains(&arbitrator.node))?;
-    let why = format!(
-        "{} does not vote, so {} would stop if the load separated the hosts",
-        arbitrator.node, at_risk.name
-    );
-    let check =
-        Check::skipped(STAGE, why).next("bring the arbitrator back, as twinadm status advises");
-    matches!(stage, StageName::Speed | StageName::Failures).then_some(check)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::StageName::{Failures, Guest, PowerCut, Speed};
-    use super::*;
-    use crate::render::samples::healthy;
-
-    #[test]
-    fn a_stage_is_skipped_only_if_it_needs_what_an_operator_has_switched_off() {
-        let skipped = |is_this_host, change: fn(&mut ClusterStatus)| {
-            let mut cluster = healthy().cluster;
-            change(&mut cluster);
-            let mut all = vec![Speed, Guest, Failures, PowerCut];
-            all.retain(|it| ordered_obstacle(*it, "kvm-b", is_this_host, &cluster).is_some());
-            all
-        };
-        assert!(skipped(true, |_| {}).is_empty());
-        assert_eq!(skipped(false, |it| it.standby = true), [Guest, Failures]);
-        assert_eq!(skipped(true, |it| it.standby = true).len(), 4);
-        assert_eq!(skipped(true, |it| it.maintenance = true), [Guest, Failures]);
-        assert_eq!(skipped(false, |it| it.frozen = true), [Failures]);
-    }
-
-    #[test]
-    fn the_link_is_not_saturated_while_other_resources_lack_the_vote_of_the_arbitrator() {
-        let skipped = |status: &Status| {
-            let mut all = vec![Speed, Guest, Failures];
-            all.retain(|it| risk_of_load(*it, status).is_some());
-            all
-        };
-        let mut status = healthy();
-        assert!(skipped(&status).is_empty());
-        status.resources[1].without_vote = vec!["arb".to_owned()];
-        assert_eq!(skipped(&status), [Speed, Failures]);
-        status.resources.truncate(1);
-        status.cluster.arbitrator.as_mut().unwrap().seen = false;
-        assert_eq!(skipped(&status), [Speed, Failures]);
-        NAME.clone_into(&mut status.resources[0].name);
-        assert!(skipped(&status).is_empty());
     }
 }

@@ -70,9 +70,9 @@ pub(super) fn headline(result: &Qualification) -> String {
     match result.verdict {
         Verdict::Warning => {
             let warnings = result.checks(Verdict::Warning).count();
-            format!("passed with {}", counted(warnings, "warning"))
+            format!("completed with {}", counted(warnings, "warning"))
         }
-        Verdict::Skipped => "nothing was checked".to_owned(),
+        Verdict::Skipped => "incomplete".to_owned(),
         Verdict::Passed | Verdict::Failed => result.verdict.word().to_owned(),
     }
 }
@@ -99,9 +99,9 @@ pub(super) fn summary(result: &Qualification) -> Vec<String> {
             .checks
             .iter()
             .filter(|it| it.verdict == Verdict::Skipped));
-        match stage.verdict {
-            Verdict::Skipped => Some(name.to_owned()),
-            _ => (!checks.is_empty()).then(|| format!("part of {name} ({checks})")),
+        match stage.made().next() {
+            None => Some(name.to_owned()),
+            Some(_) => (!checks.is_empty()).then(|| format!("part of {name} ({checks})")),
         }
     });
     let absent = (PROVING.into_iter())
@@ -228,12 +228,16 @@ failed: 1 of 7 checks (link) in 4m12s; skipped: part of guest (backup), failures
 
     #[test]
     fn a_partial_run_names_the_stages_that_it_left_out() {
-        let stage = Stage::new(StageName::Speed, 9.0, vec![Check::warning("disk", "slow")]);
+        let stage = Stage::new(
+            StageName::Speed,
+            9.0,
+            vec![Check::warning("volume", "slow")],
+        );
         let (cluster, node) = ("lab".to_owned(), "kvm-a".to_owned());
         let result = Qualification::new(cluster, node, 0, 9.0, vec![], vec![stage], vec![]);
         assert_eq!(
             ending(&result, false),
-            "\npassed with 1 warning: 1 check in 9s; not run: readiness, guest, failures, power-cut\n"
+            "\ncompleted with 1 warning: 1 check in 9s; not run: readiness, guest, failures, power-cut\n"
         );
     }
 

@@ -100,7 +100,7 @@ struct Findings {
 
 impl Findings {
     fn expect_pass(&self) -> Result<()> {
-        expect(self.has_passed, "qualify has failed")
+        expect(self.has_passed, "qualify has failed, or is incomplete")
     }
 
     /// Expects a check whose line has all these words.
@@ -139,6 +139,11 @@ fn end(lab: &Lab, name: &str) -> Result<Findings> {
     let checks = lab.run(KvmA, &format!("python3 -c '{LIST_CHECKS}'"))?;
     print!("{checks}");
     let has_passed = exit.trim() == "0";
+    let last = lab.run(
+        KvmA,
+        "twinadm qualify --last > /dev/null 2>&1 && echo 0 || echo $?",
+    )?;
+    expect(last.trim() == exit.trim(), "--last has another exit code")?;
     Ok(Findings { has_passed, checks })
 }
 

@@ -15,8 +15,10 @@ use crate::client::orders::unexpected;
 use crate::client::{ask, call};
 use crate::context::Failure;
 use crate::context::clock::{Deadline, now};
+use crate::operations::qualify::hosts::Hosts;
 use crate::operations::qualify::outcome::Check;
 use crate::operations::qualify::run::Run;
+use crate::operations::qualify::scratch::NAME;
 
 /// How long a prediction may lag behind the last failover, which may have moved other resources, too.
 const PREDICTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,6 +52,55 @@ struct Stakes {
     would_be_fenced: bool,
     would_harm: bool,
     would_lose_writes: bool,
+}
+
+impl Stakes {
+    /// For a cut of `node`, without `would_harm`.
+    fn of(hosts: &Hosts, node: &str, may_disturb: bool) -> Result<Self, Failure> {
+        let mut stakes = Self {
+            may_disturb,
+            ..Self::default()
+        };
+        let is_host = hosts.both().contains(&node);
+        for (host, mut status) in hosts.both().into_iter().zip(hosts.statuses()?) {
+            status.resources.retain(|resource| resource.name != NAME);
+            stakes.has_other_resources |= !status.resources.is_empty();
+            stakes.would_lose_writes |=
+                host == node && status.resources.iter().any(acknowledges_alone);
+            let has_hook = status.cluster.veto_hooks.iter().any(|hook| hook == "fence");
+            stakes.would_be_fenced |= has_hook && is_host && host != node;
+        }
+        Ok(stakes)
+    }
+}
+
+/// What the stage will do. Whether a cut would harm another resource is known only just before it.
+pub(in crate::operations::qualify) fn announcement(
+    hosts: &Hosts,
+    may_disturb: bool,
+) -> Result<String, Failure> {
+    let Some(arbitrator) = &hosts.arbitrator else {
+        return Ok("write at full speed; without an arbitrator nothing fails over, so the run ends as incomplete".to_owned());
+    };
+    let (mut whole, mut scratch, mut others) = (Vec::new(), Vec::new(), "");
+    for node in [&hosts.node, &hosts.peer, arbitrator] {
+        let stakes = Stakes::of(hosts, node, may_disturb)?;
+        let scope = Scope::of(stakes);
+        match scope {
+            Scope::Node => whole.push(node.as_str()),
+            Scope::Scratch(_) => scratch.push(node.as_str()),
+        }
+        if scope == Scope::Node && stakes.has_other_resources && node != arbitrator {
+            others = "; other guests pause, move and BOOT AGAIN, as after a real failure";
+        }
+    }
+    let cuts = [("", whole), ("only the scratch resource on ", scratch)];
+    let cuts = cuts.iter().filter(|(_, nodes)| !nodes.is_empty());
+    let cuts = Vec::from_iter(cuts.map(|(what, nodes)| format!("{what}{}", nodes.join(", "))));
+    Ok(format!(
+        "write at full speed, and in turn cut off {}{others}",
+        cuts.join(", and ")
+    ))
 }
 
 impl Scope {
@@ -94,23 +145,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
-        let mut stakes = Stakes {
-            may_disturb: run.may_disturb,
-            ..Stakes::default()
-        };
-        let is_host = run.hosts().contains(&node);
-        for host in run.hosts() {
-            let status = run.status(host)?.status;
-            let mut names = status.resources.iter().map(|it| &it.name);
-            stakes.has_other_resources |= names.any(|name| name != run.resource());
-            let mut others = status
-                .resources
-                .iter()
-                .filter(|it| it.name != run.resource());
-            stakes.would_lose_writes |= host == node && others.any(acknowledges_alone);
-            let has_hook = status.cluster.veto_hooks.iter().any(|it| it == "fence");
-            stakes.would_be_fenced |= has_hook && is_host && host != node;
-        }
+        let mut stakes = Stakes::of(run.hosts, node, run.may_disturb)?;
         let wanted = Scope::of(stakes);
         let deadline = Deadline::after(Some(PREDICTION_TIMEOUT));
         loop {

@@ -55,7 +55,8 @@ pub(super) fn check(
     let record = |check: Check| run.record(check.about(host));
     if run.arbitrator.is_none() {
         let why = "without an arbitrator no host takes over by itself";
-        record(Check::skipped(ID, why));
+        let next = "add one, or leave this stage out: twinadm qualify --only readiness,speed,guest";
+        record(Check::skipped(ID, why).next(next));
         return Ok(());
     }
     let plan = Plan::make(run, host)?;

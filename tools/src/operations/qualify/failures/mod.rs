@@ -22,6 +22,7 @@ use replicator::admin::ResourceStatus;
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::cut::announcement;
 use super::guest::{self, Guest};
 use super::outcome::Check;
 use super::probe::to_value;
@@ -101,7 +102,7 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
         })?;
     }
     let Some(node) = &run.arbitrator else {
-        run.record(Check::skipped(arbitrator::ID, "the cluster has none"));
+        run.record(Check::optional(arbitrator::ID, "the cluster has none"));
         return Ok(());
     };
     attempt(run, Trial::Arbitrator, node, || {

@@ -37,13 +37,13 @@ use self::host::WAIT_MAX;
 pub(super) use self::host::{Probe, answer, clean};
 use self::hypervisor::{Finding, Hypervisor, Platform, judge};
 use self::records::{BLOCK_LEN, BOOT_SECTOR, Record};
-pub(super) use self::stage::run;
+pub(super) use self::stage::{announcement, run};
 use super::probe;
 use super::run::{Run, describe};
 use crate::client::local;
 use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
-use crate::context::Failure;
 use crate::context::clock::{Deadline, POLL, now};
+use crate::context::{Context, Failure};
 use crate::operations::guest::socket_of;
 
 /// Time from the start of QEMU to the first record, which is mostly that of an emulated BIOS.
@@ -187,8 +187,8 @@ fn write_program(mut volume: Nbd) -> io::Result<()> {
 }
 
 /// `migrate-to = "peer"` needs TLS.
-fn can_migrate(run: &Run<'_>) -> Result<bool, Failure> {
-    Ok(run.context.load_config()?.config.net.tls != Tls::Off)
+fn can_migrate(context: &Context) -> Result<bool, Failure> {
+    Ok(context.load_config()?.config.net.tls != Tls::Off)
 }
 
 /// Starts the guest on `node`, which serves its volume, and waits until it writes. Returns that record, and how long
@@ -198,7 +198,7 @@ fn start(run: &Run<'_>, node: &str) -> Result<(Record, Duration), Failure> {
     if scratch_status(run, &run.node)?.guest.is_none() {
         // The guest has nothing to save, so a stop need not ask it.
         let mut keys = vec![("domain", name), ("on-demote", "destroy")];
-        keys.extend(can_migrate(run)?.then_some(("migrate-to", "peer")));
+        keys.extend(can_migrate(run.context)?.then_some(("migrate-to", "peer")));
         let pair = |(key, value): &(&str, &str)| format!("resource.{name}.guest.{key}={value}");
         let pairs: Vec<String> = keys.iter().map(pair).collect();
         let words = ["set"].into_iter().chain(pairs.iter().map(String::as_str));

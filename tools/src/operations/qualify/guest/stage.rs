@@ -16,8 +16,10 @@ use super::audit::{Audit, ledger};
 use super::records::{Ledger, Record};
 use super::replica::Replica;
 use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, start, survey};
-use crate::context::Failure;
+use crate::client::orders::status_report;
+use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
+use crate::operations::qualify::hosts::Hosts;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::{Run, describe};
 use crate::operations::qualify::scratch;
@@ -34,6 +36,22 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The least time that a step is expected to take.
 const STEP_TIME_MIN: Duration = Duration::from_secs(5);
+
+/// What [`run`] will do.
+pub(in crate::operations::qualify) fn announcement(
+    hosts: &Hosts,
+    may_disturb: bool,
+) -> Result<String, Failure> {
+    let here = hosts.on(&hosts.node);
+    let migrate = if can_migrate(&here)? { " migrate," } else { "" };
+    let restart = match restart_obstacle(&here, may_disturb)? {
+        None => ", and restart the daemon",
+        Some(_) => "",
+    };
+    Ok(format!(
+        "start,{migrate} back up and restore a tiny guest{restart}"
+    ))
+}
 
 pub(in crate::operations::qualify) fn run(run: &Run<'_>) -> Result<(), Failure> {
     let (platform, findings) = survey(run);
@@ -62,8 +80,10 @@ pub(in crate::operations::qualify) fn run(run: &Run<'_>) -> Result<(), Failure> 
         return stage.restart_daemon();
     }
     // Without a migration, the checks of this host still work.
-    let message = format!("the guest has not migrated from {peer}");
-    run.record(Check::skipped(MIGRATION, message).about(format!("{node} to {peer}")));
+    if can_migrate(run.context)? {
+        let message = format!("the guest has not migrated from {peer}");
+        run.record(Check::skipped(MIGRATION, message).about(format!("{node} to {peer}")));
+    }
     stage.start(node)?;
     stage.restart_daemon()?;
     let backup = stage.back_up()?;
@@ -168,9 +188,9 @@ impl<'a> Stage<'a> {
 
     fn migrate(&mut self, from: &'a str, to: &'a str) -> Result<(), Failure> {
         let (run, subject) = (self.run, format!("{from} to {to}"));
-        if !can_migrate(run)? {
+        if !can_migrate(run.context)? {
             let message = "the guest's memory travels within TLS, and [net] tls is \"off\"";
-            run.record(Check::skipped(MIGRATION, message).about(subject));
+            run.record(Check::optional(MIGRATION, message).about(subject));
             return Ok(());
         }
         if !self.runs_on(MIGRATION, &subject, from) || !self.has_time(MIGRATION, &subject, 2) {
@@ -231,36 +251,13 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    /// While a daemon restarts, the guests of its host wait for their disks, and those of the other host lose their
-    /// mirror. So any other resource that is up there would notice.
     fn restart_daemon(&mut self) -> Result<(), Failure> {
         let (run, node) = (self.run, self.run.node.as_str());
-        let resources = run.status(node)?.status.resources;
-        let other = resources
-            .iter()
-            .find(|it| it.up && it.name != run.resource());
-        if let Some(other) = other.filter(|_| !run.may_disturb) {
-            let message = format!(
-                "it would pause the I/O of other resources, such as {}",
-                other.name
-            );
-            let check = Check::skipped(RESTART, message).about(node);
-            run.record(check.next("to allow that: twinadm qualify --only guest --disturb"));
+        if let Some(check) = restart_obstacle(&run.on(node), run.may_disturb)? {
+            run.record(check.about(node));
             return Ok(());
         }
         if !self.runs_on(RESTART, node, node) || !self.has_time(RESTART, node, 1) {
-            return Ok(());
-        }
-        // A start reads the files as they are.
-        let pending = match apply_files(&run.on(node), None, true) {
-            Ok(changes) => {
-                pending_edit(&changes).map(|key| format!("it would put an edit into force: {key}"))
-            }
-            Err(report) => Some(format!("it would read the files again: {}", report.what)),
-        };
-        if let Some(message) = pending {
-            let check = Check::skipped(RESTART, message).about(node);
-            run.record(check.next("to see what waits: twinadm adjust --dry-run"));
             return Ok(());
         }
         run.step(&format!("restarting the daemon on {node}"));
@@ -378,6 +375,32 @@ impl Effect {
                 .with(figure.limit(max.as_secs_f64())),
         }
     }
+}
+
+/// The skipped check, if this host's daemon must not be restarted. Meanwhile the guests of its host wait for their disks,
+/// and those of the other host lose their mirror. So any other resource that is up there would notice.
+fn restart_obstacle(here: &Context, may_disturb: bool) -> Result<Option<Check>, Failure> {
+    let resources = status_report(here, None)?.status.resources;
+    let other = resources
+        .iter()
+        .find(|resource| resource.up && resource.name != scratch::NAME);
+    if let Some(other) = other.filter(|_| !may_disturb) {
+        let message = format!(
+            "it would pause the I/O of other resources, such as {}",
+            other.name
+        );
+        let next = "to allow that: twinadm qualify --only guest --disturb";
+        return Ok(Some(Check::optional(RESTART, message).next(next)));
+    }
+    // A start reads the files as they are.
+    let pending = match apply_files(here, None, true) {
+        Ok(changes) => {
+            pending_edit(&changes).map(|key| format!("it would put an edit into force: {key}"))
+        }
+        Err(report) => Some(format!("it would read the files again: {}", report.what)),
+    };
+    let next = "to see what waits: twinadm adjust --dry-run";
+    Ok(pending.map(|message| Check::skipped(RESTART, message).next(next)))
 }
 
 /// The key of a difference between the files and what runs, which a restart would remove.

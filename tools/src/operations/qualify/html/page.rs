@@ -76,19 +76,23 @@ fn icon(verdict: Verdict) -> String {
     )
 }
 
-fn badge(verdict: Verdict) -> String {
+fn badge(verdict: Verdict, label: &str) -> String {
     let word = verdict.word();
     format!(
-        "<span class=\"badge {word}\">{}{word}</span>",
+        "<span class=\"badge {word}\">{}{label}</span>",
         icon(verdict)
     )
 }
 
 fn tile(stage: &Stage) -> String {
+    let label = match stage.verdict {
+        Verdict::Skipped if stage.made().next().is_some() => "incomplete",
+        verdict => verdict.word(),
+    };
     let (id, title) = (stage.name.word(), title(stage.name));
     format!(
         "<a href=\"#{id}\"><b>{title}</b>{}</a>",
-        badge(stage.verdict)
+        badge(stage.verdict, label)
     )
 }
 
@@ -102,6 +106,11 @@ fn section(title: &str, body: &str) -> String {
 fn findings(result: &Qualification) -> String {
     let found = result
         .checks(Verdict::Failed)
+        .chain(
+            result
+                .checks(Verdict::Skipped)
+                .filter(|check| check.is_missing()),
+        )
         .chain(result.checks(Verdict::Warning));
     let rows = found.map(|check| row(check, ""));
     section("Needs attention", &String::from_iter(rows))
@@ -148,7 +157,7 @@ fn row(check: &Check, figures: &str) -> String {
     }
     format!(
         "<div class=\"check\">{}<p><b>{}</b> <span class=\"subtle\">{}</span></p><div>{seen}</div></div>\n",
-        badge(check.verdict),
+        badge(check.verdict, check.verdict.word()),
         Text(&check.id),
         Text(check.subject.as_deref().unwrap_or_default()),
     )

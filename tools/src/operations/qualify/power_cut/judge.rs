@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use replicator::admin::text::{duration, quoted};
 
-use super::super::outcome::{Check, Figure, Unit, Verdict};
+use super::super::outcome::{Check, Figure, Unit};
 use super::witness::{Closing, Replica, Vote};
 
 /// How the wait for the cut and the boot has ended.
@@ -143,16 +143,13 @@ pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
             ))]
         }
         Ending::Booted(aftermath) => {
-            let mut cut = cut_check(aftermath.cut(), host);
+            let cut = cut_check(aftermath.cut(), host);
             let records = records_check(
                 &aftermath.records(places.uses_fua),
                 aftermath.confirmed_records,
                 places,
             );
             let votes = votes_check(&aftermath.votes(), places);
-            if [&cut, &records, &votes].map(|it| it.verdict) == [Verdict::Passed; 3] {
-                cut = cut.next(format!("to end its standby: twinadm node resume {host}"));
-            }
             vec![cut, records, votes]
         }
     };
@@ -293,7 +290,7 @@ fn moved_store(state_dir: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::outcome::Verdict::{Failed, Passed, Skipped};
+    use super::super::super::outcome::Verdict::{self, Failed, Passed, Skipped};
     use super::*;
 
     const fn vote(round: u32, view: u64) -> Vote {

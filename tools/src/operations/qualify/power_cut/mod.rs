@@ -25,6 +25,7 @@ use self::load::Load;
 pub(super) use self::refusal::check;
 pub(super) use self::witness::{Probe, answer};
 use self::witness::{Replica, Store, Vote};
+use super::outcome::{Suggestion, Verdict};
 use super::run::Run;
 use crate::client::{self, orders::unexpected};
 use crate::context::clock::Deadline;
@@ -56,7 +57,14 @@ pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
         peer: None,
     };
     command(run, connect).ok();
-    for check in judge::checks(&ending?, &places) {
+    let checks = judge::checks(&ending?, &places);
+    if checks.iter().all(|check| check.verdict == Verdict::Passed) {
+        run.suggest(Suggestion {
+            command: format!("twinadm node resume {host}"),
+            reason: format!("{host} is still drained, so no guest can fail over to it"),
+        });
+    }
+    for check in checks {
         run.record(check);
     }
     Ok(())

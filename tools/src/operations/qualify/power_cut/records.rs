@@ -1,6 +1,6 @@
 //! The numbered records on the scratch volume: what each holds, where it lies, and which ones a disk lacks.
 //!
-//! Its start is a ring of records. Their content follows from the run's seed and their number, so that neither an
+//! The volume begins with a ring of records. Their content follows from the run's seed and their number, so that neither an
 //! earlier run nor an earlier lap can stand in for a lost write, and no disk can compress them.
 
 use std::io;

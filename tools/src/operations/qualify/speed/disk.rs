@@ -145,7 +145,7 @@ impl Disk {
             Check::warning(FLUSHES_ID, message).next(format!("{repair}. The only proof: {proof}"))
         };
         let check = match self.doubt() {
-            None => Check::skipped(
+            None => Check::optional(
                 FLUSHES_ID,
                 "only a power cut shows whether flushed writes survive",
             )

@@ -130,7 +130,9 @@ fn has_time(run: &Run, id: &str) -> Result<bool, Failure> {
     run.check_in()?;
     let fits = run.time_left() >= STEP_TIME;
     if !fits {
-        run.record(Check::skipped(id, "the stage's time is used up"));
+        run.record(
+            Check::skipped(id, "the stage's time is used up").next("twinadm qualify --only speed"),
+        );
     }
     Ok(fits)
 }
