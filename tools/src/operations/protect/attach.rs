@@ -33,11 +33,11 @@ enum Step {
     Plug,
 }
 
-fn plan(must_add: bool, is_defined: bool, replicates_state: bool) -> Vec<Step> {
+fn plan(must_add: bool, is_defined: bool) -> Vec<Step> {
     let steps = [
         must_add.then_some(Step::AddVolume),
         (!is_defined).then_some(Step::Define),
-        replicates_state.then_some(Step::SendState),
+        Some(Step::SendState),
         Some(Step::Plug),
     ];
     steps.into_iter().flatten().collect()
@@ -66,6 +66,23 @@ fn run(
     let hosts = Hosts::find(context)?;
     let table = libvirt_guest(&hosts, name)?;
     let domain = &table.domain;
+    if !table.replicate_state {
+        let why = format!(
+            "its definition is not replicated, so it would lack the disk after a failover to {}",
+            hosts.peer
+        );
+        let refusal = ErrorReport::new(
+            ErrorId::GuestUnfit,
+            format!("{domain} gets no further disk"),
+            why,
+        )
+        .next(format!(
+            "to replicate it: twinadm guest protect {}",
+            quoted(domain)
+        ))
+        .next("or run the command without --attach, and add the disk on both hosts yourself");
+        return Err(refusal.into());
+    }
     settle(context, &hosts.libvirt, domain, Action::AttachVolume)?;
     let facts = hosts.facts(domain)?;
     let resource = facts.resource(name).filter(|it| it.is_primary);
@@ -83,11 +100,7 @@ fn run(
     let changes = inventories.any(|it| it.disk(&target).is_none());
     let mut steps = Vec::new();
     let is_defined = facts.domain.defined.disk(&target).is_some();
-    for step in plan(
-        is_new || addition.size.is_some(),
-        is_defined,
-        table.replicate_state,
-    ) {
+    for step in plan(is_new || addition.size.is_some(), is_defined) {
         let text = match (step, addition.size) {
             (Step::AddVolume, Some(size)) => check_addition(context, &addition, size)?.join("\n"),
             (Step::AddVolume, None) => format!("{name}: add volume {number}"),
@@ -120,10 +133,6 @@ fn run(
     })?;
     if let Executed::DryRun(code) = executed {
         return Ok(code);
-    }
-    if !table.replicate_state {
-        let peer = &hosts.peer;
-        context.tell_result(&format!("{domain}: its definition is not replicated, so {peer} lacks the disk: twinadm guest protect {}", quoted(domain)));
     }
     put_done(
         context,
@@ -222,12 +231,7 @@ mod tests {
         };
         let invariant = |it: &[bool; 4]| assert!(it.iter().rev().is_sorted(), "{it:?}");
         assert_eq!(
-            after_every_step(
-                &[false; 4],
-                |it| plan(!it[0], it[1], true),
-                apply,
-                invariant
-            ),
+            after_every_step(&[false; 4], |it| plan(!it[0], it[1]), apply, invariant),
             [true; 4]
         );
     }
