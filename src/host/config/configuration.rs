@@ -57,6 +57,13 @@ impl Configuration {
             if table.path == ["net"] {
                 table.entries.push(self.extensions.compression_entry());
             }
+            if let [first, resource] = &table.path[..]
+                && first == "resource"
+            {
+                table
+                    .entries
+                    .push(self.extensions.unmanaged_entry(resource));
+            }
             if let [first, resource, last] = &table.path[..]
                 && [first, last] == ["resource", "guest"]
             {
@@ -96,6 +103,8 @@ pub struct Extensions {
     is_fua_disabled: bool,
     /// `restart` of the guests' tables. The default is left out.
     restart: BTreeMap<String, RestartPolicy>,
+    /// `unmanaged` of the resources. The default is left out.
+    unmanaged: BTreeMap<String, bool>,
 }
 
 /// [`Extensions`] while files are read.
@@ -123,6 +132,11 @@ impl DraftExtensions {
         {
             self.read.is_fua_disabled = section.boolean("fua", found) == Some(false);
             section.finish(found);
+        }
+        if let Some(resource) = resource
+            && parent.boolean("unmanaged", found) == Some(true)
+        {
+            self.read.unmanaged.insert(resource.to_owned(), true);
         }
         let what = match resource {
             Some(_) => format!("backup of {}", parent.what()),
@@ -193,6 +207,20 @@ impl Extensions {
     #[must_use]
     pub fn allows_fua(&self) -> bool {
         !self.is_fua_disabled
+    }
+
+    /// Whether guests that do not fail over are meant to use the resource.
+    #[must_use]
+    pub fn is_unmanaged(&self, resource: &str) -> bool {
+        self.unmanaged.contains_key(resource)
+    }
+
+    fn unmanaged_entry(&self, resource: &str) -> Entry {
+        optional(
+            "unmanaged",
+            Value::Truth(self.is_unmanaged(resource)),
+            &Value::Truth(false),
+        )
     }
 
     fn compression_entry(&self) -> Entry {
@@ -277,6 +305,9 @@ impl Extensions {
         Self {
             backup: mixed(&self.backup, &new.backup, |it| is_selected(it.as_deref())),
             restart: mixed(&self.restart, &new.restart, |it| is_selected(Some(it))),
+            unmanaged: mixed(&self.unmanaged, &new.unmanaged, |name| {
+                is_selected(Some(name))
+            }),
             notify: if is_selected(None) { new } else { self }.notify.clone(),
             compression: if is_selected(None) { new } else { self }.compression,
             is_fua_disabled: if is_selected(None) { new } else { self }.is_fua_disabled,
@@ -286,7 +317,13 @@ impl Extensions {
     /// The keys that have other values in `new`.
     pub fn differences(&self, new: &Self) -> Vec<super::Difference> {
         let resources = BTreeSet::from_iter(self.restart.keys().chain(new.restart.keys()));
+        let unmanaged = BTreeSet::from_iter(self.unmanaged.keys().chain(new.unmanaged.keys()));
         let tables = |side: &Self| {
+            let unmanaged = unmanaged.iter().map(|resource| Table {
+                path: ["resource", resource].map(str::to_owned).into(),
+                repeated: false,
+                entries: vec![side.unmanaged_entry(resource)],
+            });
             let guests = resources.iter().map(|resource| Table {
                 path: ["resource", resource, "guest"].map(str::to_owned).into(),
                 repeated: false,
@@ -297,7 +334,13 @@ impl Extensions {
                 repeated: false,
                 entries: vec![side.compression_entry()],
             };
-            Vec::from_iter(side.tables().into_iter().chain(guests).chain([net]))
+            Vec::from_iter(
+                side.tables()
+                    .into_iter()
+                    .chain(unmanaged)
+                    .chain(guests)
+                    .chain([net]),
+            )
         };
         super::difference::changed_keys(&tables(self), &tables(new))
     }
