@@ -19,6 +19,7 @@ pub mod bad_sectors;
 pub mod config;
 pub mod config_editor;
 pub mod disk_cache;
+pub mod disk_error_policy;
 pub mod disk_evidence;
 pub mod disk_identity;
 pub mod disk_owner;

@@ -1,0 +1,164 @@
+//! Reads how a guest's disks react to the end of their connection. Pure.
+//!
+//! libvirt's live definition has all disks. QEMU's command line lacks those that were plugged in or switched later.
+
+use std::path::Path;
+
+use roxmltree::{Document, Node};
+
+use crate::qemu_disks::names_without_delay;
+use twinblk_control::policy::guest_risk::OnDisconnect;
+
+/// One entry for each disk of `definition` that uses a volume of `resource`; `None` if it is no XML. The target of a
+/// block job does not count, since its errors end only the job.
+#[must_use]
+pub fn in_definition(definition: &str, resource: &str) -> Option<Vec<OnDisconnect>> {
+    fn value<'a>(parent: Node<'a, '_>, element: &str, name: &str) -> Option<&'a str> {
+        parent
+            .children()
+            .find(|child| child.has_tag_name(element))?
+            .attribute(name)
+    }
+    let of_source = |source: Node<'_, '_>| {
+        let mut parents = source
+            .ancestors()
+            .take_while(|node| !node.has_tag_name("mirror"));
+        let disk = parents.find(|node| node.has_tag_name("disk"))?;
+        if let Some(path) = source.attribute("path") {
+            return is_vhost_socket(path, resource).then_some(OnDisconnect::Waits);
+        }
+        // The directory may have several names, such as /run and /var/run.
+        let socket = Path::new(value(source, "host", "socket")?);
+        let has_delay = value(source, "reconnect", "delay").is_some_and(|delay| delay != "0");
+        let writes = value(disk, "driver", "error_policy");
+        let reads = value(disk, "driver", "rerror_policy").or(writes);
+        (socket.file_stem()? == resource)
+            .then(|| OnDisconnect::of_nbd(has_delay, [writes, reads] == [Some("stop"); 2]))
+    };
+    let document = Document::parse(definition).ok()?;
+    let sources = document
+        .descendants()
+        .filter(|node| node.has_tag_name("source"));
+    Some(sources.filter_map(of_source).collect())
+}
+
+/// The same for QEMU's `arguments`. A block node counts as stopping on errors only if all hard disks do.
+#[must_use]
+pub fn in_arguments(arguments: &[String], resource: &str) -> Vec<OnDisconnect> {
+    // JSON and `key=value` become alike.
+    let plain = |value: &str| value.replace("\":", "=").replace(['"', ' '], "");
+    let options = Vec::from_iter(
+        arguments
+            .windows(2)
+            .map(|pair| (pair[0].trim_start_matches('-'), plain(&pair[1]))),
+    );
+    let stops = |value: &str| value.contains("werror=stop") && value.contains("rerror=stop");
+    let hard_disks = options.iter().filter(|(option, value)| {
+        *option == "device" && value.contains("drive=") && !value.contains("-cd,")
+    });
+    let all_stop = hard_disks.map(|(_, value)| stops(value)).min() == Some(true);
+    let socket = format!("/{resource}.sock");
+    let of_option = |(option, value): &(&str, String)| match *option {
+        "chardev" => (value.split(',').any(|path| is_vhost_socket(path, resource)))
+            .then_some(OnDisconnect::Waits),
+        "blockdev" | "drive" | "hda" | "hdb" | "hdc" | "hdd" if value.contains(&socket) => {
+            Some(OnDisconnect::of_nbd(
+                !names_without_delay(value, &socket),
+                all_stop || stops(value),
+            ))
+        }
+        _ => None,
+    };
+    options.iter().filter_map(of_option).collect()
+}
+
+fn is_vhost_socket(path: &str, resource: &str) -> bool {
+    let rest = path
+        .rsplit_once("/vhost/")
+        .and_then(|(_, file)| file.strip_prefix(resource));
+    rest.is_some_and(|rest| {
+        rest.starts_with('.')
+            && rest.trim_start_matches(|next: char| next == '.' || next.is_ascii_digit()) == "sock"
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OnDisconnect::{Fails, FailsLater, Pauses, Waits};
+    use super::*;
+
+    #[test]
+    fn a_disk_of_libvirt_is_safe_only_if_both_reads_and_writes_stop() {
+        let source = |more| {
+            format!("<source protocol='nbd'><host socket='/run/nbd/db.sock'/>{more}</source>")
+        };
+        let (plain, delayed) = (source(""), source("<reconnect delay='30'/>"));
+        for (driver, content, expected) in [
+            ("", plain.clone(), Some(Fails)),
+            ("", source("<reconnect delay='0'/>"), Some(Fails)),
+            ("error_policy='enospace'", plain.clone(), Some(Fails)),
+            (
+                "error_policy='stop' rerror_policy='report'",
+                plain.clone(),
+                Some(Fails),
+            ),
+            ("error_policy='stop'", plain.clone(), Some(Pauses)),
+            ("", delayed.clone(), Some(FailsLater)),
+            ("error_policy='stop'", delayed, Some(Waits)),
+            (
+                "",
+                format!("<source file='/top'/><backingStore>{plain}</backingStore>"),
+                Some(Fails),
+            ),
+            (
+                "",
+                format!("<source file='/old'/><mirror>{plain}</mirror>"),
+                None,
+            ),
+            ("", plain.replace("db.", "db2."), None),
+            (
+                "",
+                "<source type='unix' path='/run/vhost/db.sock'/>".to_owned(),
+                Some(Waits),
+            ),
+        ] {
+            let definition = format!("<domain><disk><driver {driver}/>{content}</disk></domain>");
+            assert_eq!(
+                in_definition(&definition, "db"),
+                Some(Vec::from_iter(expected)),
+                "{definition}"
+            );
+        }
+        assert_eq!(in_definition("", "db"), None);
+    }
+
+    #[test]
+    fn a_command_line_is_read_in_both_of_its_syntaxes() {
+        let json = r#"-blockdev {"server":{"path":"/db.sock"}} -device {"driver":"ide-cd","drive":"c"} -device {"drive":"a","werror":"stop","rerror":"stop"}"#;
+        for (line, expected) in [
+            ("-drive file=nbd:unix:/db.sock", Some(Fails)),
+            (
+                "-drive file=nbd:unix:/db.sock,werror=stop,rerror=stop",
+                Some(Pauses),
+            ),
+            (
+                "-blockdev server.path=/db.sock,reconnect-delay=9 -device virtio-blk,drive=a",
+                Some(FailsLater),
+            ),
+            (json, Some(Pauses)),
+            (&format!("{json} -device virtio-blk,drive=b"), Some(Fails)),
+            (
+                "-chardev socket,path=/run/vhost/db.sock,reconnect=1",
+                Some(Waits),
+            ),
+            ("-drive file=/images/db.qcow2", None),
+        ] {
+            let arguments = Vec::from_iter(line.split(' ').map(str::to_owned));
+            assert_eq!(
+                in_arguments(&arguments, "db"),
+                Vec::from_iter(expected),
+                "{line}"
+            );
+        }
+    }
+}
