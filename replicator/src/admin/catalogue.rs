@@ -777,6 +777,16 @@ catalogue! {
     MigrationFailed = "W0319", exit::DEGRADED, ["fix what the message names, then: twinadm move RES NODE"];
     /// A guest is set to migrate live, but the migration would fail, or the guest would not survive it.
     MigrationBlocked = "W0330", exit::DEGRADED, ["fix what the message names, or remove `migrate-to` from the guest's table"];
+    /// A running guest would get I/O errors if the daemon crashed.
+    GuestGetsErrors = "W0333", exit::DEGRADED, ["give its disks error_policy='stop', as `guest protect` does; then: twinadm restart RES"];
+    /// A guest uses a volume, but would not fail over.
+    GuestUnprotected = "W0334", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN", "or, if that is intended: twinadm set RES.unmanaged true"];
+    /// A guest was paused for a restart of the daemon, and does not have its disks back yet.
+    GuestAwaitsDisks = "W0343", exit::DEGRADED, ["twinadm why RES"];
+    /// A guest on the Secondary would get I/O errors if the Primary restarted or moved.
+    ForwardedGuestGetsErrors = "W0344", exit::DEGRADED, ["give its disks error_policy='stop', shut it down, and start it again"];
+    /// A restart or a move is refused, because a guest may get I/O errors and cannot be paused.
+    GuestNotPaused = "E0623", exit::REFUSED, ["if libvirt runs that guest, check that it answers: virsh list", "or shut the guest down; then run the command again"];
     /// A guest has a writable disk that is not replicated, so a failover or a restore loses what is on it.
     DiskNotReplicated = "W0321", exit::DEGRADED, ["on the guest's host: twinadm guest protect DOMAIN"];
     /// A volume is encrypted on one host only, so the other host's disk has the same data in clear text.

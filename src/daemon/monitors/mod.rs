@@ -18,6 +18,7 @@ pub(crate) mod power;
 pub(crate) mod problems;
 pub(crate) mod readiness;
 pub(crate) mod reconnect;
+pub(crate) mod resume;
 pub(crate) mod resync;
 pub(crate) mod scheduler;
 pub(crate) mod snapshots;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use replicator::engine::HeldReason;
 use replicator::io::clock;
-use replicator::types::{GuestPhase, Instant, ResourceId, VolumeId};
+use replicator::types::{GuestPhase, Instant, ResourceId, Role, VolumeId};
 
 use super::scheduler::{IDLE, Monitor};
 use crate::daemon::report::errors::guest_fault;
@@ -33,7 +33,7 @@ const FIRST_DELAY: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// Time for QEMU to connect once it has begun to.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Guests that are reconnected at the same time. Each takes a thread and a `virsh`.
 const PARALLEL_MAX: usize = 8;
@@ -53,20 +53,39 @@ struct Tracked {
     delay: Duration,
 }
 
-/// The connections that a guest lacks, if it may have them and a read would be answered at once.
-fn unconnected(board: &BoardState, resource: ResourceId) -> Option<Unconnected> {
+/// Whether a guest may have its connections, and a read would be answered at once.
+pub(super) fn may_reconnect(board: &BoardState, resource: ResourceId) -> bool {
     use GuestPhase::{Frozen, Incoming, Killing, Starting, Unknown, WaitingForFence};
-    let phase = board.known(resource).guest.shown.as_ref()?.phase();
-    let controller = board.controller_state(resource)?;
-    let is_served = controller.activated && !controller.lease_lapsed;
+    let (Some(controller), Some(shard)) = (
+        board.controller_state(resource),
+        board.shard_state(resource),
+    ) else {
+        return false;
+    };
+    let is_served =
+        controller.activated && !controller.lease_lapsed && shard.engine.role == Role::Primary;
     // `suspend-io` holds only writes.
-    let held = board.shard_state(resource)?.engine.held;
-    let is_held = held.is_some_and(|reason| reason != HeldReason::User);
-    let is_passing = matches!(
-        phase,
-        Unknown | WaitingForFence | Starting | Incoming | Frozen | Killing
-    );
-    Unconnected::of(board, resource).filter(|_| is_served && !is_held && !is_passing)
+    let is_held = shard
+        .engine
+        .held
+        .is_some_and(|reason| reason != HeldReason::User);
+    let is_passing = board
+        .known(resource)
+        .guest
+        .shown
+        .as_ref()
+        .is_some_and(|guest| {
+            matches!(
+                guest.phase(),
+                Unknown | WaitingForFence | Starting | Incoming | Frozen | Killing
+            )
+        });
+    is_served && !is_held && !is_passing
+}
+
+/// The connections that a guest lacks, if it may have them.
+fn unconnected(board: &BoardState, resource: ResourceId) -> Option<Unconnected> {
+    Unconnected::of(board, resource).filter(|_| may_reconnect(board, resource))
 }
 
 /// The place and the name of each block node that lacks its connection, and has no reconnect delay.

@@ -10,6 +10,7 @@
 //! | `reconcile.rs` | exchanges records with the peer |
 //! | `lock.rs` | keeps clients and guests away from incomplete volumes |
 //! | `undo.rs` | guests that the daemon has paused or frozen |
+//! | `guest_pause/` | pauses guests around a restart of the daemon |
 //! | `worker.rs` | starts the worker process |
 //! | `background.rs` | runs commands for clients, and keeps their output |
 //! | `running.rs` | lists what runs on this host |
@@ -23,6 +24,7 @@ mod background;
 pub(crate) mod cancel;
 pub(crate) mod claims;
 mod gate;
+pub(crate) mod guest_pause;
 mod lock;
 pub(crate) mod reconcile;
 pub(crate) mod report;

@@ -15,6 +15,7 @@ use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_disks::is_disconnected;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::{GuestAgent, GuestMonitor};
 use twinblk_control::guests::Fault;
@@ -150,6 +151,8 @@ fn carry_out(
             let shown =
                 board.read(|board| board.resources.get(&resource.id())?.guest.shown.clone());
             let is_served = board.engine(resource, |it| it.role == Role::Primary);
+            // Without its connections, the guest would get the errors that the pause is to prevent.
+            let is_served = is_served && !board.read(|board| is_disconnected(board, resource.id()));
             match shown.filter(|it| it.looked) {
                 Some(shown) if shown.pid == pid && is_served => {
                     GuestMonitor { guest, libvirt }.resume().map(|()| true)

@@ -206,7 +206,15 @@ impl Dispatcher {
                 );
             }
             Verb::Reexec => {
-                return reexec(settings, board, &self.claims, quorum, shutdown, answers);
+                return reexec(
+                    settings,
+                    board,
+                    &self.claims,
+                    quorum,
+                    peers,
+                    shutdown,
+                    answers,
+                );
             }
             Verb::BenchNet { peer, time_ms } => {
                 return bench_net(settings, peers, peer, *time_ms, asker, answers);

@@ -1,5 +1,6 @@
 //! All threads of a data node: started in order, watched, and stopped in order.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::num::NonZero;
@@ -49,10 +50,12 @@ use crate::daemon::monitors::power::cluster_stop::ClusterStopMonitor;
 use crate::daemon::monitors::power::sync::PowerSync;
 use crate::daemon::monitors::problems::ProblemMonitor;
 use crate::daemon::monitors::problems::domains::DomainMonitor;
+use crate::daemon::monitors::problems::guest_risks::GuestRiskMonitor;
 use crate::daemon::monitors::problems::notify::NotifyMonitor;
 use crate::daemon::monitors::problems::self_check::SelfCheck;
 use crate::daemon::monitors::readiness::ReadinessMonitor;
 use crate::daemon::monitors::reconnect::ReconnectMonitor;
+use crate::daemon::monitors::resume::ResumeMonitor;
 use crate::daemon::monitors::resync::{self, ResyncMonitor};
 use crate::daemon::monitors::scheduler::{self, Monitor};
 use crate::daemon::monitors::snapshots::SnapshotMonitor;
@@ -65,6 +68,7 @@ use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::Carrier;
 use crate::daemon::operations::ENTRY_POINTS;
 use crate::daemon::operations::cancel::{Cause, end_backups};
+use crate::daemon::operations::guest_pause::pause_guests;
 use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::polling::poll_until;
@@ -144,6 +148,8 @@ pub(crate) struct Running {
     /// Until the monitors are created.
     monitor_publishers: HandOver<MonitorPublishers>,
     optional: HandOver<Optional>,
+    /// The resources that had a view before this start.
+    stored: BTreeSet<ResourceId>,
 }
 
 /// Threads of a node that holds data.
@@ -251,6 +257,10 @@ impl Running {
         node.store_status.note_loaded(id, store.records());
         node.settings.files().note_unused(unused_files);
         note_without_file(&node, &store);
+        let stored = store
+            .records()
+            .filter(|(_, record)| record.newest().is_some_and(|view| !view.is_end()));
+        let stored = stored.map(|(id, _)| id).collect();
         let monitor_publishers = node.monitor_publishers.take();
         resync::recall(&node.settings, &monitor_publishers.differences);
         if let Some(nbd_tcp) = &nbd_tcp {
@@ -291,13 +301,14 @@ impl Running {
             hangups: Arc::default(),
             monitor_publishers: HandOver::new(monitor_publishers),
             optional: HandOver::new(optional),
+            stored,
         })
     }
 
     /// Serves until a signal or a failure, then stops in order.
     pub(crate) fn serve(self, run_dir: &Path, signals: &SignalFd) -> Result<End, Failure> {
         // They read the state directory, which must not delay a node that is ready.
-        let mut monitors = monitors(&self.node, self.monitor_publishers.take());
+        let mut monitors = monitors(&self.node, self.monitor_publishers.take(), &self.stored);
         monitors.push(Box::new(listener_monitor(&self.node, self.optional.take())));
         let ups = self.start_what_was_up();
         let handler = Arc::new(
@@ -453,6 +464,11 @@ impl Running {
 
     /// Stops all threads in order. Returns whether all have ended that another program would have to wait for.
     fn stop(self, again: bool) -> bool {
+        // `reexec` has done this while it could refuse, but a guest may have been started or resumed since.
+        if let Err(failure) = pause_guests(&self.node.settings, &self.node.board, &mut || ()) {
+            let report = failure.report("the daemon stops all the same".to_owned());
+            tracing::error!(id = report.id, "{}; {}", report.why, report.what);
+        }
         if again {
             planned_restart::announce(&self.node.quorum, self.node.settings.peer_name());
         }
@@ -533,7 +549,11 @@ impl Running {
 }
 
 /// The monitors of a data node.
-fn monitors(node: &Handles, publishers: MonitorPublishers) -> Vec<Box<dyn Monitor>> {
+fn monitors(
+    node: &Handles,
+    publishers: MonitorPublishers,
+    stored: &BTreeSet<ResourceId>,
+) -> Vec<Box<dyn Monitor>> {
     let mut all: Vec<Box<dyn Monitor>> = vec![
         Box::new(PlacementMonitor::new(
             &node.settings,
@@ -644,6 +664,17 @@ fn monitors(node: &Handles, publishers: MonitorPublishers) -> Vec<Box<dyn Monito
             &node.settings,
             &node.board,
             publishers.reconnect,
+        )),
+        Box::new(ResumeMonitor::new(
+            &node.settings,
+            &node.board,
+            publishers.resume,
+        )),
+        Box::new(GuestRiskMonitor::new(
+            &node.settings,
+            &node.board,
+            publishers.guest_risks,
+            stored,
         )),
         Box::new(MappingMonitor::new(&node.board, &node.mapper)),
         Box::new(NotifyMonitor::new(

@@ -66,7 +66,9 @@ use buffers::SharedMemory;
 use disk::open_devices;
 pub use disk::{Devices, Opener};
 use event_loop::Shard;
-pub(super) use frontend::{guests_on_record, owners_file, owners_on_record, pids_passed_on};
+pub(super) use frontend::{
+    guests_on_record, is_guest, owners_file, owners_on_record, pids_passed_on,
+};
 pub use handover::Moved;
 use nbd::SharedNbd;
 use reactor::ShardGroup;

@@ -63,12 +63,27 @@ pub(crate) fn with_connections(
     }
 }
 
+/// Whether the guest's next request to one of its volumes may fail.
+pub(crate) fn is_disconnected(board: &BoardState, resource: ResourceId) -> bool {
+    Unconnected::of(board, resource).is_some_and(|lacking| lacking.is_harmful(board, resource))
+}
+
+/// Whether a guest was paused for a restart of the daemon, and its resume is not overdue.
+pub(crate) fn is_resuming(board: &BoardState, resource: ResourceId) -> bool {
+    let paused = board
+        .paused_guests
+        .iter()
+        .filter(|problem| !problem.is_alarm());
+    paused
+        .flat_map(|problem| &problem.resource)
+        .any(|name| ResourceId::of_name(name) == resource)
+}
+
 /// Waits until the guest's QEMU can use its disks, which also matters if the guest is paused or asleep. `false`: it
 /// still cannot.
 pub(crate) fn await_connections(board: &Board, resource: ResourceId) -> bool {
     let connected = board.wait(RECONNECT_TIMEOUT, |board| {
-        let is_disconnected =
-            Unconnected::of(board, resource).is_some_and(|it| it.is_harmful(board, resource));
+        let is_disconnected = is_resuming(board, resource) || is_disconnected(board, resource);
         (!is_disconnected || board.stopping).then_some(!is_disconnected)
     });
     connected.unwrap_or(false)

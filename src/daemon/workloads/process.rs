@@ -224,6 +224,24 @@ fn qemus(age_max: Duration) -> io::Result<Arc<[ProcessId]>> {
     Ok(found)
 }
 
+/// The QEMU processes that have opened `device`, such as `/dev/nbd0`, or one of its partitions. It may miss those that
+/// were started in the last half minute.
+pub(crate) fn qemus_on_device(device: &str) -> Vec<i32> {
+    let is_device = |path: PathBuf| {
+        let rest = path.to_str().and_then(|path| path.strip_prefix(device));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('p'))
+    };
+    let has_opened = |pid: &i32| {
+        let mut files = fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        files.any(|file| fs::read_link(file.path()).is_ok_and(is_device))
+    };
+    let all = qemus(SCAN_EVERY).unwrap_or_default();
+    all.iter().map(|id| id.pid).filter(has_opened).collect()
+}
+
 /// Whether the process may be a QEMU, by the name that the kernel has for it.
 fn may_be_qemu(stat: &ProcessStat) -> bool {
     stat.name.contains("qemu") || stat.name.contains("kvm")

@@ -36,7 +36,7 @@ use crate::daemon::report::errors;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::guest_disks::await_connections;
+use crate::daemon::state::guest_disks::{await_connections, is_resuming};
 use crate::daemon::state::guest_moves::GuestMoves;
 use crate::daemon::state::placement::{Chosen, PlacementFile};
 use crate::daemon::state::readiness::FailedMigration;
@@ -383,6 +383,10 @@ fn wait_until_ready(
         }
         Err(format!("its condition is still {}", condition.word()))
     };
+    // A pause for a restart of the daemon must not travel with the guest.
+    if board.read(|board| is_resuming(board, resource.id())) {
+        await_connections(board, resource.id());
+    }
     let (began, mut timeout) = (clock::now(), timeout / 2);
     loop {
         let result = ready(&mut timeout);

@@ -21,6 +21,7 @@ use replicator::types::{Role, VoterSet};
 use super::adjust::{self, config_in_force, is_away, load_usable};
 use super::hung_disk::hanging_disk;
 use crate::daemon::commands::disk::attach::needs_peers_disk;
+use crate::daemon::commands::guest::forwarded::check_forwarded_guests;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::resource::idle_clients::{
@@ -32,7 +33,9 @@ use crate::daemon::commands::role::majority::votes_seen;
 use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::claims::Claims;
+use crate::daemon::operations::guest_pause::pause_guests;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::preflight::rehearsal::Predecessor;
 use crate::daemon::preflight::restart_changes::{Harm, Runs, harms};
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -75,6 +78,7 @@ pub(crate) fn reexec(
     board: &Board,
     claims: &Claims,
     quorum: &QuorumHandle,
+    peers: &PeerClient,
     shutdown: &Shutdown,
     answers: &mut dyn Answers,
 ) -> io::Result<()> {
@@ -83,8 +87,22 @@ pub(crate) fn reexec(
     guest_memory::prepare_for_exec(|| voice.remind_after(SPEAKS_AFTER, progress));
     // The rehearsal may need most of the client's timeout.
     voice.remind_after(WORTH_TELLING, progress);
-    let passings = match check_reexec(settings, board, claims, quorum) {
-        Ok(passings) => passings,
+    let prepared = check_reexec(settings, board, claims, quorum).and_then(|passings| {
+        let progress = || format!("{} is pausing the guests that need it", settings.name());
+        for resource in settings.resources().all() {
+            voice.remind_after(SPEAKS_AFTER, progress);
+            check_forwarded_guests(board, peers, &resource, || not_again(settings))?;
+        }
+        let paused = pause_guests(settings, board, &mut || {
+            voice.remind_after(SPEAKS_AFTER, progress)
+        });
+        let paused = paused.map_err(|failure| failure.report(not_again(settings)))?;
+        // The rehearsal and the pauses took a while, so check again.
+        check_still_possible(settings, board)?;
+        Ok((passings, paused))
+    });
+    let (passings, _paused) = match prepared {
+        Ok(prepared) => prepared,
         Err(report) => return answers.send(&Response::Error(report)),
     };
     if !shutdown.request_restart() {
@@ -135,12 +153,15 @@ fn check_reexec<'a>(
     let left = STORE_PATIENCE.saturating_sub(clock::now().since(begun));
     await_votes(&written, left).map_err(refused)?;
     check_changes(settings, board)?;
-    // The rehearsal took a while, so check again.
+    check_no_stop(settings, board)?;
+    Ok(passings)
+}
+
+fn check_still_possible(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
     check_no_migration(settings, board)?;
     check_disks(settings, board)?;
     check_served_again(settings, board)?;
-    check_no_stop(settings, board)?;
-    Ok(passings)
+    check_no_stop(settings, board)
 }
 
 /// Refuses while the next run would start what an operator is stopping.

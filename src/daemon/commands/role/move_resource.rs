@@ -23,6 +23,7 @@ use super::change_role::client_names;
 use super::pre_promote::check_peer_agrees;
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
+use crate::daemon::commands::guest::forwarded::check_forwarded_guests;
 use crate::daemon::commands::guest::kills::{KillWatch, name_kill};
 use crate::daemon::commands::guest::migrate::{Migrate, await_old_process, migrate_or};
 use crate::daemon::commands::guest::readiness::check_ready_to_move;
@@ -221,6 +222,9 @@ impl Mover {
         }
         check_running(&self.settings, &self.board, resource)?;
         check_not_mapped(&self.settings, &self.board, resource)?;
+        check_forwarded_guests(&self.board, &self.peers, resource, || {
+            format!("{name} was not moved to {to}")
+        })?;
         let _passing =
             pass_after_snapshot(&self.settings, &self.board, &self.claims, resource, voice)?;
         wait_until_thawed(&self.settings, &self.board, &resource.name)?;

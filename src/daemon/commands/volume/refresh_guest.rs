@@ -18,6 +18,7 @@ use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_disks::is_disconnected;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::GuestMonitor;
 use twinblk_control::guests::Fault;
@@ -103,7 +104,10 @@ pub(crate) fn refresh_guest(
         (nodes.iter()).try_for_each(|node| retry(board, has_ended, || monitor.resize(node, size)))
     };
     let shown = show_size();
-    if let Some(debt) = debt {
+    // A guest without its connection stays paused, and a monitor takes the debt over.
+    if let Some(debt) =
+        debt.filter(|_| shown.is_ok() || !board.read(|board| is_disconnected(board, resource.id())))
+    {
         retry(board, has_ended, || monitor.resume()).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
             ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))

@@ -262,7 +262,14 @@ fn readiness_problems(own: &Status, theirs: &Status) -> Vec<Problem> {
             it.is_alarm() && ids.iter().any(|id| it.is(*id))
         }
         (true, false) => it.is(Code::HostNotReady) || it.is(Code::MigrationBlocked),
-        (false, true) => it.is(Code::DiskNotReplicated) || it.is(Code::GuestStateStale),
+        (false, true) => [
+            Code::DiskNotReplicated,
+            Code::GuestStateStale,
+            Code::GuestGetsErrors,
+            Code::GuestUnprotected,
+        ]
+        .iter()
+        .any(|id| it.is(*id)),
         _ => false,
     };
     let of_state = theirs.node_problems().into_iter();

@@ -1,6 +1,7 @@
 //! Reports problems that have lasted for a while, to the log and to hooks.
 
 pub(crate) mod domains;
+pub(crate) mod guest_risks;
 pub(crate) mod notify;
 pub(crate) mod self_check;
 

@@ -46,6 +46,8 @@ pub(crate) struct Predecessor {
     lacking: Vec<Need>,
     /// The URI of its libvirt.
     libvirt: Option<String>,
+    /// It pauses guests around its restart, as versions from 0.5.0 on do.
+    pauses_guests: bool,
 }
 
 impl Predecessor {
@@ -66,7 +68,13 @@ impl Predecessor {
             udp: knows_all.then(|| own.to_vec()),
             lacking,
             libvirt: config.node(node).map(|it| it.libvirt.clone()),
+            pauses_guests: true,
         }
+    }
+
+    /// Whether it is a daemon that is about to restart without pausing guests. A rehearsal by hand knows no addresses.
+    pub(crate) fn leaves_guests_running(&self) -> bool {
+        self.tcp.is_some() && !self.pauses_guests
     }
 
     /// The environment variables that describe it to another program.

@@ -48,6 +48,8 @@ pub(super) fn cluster_status(
                     .values()
                     .flat_map(|known| &known.guest.state_copy.problem),
             )
+            .chain(&board.paused_guests)
+            .chain(&board.guest_risks)
             .chain((board.operations.problems.iter()).filter(|it| !locks_left_over(board, it)))
             .chain(&board.operations.stalled_commands)
             .chain(&board.notify_failures)

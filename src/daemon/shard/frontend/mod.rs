@@ -38,6 +38,7 @@ pub(in crate::daemon) use owners::{
     guests_on_record, owners_file, owners_on_record, pids_passed_on,
 };
 pub(super) use process::ClientProcess;
+pub(in crate::daemon) use process::is_guest;
 pub(super) use requests::{Requester, Requests};
 pub(super) use roster::Stage;
 

@@ -34,6 +34,12 @@ fn program_of(process: &ProcessStat) -> Option<Program> {
     }
 }
 
+/// Whether the process with this id is QEMU with a guest, and is not ending.
+pub(in crate::daemon) fn is_guest(pid: i32) -> bool {
+    ProcessStat::of(pid)
+        .is_ok_and(|stat| !stat.is_ending && program_of(&stat) == Some(Program::Guest))
+}
+
 impl ClientProcess {
     /// `None` if the program is not known to connect again by itself, or the process is ending or cannot be seen.
     pub(crate) fn of(pid: i32) -> Option<Self> {

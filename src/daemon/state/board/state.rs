@@ -87,6 +87,10 @@ pub struct BoardState {
     pub(crate) power: PowerBoard,
     /// Managed guests that were renamed or undefined in libvirt.
     pub(crate) lost_domains: Vec<Problem>,
+    /// The guests that would not fail over, or that a crash of the daemon would hurt.
+    pub(crate) guest_risks: Vec<Problem>,
+    /// The guests that are still paused for a restart of the daemon.
+    pub(crate) paused_guests: Vec<Problem>,
     /// Receivers that this node cannot notify.
     pub(crate) notify_failures: Vec<Problem>,
     /// Grows whenever the records of named snapshots may have changed.

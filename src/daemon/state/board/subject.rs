@@ -262,6 +262,14 @@ subjects! {
     reconnect: Reconnect {
         each harmless: Option<Unconnected> = guest.harmless_unconnected;
     }
+    /// Owned by `ResumeMonitor`.
+    resume: Resume {
+        node paused_guests: Vec<Problem> = paused_guests;
+    }
+    /// Owned by `GuestRiskMonitor`.
+    guest_risks: GuestRisks {
+        node guest_risks: Vec<Problem> = guest_risks;
+    }
     /// Owned by `DomainMonitor`.
     domains: Domains {
         node lost_domains: Vec<Problem> = lost_domains;

@@ -14,6 +14,7 @@ mod migration;
 pub(super) mod overview;
 pub(super) mod qemu;
 mod qmp;
+pub(crate) mod running_guest;
 pub(super) mod virsh;
 
 pub(crate) use activation::activate_disks;

@@ -3,7 +3,7 @@
 //! A restart promises that every resource stays and every guest keeps its process. That fails if it outlasts the peer's
 //! wait, or if the old daemon is of a version that does not announce it.
 
-use replicator::admin::{Code, ErrorReport, GuestStatus, ResourceStatus, Status};
+use replicator::admin::{Code, ErrorReport, GuestStatus, Problem, ResourceStatus, Status};
 use replicator::types::{GuestPhase, Role};
 
 /// How many resources a message names; it counts the others.
@@ -69,10 +69,21 @@ impl Disruption {
     }
 }
 
-/// Whether the restarted daemon has found out what became of each guest, and has thawed it.
+/// Whether the restarted daemon has found out what became of each guest, and has thawed and resumed it.
 pub(super) fn are_guests_known(before: &Status, after: &Status) -> bool {
     let mut guests = kept_guests(before, after).filter_map(|(_, is)| is.guest.as_ref());
     guests.all(|guest| !guest.is_unknown() && !is_in_transit(guest))
+        && still_paused(before, after).is_none_or(Problem::is_alarm)
+}
+
+/// A guest that this restart has paused and not resumed. It is a note until the resume is overdue.
+pub(super) fn still_paused<'a>(before: &Status, after: &'a Status) -> Option<&'a Problem> {
+    let is_old = |new: &Problem| {
+        (before.cluster.self_check.iter())
+            .any(|old| old.is_alarm() && (&old.id, &old.resource) == (&new.id, &new.resource))
+    };
+    (after.cluster.self_check.iter())
+        .find(|problem| problem.is(Code::GuestAwaitsDisks) && !is_old(problem))
 }
 
 /// A guest without a process looks as if it were about to start until the hypervisor has said how it ended.

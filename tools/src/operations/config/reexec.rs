@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, ResourceStatus, Response, Status, Verb, VersionInfo, exit,
+    Code, ErrorId, ErrorReport, ResourceStatus, Response, Status, Verb, VersionInfo, exit,
 };
 use replicator::types::Role;
 use serde::Serialize;
 
-use super::disruption::{Disruption, are_guests_known};
+use super::disruption::{Disruption, are_guests_known, still_paused};
 use super::rolling::on;
 use crate::client::orders::{put_plan, snapshot, unexpected};
 use crate::client::{ask, ask_within};
@@ -82,6 +82,11 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     }
     if let Some(report) = disruption.report(&node, &places.peer, seconds) {
         return Err(report);
+    }
+    if let Some(problem) = still_paused(&status_before, &status) {
+        let what = format!("{node} runs again, but a guest does not");
+        let report = ErrorReport::new(Code::RestartDisrupted, what, problem.what.clone());
+        return Err(report.next(format!("twinadm status --node {node}")));
     }
     let earlier = match before.version == version {
         true => "as before".to_owned(),

@@ -45,6 +45,9 @@ const OF_SETUP: [Code; 5] = [
     Code::OtherNodeCannotNotify,
 ];
 
+/// Warnings about how a guest was started. No restart causes them, but the peer may learn of them during one.
+const OF_GUESTS: [Code; 2] = [Code::GuestGetsErrors, Code::GuestUnprotected];
+
 /// Why the next daemon must not be restarted.
 #[derive(Debug, PartialEq, Eq)]
 enum Trouble {
@@ -368,7 +371,12 @@ fn new_problem(before: &[Status], now: &[Status], is_upgrade: bool) -> Option<Tr
         };
         let is_older = |it: &Problem| is_upgrade && OF_SETUP.iter().any(|id| it.is(*id));
         // Timing profiles differ until the last restart.
-        let counts = |it: &Problem| it.is_alarm() && !it.is(ErrorId::OtherTiming) && !is_older(it);
+        let counts = |it: &Problem| {
+            it.is_alarm()
+                && !it.is(ErrorId::OtherTiming)
+                && !is_older(it)
+                && !OF_GUESTS.iter().any(|id| it.is(*id))
+        };
         let problem = now
             .problems()
             .into_iter()

@@ -236,10 +236,11 @@ fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) {
     if running.any(|it| !it.has_error_policy && !it.is_vhost_user) {
         let when = match reconnects() {
             true => "is not served for long",
-            false => "is not served, even for a restart of the daemon",
+            false => "is interrupted by a crash of the daemon",
         };
         context.tell_result(&format!(
-            "{name}: until it is next shut down and started, it gets I/O errors instead of pausing if {resource} {when}"
+            "{name}: until it is next shut down and started, it gets I/O errors instead of pausing if {resource} {when}; \
+             status reports that (W0333) until: twinadm restart {resource}"
         ));
     }
 }

@@ -234,6 +234,9 @@ fn tell_how_to_use(context: &Context, name: &str, socket: &Path) {
         quoted(&crate::operations::guest::virt_install_disk(name, socket))
     ));
     context.tell_result(&format!(
+        "{name}: a guest on it fails over only after: twinadm guest protect DOMAIN"
+    ));
+    context.tell_result(&format!(
         "{name}: to copy an image into it, write to its NBD socket, never to its disk: qemu-img convert -n -O raw \
          IMAGE {}",
         quoted(&format!("nbd+unix:///{name}?socket={}", socket.display()))

@@ -1,0 +1,222 @@
+//! Reports the guests of this host that a failure would hurt: one that `virt-install` has put on a volume does not fail
+//! over, and one that was protected while it ran may get I/O errors if the daemon crashes.
+
+mod exempt;
+mod text;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::admin::{OperationKind, Problem, Severity};
+use replicator::types::{Failover, ResourceId, Role};
+
+use self::exempt::Exempt;
+use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::operations::guest_pause::VolumeUse;
+use crate::daemon::shard;
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::settings::Settings;
+use crate::daemon::state::shard_snapshot::NbdClient;
+use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
+use crate::daemon::workloads::qemus_on_device;
+use twinblk_control::policy::guest_risk::{
+    FailoverIntent, Management, OnDisconnect, is_unprotected,
+};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::libvirt::Libvirt;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) struct GuestRiskMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    publisher: Publisher<subject::GuestRisks>,
+    exempt: Exempt,
+    disks: BTreeMap<(ResourceId, i32), Disks>,
+    /// The resources whose guests were being protected or released at the last pass; `None` before the first.
+    switching: Option<Vec<String>>,
+}
+
+/// What is known of a guest's disks on one resource. It holds until a client comes or goes, so libvirt is rarely asked.
+struct Disks {
+    clients: Arc<[NbdClient]>,
+    worst: OnDisconnect,
+    is_safe_after_restart: bool,
+    /// Each connection is explained. That is not so while a disk is being plugged in or copied.
+    is_complete: bool,
+}
+
+fn switching(board: &BoardState) -> impl Iterator<Item = &String> {
+    let running = board
+        .operations
+        .records
+        .iter()
+        .filter(|task| task.is_running());
+    running
+        .filter(|task| matches!(task.kind, OperationKind::Protect | OperationKind::Release))
+        .map(|task| &task.resource)
+}
+
+impl GuestRiskMonitor {
+    /// `stored`: the resources that the voter store knew when the daemon started.
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::GuestRisks>,
+        stored: &BTreeSet<ResourceId>,
+    ) -> Self {
+        Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            publisher,
+            exempt: Exempt::load(settings.state_dir(), stored),
+            disks: BTreeMap::new(),
+            switching: None,
+        }
+    }
+
+    fn disks_of(&self, guest: &RunningGuest, used: &VolumeUse, known: Option<Disks>) -> Disks {
+        let resource = &used.resource;
+        let clients = self
+            .board
+            .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))
+            .unwrap_or_default();
+        known
+            .filter(|known| known.is_complete && Arc::ptr_eq(&known.clients, &clients))
+            .unwrap_or_else(|| {
+                let disks = guest.disks(&resource.name, used.volume_count);
+                let worst = disks.iter().copied().min().unwrap_or(OnDisconnect::Waits);
+                let is_known = worst != OnDisconnect::Unknown;
+                Disks {
+                    clients,
+                    worst,
+                    is_safe_after_restart: is_known
+                        && worst < OnDisconnect::Pauses
+                        && guest.is_safe_after_restart(&resource.name),
+                    is_complete: is_known && disks.len() >= used.volume_count,
+                }
+            })
+    }
+
+    fn is_unprotected(&self, guest: &RunningGuest, resource: &ResourceConfig) -> bool {
+        let is_left_off = guest.management == Management::Managed
+            && resource.guest.iter().any(|table| !table.start_on_failover);
+        let intent = if resource.failover == Failover::Manual || is_left_off {
+            FailoverIntent::Manual
+        } else if self.settings.extensions().is_unmanaged(&resource.name) {
+            FailoverIntent::Unmanaged
+        } else {
+            FailoverIntent::Automatic
+        };
+        is_unprotected(
+            guest.management,
+            intent,
+            self.settings.config().arbitrator().is_some(),
+        )
+    }
+
+    /// The guests that have opened a mapped volume.
+    fn on_devices(&self, resource: &ResourceConfig) -> BTreeSet<i32> {
+        let mapped = self
+            .board
+            .read(|board| board.known(resource.id()).mapped.clone());
+        let users = mapped
+            .values()
+            .flat_map(|mapped| qemus_on_device(&mapped.device));
+        users.filter(|pid| shard::is_guest(*pid)).collect()
+    }
+
+    fn check(&mut self, switching: &[String]) -> Vec<Problem> {
+        let settings = Arc::clone(&self.settings);
+        let (host, libvirt) = (
+            settings.name(),
+            Libvirt::of(settings.config().node(settings.node())),
+        );
+        let (mut known, mut problems) = (std::mem::take(&mut self.disks), Vec::new());
+        for used in VolumeUse::all(&settings, &self.board) {
+            let (resource, key) = (&used.resource, (used.resource.id(), used.pid));
+            let Some(guest) = RunningGuest::of(used.pid, resource, &libvirt) else {
+                continue;
+            };
+            if switching.contains(&resource.name) && guest.management == Management::Unmanaged {
+                continue;
+            }
+            if self.is_unprotected(&guest, resource) {
+                problems.push(self.ranked(
+                    text::unprotected(host, &guest, &resource.name, false),
+                    resource,
+                ));
+            }
+            let is_forwarded = resource.forward
+                && self
+                    .board
+                    .engine(resource, |engine| engine.role == Role::Secondary);
+            let disks = self.disks_of(&guest, &used, known.remove(&key));
+            problems.extend(
+                text::fragile(host, &guest, &resource.name, &disks, is_forwarded).map(|problem| {
+                    match guest.management {
+                        Management::Managed => problem,
+                        _ => self.ranked(problem, resource),
+                    }
+                }),
+            );
+            self.disks.insert(key, disks);
+        }
+        for resource in settings.resources().all() {
+            let guests = self
+                .on_devices(&resource)
+                .into_iter()
+                .filter_map(|pid| RunningGuest::of(pid, &resource, &libvirt));
+            for guest in guests.filter(|guest| self.is_unprotected(guest, &resource)) {
+                problems.push(self.ranked(
+                    text::unprotected(host, &guest, &resource.name, true),
+                    &resource,
+                ));
+            }
+        }
+        problems
+    }
+
+    fn ranked(&self, mut problem: Problem, resource: &ResourceConfig) -> Problem {
+        if self.exempt.contains(resource.id()) {
+            problem.severity = Severity::Note;
+        }
+        problem
+    }
+}
+
+impl Monitor for GuestRiskMonitor {
+    fn name(&self) -> &'static str {
+        "guest-risks"
+    }
+
+    fn interval(&self) -> Duration {
+        CHECK_INTERVAL
+    }
+
+    fn has_news(&self, board: &BoardState) -> bool {
+        self.switching
+            .as_ref()
+            .is_none_or(|seen| !switching(board).eq(seen))
+    }
+
+    fn run(&mut self) {
+        let has_arbitrator = self.settings.config().arbitrator().is_some();
+        let resources = self.settings.resources().all().into_iter();
+        self.exempt.update(
+            resources
+                .map(|resource| (resource.id(), has_arbitrator && resource.guest.is_some()))
+                .collect(),
+        );
+        let switching = self
+            .board
+            .read(|board| Vec::from_iter(switching(board).cloned()));
+        let problems = self.check(&switching);
+        self.switching = Some(switching);
+        if self.board.read(|board| board.guest_risks != problems) {
+            self.publisher
+                .publish(|step| *step.guest_risks() = problems);
+        }
+    }
+}

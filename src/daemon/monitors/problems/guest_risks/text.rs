@@ -1,0 +1,106 @@
+//! Words the risks of a guest. The peer repeats them, so each step names its host.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, Problem, Severity};
+
+use super::Disks;
+use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
+use twinblk_control::policy::guest_risk::{Management, OnDisconnect};
+
+/// `is_mapped`: the guest uses the block device of a mapped volume.
+pub(super) fn unprotected(
+    host: &str,
+    guest: &RunningGuest,
+    resource: &str,
+    is_mapped: bool,
+) -> Problem {
+    let (name, typed) = (&guest.name, quoted(&guest.name));
+    let (why, setting) = match guest.management {
+        Management::Managed => ("the cluster has no arbitrator", "failover manual"),
+        Management::OtherGuest => ("the resource manages another guest", "unmanaged true"),
+        Management::Unmanaged => (
+            "its data are replicated, but nothing starts it on the other host",
+            "unmanaged true",
+        ),
+    };
+    let remedy = match guest.management {
+        Management::Managed => "add an arbitrator on a third machine (/usr/share/doc/twinblk/security.md)".to_owned(),
+        Management::OtherGuest => format!("move the disks of {name} to a resource of its own"),
+        _ if !guest.is_of_libvirt() => "give the resource a guest table with `qemu` and `qmp` (/usr/share/doc/twinblk/guests.md)".to_owned(),
+        _ if is_mapped => format!(
+            "shut it down, unmap the volume, and give it the disk that `twinadm guest xml {resource}` prints; then on {host}: twinadm guest protect {typed}"
+        ),
+        Management::Unmanaged => format!("on {host}: twinadm guest protect {typed}"),
+    };
+    Problem::new(
+        Code::GuestUnprotected,
+        format!("{name} uses {resource} on {host}, but would not fail over"),
+    )
+    .why(why)
+    .steps([
+        remedy,
+        format!("or, if that is intended: twinadm set {resource}.{setting}"),
+    ])
+    .about(resource)
+}
+
+/// `None` if no interruption gives the guest an I/O error.
+pub(super) fn fragile(
+    host: &str,
+    guest: &RunningGuest,
+    resource: &str,
+    disks: &Disks,
+    is_forwarded: bool,
+) -> Option<Problem> {
+    let (name, typed) = (&guest.name, quoted(&guest.name));
+    let problem = |what: String| Problem::new(Code::GuestGetsErrors, what).about(resource);
+    let problem = match disks.worst {
+        worst if is_forwarded && worst.is_fragile() => {
+            let what = format!(
+                "{name} on {host} may get I/O errors if the Primary of {resource} restarts or moves"
+            );
+            Problem::new(Code::ForwardedGuestGetsErrors, what).about(resource)
+        }
+        OnDisconnect::Unknown => {
+            let what = format!("{name} may get I/O errors if the daemon on {host} crashes");
+            let next = format!(
+                "check that libvirt answers on {host}, or shut the guest down and start it again"
+            );
+            return Some(
+                problem(what)
+                    .why("the settings of its disks cannot be read")
+                    .steps([next]),
+            );
+        }
+        OnDisconnect::Fails => problem(format!(
+            "{name} gets I/O errors if the daemon on {host} crashes"
+        )),
+        OnDisconnect::FailsLater => Problem {
+            severity: Severity::Note,
+            ..problem(format!(
+                "{name} gets I/O errors if {host} does not serve {resource} within its reconnect delay"
+            ))
+        },
+        _ => return None,
+    };
+    let edit = match guest.is_of_libvirt() {
+        true => format!(
+            "put error_policy='stop' rerror_policy='stop' into the <driver> of its disks, on {host}: virsh edit {typed}"
+        ),
+        false => "give its disks reconnect-delay=30, and their devices werror=stop,rerror=stop"
+            .to_owned(),
+    };
+    let restart = match guest.management {
+        Management::Managed if !is_forwarded => {
+            format!("at a convenient time: twinadm restart {resource}")
+        }
+        _ => "at a convenient time, shut it down and start it again".to_owned(),
+    };
+    let steps = (!disks.is_safe_after_restart)
+        .then_some(edit)
+        .into_iter()
+        .chain([restart]);
+    let why =
+        "it has a disk that does not pause it on errors; a reboot from within does not change that";
+    Some(problem.why(why).steps(steps))
+}

@@ -1,0 +1,220 @@
+//! Resumes the guests that were paused for a restart of the daemon, once their disks are connected again.
+//!
+//! Being served is not enough: without a reconnect delay, QEMU fails the first two requests after any interruption.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use replicator::admin::{Code, Problem, Severity};
+use replicator::io::clock;
+use replicator::types::{Instant, VolumeId};
+
+use super::reconnect::{CONNECT_TIMEOUT, may_reconnect};
+use super::scheduler::Monitor;
+use crate::daemon::operations::guest_pause::PARALLEL_MAX;
+use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::report::errors::guest_fault;
+use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
+use crate::daemon::state::settings::Settings;
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::condition::Condition;
+use twinblk_host::qemu_disks::{READS_TO_CONNECT, nbd_nodes, read_node};
+
+/// Finds the pauses of a refused `reexec`, and retries those that are overdue.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// After this time a pause is a warning.
+const OVERDUE_AFTER: Duration = Duration::from_secs(20);
+
+/// Time for the supervisor to see that a guest runs again.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct ResumeMonitor {
+    settings: Arc<Settings>,
+    board: Board,
+    publisher: Publisher<subject::Resume>,
+    pauses: Pauses,
+    /// By process.
+    overdue_at: BTreeMap<i32, Instant>,
+}
+
+/// Why a guest stays paused.
+enum Obstacle {
+    NotServed,
+    NotConnected,
+    Hypervisor(Fault),
+}
+
+impl ResumeMonitor {
+    pub(crate) fn new(
+        settings: &Arc<Settings>,
+        board: &Board,
+        publisher: Publisher<subject::Resume>,
+    ) -> Self {
+        let mut monitor = Self {
+            settings: Arc::clone(settings),
+            board: board.clone(),
+            publisher,
+            pauses: Pauses::of(settings.run_dir()),
+            overdue_at: BTreeMap::new(),
+        };
+        // The first status has them, so that `reexec` can wait for their end.
+        let all = monitor.pauses.all();
+        monitor.publish(&Vec::from_iter(
+            all.iter().map(|pause| (pause, Obstacle::NotServed)),
+        ));
+        monitor
+    }
+
+    fn resume(&self, pause: &Pause) -> Result<(), Obstacle> {
+        let resources = Vec::from_iter(
+            pause
+                .resources
+                .iter()
+                .filter_map(|name| self.settings.resources().named(name)),
+        );
+        let is_served = |board: &BoardState| {
+            let is_ending = board.again || board.stopping;
+            !is_ending
+                && resources.len() == pause.resources.len()
+                && resources
+                    .iter()
+                    .all(|resource| may_reconnect(board, resource.id()))
+        };
+        if !self.board.read(is_served) {
+            return Err(Obstacle::NotServed);
+        }
+        let nodes = nbd_nodes(&pause.control).map_err(Obstacle::Hypervisor)?;
+        let disks = Vec::from_iter(nodes.iter().filter_map(|node| {
+            resources.iter().find_map(|resource| {
+                let row = resource.row();
+                let volume = node.export.volume_in(&resource.name, row.first().0)?;
+                Some((node, resource.id(), row.place(VolumeId(volume))?))
+            })
+        }));
+        let is_connected = |board: &BoardState| {
+            disks.iter().all(|(_, resource, place)| {
+                let mut clients = board
+                    .shard_state(*resource)
+                    .into_iter()
+                    .flat_map(|shard| shard.nbd_clients.iter());
+                clients.any(|client| client.pid == Some(pause.pid) && client.place == *place)
+            })
+        };
+        let read_all = || {
+            disks
+                .iter()
+                .try_for_each(|(node, ..)| read_node(&pause.control, &node.name))
+                .map_err(Obstacle::Hypervisor)
+        };
+        (0..READS_TO_CONNECT).try_for_each(|_| read_all())?;
+        self.board
+            .wait(CONNECT_TIMEOUT, |board| is_connected(board).then_some(()))
+            .ok_or(Obstacle::NotConnected)?;
+        // QEMU connects in the background, and takes the connection up with its next request.
+        read_all()?;
+        let may_run = || {
+            self.board
+                .read(|board| is_served(board) && is_connected(board))
+        };
+        if !self
+            .pauses
+            .end(pause.pid, may_run)
+            .map_err(Obstacle::Hypervisor)?
+        {
+            return Err(Obstacle::NotServed);
+        }
+        if pause.was_running {
+            tracing::info!(
+                resource = pause.resources.first(),
+                "{} has its disks again, and is resumed",
+                pause.name
+            );
+            // A move would take this pause for the administrator's, and keep it.
+            self.board.wait(PROBE_TIMEOUT, |board| {
+                let mut conditions = resources
+                    .iter()
+                    .map(|resource| board.known(resource.id()).guest.condition);
+                conditions
+                    .all(|condition| condition != Some(Condition::Paused))
+                    .then_some(())
+            });
+        }
+        Ok(())
+    }
+
+    fn publish(&mut self, left: &[(&Pause, Obstacle)]) {
+        let (now, earlier) = (clock::now(), std::mem::take(&mut self.overdue_at));
+        let mut problems = Vec::new();
+        for (pause, obstacle) in left {
+            let overdue_at = earlier
+                .get(&pause.pid)
+                .copied()
+                .unwrap_or(now.plus(OVERDUE_AFTER));
+            self.overdue_at.insert(pause.pid, overdue_at);
+            let severity = if now < overdue_at {
+                Severity::Note
+            } else {
+                Severity::Warning
+            };
+            problems.extend(pause.resources.iter().map(|resource| Problem {
+                severity,
+                ..obstacle.problem(&pause.name, resource)
+            }));
+        }
+        if self.board.read(|board| board.paused_guests != problems) {
+            self.publisher
+                .publish(|step| *step.paused_guests() = problems);
+        }
+    }
+}
+
+impl Obstacle {
+    fn problem(&self, guest: &str, resource: &str) -> Problem {
+        let cause = match self {
+            Self::NotServed => "its volumes are not served here".to_owned(),
+            Self::NotConnected => "its disks have not reconnected".to_owned(),
+            Self::Hypervisor(fault) => guest_fault(fault),
+        };
+        Problem::new(Code::GuestAwaitsDisks, format!("{guest} has been paused since the daemon restarted: {cause}"))
+            .why("it would get I/O errors if it ran now; the daemon keeps trying")
+            .steps([
+                format!("twinadm why {resource}"),
+                format!("if the other host has served {resource} meanwhile, kill the guest, and start it on the Primary"),
+            ])
+            .about(resource)
+    }
+}
+
+impl Monitor for ResumeMonitor {
+    fn name(&self) -> &'static str {
+        "resume"
+    }
+
+    fn interval(&self) -> Duration {
+        match self.overdue_at.values().any(|at| clock::now() < *at) {
+            true => RETRY_INTERVAL,
+            false => CHECK_INTERVAL,
+        }
+    }
+
+    fn run(&mut self) {
+        let (all, this, mut left) = (self.pauses.all(), &*self, Vec::new());
+        for batch in all.chunks(PARALLEL_MAX) {
+            thread::scope(|scope| {
+                let start =
+                    |pause| thread::Builder::new().spawn_scoped(scope, move || this.resume(pause));
+                for (pause, thread) in batch.iter().zip(Vec::from_iter(batch.iter().map(start))) {
+                    let result = thread.ok().and_then(|thread| thread.join().ok());
+                    let obstacle = result.map_or(Some(Obstacle::NotConnected), Result::err);
+                    left.extend(obstacle.map(|obstacle| (pause, obstacle)));
+                }
+            });
+        }
+        self.publish(&left);
+    }
+}

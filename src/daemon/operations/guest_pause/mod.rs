@@ -1,0 +1,238 @@
+//! Pauses the guests that would get I/O errors from the end of this daemon process, such as one that was protected
+//! while it ran. `ResumeMonitor` resumes them: in the next process, or in this one if it stays.
+//!
+//! Invariant: from before such a pause until after the resume, a [`Pause`] names the guest.
+
+pub(crate) mod record;
+pub(crate) mod upgrade;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use std::{fs, io};
+
+use replicator::admin::{Code, ErrorReport};
+use replicator::io::clock;
+
+use self::record::{Pause, Pauses};
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::report::errors::guest_fault;
+use crate::daemon::shard;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::state::shard_snapshot::NbdClient;
+use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
+use twinblk_control::guests::Fault;
+use twinblk_control::policy::guest_risk::Management;
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::libvirt::Libvirt;
+
+/// Time for all guests to pause. It leaves most of the unit's `TimeoutStopSec` for the stop itself.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(25);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Guests that are paused or resumed at the same time. Each takes a thread and a `virsh`.
+pub(crate) const PARALLEL_MAX: usize = 16;
+
+/// A guest's process, and a resource whose volumes it has opened.
+#[derive(Clone)]
+pub(crate) struct VolumeUse {
+    pub(crate) pid: i32,
+    pub(crate) resource: Arc<ResourceConfig>,
+    pub(crate) volume_count: usize,
+}
+
+impl VolumeUse {
+    /// Those of this host, by NBD or vhost-user, connected or not.
+    pub(crate) fn all(settings: &Settings, board: &Board) -> Vec<Self> {
+        let of_resource = |resource: Arc<ResourceConfig>| {
+            let connected = board
+                .read(|board| Some(Arc::clone(&board.shard_state(resource.id())?.nbd_clients)))?;
+            let socket =
+                settings
+                    .config()
+                    .nbd_socket(settings.node(), settings.run_dir(), &resource.name);
+            Some(Self::of(&resource, &socket, &connected))
+        };
+        settings
+            .resources()
+            .all()
+            .into_iter()
+            .filter_map(of_resource)
+            .flatten()
+            .collect()
+    }
+
+    fn of(resource: &Arc<ResourceConfig>, socket: &Path, connected: &[NbdClient]) -> Vec<Self> {
+        let mut places = BTreeMap::<i32, BTreeSet<usize>>::new();
+        for client in shard::owners_on_record(socket, |_| true)
+            .iter()
+            .chain(connected)
+        {
+            if let Some(pid) = client.pid {
+                places.entry(pid).or_default().insert(client.place);
+            }
+        }
+        let guests = places.into_iter().filter(|(pid, _)| shard::is_guest(*pid));
+        Vec::from_iter(guests.map(|(pid, places)| Self {
+            pid,
+            resource: Arc::clone(resource),
+            volume_count: places.len(),
+        }))
+    }
+}
+
+/// A guest that needs a pause, and may still run.
+#[derive(Debug)]
+pub(crate) struct NotPaused {
+    resource: String,
+    cause: Cause,
+}
+
+#[derive(Debug)]
+enum Cause {
+    NoMonitor { pid: i32 },
+    Hypervisor(Fault),
+    System(io::Error),
+    TimedOut,
+}
+
+impl NotPaused {
+    pub(crate) fn report(&self, what: String) -> ErrorReport {
+        let cause = match &self.cause {
+            Cause::NoMonitor { pid } => {
+                format!("neither libvirt nor twinblk has started process {pid}")
+            }
+            Cause::Hypervisor(fault) => guest_fault(fault),
+            Cause::System(error) => {
+                format!("the pause cannot be recorded in the run directory: {error}")
+            }
+            Cause::TimedOut => "it does not answer".to_owned(),
+        };
+        let why = format!(
+            "a guest on {} may get I/O errors, and cannot be paused: {cause}",
+            self.resource
+        );
+        ErrorReport::new(Code::GuestNotPaused, what, why)
+    }
+}
+
+/// Pauses each guest of this host that needs it, and calls `on_wait` several times a second meanwhile. They are resumed
+/// when the returned lock is dropped, unless the daemon is stopping by then.
+pub(crate) fn pause_guests(
+    settings: &Settings,
+    board: &Board,
+    on_wait: &mut dyn FnMut(),
+) -> Result<Option<fs::File>, NotPaused> {
+    let libvirt = Libvirt::of(settings.config().node(settings.node()));
+    pause_all(
+        settings.run_dir(),
+        &libvirt,
+        VolumeUse::all(settings, board),
+        on_wait,
+    )
+}
+
+fn pause_all(
+    run_dir: &Path,
+    libvirt: &Libvirt,
+    mut uses: Vec<VolumeUse>,
+    on_wait: &mut dyn FnMut(),
+) -> Result<Option<fs::File>, NotPaused> {
+    if uses.is_empty() {
+        return Ok(None);
+    }
+    let deadline = clock::now().plus(PAUSE_TIMEOUT);
+    let mut may_wait = || {
+        on_wait();
+        clock::now() < deadline
+    };
+    let failed = |uses: &[VolumeUse], cause| NotPaused {
+        resource: uses[0].resource.name.clone(),
+        cause,
+    };
+    let lock = Pauses::of(run_dir)
+        .lock_to_pause(&mut may_wait)
+        .map_err(|error| failed(&uses, Cause::System(error)))?;
+    uses.sort_by_key(|used| used.pid);
+    let guests = Vec::from_iter(uses.chunk_by(|one, next| one.pid == next.pid));
+    let mut failure = None;
+    // A failure ends nothing: a daemon that has got SIGTERM stops anyway, and the other guests need their pause.
+    for batch in guests.chunks(PARALLEL_MAX) {
+        let results = Vec::from_iter(
+            batch
+                .iter()
+                .map(|uses| begin_pause(run_dir.to_owned(), libvirt.clone(), uses.to_vec())),
+        );
+        for (uses, result) in batch.iter().zip(results) {
+            may_wait();
+            let result = loop {
+                match result.recv_timeout(POLL_INTERVAL) {
+                    Err(mpsc::RecvTimeoutError::Timeout) if may_wait() => {}
+                    received => break received.unwrap_or(Err(Cause::TimedOut)),
+                }
+            };
+            // A guest that has ended meanwhile needs nothing.
+            let cause = result.err().filter(|_| shard::is_guest(uses[0].pid));
+            failure = failure.or(cause.map(|cause| failed(uses, cause)));
+        }
+    }
+    failure.map_or(Ok(Some(lock)), Err)
+}
+
+/// Uses a thread, which may hang with the guest. Without one, the channel closes.
+fn begin_pause(
+    run_dir: PathBuf,
+    libvirt: Libvirt,
+    uses: Vec<VolumeUse>,
+) -> mpsc::Receiver<Result<(), Cause>> {
+    let (sender, result) = mpsc::sync_channel(1);
+    let run = move || {
+        sender
+            .send(pause(&Pauses::of(&run_dir), &libvirt, &uses))
+            .ok()
+    };
+    spawn_named("guest-pause", STACK_LEN, run).ok();
+    result
+}
+
+/// Pauses the one guest of `uses` if it needs that.
+fn pause(pauses: &Pauses, libvirt: &Libvirt, uses: &[VolumeUse]) -> Result<(), Cause> {
+    let pid = uses[0].pid;
+    let (mut needs_pause, mut is_fragile, mut reachable) = (false, false, None);
+    for used in uses {
+        let Some(guest) = RunningGuest::of(pid, &used.resource, libvirt) else {
+            return Ok(());
+        };
+        for disk in guest.disks(&used.resource.name, used.volume_count) {
+            needs_pause |= disk.needs_pause(guest.management == Management::Managed);
+            is_fragile |= disk.is_fragile();
+        }
+        reachable = reachable.or(guest.control.map(|control| (guest.name, control)));
+    }
+    if !needs_pause {
+        return Ok(());
+    }
+    let paused = reachable
+        .ok_or(Cause::NoMonitor { pid })
+        .and_then(|(name, control)| {
+            let is_running = control.is_running().map_err(Cause::Hypervisor)?;
+            let resources = uses.iter().map(|used| used.resource.name.clone()).collect();
+            let pause =
+                Pause::new(pid, name, control, resources, is_running).map_err(Cause::System)?;
+            pauses.add(&pause).map_err(Cause::System)?;
+            if is_running {
+                tracing::info!(
+                    resource = uses[0].resource.name,
+                    "pausing {} until its disks are served again",
+                    pause.name
+                );
+                pause.control.pause().map_err(Cause::Hypervisor)?;
+            }
+            Ok(())
+        });
+    // Any other guest survives a short interruption without the pause.
+    if is_fragile { paused } else { Ok(()) }
+}

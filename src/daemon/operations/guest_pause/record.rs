@@ -1,0 +1,174 @@
+//! The guests that are paused for a restart, as files in the run directory.
+//!
+//! They are no tasks: a pause ends with its host, and must be possible when the state directory is full or hangs, and
+//! beside a daemon of an older version.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use replicator::io::clock;
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use super::POLL_INTERVAL;
+use crate::daemon::os::polling::poll_until;
+use crate::daemon::os::process_stat::ProcessStat;
+use crate::daemon::os::state_file;
+use crate::daemon::workloads::hypervisor::running_guest::Control;
+use twinblk_control::guests::Fault;
+
+/// A guest whose disks have to be connected before it runs again. The next version reads this.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Pause {
+    pub(crate) pid: i32,
+    /// The start time of the process, since ids are reused.
+    start: u64,
+    pub(crate) name: String,
+    pub(crate) control: Control,
+    pub(crate) resources: Vec<String>,
+    /// If not, it was paused or asleep already, and stays so.
+    pub(crate) was_running: bool,
+}
+
+impl Pause {
+    pub(super) fn new(
+        pid: i32,
+        name: String,
+        control: Control,
+        resources: Vec<String>,
+        was_running: bool,
+    ) -> io::Result<Self> {
+        let start = ProcessStat::of(pid)?.start;
+        Ok(Self {
+            pid,
+            start,
+            name,
+            control,
+            resources,
+            was_running,
+        })
+    }
+}
+
+/// The directory with a file for each [`Pause`].
+pub(crate) struct Pauses(PathBuf);
+
+impl Pauses {
+    pub(crate) fn of(run_dir: &Path) -> Self {
+        Self(run_dir.join("paused"))
+    }
+
+    /// Those whose guests still exist. Removes the others.
+    pub(crate) fn all(&self) -> Vec<Pause> {
+        let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        files
+            .filter_map(|file| self.get(file.file_name().to_str()?.parse().ok()?))
+            .collect()
+    }
+
+    fn get(&self, pid: i32) -> Option<Pause> {
+        let pause: Pause = serde_json::from_str(&state_file::read(&self.file(pid)).ok()?).ok()?;
+        let has_ended = match ProcessStat::of(pid) {
+            Ok(stat) => stat.start != pause.start || stat.is_ending,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        if has_ended {
+            fs::remove_file(self.file(pid)).ok();
+        }
+        (!has_ended).then_some(pause)
+    }
+
+    /// A guest that is still paused from an earlier restart keeps its claim to be resumed.
+    pub(super) fn add(&self, pause: &Pause) -> io::Result<()> {
+        if !pause.was_running && self.get(pause.pid).is_some() {
+            return Ok(());
+        }
+        state_file::replace_volatile(&self.file(pause.pid), &serde_json::to_string(pause)?)
+    }
+
+    /// Waits for resumes that are under way, and prevents others until the file is closed.
+    pub(super) fn lock_to_pause(&self, may_wait: &mut dyn FnMut() -> bool) -> io::Result<File> {
+        // Other users could hold the lock.
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.0)?;
+        let lock = File::open(&self.0)?;
+        loop {
+            match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+                Ok(()) => return Ok(lock),
+                Err(Errno::WOULDBLOCK) if may_wait() => {
+                    poll_until(&mut [], Some(clock::now().plus(POLL_INTERVAL)))
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Ends the pause of a process, unless guests are being paused, or `may_run` says no. Returns whether it has ended.
+    pub(crate) fn end(&self, pid: i32, may_run: impl FnOnce() -> bool) -> Result<bool, Fault> {
+        let lock = File::open(&self.0)
+            .ok()
+            .filter(|lock| flock(lock, FlockOperation::NonBlockingLockShared).is_ok());
+        if lock.is_none() || !may_run() {
+            return Ok(false);
+        }
+        let Some(pause) = self.get(pid) else {
+            return Ok(false);
+        };
+        if pause.was_running {
+            pause.control.resume()?;
+        }
+        Ok(fs::remove_file(self.file(pid)).is_ok())
+    }
+
+    fn file(&self, pid: i32) -> PathBuf {
+        self.0.join(pid.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn a_pause_is_kept_until_its_guest_is_resumed_or_gone() {
+        let dir = TestDir::new("pauses");
+        let (pauses, pid) = (Pauses::of(&dir), std::process::id().cast_signed());
+        let pause = |was_running| {
+            Pause::new(
+                pid,
+                "web".to_owned(),
+                Control::Qmp(dir.join("none")),
+                Vec::new(),
+                was_running,
+            )
+            .unwrap()
+        };
+        let lock = pauses.lock_to_pause(&mut || false).unwrap();
+        pauses.add(&pause(true)).unwrap();
+        // A second restart finds the guest paused.
+        pauses.add(&pause(false)).unwrap();
+        assert_eq!(pauses.end(pid, || true), Ok(false));
+        flock(&lock, FlockOperation::Unlock).unwrap();
+        assert_eq!(pauses.end(pid, || false), Ok(false));
+        assert!(pauses.end(pid, || true).is_err(), "it has no monitor");
+        assert!(pauses.all()[0].was_running);
+
+        pauses
+            .add(&Pause {
+                start: 0,
+                ..pause(true)
+            })
+            .unwrap();
+        assert!(pauses.all().is_empty());
+        pauses.add(&pause(false)).unwrap();
+        assert_eq!(pauses.end(pid, || true), Ok(true));
+        assert!(pauses.all().is_empty());
+    }
+}

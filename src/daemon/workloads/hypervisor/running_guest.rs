@@ -1,0 +1,164 @@
+//! Inspects and pauses a guest of which only the process is known, such as one that `virt-install` has just started on
+//! a volume. It needs no guest table.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::qmp::Monitor;
+use twinblk_control::guests::Fault;
+use twinblk_control::guests::condition::Condition;
+use twinblk_control::policy::guest_risk::{Management, OnDisconnect};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::disk_error_policy;
+use twinblk_host::libvirt::{Libvirt, REPLY_TIMEOUT, condition_of};
+use twinblk_host::qemu_disks::{DomainMonitor, QemuMonitor};
+
+/// Short, since a daemon that stops waits for it, and the command line usually has the answer, too.
+const DEFINITION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A guest in relation to one resource whose volumes it uses.
+#[derive(Clone, Debug)]
+pub(crate) struct RunningGuest {
+    /// The name of its domain, or "process N".
+    pub(crate) name: String,
+    pub(crate) management: Management,
+    /// `None` for a QEMU that neither libvirt nor twinblk has started.
+    pub(crate) control: Option<Control>,
+    arguments: Vec<String>,
+}
+
+/// The way to a guest's monitor.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Control {
+    Libvirt { uri: String, uuid: String },
+    Qmp(PathBuf),
+}
+
+impl RunningGuest {
+    /// `None` if the process has ended. Blocks while the process hangs in the kernel.
+    pub(crate) fn of(pid: i32, resource: &ResourceConfig, libvirt: &Libvirt) -> Option<Self> {
+        let line = fs::read(format!("/proc/{pid}/cmdline"))
+            .ok()
+            .filter(|line| !line.is_empty())?;
+        let arguments = Vec::from_iter(
+            String::from_utf8_lossy(&line)
+                .split('\0')
+                .map(str::to_owned),
+        );
+        let value = |option: &str| arguments.iter().skip_while(|word| *word != option).nth(1);
+        let name = value("-name").and_then(|value| {
+            // QEMU doubles commas in names.
+            let value = value
+                .strip_prefix("guest=")
+                .unwrap_or(value)
+                .replace(",,", "\0");
+            Some(value.split(',').next()?.replace('\0', ","))
+        });
+        let (management, qemu) = match &resource.guest {
+            Some(table) if table.service.is_some() || Some(&table.domain) == name.as_ref() => {
+                (Management::Managed, table.qemu.as_ref())
+            }
+            Some(_) => (Management::OtherGuest, None),
+            None => (Management::Unmanaged, None),
+        };
+        let is_of_libvirt = arguments.iter().any(|word| word.contains("charmonitor"));
+        let domain = value("-uuid")
+            .filter(|_| is_of_libvirt)
+            .map(|uuid| Control::Libvirt {
+                uri: libvirt.uri().to_owned(),
+                uuid: uuid.clone(),
+            });
+        Some(Self {
+            name: name.unwrap_or_else(|| format!("process {pid}")),
+            management,
+            control: qemu
+                .map(|qemu| Control::Qmp(qemu.monitor.clone()))
+                .or(domain),
+            arguments,
+        })
+    }
+
+    /// The behaviour of each of its disks on `resource`, of which it has opened `volume_count` volumes.
+    pub(crate) fn disks(&self, resource: &str, volume_count: usize) -> Vec<OnDisconnect> {
+        self.defined_disks(&["dumpxml"], resource)
+            .unwrap_or_else(|| {
+                let mut disks = disk_error_policy::in_arguments(&self.arguments, resource);
+                // Without a monitor nothing could ever answer the question, or pause the guest.
+                if disks.len() < volume_count && self.control.is_some() {
+                    disks.push(OnDisconnect::Unknown);
+                }
+                disks
+            })
+    }
+
+    /// Whether libvirt will give its disks on `resource` the error policy `stop` at its next start.
+    pub(crate) fn is_safe_after_restart(&self, resource: &str) -> bool {
+        let disks = self.defined_disks(&["dumpxml", "--inactive"], resource);
+        disks.is_some_and(|disks| disks.iter().all(|disk| *disk >= OnDisconnect::Pauses))
+    }
+
+    pub(crate) fn is_of_libvirt(&self) -> bool {
+        matches!(self.control, Some(Control::Libvirt { .. }))
+    }
+
+    fn defined_disks(&self, verb: &[&str], resource: &str) -> Option<Vec<OnDisconnect>> {
+        let Some(Control::Libvirt { uri, uuid }) = &self.control else {
+            return None;
+        };
+        let libvirt = Libvirt::new(uri).with_timeout(DEFINITION_TIMEOUT);
+        disk_error_policy::in_definition(&libvirt.ask(verb, &[uuid]).ok()?, resource)
+    }
+}
+
+impl Control {
+    pub(crate) fn is_running(&self) -> Result<bool, Fault> {
+        Ok(match self {
+            Self::Libvirt { uri, uuid } => {
+                condition_of(&Libvirt::new(uri), uuid)? == Condition::Running
+            }
+            Self::Qmp(_) => self.execute("query-status", &json!({}))?["running"] == true,
+        })
+    }
+
+    /// Returns once the guest has no request in flight.
+    pub(crate) fn pause(&self) -> Result<(), Fault> {
+        self.change("suspend", "stop")
+    }
+
+    /// Does nothing unless the guest is paused.
+    pub(crate) fn resume(&self) -> Result<(), Fault> {
+        // libvirt queues this question behind a pause that has timed out, but is still under way.
+        match self.execute("query-status", &json!({}))?["status"].as_str() {
+            Some("paused" | "io-error") => self.change("resume", "cont"),
+            _ => Ok(()),
+        }
+    }
+
+    /// libvirt has to make the change itself: it knows no reason for a pause that bypasses it.
+    fn change(&self, verb: &str, command: &str) -> Result<(), Fault> {
+        match self {
+            Self::Libvirt { uri, uuid } => Ok(Libvirt::new(uri).ask(&[verb], &[uuid]).map(drop)?),
+            Self::Qmp(_) => self.execute(command, &json!({})).map(drop),
+        }
+    }
+}
+
+impl QemuMonitor for Control {
+    fn execute(&self, command: &str, arguments: &Value) -> Result<Value, Fault> {
+        match self {
+            Self::Libvirt { uri, uuid } => DomainMonitor {
+                libvirt: &Libvirt::new(uri),
+                domain: uuid,
+            }
+            .execute(command, arguments),
+            Self::Qmp(socket) => Monitor::open(socket, REPLY_TIMEOUT)
+                .and_then(|mut monitor| monitor.ask(command, arguments))
+                .map_err(|error| Fault::Said(error.to_string())),
+        }
+    }
+}
