@@ -11,6 +11,6 @@ mod guest_failures;
 mod isolation;
 pub(crate) mod nbd_abuse;
 mod protocol_a_lag;
-mod qemu_guest;
+pub(crate) mod qemu_guest;
 mod resync_commands;
 mod vhost_guest;

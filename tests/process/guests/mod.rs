@@ -40,6 +40,7 @@ mod protection;
 mod readiness;
 mod reconnect;
 mod replicated_state;
+mod risks;
 mod rules;
 mod service;
 mod slow_restart;

@@ -12,7 +12,7 @@ use crate::support::programs::{have, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-struct Qemu(Child);
+pub(super) struct Qemu(pub(super) Child);
 
 impl Drop for Qemu {
     fn drop(&mut self) {

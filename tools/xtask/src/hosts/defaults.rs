@@ -62,6 +62,7 @@ pub(super) fn protect(lab: &Lab) -> Result<()> {
     without_guest_boot(lab, || {
         lab.run(KvmA, "twinadm guest protect web --yes").map(drop)
     })?;
+    super::protection::restart_if_fragile(lab)?;
     wait_healthy(lab)
 }
 

@@ -1,0 +1,330 @@
+//! Guests that a restart of the daemon would hurt, and guests that would not fail over.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use replicator::admin::Severity;
+use test_common::files::{edit, sparse_file, write_with_mode};
+
+use super::{Hosts, libvirt_of};
+use crate::alone::qemu_guest::{initramfs, kernel};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::programs::{am_root, built, have, wait_until};
+
+const LIMIT: Duration = Duration::from_secs(60);
+const DOMAIN: &str = "shop";
+const SHOP: &str = "vm-shop";
+
+/// Writes and reads a file without a break. The kernel prints each failed request on the console.
+const INIT: &str = r"#!/bin/busybox sh
+/bin/busybox --install -s /bin
+mount -t proc proc /proc; mount -t devtmpfs dev /dev
+while read module; do insmod /modules/$module; done < /modules/order
+mke2fs /dev/vda > /dev/null; mkdir /mnt; mount -t ext4 -o errors=remount-ro /dev/vda /mnt || echo GUEST FAILED
+while true; do
+  dd if=/dev/urandom of=/data bs=4k count=32 2> /dev/null
+  dd if=/data of=/mnt/file bs=4k oflag=direct conv=fsync 2> /dev/null &&
+    dd if=/mnt/file bs=4k iflag=direct 2> /dev/null | cmp - /data && echo GUEST WROTE || echo GUEST FAILED
+done
+";
+
+/// Two hosts, and a Linux guest on `kvm-a` with libvirt's default error policy, which twinblk does not know.
+struct Site(Hosts);
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        // `Hosts` misses a guest whose command line names no volume.
+        self.0.cluster.kill_all(&[A, B]);
+        self.0.libvirt(A).kill_guests();
+    }
+}
+
+impl Site {
+    /// The guest's disk is a file, or else the volume of [`RES`]. `programs`: those of `kvm-a`, if not this build.
+    fn begin(is_on_file: bool, programs: Option<&Path>) -> Option<Self> {
+        let kernel = kernel().filter(|_| have(&["libvirtd", "virsh", "unshare"]) && am_root())?;
+        let mut cluster = Cluster::new(
+            &Setup::default()
+                .timing("relaxed")
+                .tls("required")
+                .disk_len(8 << 20),
+        );
+        let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
+        for node in [A, B] {
+            let table = format!("[node.{}]\n", NAMES[node]);
+            let with = format!("{table}libvirt = \"{}\"\n", libvirts[node].uri());
+            edit(&cluster.config_file(), |text| text.replace(&table, &with));
+        }
+        if let Some(programs) = programs {
+            cluster.install_packages(A, programs).unwrap();
+        }
+        cluster.bring_up();
+        let site = Self(Hosts::of(cluster, libvirts));
+        let [image, initrd, console, file] =
+            ["shop.img", "initrd", "console", "shop.xml"].map(|name| site.path(name));
+        sparse_file(&image, 8 << 20);
+        fs::write(&initrd, initramfs(&kernel, INIT)).unwrap();
+        let disk = match is_on_file {
+            true => format!("<disk type='file'><source file='{image}'/>"),
+            false => format!(
+                "<disk type='network'><source protocol='nbd' name='{RES}'><host transport='unix' socket='{}'/></source>",
+                site.0.cluster.nbd_socket(A).display()
+            ),
+        };
+        let definition = format!(
+            "<domain type='qemu'><name>{DOMAIN}</name><memory unit='MiB'>160</memory><os><type machine='pc'>hvm</type>\
+             <kernel>{}</kernel><initrd>{initrd}</initrd><cmdline>console=ttyS0 quiet no_timer_check</cmdline></os>\
+             <features><acpi/></features><devices>{disk}<target dev='vda'/></disk><controller type='usb' model='none'/>\
+             <serial type='file'><source path='{console}' append='on'/></serial></devices></domain>",
+            kernel.image.display()
+        );
+        fs::write(&file, definition).unwrap();
+        site.virsh(&["define", &file]);
+        site.virsh(&["start", DOMAIN]);
+        site.assert_writes("its start");
+        Some(site)
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.0.cluster.dir.join(name).display().to_string()
+    }
+
+    fn virsh(&self, words: &[&str]) -> String {
+        self.0.libvirt(A).virsh(words).ok()
+    }
+
+    fn state(&self) -> String {
+        self.virsh(&["domstate", DOMAIN]).trim().to_owned()
+    }
+
+    /// The guest goes on writing, and has never got an error.
+    fn assert_writes(&self, after: &str) {
+        let count = || {
+            let console = fs::read_to_string(self.path("console")).unwrap();
+            let error = console
+                .lines()
+                .find(|line| line.contains("FAILED") || line.contains("I/O error"));
+            assert_eq!(error, None, "after {after}\n{}", self.0.cluster.logs());
+            console.matches("GUEST WROTE").count()
+        };
+        let before = count();
+        wait_until(&format!("the guest writes after {after}"), LIMIT, || {
+            count() > before + 2
+        });
+    }
+
+    /// Runs `twinadm` on a node. The guest runs when that returns.
+    fn survives(&self, node: usize, line: &str) {
+        self.0
+            .cluster
+            .adm(node, &Vec::from_iter(line.split(' ')))
+            .ok();
+        assert_eq!(self.state(), "running", "after {line}");
+        self.assert_writes(line);
+    }
+
+    fn pools(&self) -> String {
+        [A, B]
+            .map(|node| format!("--pool={}:{}.pool", NAMES[node], self.path(NAMES[node])))
+            .join(" ")
+    }
+
+    fn protect(&self) {
+        self.survives(A, &format!("guest protect {DOMAIN} --yes {}", self.pools()));
+    }
+
+    fn stays_paused_by_its_administrator(&self) {
+        self.virsh(&["suspend", DOMAIN]);
+        self.0.cluster.adm(A, &["reexec"]).ok();
+        assert_eq!(self.state(), "paused");
+        self.virsh(&["resume", DOMAIN]);
+        self.assert_writes("its administrator's pause");
+    }
+
+    /// As `systemctl restart` does.
+    fn restart_service(&mut self) {
+        self.0.cluster.terminate(A, LIMIT);
+        assert_eq!(self.state(), "paused");
+        self.0.cluster.start(A);
+        self.assert_writes("SIGTERM");
+    }
+}
+
+#[test]
+fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() {
+    let Some(mut site) = Site::begin(true, None) else {
+        return;
+    };
+    let process = site.0.libvirt(A).process(DOMAIN).unwrap();
+    site.protect();
+    let has_delay = site.virsh(&["dumpxml", DOMAIN]).contains("<reconnect");
+    for node in [A, B] {
+        let problem = site
+            .0
+            .cluster
+            .wait_problem(node, "W0333", "twinadm restart vm-shop");
+        assert_eq!((problem.is_alarm(), problem.next.len()), (!has_delay, 1));
+    }
+    site.survives(A, "reexec");
+    site.survives(A, "resize vm-shop/0 --size 12MiB --extend");
+    site.survives(
+        A,
+        &format!("volume add {SHOP} --size 1MiB --attach {}", site.pools()),
+    );
+    site.survives(B, "reexec --all");
+    site.survives(A, "set vm-shop.read-only-export true --restart");
+    site.survives(A, "set vm-shop.read-only-export false --no-apply");
+    site.survives(A, "apply --restart");
+    site.survives(A, "guest transport shop vhost-user");
+    site.0.cluster.signal(A, Signal::SIGHUP);
+    site.assert_writes("SIGHUP");
+    site.stays_paused_by_its_administrator();
+    site.restart_service();
+
+    // The command dies in the pause, and so does the daemon.
+    site.0.cluster.wait_no_problem(A, "W0343");
+    let mut command = site.0.cluster.adm_command(A, &["reexec"]).spawn().unwrap();
+    wait_until("the guest is paused", LIMIT, || site.state() == "paused");
+    command.kill().unwrap();
+    command.wait().unwrap();
+    site.0.cluster.restart(A);
+    site.assert_writes("a crash in the pause");
+    assert_eq!(site.0.libvirt(A).process(DOMAIN).unwrap(), process);
+
+    // This guest ignores the power button.
+    site.survives(A, "guest transport shop nbd");
+    site.survives(A, "restart vm-shop --force");
+    for node in [A, B] {
+        site.0.cluster.wait_no_problem(node, "W0333");
+    }
+    site.0.cluster.restart(A);
+    site.assert_writes("a crash after its restart");
+}
+
+#[test]
+fn an_unmanaged_guest_is_paused_too_and_reported_until_it_is_protected() {
+    let Some(mut site) = Site::begin(false, None) else {
+        return;
+    };
+    site.0.cluster.wait_problem(A, "W0333", "virsh edit shop");
+    site.survives(A, "reexec");
+    site.stays_paused_by_its_administrator();
+    site.restart_service();
+
+    let cluster = &site.0.cluster;
+    site.0.libvirt(A).signal(Signal::SIGSTOP);
+    let refused = cluster.adm(A, &["reexec"]);
+    site.0.libvirt(A).signal(Signal::SIGCONT);
+    assert_contains!(refused.exits(4), "E0623");
+    site.assert_writes("a refusal");
+
+    cluster.follow_problem(B, "W0334", "twinadm guest protect");
+    let definition = site.virsh(&["dumpxml", "--migratable", DOMAIN]);
+    let [here, there] = [A, B].map(|node| cluster.nbd_socket(node).display().to_string());
+    // The nodes of one machine have different paths, unlike two hosts.
+    fs::write(site.path("there.xml"), definition.replace(&here, &there)).unwrap();
+    let options = format!(
+        "{RES}.guest.migrate-options=--xml {}",
+        site.path("there.xml")
+    );
+    cluster
+        .adm(A, &["set", "vm-web.guest.migrate-to=peer", &options])
+        .ok();
+    assert_contains!(
+        cluster.adm(A, &["move", RES, NAMES[B]]).exits(0),
+        "migrated live"
+    );
+    site.assert_writes("a live migration");
+    cluster.wait_problem(B, "W0333", "the daemon on kvm-b");
+}
+
+#[test]
+#[ignore = "TWINBLK_TEST_RELEASED names a directory with the programs of 0.4.0"]
+fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
+    let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
+    let Some(mut site) = Site::begin(true, Some(released.as_ref())) else {
+        return;
+    };
+    site.protect();
+    // The old daemon refuses after the rehearsal.
+    let (new, dir) = (built("twinblkd"), site.0.cluster.dir.to_path_buf());
+    write_with_mode(
+        &dir.join("twinblkd"),
+        &format!("#!/bin/sh\n{new:?} \"$@\"\nexit 1\n"),
+        0o755,
+    );
+    site.0.cluster.install(A, &dir).unwrap();
+    assert_ne!(site.0.cluster.adm(A, &["reexec"]).code, Some(0));
+    assert_eq!(site.state(), "paused");
+    site.assert_writes("a refusal");
+
+    site.0
+        .cluster
+        .install_packages(A, new.parent().unwrap())
+        .unwrap();
+    site.survives(B, "reexec --all");
+    site.0.cluster.wait_problem(A, "W0333", DOMAIN);
+}
+
+#[test]
+fn a_guest_without_a_table_is_a_warning_unless_it_is_intended_or_from_before_the_upgrade() {
+    require!(have(&["qemu-system-x86_64"]));
+    let cluster = Cluster::serving(
+        &Setup::default()
+            .timing("relaxed")
+            .resource("vhost-user = true\nforward = true\n"),
+    );
+    let start = |options: String| {
+        let mut qemu = Command::new("qemu-system-x86_64");
+        qemu.args("-name mail -S -display none -nodefaults -m 16".split(' '))
+            .args(options.split(' '));
+        super::unmanaged::Qemu(qemu.stdin(Stdio::null()).spawn().unwrap())
+    };
+    let by_vhost_user = start(format!(
+        "-object memory-backend-memfd,id=ram,size=16M,share=on -machine memory-backend=ram \
+         -chardev socket,id=disk,path={}/vhost/{RES}.sock,reconnect=1 -device vhost-user-blk-pci,chardev=disk",
+        cluster.run_dir(A).display()
+    ));
+    cluster.wait_problem(A, "W0334", "mail uses vm-web on kvm-a");
+    assert_eq!(cluster.adm(A, &["status", "--nagios"]).code, Some(1));
+    assert_contains!(cluster.adm(B, &["doctor"]).stdout, "W0334");
+    cluster.follow_problem(A, "W0334", "twinadm set");
+    cluster.adm(A, &["status", "--check"]).ok();
+    assert_contains!(cluster.adm(A, &["dump"]).ok(), "unmanaged = true");
+
+    // Earlier versions have neither the key nor the file.
+    cluster.adm(A, &["set", "--unset", "vm-web.unmanaged"]).ok();
+    fs::remove_file(cluster.state_dir(A).join("unmanaged-at-upgrade")).unwrap();
+    cluster.adm(A, &["reexec"]).ok();
+    assert_eq!(
+        cluster.wait_problem(A, "W0334", "mail").severity,
+        Severity::Note
+    );
+    drop(by_vhost_user);
+
+    let drive = |node| {
+        format!(
+            "-drive if=virtio,format=raw,file=nbd:unix:{}",
+            cluster.nbd_socket(node).display()
+        )
+    };
+    cluster.wait_both_up_to_date(A);
+    let forwarded = start(drive(B));
+    cluster.wait_problem(B, "W0344", "mail on kvm-b");
+    for words in [&["reexec"][..], &["move", RES, NAMES[B]]] {
+        assert_contains!(cluster.adm(A, words).exits(4), "E0623", "mail on kvm-b");
+    }
+    drop(forwarded);
+    cluster.wait_no_problem(B, "W0344");
+
+    // Nobody can pause this one.
+    let _by_nbd = start(drive(A));
+    assert_eq!(
+        cluster.wait_problem(A, "W0333", "werror=stop").severity,
+        Severity::Note
+    );
+    assert_contains!(cluster.adm(A, &["reexec"]).exits(4), "E0623");
+}
