@@ -15,6 +15,7 @@
 pub mod allocations;
 pub mod authority;
 pub mod engine_pair;
+mod evidence;
 pub mod files;
 mod proof_time;
 mod stand_in;
@@ -23,6 +24,7 @@ mod test_dir;
 use std::fs::File;
 use std::io::Write;
 
+pub use evidence::assert_unknown_never_permits;
 pub use proof_time::ProofTime;
 pub use stand_in::StandIn;
 pub use test_dir::TestDir;

@@ -26,6 +26,7 @@ use crate::daemon::operations::stalls::StallWatch;
 use crate::daemon::operations::{reconcile, undo};
 use crate::daemon::runtime::handles::Handles;
 use crate::daemon::state::passage::Way;
+use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Blocker, EngineReport, Input};
 use twinblk_control::guests::Stop;
 use twinblk_host::config::MigrationConfig;
@@ -159,6 +160,10 @@ impl Host {
 
     pub(crate) fn state_file(&self, name: &str) -> PathBuf {
         self.cluster.state_dir(self.id).join(name)
+    }
+
+    pub(crate) fn settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.handles().settings)
     }
 
     pub(crate) fn run_dir(&self) -> PathBuf {

@@ -342,7 +342,7 @@ fn is_copying_all(engine: &Snapshot) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::report::status::tests::serving;
+    use crate::daemon::report::status::tests::{serving, view};
 
     #[test]
     fn a_client_that_is_refused_lets_no_other_one_in() {
@@ -384,5 +384,54 @@ mod tests {
         assert!(Sole::of(&all, ResourceId(2)).is_some());
         drop(first);
         assert!(Sole::of(&all, ResourceId(1)).is_some());
+    }
+
+    #[test]
+    fn unknown_never_permits_invalidating_a_replica() {
+        let (_, host) = crate::daemon::tests::pair();
+        let settings = host.settings();
+        let resource = find_resource(&settings, "data").unwrap();
+        test_common::assert_unknown_never_permits(
+            |[
+                is_peer_in_sync,
+                is_peer_disk_good,
+                is_peer_primary,
+                is_loss_accepted,
+            ]| {
+                let mut engine = serving().engine;
+                (engine.role, engine.connection) = (Role::Secondary, ConnectionState::Connected);
+                (engine.disk, engine.out_of_sync_blocks) = (DiskState::Consistent, 1);
+                engine.peer_role = is_peer_primary.map_or(Role::Unknown, |serves| {
+                    if serves {
+                        Role::Primary
+                    } else {
+                        Role::Secondary
+                    }
+                });
+                let in_sync = is_peer_in_sync.map(|both| {
+                    if both {
+                        InSync::BOTH
+                    } else {
+                        InSync::only(settings.node())
+                    }
+                });
+                let known = Known {
+                    engine,
+                    view: in_sync.map(|in_sync| View { in_sync, ..view() }),
+                    peer_seen: true,
+                    peer: is_peer_disk_good.map(|eligible| PeerClaim {
+                        up: true,
+                        active: true,
+                        attached: true,
+                        eligible,
+                        handed_over: false,
+                        view: view().number,
+                    }),
+                };
+                let accepted = is_loss_accepted.map(|all| u64::from(all) * BLOCK_LEN);
+                check_may_invalidate(&settings, &resource, "kvm-a", &known).is_ok()
+                    && check_discard(&settings, &resource, "kvm-a", &known, accepted).is_ok()
+            },
+        );
     }
 }

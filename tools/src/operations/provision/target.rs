@@ -309,3 +309,24 @@ fn ends(len: u64) -> (u64, u64) {
     let from = len.min(END_LEN);
     (from, len.saturating_sub(END_LEN).max(from))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_creating_a_volume_over_data() {
+        test_common::assert_unknown_never_permits(|[is_empty, is_named]| {
+            let dir = test_common::TestDir::new("target");
+            let path = dir.join("web.img");
+            match is_empty {
+                Some(is_empty) => fs::write(&path, [u8::from(!is_empty); 4096]).unwrap(),
+                // A link to itself cannot be read, not even by root.
+                None => std::os::unix::fs::symlink(&path, &path).unwrap(),
+            }
+            Target::disk(&path, 4096)
+                .look(is_named == Some(true))
+                .is_ok()
+        });
+    }
+}

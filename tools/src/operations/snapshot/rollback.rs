@@ -194,3 +194,43 @@ fn check_rollback(
         format!("to get its data as a new resource: twinadm snapshot clone {resource} {name} NEW");
     Err(refused(why.to_owned()).next(clone))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_a_rollback() {
+        test_common::assert_unknown_never_permits(|copies: [_; 2]| {
+            let mut listing = Listing {
+                here: "kvm-a".to_owned(),
+                copies: Vec::new(),
+                away: Vec::new(),
+            };
+            for (node, is_usable) in ["kvm-a", "kvm-b"].into_iter().zip(copies) {
+                let Some(is_usable) = is_usable else {
+                    listing.away.push(node.to_owned());
+                    continue;
+                };
+                let copy = SnapshotInfo {
+                    name: "old".to_owned(),
+                    id: "1".to_owned(),
+                    unix_millis: 0,
+                    consistency: replicator::admin::Consistency::Crash,
+                    has_guest_state: false,
+                    state: if is_usable {
+                        SnapshotState::Ready
+                    } else {
+                        SnapshotState::Invalid
+                    },
+                    volumes: Vec::new(),
+                };
+                listing.copies.push((node.to_owned(), copy));
+            }
+            listing
+                .usable("web", "old")
+                .and_then(|copy| check_rollback("web", copy, &listing))
+                .is_ok()
+        });
+    }
+}

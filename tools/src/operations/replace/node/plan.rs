@@ -170,4 +170,34 @@ mod tests {
         let stages: Vec<_> = end.replicas.iter().map(|it| it.stage).collect();
         assert_eq!(stages, [Stage::Mirrored, Stage::Down, Stage::Mirrored]);
     }
+
+    #[test]
+    fn unknown_never_permits_overwriting_the_replica_of_a_replaced_node() {
+        test_common::assert_unknown_never_permits(|[serves, is_in_sync, is_up_to_date]| {
+            let mut remaining = crate::render::samples::healthy();
+            remaining.resources.truncate(1);
+            let source = &mut remaining.resources[0];
+            source.role = serves.map(|serves| {
+                if serves {
+                    Role::Primary
+                } else {
+                    Role::Secondary
+                }
+            });
+            source.in_sync = Vec::from_iter(
+                is_in_sync.map(|is_own| if is_own { &remaining.node } else { "new" }.to_owned()),
+            );
+            source.volumes[0].disk = is_up_to_date.map(|is_good| {
+                if is_good {
+                    DiskState::UpToDate
+                } else {
+                    DiskState::Failed
+                }
+            });
+            let steps = plan(&Facts::of("new", &remaining, None));
+            steps
+                .iter()
+                .any(|step| matches!(step, Step::CreateReplica(_)))
+        });
+    }
 }

@@ -745,4 +745,28 @@ mod tests {
             "E0402"
         );
     }
+
+    #[test]
+    fn unknown_never_permits_overwriting_a_metadata_area() {
+        for unknown in [
+            Content::OursUnreadable,
+            Content::BeginZeroed,
+            Content::Foreign { offset: 0 },
+        ] {
+            test_common::assert_unknown_never_permits(|[is_free, is_forced]| {
+                let content =
+                    is_free.map_or(
+                        unknown,
+                        |is_free| if is_free { Content::Zeroes } else { ours(1) },
+                    );
+                decide_with(
+                    &wanted(None),
+                    &disk(MIB),
+                    &existing(64 * MIB, content),
+                    is_forced == Some(true),
+                )
+                .is_ok()
+            });
+        }
+    }
 }
