@@ -192,6 +192,11 @@ impl BackupTable {
         Some(self.mount_point.unwrap_or(directory))
     }
 
+    /// What must be mounted for this table's directory.
+    pub(super) fn required_mount(self) -> Option<PathBuf> {
+        self.mount_point.or(self.directory)
+    }
+
     /// When and how `resource` is backed up; `None`: never.
     pub fn plan(self, resource: &str) -> Option<(Schedule, replicator::admin::BackupPlan)> {
         let (schedule, directory) = (self.schedule??, self.directory?);

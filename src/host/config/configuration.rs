@@ -76,12 +76,16 @@ impl Configuration {
         tables
     }
 
-    /// What must be mounted for a backup of `resource` in `to`, if that lies in its configured directory.
+    /// What must be mounted for a backup of `resource` in `to`, if that lies in its configured directory, or below the
+    /// mount point of any `[backup]` table.
     #[must_use]
     pub fn backup_mount_point(&self, resource: &str, to: &Path) -> Option<PathBuf> {
-        self.extensions
-            .backup_of(Some(resource))
-            .mount_point_for(to)
+        let table = |owner| self.extensions.backup_of(owner);
+        table(Some(resource)).mount_point_for(to).or_else(|| {
+            let owners = self.extensions.backup.keys();
+            let points = owners.filter_map(|owner| table(owner.as_deref()).required_mount());
+            points.filter(|point| to.starts_with(point)).max()
+        })
     }
 
     /// One TOML file that reads back as the same configuration.

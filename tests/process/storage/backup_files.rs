@@ -7,6 +7,7 @@ use test_common::files::edit;
 use testkit::nbd::Nbd;
 
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup};
+use crate::support::programs::run;
 
 const LEN: usize = 256 << 10;
 
@@ -148,4 +149,39 @@ fn a_half_written_volume_is_neither_backed_up_nor_served_although_no_task_says_s
     fill(&cluster, primary, LEN, 1);
     cluster.wait_no_problem(1 - primary, "W0311");
     assert!(cluster.compare_disks().starts_with(&vec![1; 2 * LEN]));
+}
+
+#[test]
+fn no_way_of_starting_a_backup_writes_into_a_bare_mount_point() {
+    let cluster = Cluster::serving(&Setup::default().timing("default"));
+    let nas = cluster.dir.join("nas");
+    fs::create_dir_all(nas.join("nightly")).unwrap();
+    std::os::unix::fs::symlink(&nas, cluster.dir.join("link")).unwrap();
+    edit(&cluster.config_file(), |text| {
+        format!(
+            "{text}[backup]\ndirectory = '{0}/nightly'\nmount-point = '{0}'\nschedule = ''\n",
+            nas.display()
+        )
+    });
+    let refusal = |to: &str, more: &[&str]| {
+        let mut command = cluster.adm_command(A, &["backup", RES, "--to", to]);
+        let printed = run(command.args(more).current_dir(cluster.dir.join("."))).exits(1);
+        assert!(!cluster.dir.join(to).exists(), "{to}");
+        printed
+    };
+    let absolute = nas.join("nightly/web");
+    for to in [
+        absolute.to_str().unwrap(),
+        "nas/nightly/web",
+        "link/nightly/web",
+        "nas/weekly",
+    ] {
+        for more in [&[][..], &["--scheduled", "1h"]] {
+            assert_contains!(refusal(to, more), "nothing is mounted there");
+        }
+    }
+    cluster.wait_problem(A, "W0315", "nothing is mounted there");
+
+    edit(&cluster.config_file(), |text| text + "[typo");
+    assert_contains!(refusal("nas/nightly/web", &[]), "what must be mounted");
 }

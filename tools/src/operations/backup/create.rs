@@ -34,7 +34,6 @@ pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Ou
     let status = &orders::snapshot(context, Some(&arguments.resource))?;
     let run = |trigger| Ok(run_if_due(context, arguments, trigger)?.unwrap_or(exit::OK));
     let Some(age) = arguments.scheduled else {
-        let _mounted = schedule::hold_configured_mount(context, arguments)?;
         return run(Trigger::Operator);
     };
     let event = schedule::scheduled(&arguments.words(), age);
@@ -156,6 +155,13 @@ impl<'a> Backup<'a> {
         if is_scheduled && resource.role != Some(Role::Primary) && !can_snapshot(resource) {
             return skip("its disks have no snapshots, so its Primary backs it up");
         }
+        let _mounted = match self.trigger {
+            Trigger::Operator | Trigger::Timer { .. } => {
+                schedule::hold_configured_mounts(context, arguments)?
+            }
+            // `run_due` holds the mount that the daemon's configuration names.
+            Trigger::Schedule { .. } => Vec::new(),
+        };
         let newest_time = |dir: &Directory| -> Result<_> {
             Ok(self
                 .newest(dir)?

@@ -14,7 +14,7 @@ use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
 use twinblk_host::config::{Configuration, parse_zone};
 use twinblk_host::system_error;
 
-use super::error::Result;
+use super::error::{Result, writing};
 use crate::client::orders::{self, put_plan};
 use crate::context::clock::Deadline;
 use crate::context::{Context, Failure};
@@ -86,18 +86,45 @@ fn arguments_of(plan: &BackupPlan) -> cli::BackupCreateArgs {
     }
 }
 
-/// [`hold_mount`] for an operator's backup into the directory of `[backup]`.
-pub(super) fn hold_configured_mount(
+/// [`hold_mount`] for a backup whose `--to` leads below a mount point of `[backup]`, however that path is written.
+pub(super) fn hold_configured_mounts(
     context: &Context,
     arguments: &cli::BackupCreateArgs,
-) -> Result<Option<fs::ReadDir>> {
+) -> Result<Vec<fs::ReadDir>> {
+    let (name, to) = (&arguments.resource, &arguments.to);
     let configuration = context
         .load_usable()
-        .and_then(|it| Configuration::parse(&it.files))
+        .and_then(|usable| Configuration::parse(&usable.files))
         .ok();
-    let point =
-        configuration.and_then(|it| it.backup_mount_point(&arguments.resource, &arguments.to));
-    point.as_deref().map(hold_mount).transpose()
+    let is_known = configuration
+        .as_ref()
+        .is_some_and(|known| known.base.resource(name).is_some());
+    // A typing error in the files must not end the backups. A directory that exists shows that its storage is there.
+    if !is_known && !to.is_dir() {
+        let what = format!("{} is not created", to.display());
+        let why = format!(
+            "the configuration of {name} cannot be read, so it is not known what must be mounted there"
+        );
+        return Err(ErrorReport::new(ErrorId::DirectoryUnusable, what, why)
+            .next("correct the errors that this shows: twinadm check")
+            .next(format!(
+                "or, if its storage is mounted: mkdir {}",
+                quoted(&to.to_string_lossy())
+            )));
+    }
+    // The configured paths are not resolved: they may lead to a server that hangs, and that this backup avoids.
+    let absolute = std::path::absolute(to).map_err(writing(to))?;
+    let resolved = absolute.ancestors().find_map(|existing| {
+        Some(
+            existing
+                .canonicalize()
+                .ok()?
+                .join(absolute.strip_prefix(existing).ok()?),
+        )
+    });
+    let paths = resolved.into_iter().chain([absolute]);
+    let points = paths.filter_map(|path| configuration.as_ref()?.backup_mount_point(name, &path));
+    points.map(|point| hold_mount(&point)).collect()
 }
 
 /// Refuses unless the target's filesystem is mounted. The open directory triggers an automount, and prevents an unmount.
