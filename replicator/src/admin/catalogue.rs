@@ -793,6 +793,10 @@ catalogue! {
     EncryptionDiffers = "W0425", exit::OK, ["to encrypt it, on the other host: twinadm replace-disk RES --pool POOL, with a pool on LUKS"];
     /// A backup has met damage in earlier ones, or could not freeze the guest.
     BackupDegraded = "W0326", exit::DEGRADED, ["fix what the message names; twinadm backup verify DIR shows which backups are good"];
+    /// The directory of a booted backup cannot be written, so a prune does not know that the guest needs its backup.
+    BackupNotPinned = "W0378", exit::OK, ["if you need the guest's writes, run the same command with --copy"];
+    /// The storage below a replica or a voter store is set up or used in a way that loses data, or cannot be checked.
+    StorageUnsafe = "W0218", exit::DEGRADED, ["twinadm status gives the remedy; the storage is checked again within a minute"];
     /// A resource was restored from a directory that belongs to another one of its name.
     BackupsNotAdopted = "W0375", exit::DEGRADED, ["if this resource replaces the other one: twinadm backup RES --to DIR --adopt"];
     /// The times of the backups contradict their order, so a time does not say which one is meant.

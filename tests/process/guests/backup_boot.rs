@@ -224,6 +224,14 @@ fn with_its_firmware_state(spare: &Spare<'_>) {
         .virsh(&["detach-interface", COPY, "network", "--config"])
         .ok();
     assert_contains!(spare.follow(&refused, "then").exits(0), "runs on backup 1");
+    spare.libvirt.virsh(&["destroy", COPY]).ok();
+    spare.wait_for_no_server();
+    let mut prune = spare.libvirt.command(twinadm());
+    prune
+        .args(["backup", "prune", "--keep", "1"])
+        .arg(&spare.backups);
+    assert_contains!(run(&mut prune).exits(0), "backup 1 is kept for a guest");
+    assert_contains!(spare.follow(&refused, "then").exits(0), "runs on backup 1");
     spare.boot(&["--discard", "--yes"]).ok();
     spare.assert_clean();
 }

@@ -9,7 +9,7 @@ use super::backup::restore_point;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BackupBoot {
-    /// A directory of backups; it is only read
+    /// A directory of backups; it may be read-only
     pub(crate) dir: PathBuf,
     /// A backup's number, or the newest backup up to a time in UTC [default: the newest]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = restore_point)]

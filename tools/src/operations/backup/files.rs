@@ -14,8 +14,9 @@ use nix::fcntl::{
 };
 use nix::libc;
 use nix::unistd::{Whence, lseek};
+use twinblk_control::policy::evidence::Fact;
 
-use super::error::{Result, damaged, reading, writing};
+use super::error::{Result, damage_of, damaged, reading, writing};
 
 /// Most bytes of a manifest, or of a part of a guest's state.
 const SMALL_LEN_MAX: u64 = 4 << 20;
@@ -141,14 +142,20 @@ pub(super) fn evict(file: &File, offset: u64) {
     .ok();
 }
 
-/// Whether a process has locked bytes of the file, as QEMU does with each image that it has open, and [`hold`].
-pub(super) fn is_locked(path: &Path) -> bool {
+/// Whether no process has locked bytes of the file, as QEMU does with each image that it has open, and [`hold`].
+pub(super) fn is_unlocked(path: &Path) -> Fact {
     let mut lock = byte_lock(libc::F_WRLCK, 0);
-    open(path).is_ok_and(|it| fcntl(it, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok())
-        && i32::from(lock.l_type) != libc::F_UNLCK
+    match damage_of(open(path))
+        .map(|opened| opened.map(|file| fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock))))
+    {
+        Ok(Ok(Ok(_))) => (i32::from(lock.l_type) == libc::F_UNLCK).into(),
+        // It is missing or no regular file, so nobody reads an image from it.
+        Ok(Err(_)) => Fact::Yes,
+        Ok(Ok(Err(_))) | Err(_) => Fact::Unknown,
+    }
 }
 
-/// Makes the file [locked](is_locked) until it is closed, also in the program that this process becomes. QEMU's own locks
+/// Makes the file [locked](is_unlocked) until it is closed, also in the program that this process becomes. QEMU's own locks
 /// are on other bytes.
 pub(super) fn hold(file: &File) -> io::Result<()> {
     fcntl(file, FcntlArg::F_OFD_SETLK(&byte_lock(libc::F_RDLCK, 1)))?;

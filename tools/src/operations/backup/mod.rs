@@ -26,6 +26,7 @@ mod inspect;
 mod manifest;
 mod meter;
 mod owner;
+mod pins;
 mod pull;
 mod qcow2;
 mod restore;

@@ -14,11 +14,12 @@ mod refusal;
 mod steps;
 mod survey;
 
-use replicator::admin::exit;
+use replicator::admin::{Code, ErrorReport, exit};
 use serde_json::json;
 
 use self::survey::Survey;
 use super::error::printable;
+use super::{files, pins};
 use crate::cli::BackupBoot;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, Output};
@@ -34,9 +35,32 @@ pub(crate) fn boot(context: &Context, arguments: &BackupBoot) -> Result<u8, Fail
         let lines = steps.iter().map(|it| format!("{name}: {}", it.describe()));
         return put_plan(context, &Vec::from_iter(lines));
     }
-    for step in steps {
-        steps::carry_out(context, &mut survey, step)?;
+    let pin = pins::path(&arguments.dir, survey.record.number, &survey.record.uuid);
+    // The survey's lock keeps a prune away until now. A read-only directory must not prevent a recovery.
+    if survey.backup.is_some()
+        && survey.record.has_overlays
+        && let Err(cause) = pins::create(&pin)
+    {
+        let what =
+            format!("a prune elsewhere may drop the backup of {name} while that guest is off");
+        let warning = ErrorReport::new(
+            Code::BackupNotPinned,
+            what,
+            format!("{}: {}", cause.what, cause.why),
+        );
+        context.tell_warning(&warning.next(format!(
+            "if you need its writes: {} --copy",
+            survey.instance.command()
+        )));
     }
+    let result = steps
+        .into_iter()
+        .try_for_each(|step| steps::carry_out(context, &mut survey, step));
+    if !survey.instance.needs_backup(&survey.record) {
+        // A pin that stays only costs space, and each prune names it.
+        files::remove(&pin).ok();
+    }
+    result?;
     match arguments.discard {
         true => context.tell_result(&format!("{name} and its disks are removed")),
         false => report(context, &survey)?,
@@ -85,9 +109,7 @@ fn report(context: &Context, survey: &Survey<'_>) -> Result<(), Failure> {
         instance.virsh("console")
     ));
     if needs_backup {
-        context.tell(&format!(
-            "while it is off, a prune may drop its backup; to start it again: {command}"
-        ));
+        context.tell(&format!("after a shutdown, to start it again: {command}"));
     }
     context.tell(&match needs_backup {
         true => format!("to keep it with its writes, independent of the backup: {command} --copy"),

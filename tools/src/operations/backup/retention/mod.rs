@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, OperationKind, exit};
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, exit};
+use twinblk_control::policy::evidence::Fact;
 
 pub(super) use self::plan::{Plan, displaced};
 pub(super) use self::policy::Policy;
@@ -19,6 +21,7 @@ pub(super) use self::pruner::Pruner;
 use super::directory::{Directory, Part};
 use super::error::Result;
 use super::meter::metered;
+use super::pins;
 use super::verifier::Verifier;
 use super::{files, inspect};
 use crate::cli;
@@ -83,7 +86,7 @@ fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Re
     let open_image = || -> Result<_> {
         let images = dir.images()?.into_iter();
         let mut paths = images.map(|(number, volume)| dir.file(number, Part::Image(volume)));
-        Ok(paths.find(|it| files::is_locked(it)))
+        Ok(paths.find(|it| files::is_unlocked(it) == Fact::No))
     };
     let deadline = Deadline::after(Some(timeout));
     if let Some(path) = open_image()? {
@@ -95,16 +98,33 @@ fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Re
     Ok(())
 }
 
-/// Refuses to drop the backup with which an interrupted restore has half written a resource. Without a daemon, none is
-/// known.
-fn check_unneeded(context: &Context, dir: &Directory, surplus: &BTreeSet<u32>) -> Result<()> {
-    if surplus.is_empty() {
-        return Ok(());
-    }
-    for it in task::unfinished(context).unwrap_or_default() {
+/// Refuses to drop the backup with which an interrupted restore has half written a resource. If the daemon does not
+/// list its `unfinished` tasks, only the operator can confirm that there is no such restore.
+fn check_unneeded(
+    unfinished: Result<Vec<Operation>>,
+    directory: &Path,
+    surplus: &BTreeSet<u32>,
+    is_confirmed: bool,
+) -> Result<()> {
+    let unfinished = match unfinished {
+        Ok(tasks) => tasks,
+        Err(_) if is_confirmed => Vec::new(),
+        Err(cause) => {
+            let why = format!(
+                "it is not known whether an interrupted restore needs one: {}",
+                cause.what
+            );
+            return Err(
+                ErrorReport::new(ErrorId::BackupBusy, "no backup is dropped", why)
+                    .next("run the command again once this answers: twinadm tasks")
+                    .next("or, if no restore is unfinished, add --yes"),
+            );
+        }
+    };
+    for it in unfinished {
         let at = it.command.iter().skip_while(|it| *it != "--at").nth(1);
         let number = at.and_then(|it| it.parse().ok());
-        let is_of_dir = it.kind == OperationKind::Restore && Path::new(&it.subject) == dir.path;
+        let is_of_dir = it.kind == OperationKind::Restore && Path::new(&it.subject) == directory;
         if let Some(number) = number.filter(|it| surplus.contains(it))
             && is_of_dir
             && !it.incomplete.is_empty()
@@ -145,7 +165,20 @@ impl<'a> Retention<'a> {
             verifier.record();
         }
         let plan = plan?;
-        check_unneeded(self.context, dir, &plan.surplus)?;
+        if !plan.surplus.is_empty() {
+            check_unneeded(
+                task::unfinished(self.context),
+                &dir.path,
+                &plan.surplus,
+                self.context.yes,
+            )?;
+        }
+        for (pin, number) in pins::list(&dir.path)? {
+            self.context.tell(&format!(
+                "backup {number} is kept for a guest of `backup boot`; if that guest no longer exists: rm {}",
+                quoted(&pin.to_string_lossy())
+            ));
+        }
         let mut damaged = verifier.damaged();
         damaged.retain(|(number, _)| !plan.surplus.contains(number));
         if let Some((_, damage)) = damaged.first() {
@@ -169,5 +202,24 @@ impl<'a> Retention<'a> {
         }
         self.dropped = pruner.dropped;
         pruned
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_dropping_the_backup_of_a_restore() {
+        test_common::assert_unknown_never_permits(|[is_finished]| {
+            let mut restore = Operation::new(OperationKind::Restore, "web");
+            restore.subject = "/nas/web".to_owned();
+            restore.command = vec!["--at".to_owned(), "3".to_owned()];
+            restore.incomplete = vec![0];
+            let tasks =
+                is_finished.map(|is_finished| Vec::from_iter((!is_finished).then_some(restore)));
+            let tasks = tasks.ok_or_else(crate::client::orders::unexpected);
+            check_unneeded(tasks, Path::new("/nas/web"), &[3].into(), false).is_ok()
+        });
     }
 }

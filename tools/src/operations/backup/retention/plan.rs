@@ -12,6 +12,7 @@ use super::super::stack::backing_of;
 use super::super::timeline::consistent;
 use super::super::verifier::{Advance, ImageId, Verifier};
 use super::Policy;
+use crate::operations::backup::pins;
 
 /// Each image of a directory, with the backup of its backing file.
 #[derive(Default)]
@@ -82,6 +83,8 @@ impl Plan {
         }
         let all: BTreeSet<_> = times.keys().copied().collect();
         let mut staying = kept(policy, &times, |it| is_partial(dir, it));
+        let pinned = pins::list(&dir.path)?.into_values();
+        staying.extend(pinned.filter(|number| all.contains(number)));
         if all.is_empty() || (staying == all && leftovers.is_empty()) {
             return Ok(Self::default());
         }
@@ -127,6 +130,7 @@ pub(crate) fn displaced(dir: &Directory, policy: Policy, now: u64) -> Result<BTr
     let newest = surplus.last().copied().unwrap_or(NEW);
     let is_partial = |it| is_partial(dir, if it == NEW { newest } else { it });
     times.insert(NEW, now);
+    surplus = &surplus - &pins::list(&dir.path)?.into_values().collect();
     surplus = &surplus - &kept(policy, &times, is_partial);
     times.retain(|number, _| !dir.has(*number, Part::Damaged));
     Ok(&surplus - &kept(policy, &times, is_partial))

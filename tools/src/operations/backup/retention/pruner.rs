@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 
 use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_control::policy::evidence::Fact;
+use twinblk_host::mounts;
 
 use super::super::directory::{Directory, Part};
 use super::super::error::{Result, is_full};
@@ -18,6 +20,35 @@ use super::merge::{Hidden, Merge};
 
 /// A full target must gain this much for backups to be dropped before their merge.
 const GAIN_MIN: u64 = if cfg!(test) { 1 } else { 2 << 20 };
+
+/// Mount options of NFS and SMB with which locks do not reach the server.
+const LOCAL_LOCKS: [&str; 5] = [
+    "nolock",
+    "local_lock=all",
+    "local_lock=flock",
+    "local_lock=posix",
+    "nobrl",
+];
+
+/// Why an image must be left as it is.
+#[derive(Debug, PartialEq, Eq)]
+enum Reader {
+    Seen,
+    /// With this mount option, other hosts' locks are invisible.
+    HiddenBy(&'static str),
+    NotChecked,
+}
+
+fn possible_reader(is_unlocked: Fact, mount_options: Option<&[String]>) -> Option<Reader> {
+    match (is_unlocked, mount_options) {
+        (Fact::No, _) => Some(Reader::Seen),
+        (Fact::Unknown, _) | (_, None) => Some(Reader::NotChecked),
+        (Fact::Yes, Some(options)) => LOCAL_LOCKS
+            .into_iter()
+            .find(|local| options.iter().any(|option| option == local))
+            .map(Reader::HiddenBy),
+    }
+}
 
 pub(crate) struct Pruner<'a> {
     dir: &'a Directory,
@@ -196,14 +227,25 @@ impl<'a> Pruner<'a> {
             .keys()
             .filter(|it| !self.plan.staying.contains(&it.0));
         let mut paths = going.map(|(number, volume)| self.dir.file(*number, Part::Image(*volume)));
-        paths
-            .find(|it| files::is_locked(it))
-            .map_or(Ok(()), |path| {
-                let why = format!("QEMU has {} open", path.display());
-                Err(self
-                    .refusal(ErrorId::BackupBusy, why)
-                    .next("stop the guest or tool that reads it, then run the command again"))
-            })
+        let options = mounts::holding(&self.dir.path).map(|mount| mount.super_options);
+        paths.try_for_each(|path| {
+            let (why, next) = match possible_reader(files::is_unlocked(&path), options.as_deref()) {
+                None => return Ok(()),
+                Some(Reader::Seen) => (
+                    format!("QEMU has {} open", path.display()),
+                    "stop the guest or tool that reads it".to_owned(),
+                ),
+                Some(Reader::HiddenBy(option)) => (
+                    format!("it is mounted with {option}, which hides a backup or restore on another host"),
+                    format!("mount it without {option}"),
+                ),
+                Some(Reader::NotChecked) => (
+                    format!("the locks of {} cannot be checked, so it may be in use", path.display()),
+                    "repair file locking on that mount".to_owned(),
+                ),
+            };
+            Err(self.refusal(ErrorId::BackupBusy, why).next(next + ", then run the command again"))
+        })
     }
 
     fn no_room(&self, bytes: u64) -> ErrorReport {
@@ -224,5 +266,22 @@ impl<'a> Pruner<'a> {
             ),
             why,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_changing_an_image_that_is_read() {
+        for local in ["nolock", "local_lock=flock", "nobrl"] {
+            test_common::assert_unknown_never_permits(|[is_unlocked, are_locks_shared]| {
+                let options = are_locks_shared
+                    .map(|are_shared| if are_shared { "local_lock=none" } else { local });
+                let options = options.map(|option| vec!["rw".to_owned(), option.to_owned()]);
+                possible_reader(is_unlocked.into(), options.as_deref()).is_none()
+            });
+        }
     }
 }

@@ -12,8 +12,10 @@ use test_common::files::open_for_writing;
 use self::faults::Fault;
 use self::world::{Volume, World};
 use super::directory::Part;
+use super::pins;
 use super::qcow2::{CLUSTER, index};
-use super::retention::Policy;
+use super::retention::{Plan, Policy};
+use super::verifier::Verifier;
 
 struct Random(blake3::OutputReader);
 
@@ -279,4 +281,48 @@ fn a_prune_writes_each_change_once_and_reuses_the_space() {
         assert!(image.metadata().unwrap().len() <= (21 + 3 * 7) * CLUSTER);
     }
     assert_eq!(world.restorable().len(), 1);
+}
+
+#[test]
+fn a_pinned_backup_outlives_its_expiry_and_displaces_none() {
+    let mut world = World::new(&[4 * CLUSTER]);
+    for night in 0..4 {
+        world.volume(0).fill(night.into(), night + 1);
+        world.back_up().unwrap();
+    }
+    let pin = pins::path(&world.dir.path, 2, "5d70");
+    pins::create(&pin).unwrap();
+    world.prune(keep(1)).unwrap();
+    assert_eq!(world.restorable(), [2, 4].into());
+    fs::remove_file(pin).unwrap();
+    world.prune(keep(1)).unwrap();
+    assert_eq!(world.restorable(), [4].into());
+}
+
+#[test]
+fn unknown_never_permits_dropping_a_backup_for_an_unverified_one() {
+    test_common::assert_unknown_never_permits(|[is_newest_good]| {
+        let mut world = World::new(&[CLUSTER]);
+        for byte in [1, 2] {
+            world.volume(0).fill(0, byte);
+            world.back_up().unwrap();
+        }
+        if is_newest_good == Some(false) {
+            open_for_writing(world.dir.file(2, Part::Image(0)))
+                .set_len(CLUSTER)
+                .unwrap();
+        }
+        let mut read = |_| {
+            is_newest_good
+                .map(drop)
+                .ok_or_else(crate::client::orders::unexpected)
+        };
+        let plan = Plan::make(
+            &world.dir,
+            keep(1),
+            &mut Verifier::new(&world.dir),
+            &mut read,
+        );
+        plan.is_ok_and(|plan| plan.surplus.contains(&1))
+    });
 }
