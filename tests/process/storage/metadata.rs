@@ -224,3 +224,26 @@ fn what_a_guest_wrote_to_its_old_disk_is_kept_until_somebody_decides() {
         assert_eq!((at(&cluster.disk(A)), at(&disk)), (kept, kept));
     }
 }
+
+#[test]
+fn metadata_stay_while_nothing_says_that_the_peer_has_their_data() {
+    let mut cluster = Cluster::serving(&Setup::default().timing("default"));
+    cluster.adm(B, &["down", RES]).ok();
+    cluster.kill(B);
+    let store = cluster.state_dir(B).join("voter-store");
+    let assert_refused = || {
+        for words in [["wipe-md", RES, "--yes"], ["create-md", RES, "--force"]] {
+            assert_contains!(
+                cluster.with_state(B, &words).exits(4),
+                "--yes-lose=vm-web@0"
+            );
+        }
+    };
+    std::fs::write(&store, [0xff; 16384]).unwrap();
+    assert_refused();
+    std::fs::remove_file(&store).unwrap();
+    assert_refused();
+    cluster
+        .with_state(B, &["wipe-md", RES, "--yes", "--yes-lose=vm-web@0"])
+        .ok();
+}

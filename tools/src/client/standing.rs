@@ -6,11 +6,13 @@
 use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Response, Verb};
+use replicator::meta::ReplicaState;
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, InSync, NodeId,
     ReplicaId, View, ViewNumber, VolumeRow,
 };
 use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::disk_owner::superblock_in;
 use twinblk_host::voter_store::VoterStore;
 
 use crate::client::ask_within;
@@ -96,7 +98,7 @@ impl Standing {
     ///
     /// # Errors
     /// If no other node has its data, and `yes_lose` does not confirm the loss.
-    pub(crate) fn check_may_go(
+    fn check_may_go(
         &self,
         (resource, node): (&str, &str),
         replica: Option<ReplicaId>,
@@ -119,6 +121,68 @@ impl Standing {
                  {resource}"
             ))
             .next(format!("to give it up anyway: {again} --yes-lose={word}")))
+    }
+}
+
+/// What this node knows of the voters' decisions about its replica.
+pub(crate) enum Verdict {
+    Known(Standing),
+    /// No view can count on it: it never held data, its resource has ended, or the view names no replica here.
+    Unneeded,
+    /// Neither the daemon nor the voter store has a view, as after the loss of the root disk.
+    Unknown,
+}
+
+impl Verdict {
+    pub(crate) fn of(
+        context: &Context,
+        state_dir: &Path,
+        config: &Config,
+        (resource, node): (&ResourceConfig, NodeId),
+    ) -> Self {
+        if let Some(standing) = Standing::of(context, state_dir, config, (resource, node)) {
+            return Self::Known(standing);
+        }
+        let store = VoterStore::look(
+            state_dir,
+            (&config.cluster, config.node_name(node)),
+            resource.id(),
+        );
+        let has_view = matches!(&store, Ok(Some(record)) if record.newest().is_some())
+            || status_of(context, &resource.name)
+                .is_some_and(|status| status.view.is_some() || status.removed);
+        // Without a superblock, only a voter store could show that there is a replica to lose.
+        let has_no_data = superblock_in(&resource.meta(node))
+            .map_or(store.is_ok(), |own| own.state == ReplicaState::Blank);
+        match has_view || has_no_data {
+            true => Self::Unneeded,
+            false => Self::Unknown,
+        }
+    }
+
+    /// Like [`Standing::check_may_go`]. Without a view, the replica may be the only good one.
+    pub(crate) fn check_may_go(
+        &self,
+        (resource, node): (&str, &str),
+        replica: Option<ReplicaId>,
+        yes_lose: Option<&str>,
+        again: &str,
+    ) -> Result<(), ErrorReport> {
+        let word = format!("{resource}@0");
+        match self {
+            Self::Known(standing) => {
+                standing.check_may_go((resource, node), replica, yes_lose, again)
+            }
+            Self::Unneeded => Ok(()),
+            Self::Unknown if yes_lose == Some(&word) => Ok(()),
+            Self::Unknown => {
+                let what = format!("the metadata of {resource} on {node} is not given up");
+                let why = "neither the daemon nor the voter store says whether another node has the latest writes";
+                Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+                    .next("start the daemon, or name its directory with --state-dir; then run the command again")
+                    .next(format!("to give it up anyway: {again} --yes-lose={word}")))
+            }
+        }
     }
 }
 
@@ -205,5 +269,24 @@ mod tests {
             assert!(!may_go(&["kvm-a"], replica, Some("vm-db@7")));
             assert!(may_go(&["kvm-a"], replica, Some("vm-web@7")));
         }
+    }
+
+    #[test]
+    fn unknown_never_permits_erasing_metadata() {
+        test_common::assert_unknown_never_permits(
+            |[is_peer_in_sync, is_other_replica, is_typed]| {
+                let (verdict, word) = match is_peer_in_sync {
+                    Some(true) => (Verdict::Known(standing(&["kvm-a", "kvm-b"])), "vm-web@7"),
+                    Some(false) => (Verdict::Known(standing(&["kvm-a"])), "vm-web@7"),
+                    None => (Verdict::Unknown, "vm-web@0"),
+                };
+                let replica =
+                    is_other_replica.map(|is_other| ReplicaId(0xa + u128::from(is_other)));
+                let typed = is_typed.map(|is_right| if is_right { word } else { "vm-web@6" });
+                verdict
+                    .check_may_go(("vm-web", "kvm-a"), replica, typed, "")
+                    .is_ok()
+            },
+        );
     }
 }

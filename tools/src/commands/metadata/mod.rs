@@ -18,7 +18,7 @@ use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::client::orders::{first_failure, put_plan};
-use crate::client::standing::{Standing, status_of};
+use crate::client::standing::{Standing, Verdict, status_of};
 use crate::context::{Context, Failure, Output};
 use crate::operations::replica::create_md::{failed, is_device, lock_area};
 use crate::operations::replica::metadata::area::{self, Area};
@@ -108,12 +108,18 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
             return nothing_to_wipe(context, wanted);
         };
         let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
-        if let Some(standing) = standing_of(context, &arguments.state_dir, config, wanted) {
+        if let Some(resource) = config.resource(&wanted.resource_name) {
+            let verdict = Verdict::of(
+                context,
+                &arguments.state_dir.state_dir,
+                config,
+                (resource, wanted.node),
+            );
             let name = &wanted.resource_name;
             let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
             let again = format!("twinadm wipe-md {name} --yes");
             let yes_lose = arguments.yes_lose.as_deref();
-            standing.check_may_go((name, node), replica, yes_lose, &again)?;
+            verdict.check_may_go((name, node), replica, yes_lose, &again)?;
         }
         if context.dry_run {
             let step = format!("{label} on {node}: erase {shown}; lost: {}", plan.lost);

@@ -301,6 +301,22 @@ fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<
     let newest = newest
         .filter(|it| it.view.is_some())
         .max_by_key(|it| it.view);
+    if newest.is_none()
+        && !known().any(|(_, status)| status.removed)
+        && yes_lose != Some(&format!("{name}@0"))
+        && let Some((away, _)) = found.iter().find(|(_, there)| matches!(there, There::Away))
+    {
+        let why = format!(
+            "no view of it is known here, and {away}, which is away, may have the only good copy"
+        );
+        return Err(
+            ErrorReport::new(ErrorId::LastGoodCopy, format!("{name} is not removed"), why)
+                .next(format!("bring {away} back, {again}"))
+                .next(format!(
+                    "if nothing on it is needed: twinadm remove {name} --yes-lose={name}@0"
+                )),
+        );
+    }
     let Some((view, [only])) = newest.map(|it| (it.view.unwrap_or(0), it.in_sync.as_slice()))
     else {
         return Ok(());
@@ -668,5 +684,23 @@ mod tests {
             may_be_newest(&resource, NodeId::A)
         };
         assert_eq!([is_newest(), is_newest()], [false, true]);
+    }
+
+    #[test]
+    fn unknown_never_permits_removing_a_resource() {
+        test_common::assert_unknown_never_permits(|[are_both_in_sync, is_typed]| {
+            let (in_sync, view): (&[&str], _) = match are_both_in_sync {
+                Some(true) => (&["kvm-a", "kvm-b"], Some(7)),
+                Some(false) => (&["kvm-b"], Some(7)),
+                None => (&[], None),
+            };
+            let mut here = status(in_sync, Role::Secondary, 0);
+            if let There::Known(status) = &mut here {
+                status.view = view;
+            }
+            let typed = is_typed
+                .map(|is_right| format!("vm-web@{}", view.unwrap_or(0) + u64::from(!is_right)));
+            refused([here, There::Away], typed.as_deref()).is_none()
+        });
     }
 }

@@ -253,6 +253,12 @@ fn way_back(known: &ResourceStatus, here: &str) -> Result<String, ErrorReport> {
         let why = format!("{here} is in sync in the newest view: its copy is complete");
         return Err(no_way_back(name, &why));
     }
+    if known.view.is_none() {
+        let why = format!("{here} knows no view yet, so its copy may be in sync");
+        return Err(no_way_back(name, &why).next(format!(
+            "run the command again once this shows a view: twinadm status {name}"
+        )));
+    }
     let has_all = |disk: Option<DiskState>| disk == Some(DiskState::UpToDate);
     let source = known.peers.iter().find(|peer| {
         let whole = peer.volumes.iter().all(|it| has_all(Some(it.disk)));
@@ -393,5 +399,22 @@ mod tests {
         target.volumes[0].disk_path = Some("/dev/vg0/old".to_owned());
         assert!(check_disks(&target, &["/dev/vg0/old".into()]).is_ok());
         assert!(check_disks(&target, &["/dev/vg0/new".into()]).is_err());
+    }
+
+    #[test]
+    fn unknown_never_permits_undoing_a_resync() {
+        test_common::assert_unknown_never_permits(|[is_stale, is_snapshot_valid]| {
+            let mut target = healthy().resources.remove(0);
+            target.peers[0].connection = ConnectionState::Connecting;
+            target.view = is_stale.map(|_| 7);
+            target.in_sync = Vec::from_iter(
+                is_stale.map(|is_stale| if is_stale { "kvm-a" } else { "kvm-b" }.to_owned()),
+            );
+            target.resync_snapshot = Some(ResyncSnapshotStatus {
+                taken: is_snapshot_valid.map(|_| "then".to_owned()),
+                why: (is_snapshot_valid == Some(false)).then(|| "full".to_owned()),
+            });
+            way_back(&target, "kvm-b").is_ok()
+        });
     }
 }

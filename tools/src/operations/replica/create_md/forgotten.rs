@@ -8,7 +8,7 @@ use twinblk_host::disk_owner::replica_ids_in;
 
 use super::decide::{Content, MetaFacts};
 use crate::cli;
-use crate::client::standing::Standing;
+use crate::client::standing::Verdict;
 use crate::context::Context;
 
 /// The replica whose metadata are overwritten.
@@ -69,13 +69,10 @@ impl<'c> Forgotten<'c> {
             return Ok(());
         };
         let state_dir = &arguments.state_dir.state_dir;
-        let standing = Standing::of(context, state_dir, config, (resource, node));
-        let Some(standing) = standing else {
-            return Ok(());
-        };
+        let verdict = Verdict::of(context, state_dir, config, (resource, node));
         let again = format!("twinadm create-md {wanted} --force");
         let whose = (resource.name.as_str(), config.node_name(node));
-        standing.check_may_go(whose, self.replica, arguments.yes_lose.as_deref(), &again)
+        verdict.check_may_go(whose, self.replica, arguments.yes_lose.as_deref(), &again)
     }
 
     /// What was forgotten, as a message.
