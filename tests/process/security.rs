@@ -47,6 +47,21 @@ fn join_by_stdin(cluster: &Cluster, node: usize, token: &str) -> Ran {
     Ran::of(&child.wait_with_output().unwrap())
 }
 
+#[test]
+fn a_token_outlives_a_refusal_by_a_daemon_that_does_not_know_its_node_yet() {
+    let mut cluster = Cluster::new(&setup());
+    cluster.has_keys = true;
+    let tokens = cluster.with_state(A, &["init", "lab"]).ok();
+    let join = ["join", tokens.lines().last().unwrap()];
+    let file = cluster.config_file();
+    test_common::files::edit(&file, |text| text.replace("[node.arb]", "[node.nas]"));
+    cluster.start(A);
+    test_common::files::edit(&file, |text| text.replace("[node.nas]", "[node.arb]"));
+    cluster.with_state(ARBITRATOR, &join).exits(4);
+    cluster.restart(A);
+    cluster.with_state(ARBITRATOR, &join).ok();
+}
+
 /// The whole life of a cluster with the default `tls = "required"`: no start without keys, tokens that work
 /// once, a mirrored write, a failover after SIGKILL, requests of one node about another, no secret in a log
 /// or a readable file, and no key removed while a daemon uses it.

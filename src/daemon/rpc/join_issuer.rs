@@ -167,8 +167,9 @@ impl Issuer {
         policy: &CallPolicy,
     ) -> JoinAnswer {
         // The token first: a client without one must learn nothing about the configuration.
-        self.check_token(request, true)?;
-        if request.node == keys.node || !policy.names.contains(&request.node) {
+        let is_expected = request.node != keys.node && policy.names.contains(&request.node);
+        self.check_token(request, is_expected)?;
+        if !is_expected {
             return Err(JoinRefusal::Node);
         }
         let certificate = authority.issue(&request.node, &request.public_key);
