@@ -5,7 +5,7 @@
 //! another resource's metadata know it ──┼─ its owner is known: always refused
 //! a guest is defined with it, on or off ┘
 //! it has a filesystem, a partition table, … ─ may be needed: the operator has to name the disk
-//! nothing on it is recognised ── left by earlier volumes: free, except where the disk has to be empty
+//! nothing on it is recognised ── may be left by earlier volumes: a command needs the disk to be named, too
 //! ```
 //! The caller collects the facts that it can know; what follows from them is decided here, for all callers alike.
 //! Invariant: nothing is changed by this, neither on the disk nor in any metadata.

@@ -3,6 +3,7 @@
 
 mod agent;
 mod backup;
+pub mod defined;
 mod disks;
 mod error;
 mod status;

@@ -37,6 +37,8 @@ use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::disk_identity;
 use twinblk_host::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
 use twinblk_host::disk_users;
+use twinblk_host::libvirt::LibvirtError;
+use twinblk_host::libvirt::defined::defined_with;
 
 /// How long opening a busy device is retried: the process that held it may still be exiting (R14).
 const BUSY_PATIENCE: Duration = Duration::from_secs(5);
@@ -504,12 +506,44 @@ pub(crate) fn occupied(
     let mut occupied = Vec::new();
     for disk in disks {
         check_nobodys(settings, resource, disk)?;
-        // A disk that cannot be read may not be empty.
-        if !matches!(content_of(disk), Ok(Content::Nothing)) {
+        let guest = || defined_with(settings.config().node(settings.node()), disk, None);
+        if needs_force(disk, content_of(disk).ok(), guest)? {
             occupied.push(disk.display().to_string());
         }
     }
     Ok(occupied)
+}
+
+/// Whether zeroing a disk may lose data; its `content` is `None` if it cannot be read. Refuses such a disk unless libvirt
+/// says that no `guest` is defined with it.
+fn needs_force(
+    disk: &Path,
+    content: Option<Content>,
+    guest: impl FnOnce() -> Result<Option<String>, LibvirtError>,
+) -> Result<bool, ErrorReport> {
+    if content == Some(Content::Nothing) {
+        return Ok(false);
+    }
+    let what = format!("{} is not zeroed", disk.display());
+    match guest() {
+        Ok(None) => Ok(true),
+        Ok(Some(guest)) => Err(ErrorReport::new(
+            ErrorId::DiskOfOthers,
+            what,
+            format!("the guest {guest} is defined with it"),
+        )
+        .next("write the right disk into the resource's file")
+        .next(format!(
+            "or, if {guest} does not need it any more: virsh edit {}",
+            quoted(&guest)
+        ))),
+        Err(error) => Err(ErrorReport::new(
+            ErrorId::LibvirtFailed,
+            what,
+            format!("libvirt does not say whether a guest needs it: {error}"),
+        )
+        .next("start libvirt, then run the command again")),
+    }
 }
 
 /// Refuses the disk of a running guest, of a loop device, or of another resource.
@@ -542,4 +576,27 @@ fn check_nobodys(
             "write the right disk into the file of {name}, on both nodes"
         )),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_zeroing_the_disk_of_a_new_volume() {
+        for unknown in [None, Some(Content::Unknown)] {
+            test_common::assert_unknown_never_permits(|[is_empty, has_no_guest, is_forced]| {
+                let content = match is_empty {
+                    Some(true) => Some(Content::Nothing),
+                    Some(false) => Some(Content::Known("a partition table")),
+                    None => unknown,
+                };
+                let guest = has_no_guest.map(|has_none| (!has_none).then(|| "mail".to_owned()));
+                let verdict = needs_force(Path::new("/dev/sdc"), content, || {
+                    guest.ok_or(LibvirtError::Incomplete)
+                });
+                verdict.is_ok_and(|needs_force| !needs_force || is_forced == Some(true))
+            });
+        }
+    }
 }

@@ -2,21 +2,23 @@
 
 use std::fs::File;
 
-use replicator::admin::exit;
 use replicator::admin::text::quoted;
+use replicator::admin::{OperationKind, exit};
 use twinblk_control::guests::definition::Backing;
+use twinblk_host::libvirt::defined::defined_with;
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{IntoResource, ToPath, Transport};
 use crate::client::local;
 use crate::client::orders::{put_plan, unexpected};
 use crate::context::{Context, Failure};
-use crate::operations::guest::defined::{defined_with, defined_with_export};
+use crate::operations::guest::defined::defined_with_export;
 use crate::operations::guest::disk::{DomainWords, Found};
 use crate::operations::guest::format::{NewSource, format_of};
 use crate::operations::guest::{
     backing_of_export, backing_of_path, driver, reconnects, socket_of, vhost_user,
 };
+use crate::operations::migrate::check_no_partial_copy;
 use crate::operations::migrate::fitness::{
     check_export_unused, check_heir, check_no_other_guest, check_path_unused, must_be_free,
 };
@@ -41,9 +43,10 @@ pub(crate) fn bind(
     found.must_be_off(&DomainWords::of(&found, &arguments.resource).migrate_in)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
     check_heir(context, (resource, node), &found)?;
-    let other = defined_with_export(config.node(node), name, &arguments.disk.domain);
+    let other = defined_with_export(config.node(node), name, &arguments.disk.domain)?;
     check_no_other_guest(context, &found, name, other)?;
     check_export_unused(&found, named)?;
+    check_no_partial_copy(context, &OperationKind::Protect, &arguments.disk)?;
     let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
     let volume = &resource.volumes[index];
     let new = NewSource {
@@ -97,9 +100,10 @@ pub(crate) fn unbind(context: &Context, arguments: &ToPath) -> Result<u8, Failur
     found.must_be_off(&DomainWords::of(&found, &path).migrate_out)?;
     must_be_free(context, &config, &found, &arguments.path)?;
     check_path_unused(&found, &arguments.path)?;
+    check_no_partial_copy(context, &OperationKind::Release, &arguments.disk)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
     let domain = Some(arguments.disk.domain.as_str());
-    let other = defined_with(config.node(node), &arguments.path, domain);
+    let other = defined_with(config.node(node), &arguments.path, domain)?;
     check_no_other_guest(context, &found, &path, other)?;
     check_no_writer(&arguments.path, None)?;
     File::open(&arguments.path).map_err(|error| path_failed(&arguments.path, &error))?;

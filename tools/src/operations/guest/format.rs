@@ -10,10 +10,10 @@ use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use twinblk_control::guests::definition::Source;
 use twinblk_host::disk_users::is_same;
+use twinblk_host::overlay::{lies_on, open_image};
 
 use super::defined::is_export_of;
 use super::disk::{Found, unfit};
-use super::overlay::{lies_on, open_image};
 use crate::context::Context;
 
 /// The first bytes of images, with libvirt's names of their formats.

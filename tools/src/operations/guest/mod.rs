@@ -3,7 +3,6 @@
 pub(crate) mod defined;
 pub(crate) mod disk;
 pub(crate) mod format;
-pub(crate) mod overlay;
 mod saved;
 mod settle;
 pub(crate) mod vhost_user;
@@ -19,7 +18,7 @@ use twinblk_host::config::Config;
 use twinblk_host::disk_users::is_device;
 use twinblk_host::libvirt::Libvirt;
 
-pub(crate) use self::defined::{check_no_snapshot, defined_with};
+pub(crate) use self::defined::check_no_snapshot;
 pub(crate) use self::format::image_format;
 pub(crate) use self::saved::check_not_saved;
 pub(crate) use self::settle::settle;

@@ -7,8 +7,8 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::defined::uses;
 
-use super::defined::uses;
 use crate::client::local;
 
 /// Refuses a disk that a saved guest of this host would be restored with.

@@ -11,6 +11,8 @@ use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ByteLen, NodeId, Role};
 use twinblk_control::guests::definition::{Source, sources};
 use twinblk_host::config::{Config, ResourceConfig, size_text};
+use twinblk_host::libvirt::defined::uses;
+use twinblk_host::overlay::lies_on;
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyTo, GuestDisk};
@@ -18,9 +20,7 @@ use crate::client::local;
 use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
 use crate::client::orders::snapshot;
 use crate::context::Context;
-use crate::operations::guest::defined::uses;
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
-use crate::operations::guest::overlay::lies_on;
 use crate::operations::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
 };

@@ -9,7 +9,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorReport, OperationKind, exit};
+use replicator::admin::{ErrorReport, Operation, OperationKind, OperationState, exit};
 use twinblk_control::guests::definition::Backing;
 use twinblk_host::config::Config;
 use twinblk_host::files::sync_parent;
@@ -47,6 +47,43 @@ pub(crate) fn migrate_in(context: &Context, order: &CopyInto) -> Result<u8, Fail
 /// Names the disk in the record.
 fn subject(disk: &GuestDisk) -> String {
     format!("{} of {}", disk.target, disk.domain)
+}
+
+/// Refuses to give a guest the destination of a copy of this `kind` that has begun, but not succeeded.
+pub(crate) fn check_no_partial_copy(
+    context: &Context,
+    kind: &OperationKind,
+    disk: &GuestDisk,
+) -> Result<(), ErrorReport> {
+    // `bind` and `unbind` change no disk, and must work without a daemon.
+    let tasks = task::of_both_hosts(context).unwrap_or_default().operations;
+    let subject = subject(disk);
+    let Some(copy) = partial_copy(&tasks, kind, &subject).filter(|_| !context.yes) else {
+        return Ok(());
+    };
+    let why = format!(
+        "its last copy (task {}) has not succeeded, so the destination may be incomplete",
+        copy.id
+    );
+    Err(unfit(&format!("{subject} stays as it is"), &why)
+        .next("start the guest, and repeat the copy")
+        .next("or, if the new disk has all its data: run the same command with --yes"))
+}
+
+fn partial_copy<'a>(
+    tasks: &'a [Operation],
+    kind: &OperationKind,
+    subject: &str,
+) -> Option<&'a Operation> {
+    let is_done = |task: &Operation| task.state == OperationState::Done;
+    let copies = tasks
+        .iter()
+        .filter(|task| task.kind == *kind && task.subject == subject);
+    // A copy that was refused has no step, and has changed nothing.
+    let last = copies
+        .filter(|task| task.step.is_some() || is_done(task))
+        .max_by_key(|task| task.started_unix_millis)?;
+    (!is_done(last)).then_some(last)
 }
 
 fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failure> {
@@ -105,7 +142,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
             .into());
     }
     let node = config.node(local::data_node(&config, &status.node)?);
-    let other = defined_with_export(node, name, &arguments.disk.domain);
+    let other = defined_with_export(node, name, &arguments.disk.domain)?;
     check_no_other_guest(context, &found, name, other)?;
     check_export_unused(&found, named)?;
     check_resource(context, resource, named, &found, &path, yes_lose.as_deref())?;
@@ -255,4 +292,29 @@ fn check_encryption(context: &Context, found: &Found<'_>) -> Result<(), ErrorRep
     let what = format!("{} is not copied", found.name());
     let why = "QEMU encrypts it, and the copy would not be encrypted";
     Err(unfit(&what, why).next("if that is acceptable: run the same command with --yes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_partial_from_its_first_step_until_one_succeeds() {
+        let mut tasks = Vec::new();
+        let mut is_partial_after = |state, step: Option<&str>| {
+            let mut task = Operation::new(OperationKind::Protect, "web");
+            (task.subject, task.state, task.step) =
+                ("vda of web".to_owned(), state, step.map(str::to_owned));
+            tasks.push(task);
+            assert_eq!(
+                partial_copy(&tasks, &OperationKind::Protect, "vdb of web"),
+                None
+            );
+            partial_copy(&tasks, &OperationKind::Protect, "vda of web").is_some()
+        };
+        assert!(!is_partial_after(OperationState::Failed, None));
+        assert!(is_partial_after(OperationState::Interrupted, Some("copy")));
+        assert!(is_partial_after(OperationState::Failed, None));
+        assert!(!is_partial_after(OperationState::Done, None));
+    }
 }

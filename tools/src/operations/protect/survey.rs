@@ -14,6 +14,7 @@ use twinblk_control::guests::definition::{Source, WritableDisk};
 use twinblk_host::config::{Config, MigrationConfig};
 use twinblk_host::files::free_bytes;
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{self, Volume};
 
 use super::checkpoint::Direction;
@@ -27,7 +28,7 @@ use crate::client::nbd::{self, Nbd};
 use crate::client::orders::{snapshot, unexpected};
 use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure};
-use crate::operations::guest::defined::{defined_with, defined_with_export};
+use crate::operations::guest::defined::defined_with_export;
 use crate::operations::guest::socket_of;
 use crate::operations::provision::next_volume;
 use crate::operations::replica::create_md::failed;
@@ -230,12 +231,13 @@ impl<'a> Hosts<'a> {
             .iter_mut()
             .find(|it| Some(&it.name) == own.as_ref())
         {
-            own.other_user = defined_with_export(node, &own.name, domain);
+            own.other_user = defined_with_export(node, &own.name, domain)?;
         }
         let shared = copied.iter().find_map(|disk| {
-            let other = defined_with(node, path_of(disk)?, Some(domain))?;
-            Some((disk.target.clone(), other))
+            let other = defined_with(node, path_of(disk)?, Some(domain)).transpose()?;
+            Some(other.map(|other| (disk.target.clone(), other)))
         });
+        let shared = shared.transpose()?;
         let there = self.check(&self.peer, facts.domain.defined.requirements.clone())?;
         let here = self.check(&self.here, Vec::new())?;
         let migration = migration(&facts.domain, blockers, &here, &there);
@@ -301,7 +303,9 @@ impl<'a> Hosts<'a> {
         let entries = directory.exists().then(|| fs::read_dir(&directory));
         let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
         Ok(ReleaseFacts {
-            files: entries.flatten().map(|it| it.path()).collect(),
+            files: entries
+                .map(|entry| Ok(entry.map_err(unusable)?.path()))
+                .collect::<Result<_, ErrorReport>>()?,
             free_bytes: free_bytes(&directory).map_err(unusable)?,
             directory,
         })

@@ -3,18 +3,24 @@
 //!
 //! A program that writes to the disk at the moment is found where the disk is locked (`create_md::check_no_writer`).
 
+use std::fs::File;
+use std::io::{self, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
+use replicator::types::ByteLen;
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_identity;
 use twinblk_host::disk_owner::{
     Content, Facts, Owner, Ownership, content_of, neighbours, owner_among,
 };
+use twinblk_host::libvirt::LibvirtError;
+use twinblk_host::libvirt::defined::defined_with;
+use twinblk_host::lvm::Volume;
 
-use crate::operations::guest::defined_with;
+use super::create_md::first_byte;
 use crate::operations::replica::create_md::failed;
 
 /// For whom a disk would be overwritten. A disk that already belongs to this resource or guest is accepted.
@@ -37,12 +43,31 @@ pub(crate) struct Order<'a> {
     pub(crate) yes_overwrite: &'a [PathBuf],
 }
 
-/// Refuses a disk that has a known owner, and one that holds something recognisable until its path is typed.
+/// Refuses a disk that has a known owner, and one that is not empty until its path is typed.
 ///
 /// # Errors
 /// If the disk is refused, or cannot be read.
 pub(crate) fn check(heir: Heir<'_>, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport> {
-    judge(heir.facts_of(disk)?, disk, order)
+    let mut facts = heir.facts_of(disk)?;
+    if facts.content == Content::Unknown
+        && is_new_volume(disk).map_err(|error| failed(disk, &error))?
+    {
+        facts.content = Content::Nothing;
+    }
+    judge(facts, disk, order)
+}
+
+/// Whether `disk` is a logical volume as `--pool` creates it. Only its ends are zeroed; between them a thick one has the
+/// data of deleted volumes.
+fn is_new_volume(disk: &Path) -> io::Result<bool> {
+    const END_LEN: u64 = 1 << 20;
+    if Volume::of(disk).is_none() {
+        return Ok(false);
+    }
+    let mut file = File::open(disk)?;
+    let len = file.seek(SeekFrom::End(0))?;
+    Ok(first_byte(&file, 0, ByteLen(len.min(END_LEN)))?.is_none()
+        && first_byte(&file, len.saturating_sub(END_LEN), ByteLen(len))?.is_none())
 }
 
 /// Like [`check`], for a disk that probably belongs to this resource already: refuses it only if another owner is
@@ -56,7 +81,7 @@ pub(crate) fn check_owner(
     order: Order<'_>,
 ) -> Result<(), ErrorReport> {
     let facts = Facts {
-        content: Content::Unknown,
+        content: Content::Nothing,
         ..heir.facts_of(disk)?
     };
     judge(facts, disk, order)
@@ -88,12 +113,30 @@ impl Heir<'_> {
         // Its own guest may still be defined as before it had a resource.
         let own = self.resource.and_then(|it| it.guest.as_ref());
         let own = own.map(|it| it.domain.as_str());
+        let content = content_of(disk).map_err(|error| failed(disk, &error))?;
+        let guest = defined_with(self.config.node(self.node), disk, own);
         Ok(Facts {
             writer: None,
             resource: self.other_resource(disk),
-            guest: defined_with(self.config.node(self.node), disk, own),
-            content: content_of(disk).map_err(|error| failed(disk, &error))?,
+            guest: known_guest(guest, content, disk)?,
+            content,
         })
+    }
+}
+
+/// The guest that is defined with `disk`. A silent libvirt is accepted only for an empty disk, which loses nothing.
+fn known_guest(
+    answer: Result<Option<String>, LibvirtError>,
+    content: Content,
+    disk: &Path,
+) -> Result<Option<String>, ErrorReport> {
+    match answer {
+        Err(_) if content == Content::Nothing => Ok(None),
+        answer => answer.map_err(|error| {
+            let what = format!("it is not known whether a guest needs {}", disk.display());
+            ErrorReport::new(ErrorId::LibvirtFailed, what, error.to_string())
+                .next("start libvirt, then run the command again")
+        }),
     }
 }
 
@@ -101,22 +144,26 @@ fn judge(facts: Facts, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport>
     let Order { with, again, .. } = order;
     let path = disk.display();
     let what = format!("{path} is not overwritten with {with}");
-    match facts.ownership() {
-        Ownership::Free | Ownership::LeftOvers => Ok(()),
-        Ownership::MaybeNeeded(_) if order.yes_overwrite.iter().any(|it| it == disk) => Ok(()),
-        Ownership::MaybeNeeded(content) => {
-            let why = format!("it holds {content}");
-            let path = disk.to_string_lossy();
-            let path = quoted(&path);
-            Err(ErrorReport::new(ErrorId::DiskNotEmpty, what, why)
-                .next(format!("to see what it is: blkid -p {path}"))
-                .next("if it is needed, name the right disk")
-                .next(format!(
-                    "if nothing on it is needed: {again} --yes-overwrite={path}"
-                )))
-        }
-        Ownership::Owned(owner) => Err(of_others(what, &owner)),
+    let content = match facts.ownership() {
+        Ownership::Free => return Ok(()),
+        Ownership::Owned(owner) => return Err(of_others(what, &owner)),
+        Ownership::MaybeNeeded(content) => content,
+        // Plain dm-crypt and raw database volumes have no signature.
+        Ownership::LeftOvers => "data of an unknown kind",
+    };
+    if order.yes_overwrite.iter().any(|typed| typed == disk) {
+        return Ok(());
     }
+    let path = disk.to_string_lossy();
+    let path = quoted(&path);
+    Err(
+        ErrorReport::new(ErrorId::DiskNotEmpty, what, format!("it holds {content}"))
+            .next(format!("to see what it is: blkid -p {path}"))
+            .next("if it is needed, name the right disk")
+            .next(format!(
+                "if nothing on it is needed: {again} --yes-overwrite={path}"
+            )),
+    )
 }
 
 fn of_others(what: String, owner: &Owner) -> ErrorReport {
@@ -155,10 +202,7 @@ mod tests {
             judge(facts.clone(), disk, order).err()
         };
         let mut facts = Facts::default();
-        for free in [Content::Nothing, Content::Unknown] {
-            facts.content = free;
-            assert_eq!(refusal(&facts, &[]), None);
-        }
+        assert_eq!(refusal(&facts, &[]), None);
         facts.content = Content::Known("a partition table");
         let refused = refusal(&facts, &["/dev/vg1/vm-mail2"]).unwrap();
         assert_eq!(refused.id, ErrorId::DiskNotEmpty.code());
@@ -169,5 +213,45 @@ mod tests {
         let refused = refusal(&facts, &["/dev/vg1/vm-mail"]).unwrap();
         assert_eq!(refused.id, ErrorId::DiskOfOthers.code());
         assert!(refused.why.contains("mail"), "{refused:?}");
+    }
+
+    #[test]
+    fn unknown_never_permits_overwriting_a_disk() {
+        let disk = PathBuf::from("/dev/sdc");
+        let permits = |content, guest, is_typed| {
+            let yes_overwrite = Vec::from_iter((is_typed == Some(true)).then(|| disk.clone()));
+            let order = Order {
+                with: "",
+                again: "",
+                yes_overwrite: &yes_overwrite,
+            };
+            known_guest(guest, content, &disk)
+                .and_then(|guest| {
+                    judge(
+                        Facts {
+                            guest,
+                            content,
+                            ..Facts::default()
+                        },
+                        &disk,
+                        order,
+                    )
+                })
+                .is_ok()
+        };
+        test_common::assert_unknown_never_permits(|[is_empty, is_typed]| {
+            let content = match is_empty {
+                Some(true) => Content::Nothing,
+                Some(false) => Content::Known("a partition table"),
+                None => Content::Unknown,
+            };
+            permits(content, Ok(None), is_typed)
+        });
+        for content in [Content::Known("a partition table"), Content::Unknown] {
+            test_common::assert_unknown_never_permits(|[has_no_guest, is_typed]| {
+                let guest = has_no_guest.map(|has_none| (!has_none).then(|| "mail".to_owned()));
+                permits(content, guest.ok_or(LibvirtError::Incomplete), is_typed)
+            });
+        }
     }
 }

@@ -32,7 +32,7 @@ use serde::de::DeserializeOwned;
 pub(crate) use self::intent::Intent;
 pub(crate) use self::preamble::with_preamble;
 use self::record::Record;
-pub(crate) use self::record::{request, unfinished};
+pub(crate) use self::record::{of_both_hosts, request, unfinished};
 use crate::client::orders::put_plan;
 use crate::context::clock::Deadline;
 use crate::context::{Context, Failure, interrupt, progress};

@@ -133,7 +133,7 @@ pub(crate) fn unfinished(context: &Context) -> Result<Vec<Operation>, ErrorRepor
 }
 
 /// Empty if the daemon records no operations.
-pub(super) fn of_both_hosts(context: &Context) -> Result<OperationList, ErrorReport> {
+pub(crate) fn of_both_hosts(context: &Context) -> Result<OperationList, ErrorReport> {
     if !context.run_dir.join(OPERATION_LOCKS).is_dir() {
         return Ok(OperationList::default());
     }

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 
-use twinblk_host::disk_users::is_same;
+use crate::disk_users::is_same;
 
 /// How many snapshots of snapshots are followed.
 const DEPTH_MAX: usize = 64;
@@ -14,13 +14,15 @@ const DEPTH_MAX: usize = 64;
 const NAME_LEN_MAX: u32 = 1023;
 
 /// Whether `file` is a snapshot on top of `disk`, or of a snapshot of it.
-pub(crate) fn lies_on(file: &Path, disk: &Path) -> bool {
+#[must_use]
+pub fn lies_on(file: &Path, disk: &Path) -> bool {
     let chain = std::iter::successors(beneath(file), |it| beneath(it));
     chain.take(DEPTH_MAX).any(|it| is_same(&it, disk))
 }
 
 /// Opens a disk for reading. A definition may also name a FIFO or a serial port, which would block.
-pub(crate) fn open_image(path: &Path) -> Option<File> {
+#[must_use]
+pub fn open_image(path: &Path) -> Option<File> {
     let kind = path.metadata().ok()?.file_type();
     (kind.is_file() || kind.is_block_device()).then(|| File::open(path).ok())?
 }
