@@ -8,8 +8,8 @@
 //! even if its connections break or the daemon restarts. A *mapped* block device of the host claims a volume too. It
 //! excludes every other writer, and where a process would become stale, a device loses its claim.
 //!
-//! [`Ownership::holder`] and [`Ownership::staleness`] are the two decisions. The other methods keep the claims up to
-//! date; those that return a `bool` say whether the claims have to be stored again.
+//! [`Ownership::holder`], [`guest_beside_tool`] and [`Ownership::staleness`] are the decisions. The other
+//! methods keep the claims up to date; those that return a `bool` say whether the claims have to be stored again.
 //!
 //! A *view* is the voters' numbered record of who is Primary. It is *lossy* if acknowledged writes may be missing (R17
 //! in docs/dev/rules.md), and its *data generation* identifies the history of the data. A Secondary may *forward* a
@@ -309,6 +309,31 @@ impl Ownership {
         }
         has_changed
     }
+}
+
+/// The guest that keeps the process `pid`, which is no guest, from writing to the volume at `place`. Drops the claims
+/// of guests that have ended, so that the next write need not ask about them.
+pub fn guest_beside_tool(
+    ownership: &mut Ownership,
+    place: usize,
+    pid: i32,
+    sharing: Sharing,
+    host: &impl Processes,
+) -> Option<Process> {
+    let excludes = |claim: &Claim| {
+        claim.place == place
+            && claim.process.pid != pid
+            && !claim.is_stale()
+            && sharing.excludes_others(claim.process)
+    };
+    ownership
+        .claims
+        .retain(|claim| !excludes(claim) || host.is_running(claim.process));
+    ownership
+        .claims
+        .iter()
+        .find(|claim| excludes(claim))
+        .map(|claim| claim.process)
 }
 
 /// Why processes that write through this node to the other one must be restarted.

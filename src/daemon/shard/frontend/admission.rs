@@ -34,7 +34,7 @@ use crate::daemon::shard::api::{DeviceClaim, MigrationSide, ResourceSetup};
 use crate::daemon::shard::reactor::KeyMap;
 use crate::daemon::shard::resources::{Resource, Resources};
 use twinblk_control::policy::ownership::{
-    Claim, ClaimState, Loss, LossDetector, Ownership, Sharing, Staleness,
+    Claim, ClaimState, Loss, LossDetector, Ownership, Program, Sharing, Staleness,
 };
 
 /// Why a client may not attach.
@@ -324,6 +324,35 @@ impl Admission {
         Some(Denial::Held {
             by: owners.describe(holder),
             record: (!is_connected(holder.pid)).then(|| owners.file().to_owned()),
+        })
+    }
+
+    /// Why a client may not change the volume at `place` now: it is a tool of this host, and a guest has the volume.
+    ///
+    /// NBD does not say whether a client means to write, so this is asked for each write. A client of another host is
+    /// exempt, since it may be the same guest after `virsh migrate`.
+    pub(crate) fn write_denial(
+        &mut self,
+        clients: &Clients,
+        client: Key,
+        key: Key,
+        place: usize,
+    ) -> Option<Denial> {
+        let info = clients.get(client)?;
+        if info
+            .process
+            .as_ref()
+            .is_some_and(|process| process.id().program == Program::Guest)
+        {
+            return None;
+        }
+        let Rules {
+            owners, sharing, ..
+        } = self.rules.get_mut(key)?;
+        let guest = owners.guest_beside_tool(place, info.identity.pid?, *sharing)?;
+        Some(Denial::Held {
+            by: owners.describe(guest),
+            record: (!clients.is_connected(key, guest.pid)).then(|| owners.file().to_owned()),
         })
     }
 

@@ -1,8 +1,8 @@
 //! Keeps the claims on a resource's volumes in a file, for commands and for the next daemon process.
 //!
 //! [`Ownership`] decides; this is its shell, which reads `/proc`. It does for twinblk's volumes what QEMU's own lock
-//! does for files and devices. Tools, further connections of the same process, read-only exports and clients on other
-//! hosts are not affected.
+//! does for files and devices. Readers, further connections of the same process and clients on other hosts are not
+//! affected.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::Identity;
 use super::process::{ClientProcess, is_running};
 use crate::daemon::os::state_file;
 use twinblk_control::policy::ownership::{
-    Claim, ClaimState, Ownership, Process, Processes, Sharing, Staleness,
+    Claim, ClaimState, Ownership, Process, Processes, Sharing, Staleness, guest_beside_tool,
 };
 
 /// The processes that have a resource's volumes to write to, connected or not: after a restart of the daemon, QEMU
@@ -118,6 +118,16 @@ impl VolumeOwners {
     ) -> Option<Process> {
         self.ownership
             .holder(place, newcomer, sharing, &Host(is_connected))
+    }
+
+    /// See [`guest_beside_tool`].
+    pub(super) fn guest_beside_tool(
+        &mut self,
+        place: usize,
+        pid: i32,
+        sharing: Sharing,
+    ) -> Option<Process> {
+        guest_beside_tool(&mut self.ownership, place, pid, sharing, &ANY_HOST)
     }
 
     /// See [`Ownership::mapped`].

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use nbd_frontend::{CloseReason, NbdError, Output, Request, RequestHandle};
-use replicator::engine::{GuestError, GuestReply};
+use replicator::admin::QUALIFY_RESOURCE;
+use replicator::engine::{GuestError, GuestKind, GuestReply};
 use replicator::io::{AlignedBuf, Completion, Op};
 use replicator::types::slab::Key;
 use replicator::types::{Instant, Payload};
@@ -23,6 +24,7 @@ use super::memory_waiters::MemoryWaiters;
 use super::shared::SharedNbd;
 use super::successors::Successors;
 use super::tcp::TlsAcceptor;
+use crate::daemon::net::security::LogRateLimiter;
 use crate::daemon::shard::api::NbdTcp;
 use crate::daemon::shard::buffers::Account;
 use crate::daemon::shard::frontend::{Context, Frontend, Requester, Stage, Volume};
@@ -204,6 +206,14 @@ impl Sessions {
         };
         match bridge::order(kind, replicator::types::ByteOffset(0), AlignedBuf::freeze) {
             _ if client.is_deaf && only_asks => self.refused.push_back((id, NbdError::Io)),
+            Order::Engine(
+                GuestKind::Write { .. } | GuestKind::Trim { .. } | GuestKind::Zeroes { .. },
+            )
+            | Order::FastZeroes { .. }
+                if !may_write(cx, key, volume) =>
+            {
+                self.refused.push_back((id, NbdError::NotPermitted));
+            }
             Order::FastZeroes { may_unmap, .. } if !zeroes_are_fast(cx, volume, may_unmap) => {
                 self.refused.push_back((id, NbdError::NotSupported));
             }
@@ -398,6 +408,31 @@ impl Sessions {
         self.successors.check_invariants(&self.clients);
         self.clients.iter().count()
     }
+}
+
+/// Whether a client may change its volume now. Logs why not, since the client gets only `EPERM`.
+fn may_write(cx: &mut Context<'_>, client: Key, volume: Volume) -> bool {
+    static LOGGED: LogRateLimiter = LogRateLimiter::new();
+    let key = volume.resource();
+    let Some(denial) = cx
+        .admission
+        .write_denial(cx.clients, client, key, volume.place())
+    else {
+        return true;
+    };
+    let resource = cx.resources.get(key).map_or("", |resource| resource.name());
+    // `qualify` puts its load on a part of the scratch volume that its guest does not use.
+    if resource == QUALIFY_RESOURCE {
+        return true;
+    }
+    if LOGGED.may_log_unknown_caller() {
+        tracing::warn!(
+            resource,
+            "a write is refused: {}",
+            denial.describe(resource)
+        );
+    }
+    false
 }
 
 /// Whether zeroing is faster than writing on a volume, both here and on the peer.
