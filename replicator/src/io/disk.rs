@@ -139,6 +139,14 @@ pub enum OpenError {
         /// The error.
         errno: Errno,
     },
+    /// LVM has postponed the merge of a snapshot into it, or does not say whether it has.
+    #[error("LVM may overwrite {path} with older data at the next boot: {cause}")]
+    MergePostponed {
+        /// Path of the device.
+        path: PathBuf,
+        /// What LVM says, in words.
+        cause: String,
+    },
 }
 
 impl OpenError {

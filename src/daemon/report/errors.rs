@@ -315,6 +315,7 @@ fn attach_failure_id(failure: &AttachFailure, resource: &ResourceConfig, node: N
         AttachFailure::Open(OpenError::InUse { .. } | OpenError::WrittenTo { .. }) => {
             ErrorId::DeviceInUse
         }
+        AttachFailure::Open(OpenError::MergePostponed { .. }) => ErrorId::VolumeManager,
         AttachFailure::Open(OpenError::OfOther { .. }) => ErrorId::DiskOfOthers,
         AttachFailure::Open(OpenError::Exchanged { .. }) => ErrorId::OtherDisk,
         AttachFailure::Open(OpenError::Permission { .. }) => ErrorId::Permission,
@@ -365,6 +366,12 @@ fn steps_after_attach(
         ];
     }
     match id {
+        ErrorId::VolumeManager => vec![
+            "if lvs fails, repair that, and run the command again".to_owned(),
+            format!(
+                "otherwise close whatever has the volumes or their snapshots open, then on {node}: twinadm undo-resync {name}"
+            ),
+        ],
         ErrorId::MetadataForeign if gone => vec![
             "if the disk that was here still works: name it in `disk` and `meta` again".to_owned(),
             format!(

@@ -22,6 +22,7 @@ mod metadata;
 mod power_loss;
 mod qualify_power_cut;
 mod resize;
+mod second_writer;
 mod snapshots;
 pub(crate) mod two_volumes;
 pub(crate) mod verify;

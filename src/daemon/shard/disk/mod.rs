@@ -6,6 +6,7 @@ mod markers;
 mod open;
 mod outside_writes;
 mod owner_check;
+mod postponed_merge;
 mod replica;
 mod survey;
 

@@ -93,6 +93,7 @@ impl Opening {
         row_len(&self.expected.row, disks, &devices.0)?;
         let mut evidence = None;
         if let Some(own) = &own {
+            super::postponed_merge::check(own, disks)?;
             self.expected
                 .note_past_writes(own, (disks, meta), &devices, &self.socket)?;
             self.expected.protect_if_filled(own, meta, &devices)?;

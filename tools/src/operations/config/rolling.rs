@@ -36,11 +36,12 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Warnings about a host's setup, which no program causes. If one appears with another version, that version checks
 /// more, and to stop for it would only leave the cluster with two versions.
-const OF_SETUP: [Code; 5] = [
+const OF_SETUP: [Code; 6] = [
     Code::CacheNotFlushed,
     Code::HostNotReady,
     Code::MigrationBlocked,
     Code::ServiceDisabled,
+    Code::StorageUnsafe,
     // It repeats a warning of another node, which counts there.
     Code::OtherNodeCannotNotify,
 ];

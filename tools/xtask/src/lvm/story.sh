@@ -19,6 +19,12 @@ same() {
   [ "$(sum $1)" = "$(sum $2)" ] || fail "the replicas differ"
 }
 
+# Waits until kvm-b reports unsafe storage: TEXT.
+warns() {
+  for second in $(seq 90); do b status -o json | grep -m 1 "$1" && return; sleep 1; done
+  fail "status does not say: $1"
+}
+
 # What hangs is shown: who waits in the kernel, and where.
 (sleep 880; ps | grep -v '\['; echo "STORY FAILED: it hangs"; poweroff -f) &
 
@@ -160,6 +166,7 @@ fill
 holds 33
 try blkdiscard /dev/nbd0
 holds 33
+warns 'lvchange -Zy vg-b/pool'
 close
 for node in a b; do try $node down vm-thin; done
 same /dev/vg-a/thin /dev/vg-b/thin
@@ -242,7 +249,7 @@ close
 chapter another disk for a replica
 try lvcreate -q -y -n web-new -L 96M vg-b
 sed -i s,/dev/vg-b/vm-web\",/dev/vg-b/web-new\", /etc/twinblk/resources.d/vm-web.toml
-try b replace-disk vm-web kvm-b:/dev/vg-b/web-new
+try b replace-disk vm-web kvm-b:/dev/vg-b/web-new --yes-overwrite=/dev/vg-b/web-new
 try a wait-sync vm-web
 
 chapter a disk with a file system becomes a resource where it is
@@ -284,6 +291,7 @@ try umount /mnt
 close
 # The daemon has the volume open: LVM puts the merge off until it is activated the next time.
 try lvconvert --merge vg-b/mail.backup
+warns 'postponed merge of the snapshot vg-b/mail.backup'
 kill -9 $(cat /run/kvm-b/pid)
 until lvchange -an vg-b/vm-mail 2> /dev/null; do sleep 1; done
 try lvchange -ay --poll n vg-b/vm-mail
@@ -369,6 +377,7 @@ echo "$said"
 PATH=${PATH#/between:}
 lvs -a --noheadings -o lv_name,lv_merging vg-b | grep web-log | grep -q merging || fail "no merge was put off"
 case $said in *"twinadm up"*) fail "up would lose what is written after it" ;; esac
+b up vm-web 2>&1 | grep E1020 || fail "up does not mind the postponed merge"
 kill $(cat /run/reader)
 try b undo-resync vm-web --$word
 [ "$(sum /dev/vg-b/web-new)" = "$old" ] || fail "it is not what it was"

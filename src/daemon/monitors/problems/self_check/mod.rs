@@ -1,5 +1,5 @@
 //! Checks every few seconds whether this node would come back after a restart: a running daemon keeps working long
-//! after its disks, files or keys are gone. It also notices backups that are overdue, and unflushed caches.
+//! after its disks, files or keys are gone. It also notices backups that are overdue, and unsafe storage.
 //!
 //! Only `status` uses the results.
 
@@ -8,6 +8,7 @@ mod disks;
 mod host_name;
 mod next_start;
 mod service;
+mod storage;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use std::{fs, thread};
 use replicator::admin::{ErrorId, Problem, Severity};
 
 use self::next_start::NextStart;
+use self::storage::StorageCheck;
 use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::node::reexec::restart_harms;
 use crate::daemon::commands::query::status::Reporter;
@@ -47,6 +49,7 @@ pub(crate) struct SelfCheck {
     quorum: Arc<QuorumHandle>,
     reporter: Arc<Reporter>,
     next_start: NextStart,
+    storage: StorageCheck,
 }
 
 impl SelfCheck {
@@ -64,6 +67,7 @@ impl SelfCheck {
             quorum: Arc::clone(quorum),
             reporter: Arc::clone(reporter),
             next_start: NextStart::new(settings),
+            storage: StorageCheck::default(),
         }
     }
 }
@@ -109,6 +113,7 @@ impl SelfCheck {
     fn check(&mut self) -> Vec<Problem> {
         let mut of_node = self.next_start.check(&self.settings, &self.board);
         of_node.extend(caches::unflushed(&self.settings, &self.board));
+        of_node.extend(self.storage.check(&self.settings, &self.board));
         if !self.settings.node().is_data() {
             return of_node;
         }

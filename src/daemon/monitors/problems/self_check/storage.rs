@@ -1,0 +1,143 @@
+//! Reports storage that was made unsafe after its replica was attached, as by `lvchange -Zn` or a loop mount.
+//!
+//! LVM and ZFS may hang, so a thread asks them, and the other checks go on meanwhile.
+
+use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, Problem, Severity};
+use replicator::io::clock;
+use replicator::types::Instant;
+use twinblk_host::disk_users::{guest_or_loop, how_to_end};
+use twinblk_host::storage_hazards::{Hazard, Inspection};
+
+use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+
+/// `lvs` reads the label of every disk, so it does not run more often.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// The storage that a node uses.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Storage {
+    node: String,
+    state_dir: PathBuf,
+    /// The data and metadata disks that are attached, each with the name of its resource.
+    disks: Vec<(String, PathBuf)>,
+}
+
+/// Inspects the storage periodically, and whenever a disk is attached or detached.
+#[derive(Default)]
+pub(super) struct StorageCheck {
+    inspected: Storage,
+    due: Option<Instant>,
+    running: Option<JoinHandle<Vec<Problem>>>,
+    found: Vec<Problem>,
+}
+
+impl StorageCheck {
+    /// The problems of the last inspection that has ended.
+    pub(super) fn check(&mut self, settings: &Settings, board: &Board) -> Vec<Problem> {
+        if let Some(Ok(found)) = self
+            .running
+            .take_if(|thread| thread.is_finished())
+            .map(JoinHandle::join)
+        {
+            self.found = found;
+        }
+        let (storage, now) = (Storage::in_use(settings, board), clock::now());
+        if self.running.is_none() && (storage != self.inspected || Some(now) >= self.due) {
+            (self.inspected, self.due) = (storage.clone(), Some(now.plus(INTERVAL)));
+            self.running = spawn_named("storage-check", STACK_LEN, move || storage.inspect()).ok();
+        }
+        self.found.clone()
+    }
+}
+
+impl Storage {
+    fn in_use(settings: &Settings, board: &Board) -> Self {
+        let mut disks = Vec::new();
+        for resource in settings.resources().all() {
+            if board.read(|board| {
+                board
+                    .shard_state(resource.id())
+                    .is_some_and(|shard| shard.devices.is_some())
+            }) {
+                let paths = resource
+                    .volumes
+                    .iter()
+                    .flat_map(|volume| volume.replica(settings.node()).all());
+                disks.extend(paths.map(|path| (resource.name.clone(), path.to_path_buf())));
+            }
+        }
+        Self {
+            node: settings.name().to_owned(),
+            state_dir: settings.state_dir().to_owned(),
+            disks,
+        }
+    }
+
+    fn inspect(&self) -> Vec<Problem> {
+        let mut inspection = Inspection::default();
+        let of_votes = inspection.of_zfs(&self.state_dir);
+        let mut found =
+            Vec::from_iter(of_votes.map(|hazard| self.problem("all", &self.state_dir, hazard)));
+        for (name, disk) in &self.disks {
+            let hazards = inspection
+                .of_lvm(disk)
+                .into_iter()
+                .chain(inspection.of_zfs(disk));
+            found.extend(hazards.map(|hazard| self.problem(name, disk, hazard).about(name)));
+        }
+        found.extend(self.direct_writer());
+        found
+    }
+
+    /// An attach refuses such a writer, but no lock keeps out one that comes later.
+    fn direct_writer(&self) -> Option<Problem> {
+        let paths = Vec::from_iter(self.disks.iter().map(|(_, disk)| disk.clone()));
+        let (path, writer) = (!paths.is_empty()).then(|| guest_or_loop(&paths))??;
+        let ((name, _), node) = (
+            self.disks.iter().find(|(_, disk)| *disk == path)?,
+            &self.node,
+        );
+        let what = format!(
+            "{name}: {writer} has {} open for writing on {node}",
+            path.display()
+        );
+        Some(Problem::new(Code::StorageUnsafe, what)
+            .about(name)
+            .why("its writes are not replicated, so the replicas may differ although both are UpToDate")
+            .steps([format!("on {node}: {}", how_to_end(&writer)), format!("then: twinadm verify {name}")]))
+    }
+
+    fn problem(&self, resource: &str, path: &Path, hazard: Hazard) -> Problem {
+        let node = &self.node;
+        let problem = |what: String| {
+            Problem::new(
+                Code::StorageUnsafe,
+                format!("{} on {node} {what}", path.display()),
+            )
+        };
+        match hazard {
+            Hazard::PoolNotZeroing(pool) => problem(format!("is in the thin pool {pool}, which does not zero new chunks"))
+                .why("guests can read other volumes' old data in place of zeroes")
+                .steps([format!("on {node}: lvchange -Zy {pool}"), format!("then: twinadm verify {resource}")]),
+            Hazard::MergePostponed(snapshot) => problem(format!("has a postponed merge of the snapshot {snapshot}"))
+                .why("at its next activation, as at a reboot, this replica loses all writes since that snapshot")
+                .steps([format!("before that, while the other replica is up to date, on {node}: twinadm replace-disk {resource} --pool {}", snapshot.group)]),
+            Hazard::SyncDisabled(dataset) => problem(format!("is on the ZFS dataset {dataset}, which has sync=disabled"))
+                .why("a power cut loses data that was reported as durable")
+                .steps([format!("on {node}: zfs set sync=standard {}", quoted(&dataset))]),
+            // An arbitrator in a container has no way to ask its host's ZFS, so this raises no alarm.
+            Hazard::Unknown(cause) => Problem {
+                severity: Severity::Note,
+                ..problem(format!("cannot be checked for unsafe settings: {cause}"))
+                    .steps(["check them yourself: /usr/share/doc/twinblk/storage.md, \"Unsafe storage\""])
+            },
+        }
+    }
+}
