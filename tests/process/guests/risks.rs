@@ -253,7 +253,7 @@ fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
     let (new, dir) = (built("twinblkd"), site.0.cluster.dir.to_path_buf());
     write_with_mode(
         &dir.join("twinblkd"),
-        &format!("#!/bin/sh\n{new:?} \"$@\"\nexit 1\n"),
+        format!("#!/bin/sh\n{new:?} \"$@\"\nexit 1\n"),
         0o755,
     );
     site.0.cluster.install(A, &dir).unwrap();

@@ -474,6 +474,7 @@ fn a_guest_that_is_no_longer_configured_is_forgotten() {
         &node.settings,
         &node.history,
         node.workload_publisher.take(),
+        std::sync::Arc::new(|_, _| Ok(())),
         &node.placement_file,
         &node.warden,
         &node.mapper,
