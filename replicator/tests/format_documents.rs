@@ -119,7 +119,7 @@ fn the_metadata_document_has_the_codes_offsets_and_constants() {
     let in_code = [
         first.0,
         layout::ACTIVITY_LOG_OFFSET.0,
-        replicator::meta::SAMPLES_OFFSET.0,
+        replicator::meta::SAMPLES_OFFSETS[0].0,
         second.0,
         layout::BITMAP_OFFSET.0,
     ];

@@ -7,9 +7,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
-use replicator::engine::evidence::{Candidate, Evidence};
+use replicator::meta::evidence::{Candidate, Evidence};
 use replicator::meta::page::PageBytes;
-use replicator::meta::{PAGE_LEN, SAMPLES_OFFSET, Superblock};
+use replicator::meta::{PAGE_LEN, Superblock};
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, DeviceIdentity};
 
 use crate::config::MetaPlace;
@@ -18,8 +18,9 @@ use crate::disk_owner::is_blank;
 /// The samples that the metadata at `meta` record. A page that cannot be read counts as damaged.
 #[must_use]
 pub fn recorded(superblock: &Superblock, meta: &MetaPlace) -> Evidence {
-    let page = read_page(&meta.path, meta.origin.0 + SAMPLES_OFFSET.0);
-    Evidence::new(superblock, &page.unwrap_or([0; PAGE_LEN]))
+    Evidence::new(superblock, |offset| {
+        read_page(&meta.path, meta.origin.0 + offset.0).ok()
+    })
 }
 
 /// A file or block device to examine.

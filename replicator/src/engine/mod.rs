@@ -70,7 +70,6 @@ use crate::types::{
 };
 
 pub use disk::device_identity::OtherDevice;
-pub use disk::evidence;
 pub use disk::replica_identity::KnownReplicas;
 pub use input::{AdminRequest, AttachRequest, DiskReply, GuestKind, GuestRequest, Input};
 pub use memory::Memory;

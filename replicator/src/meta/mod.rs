@@ -7,6 +7,7 @@
 
 pub mod activity_log;
 pub mod bitmap;
+pub mod evidence;
 pub mod inspect;
 pub mod integrity;
 pub mod layout;
@@ -25,7 +26,7 @@ pub use options::{Conversion, Granularity, MetaOptions};
 pub use page::{MetaPage, PAGE_LEN};
 pub use put_back::{go_on_with_older_data, note_undone_resync};
 pub use recovery::{FormatPlan, Loader, MetaError, Recovered, format, probe};
-pub use samples::SAMPLES_OFFSET;
+pub use samples::SAMPLES_OFFSETS;
 pub use superblock::{Features, NewReplica, ReplicaState, Superblock, SuperblockWriter};
 
 use crate::types::fixed::FieldLayout;

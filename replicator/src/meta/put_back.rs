@@ -7,7 +7,7 @@ use super::{ReplicaState, Superblock};
 /// out of sync; and acknowledged writes may be missing. Unless it is the only copy, it is promoted only by force.
 pub fn go_on_with_older_data(superblock: &mut Superblock, is_only_copy: bool) {
     superblock.put_back = false;
-    superblock.forget_checksums();
+    superblock.forget_content();
     if !is_only_copy {
         // A replica that was half copied or had failed at that time still is.
         if matches!(superblock.state, ReplicaState::InSync { .. }) {
@@ -27,7 +27,7 @@ pub fn go_on_with_older_data(superblock: &mut Superblock, is_only_copy: bool) {
 /// Records a step of `undo-resync`: `SyncTarget` before the disks change, `Outdated` once they are old again. The
 /// resync has cleared the marks of blocks that will be old again, so everything may differ from any peer (F13).
 pub fn note_undone_resync(superblock: &mut Superblock, state: ReplicaState) {
-    superblock.forget_checksums();
+    superblock.forget_content();
     superblock.full_sync_needed = true;
     superblock.bitmap_base = None;
     superblock.in_sync_from = None;

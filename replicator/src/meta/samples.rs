@@ -1,7 +1,10 @@
 //! The sample page: what a few sectors of each data disk hold, so that a disk without a serial number can be told from
 //! a blank one (docs/dev/on-disk-format.md#samples).
 //!
-//! Each volume has its own slot with its own checksum. A slot lies within one sector, so a crash leaves it old or new.
+//! Each volume has its own slot with its own checksum. The page has two copies, which are written one after the other,
+//! so that a crash leaves one intact.
+
+pub(crate) mod volume;
 
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes};
@@ -10,8 +13,11 @@ use super::layout::SUPERBLOCK_OFFSETS;
 use super::page::{MetaPage, PAGE_LEN, PageBytes, ZERO_PAGE};
 use crate::types::{ByteOffset, ReplicaId, VolumeRow};
 
-/// Position of the sample page in the metadata area, just before the second superblock copy.
-pub const SAMPLES_OFFSET: ByteOffset = ByteOffset(SUPERBLOCK_OFFSETS[1].0 - PAGE_LEN as u64);
+/// Positions of the copies of the sample page, just before the second superblock copy.
+pub const SAMPLES_OFFSETS: [ByteOffset; 2] = [
+    ByteOffset(SUPERBLOCK_OFFSETS[1].0 - 2 * PAGE_LEN as u64),
+    ByteOffset(SUPERBLOCK_OFFSETS[1].0 - PAGE_LEN as u64),
+];
 
 /// A sample is one sector, since a power cut may tear a block but leaves each sector old or new.
 pub(crate) const SECTOR_LEN: usize = 512;
@@ -57,9 +63,11 @@ pub(crate) struct Slot {
     /// Checksum of the disk's configured path; 0 if that is unknown.
     pub(crate) path: u32,
     pub(crate) samples: Vec<Sample>,
+    /// Both copies are damaged, so there were samples, but nobody knows which.
+    pub(crate) is_lost: bool,
 }
 
-/// The slots by place; `None` for one that is damaged or was never written.
+/// The slots by place; `None` for one that was never written.
 pub(crate) type Slots = Vec<Option<Slot>>;
 
 #[derive(FromBytes, IntoBytes, Immutable)]
@@ -79,10 +87,14 @@ impl RawSlot {
     }
 }
 
-pub(crate) fn encode(slots: &Slots, replica: ReplicaId) -> MetaPage {
+pub(crate) fn encode(slots: &Slots, replica: ReplicaId) -> [MetaPage; 2] {
     let mut page = ZERO_PAGE;
     for (bytes, slot) in page.chunks_exact_mut(SLOT_LEN).zip(slots) {
         let Some(slot) = slot else { continue };
+        if slot.is_lost {
+            bytes.fill(0xff);
+            continue;
+        }
         let mut raw = RawSlot::new_zeroed();
         raw.path = slot.path.into();
         for (nr, sample) in slot.samples.iter().enumerate() {
@@ -97,10 +109,11 @@ pub(crate) fn encode(slots: &Slots, replica: ReplicaId) -> MetaPage {
         raw.crc = raw.checksum(replica).into();
         bytes[..size_of::<RawSlot>()].copy_from_slice(raw.as_bytes());
     }
-    MetaPage::new(SAMPLES_OFFSET, &page)
+    SAMPLES_OFFSETS.map(|offset| MetaPage::new(offset, &page))
 }
 
-pub(crate) fn decode(page: &PageBytes, replica: ReplicaId) -> Slots {
+/// A copy is `None` if it cannot be read.
+pub(crate) fn decode(copies: &[Option<PageBytes>; 2], replica: ReplicaId) -> Slots {
     let sample = |(sector, content): (&U64, U32)| Sample {
         sector: sector.get(),
         content: match content.get() {
@@ -109,15 +122,29 @@ pub(crate) fn decode(page: &PageBytes, replica: ReplicaId) -> Slots {
             checksum => Content::Data(checksum),
         },
     };
-    let slot = |bytes| {
+    let intact = |bytes: &[u8]| {
         let (raw, _) = RawSlot::read_from_prefix(bytes).ok()?;
         let sectors = raw.sectors.get(..raw.count.get() as usize)?;
         (raw.crc.get() == raw.checksum(replica)).then(|| Slot {
             path: raw.path.get(),
             samples: sectors.iter().zip(raw.contents).map(sample).collect(),
+            is_lost: false,
         })
     };
-    page.chunks_exact(SLOT_LEN).map(slot).collect()
+    let slot = |place: usize| {
+        let mut found = copies
+            .iter()
+            .flatten()
+            .map(|page| &page[place * SLOT_LEN..][..SLOT_LEN]);
+        let is_lost = found.clone().all(|bytes| bytes != &ZERO_PAGE[..SLOT_LEN]);
+        let lost = is_lost.then(|| Slot {
+            path: 0,
+            samples: Vec::new(),
+            is_lost,
+        });
+        found.find_map(intact).or(lost)
+    };
+    (0..VolumeRow::VOLUMES_MAX).map(slot).collect()
 }
 
 #[cfg(test)]
@@ -132,8 +159,12 @@ mod tests {
         let samples = (5..).zip(contents);
         let samples = Vec::from_iter(samples.map(|(sector, content)| Sample { sector, content }));
         let mut slots = vec![None; VolumeRow::VOLUMES_MAX];
-        slots[1..3].fill(Some(Slot { path: 9, samples }));
-        let written = encode(&slots, ReplicaId(7));
+        slots[1..3].fill(Some(Slot {
+            path: 9,
+            samples,
+            is_lost: false,
+        }));
+        let [_, written] = encode(&slots, ReplicaId(7));
         assert_eq!(written.offset, ByteOffset(516_096));
         let mut page = PageBytes::try_from(&written.bytes[..]).unwrap();
         assert_eq!(
@@ -141,12 +172,16 @@ mod tests {
             [9, 0, 0, 0, 3, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 6]
         );
         assert_eq!(page[332..342], [0, 0, 0, 0, 1, 0, 0, 0, 0xef, 0xbe]);
-        assert_eq!(decode(&page, ReplicaId(7)), slots);
-        assert!(decode(&page, ReplicaId(8)).iter().all(Option::is_none));
-        slots[1] = None;
+        let intact = Some(page);
+        let is_lost = |slots: Slots| slots[1].as_ref().unwrap().is_lost;
+        assert!(is_lost(decode(&[intact; 2], ReplicaId(8))));
         for at in SLOT_LEN..SLOT_LEN + size_of::<RawSlot>() {
             page[at] ^= 0x80;
-            assert_eq!(decode(&page, ReplicaId(7)), slots, "byte {at}");
+            assert_eq!(decode(&[Some(page), intact], ReplicaId(7)), slots);
+            assert!(
+                is_lost(decode(&[Some(page), None], ReplicaId(7))),
+                "byte {at}"
+            );
             page[at] ^= 0x80;
         }
     }
@@ -158,6 +193,6 @@ mod tests {
             ..MetaOptions::default()
         };
         let layout = Layout::for_volume(BlockCount(1 << 30), options).unwrap();
-        assert!(u64::from(1 + layout.ring_pages()) * PAGE_LEN as u64 <= SAMPLES_OFFSET.0);
+        assert!(u64::from(1 + layout.ring_pages()) * PAGE_LEN as u64 <= SAMPLES_OFFSETS[0].0);
     }
 }

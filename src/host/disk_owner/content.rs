@@ -13,6 +13,8 @@ use replicator::types::ByteLen;
 
 /// This much is read at both ends, where all known formats have their marks, and less at some places between.
 const END_LEN: usize = 2 << 20;
+/// A device counts as blank only if this much at its start is zero, since data may begin at an offset.
+const HEAD_LEN: u64 = 32 << 20;
 const PLACES: u64 = 64;
 const PLACE_LEN: usize = 4096;
 /// Most reads of a file's data, [`END_LEN`] each: an attach waits for no more.
@@ -77,10 +79,19 @@ pub fn content_of(disk: &Path) -> io::Result<Content> {
 /// If it cannot be read.
 pub fn is_blank(disk: &Path, end: ByteLen) -> io::Result<bool> {
     // A filesystem knows where a sparse file has data, which may be between the sampled places.
-    match disk.is_file().then(|| is_still_zero(disk, end)).flatten() {
-        Some(is_zero) => Ok(is_zero),
-        None => Ok(content_before(disk, end)? == Content::Nothing),
+    if let Some(is_zero) = disk.is_file().then(|| is_still_zero(disk, end)).flatten() {
+        return Ok(is_zero);
     }
+    if content_before(disk, end)? != Content::Nothing {
+        return Ok(false);
+    }
+    let (file, len, mut buffer) = open(disk, end)?;
+    for at in (0..len.min(HEAD_LEN)).step_by(END_LEN) {
+        if !is_zero(read(&file, &mut buffer[..at_most(END_LEN, len - at)], at)?) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// The disk, its length up to `end`, and a buffer for one of its ends.

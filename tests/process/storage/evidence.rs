@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
 
-use replicator::meta::SAMPLES_OFFSET;
+use replicator::meta::SAMPLES_OFFSETS;
 use test_common::files::{open_for_writing, sparse_file};
 
 use super::devices::Loops;
@@ -33,7 +33,7 @@ fn wait_for_sample(cluster: &Cluster, node: usize, byte: u8) {
     let checksum = crc32c::crc32c(&[byte; 512]).to_le_bytes();
     wait_for("the sample is recorded", PATIENCE, || {
         let (meta, mut slot) = (File::open(cluster.meta(node)).unwrap(), [0; 256]);
-        meta.read_exact_at(&mut slot, SAMPLES_OFFSET.0).unwrap();
+        meta.read_exact_at(&mut slot, SAMPLES_OFFSETS[0].0).unwrap();
         slot.chunks(4).any(|word| word == checksum).then_some(())
     });
 }
@@ -137,9 +137,12 @@ fn without_identity_a_secondary_refuses_a_strangers_disk_and_fills_a_blank_one()
     plug(&cluster, B, &foreign);
     cluster.start(B);
     wait_for_refusal(&cluster, B);
+    cluster.adm(B, &["down", RES]).ok();
+    let asked = cluster.with_state(B, &["create-md", RES, "--force"]);
+    assert_contains!(asked.exits(4), "--yes-overwrite");
     cluster.terminate(B, PATIENCE);
     plug(&cluster, B, &blank);
-    cluster.rejoin(B);
+    cluster.bring_up_peer();
     assert_eq!([byte_on(&foreign), byte_on(&blank)], [9, 7]);
 }
 
@@ -194,4 +197,22 @@ fn data_without_a_signature_outlast_a_first_primary_that_could_not_ask_for_them(
         });
         assert_eq!(byte_on(&cluster.disk(B)), 7);
     }
+}
+
+#[test]
+fn data_without_a_signature_are_not_cut_off_by_the_configured_size() {
+    let cluster = Cluster::new(&Setup::default());
+    let text = fs::read_to_string(cluster.resource_file()).unwrap();
+    let lines = text.lines().filter(|line| !line.starts_with("size"));
+    let text = Vec::from_iter(lines)
+        .join("\n")
+        .replace("\nid = 0", "\nid = 0\nsize = \"4MiB\"");
+    fs::write(cluster.resource_file(), text).unwrap();
+    open_for_writing(cluster.disk(A))
+        .write_all_at(&[7; 4096], AT)
+        .unwrap();
+    assert_contains!(
+        cluster.adm(A, &["create-md", RES]).exits(4),
+        "behind the configured `size`"
+    );
 }

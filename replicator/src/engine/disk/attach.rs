@@ -3,7 +3,6 @@
 //! Each state is recorded before anything relies on it: "in sync as of this view" before guests are served, "resync
 //! target" before the first block from the source is written, "failed" in two places (R23).
 
-use super::evidence::Evidence;
 use super::ops::{DiskOp, EndedMeta, MetaThen};
 use super::sampler::Sampler;
 use super::{AttachState, LocalDisk};
@@ -11,6 +10,7 @@ use crate::engine::{
     Action, AttachError, AttachRequest, CloseReason, DiskCommand, Engine, Event, GrowEnd,
     MetaRequest, Outbox, ReplicaMark, VerifyEnd,
 };
+use crate::meta::evidence::Evidence;
 use crate::meta::recovery::note_lost_cache;
 use crate::meta::{Conversion, Loader, Recovered, ReplicaState};
 use crate::protocol::{Message, WriteId};

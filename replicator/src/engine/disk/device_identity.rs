@@ -4,7 +4,7 @@
 //! peer's. If a disk was recreated, or is another one by now, none of that is true.
 //!
 //! ```text
-//!   the same disks, by identity or by content (`evidence.rs`) ── attached as usual
+//!   the same disks, by identity or by content (`meta/evidence.rs`) ── attached as usual
 //!   another disk ┬─ nothing was copied to it yet, or nobody else has the data of the old one: refused,
 //!                │  because an administrator must decide
 //!                └─ otherwise attached, but doubted: not in sync, and no base for a resync. Every block is

@@ -6,7 +6,6 @@
 
 pub(super) mod attach;
 pub(super) mod device_identity;
-pub mod evidence;
 pub(super) mod fua;
 pub(super) mod growth;
 pub(super) mod integrity;
@@ -23,7 +22,6 @@ mod write_through;
 pub(super) mod writeback;
 
 use self::attach::Attaching;
-use self::evidence::Evidence;
 use self::fua::FuaTrial;
 use self::integrity::Integrity;
 use self::ops::PendingOps;
@@ -32,6 +30,7 @@ use self::sampler::Sampler;
 use self::shared_flush::SharedFlush;
 use self::stall::Stall;
 use super::Counters;
+use crate::meta::evidence::Evidence;
 use crate::types::ReplicaId;
 
 /// The backing devices and the metadata of this node's replica. Other folders may read the [`Replica`], and change it

@@ -1,24 +1,20 @@
-//! Keeps the recorded samples of the data disks true while these are written (`evidence.rs` reads them).
+//! Keeps the recorded samples of the data disks true while these are written (`meta/evidence.rs` reads them).
 //!
 //! Invariant: whenever the power fails, every recorded sample is true of its disk. So an unchanged disk is always
 //! recognised. A sample is recorded only after a flush, and a write that contradicts one waits for a record without it.
 
-mod volume;
-
 use core::time::Duration;
 use std::collections::VecDeque;
 
-use self::volume::Write;
-use super::evidence::Evidence;
 use super::ops::MetaThen;
 use super::{AttachState, LocalDisk};
 use crate::engine::{DiskCommand, Outbox};
+use crate::meta::PAGE_LEN;
+use crate::meta::evidence::Evidence;
+use crate::meta::samples::volume::{VolumeSamples, Write};
 use crate::meta::samples::{self, Slots};
-use crate::meta::{MetaPage, PAGE_LEN};
 use crate::types::slab::Key;
 use crate::types::{DeviceIdentity, Instant, Places, ReplicaId, VolumeRow};
-
-pub(super) use self::volume::VolumeSamples;
 
 /// Mean time between records of newer samples, each of which may make a few later writes wait.
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -157,13 +153,6 @@ impl Sampler {
         slots
     }
 
-    fn begin_record(&mut self, slots: Slots) -> MetaPage {
-        let page = samples::encode(&slots, self.replica);
-        self.records.push_back(slots);
-        self.writing += 1;
-        page
-    }
-
     /// A record has ended. Returns the writes that may go on, or all that waited if it has failed.
     pub(super) fn end_record(&mut self, row: &VolumeRow, is_ok: bool) -> Vec<(Key, DiskCommand)> {
         if is_ok {
@@ -225,10 +214,21 @@ impl LocalDisk {
         let needs_record = coming.is_none_or(|record| contradicts(row, &command, record));
         sampler.waiting.push((op, command));
         if needs_record {
-            let page = sampler.begin_record(sampler.weakened());
-            self.meta_write(now, vec![page], MetaThen::Samples, out);
+            let slots = sampler.weakened();
+            self.write_samples(now, slots, out);
         }
         None
+    }
+
+    fn write_samples(&mut self, now: Instant, slots: Slots, out: &mut Outbox) {
+        let Some(sampler) = &mut self.sampler else {
+            return;
+        };
+        let [first, second] = samples::encode(&slots, sampler.replica);
+        sampler.records.push_back(slots);
+        sampler.writing += 1;
+        self.meta_write(now, vec![first], MetaThen::Nothing, out);
+        self.meta_write(now, vec![second], MetaThen::Samples, out);
     }
 
     /// Records everything that the volumes can claim now.
@@ -239,8 +239,7 @@ impl LocalDisk {
         sampler.has_news = false;
         let slots = sampler.slots();
         if sampler.records.back() != Some(&slots) {
-            let page = sampler.begin_record(slots);
-            self.meta_write(now, vec![page], MetaThen::Samples, out);
+            self.write_samples(now, slots, out);
         }
     }
 

@@ -225,9 +225,14 @@ impl Superblock {
         self.boot_id = 0;
     }
 
-    /// Records that blocks may have changed without their checksums and samples: otherwise good data would be refused.
+    /// Records that blocks may have changed without their checksums: otherwise good data would be refused.
     pub fn forget_checksums(&mut self) {
         self.map_era = 0;
+    }
+
+    /// Records that the disks were changed on purpose: the next attach accepts any content, and takes new samples.
+    pub fn forget_content(&mut self) {
+        self.forget_checksums();
         self.set_sampling(Sampling::Waived);
     }
 
@@ -235,7 +240,7 @@ impl Superblock {
     /// replica is [protected](Self::protected), and no longer counts as zeroed or as equal to the other one.
     /// `is_only_copy`: the newest view counts on no other replica.
     pub fn note_outside_writes(&mut self, is_only_copy: bool) {
-        self.forget_checksums();
+        self.forget_content();
         if self.is_new() {
             self.bitmap_base = Some(self.replica);
             self.zero_proven = false;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use core::time::Duration;
 
 use nix::errno::Errno;
-use replicator::engine::evidence::Evidence;
 use replicator::io::OpenError;
+use replicator::meta::evidence::Evidence;
 use replicator::types::slab::Key;
 use replicator::types::{Instant, NodeId, ResourceId};
 

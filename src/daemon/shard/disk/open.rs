@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use nix::errno::Errno;
 use nix::sys::stat::{Mode, fchmod, fstat};
-use replicator::engine::evidence::Evidence;
 use replicator::io::{Disk, DiskNumber, OpenError};
+use replicator::meta::evidence::Evidence;
 use replicator::meta::{Layout, MetaOptions, Superblock};
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, NodeId, VolumeRow};
 

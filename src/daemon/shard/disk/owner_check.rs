@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use replicator::engine::KnownReplicas;
-use replicator::engine::evidence::{Evidence, Verdict};
 use replicator::io::disk::disk_error;
 use replicator::io::{BufferPool, Disk, OpenError};
+use replicator::meta::evidence::{Evidence, Verdict};
 use replicator::meta::layout::{BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::recovery::is_one_lost;
 use replicator::meta::superblock::unreadable_page;
@@ -81,7 +81,7 @@ impl Expected {
             return Ok(None);
         };
         if identified.reverting {
-            own.forget_checksums();
+            own.forget_content();
         }
         let mut evidence = disk_evidence::recorded(&own, &opened_place(meta));
         let offered = paths.iter().zip(disks).zip(&identified.devices);

@@ -1,7 +1,7 @@
 //! What the shard needs of an engine, so that it can be driven by a simpler one in tests.
 
-use replicator::engine::evidence::Evidence;
 use replicator::engine::{Engine, EngineConfig, HeldReason, Input, MarkRun, Outbox, Snapshot};
+use replicator::meta::evidence::Evidence;
 use replicator::types::{BlockCount, BlockRange, Instant, OpId, Role, VolumeRow};
 
 use crate::daemon::shard::api::{ResourceSetup, ShardSetup};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use core::time::Duration;
 
-use replicator::engine::evidence::Evidence;
 use replicator::engine::{Action, Counters, GuestKind, HeldReason, Input, Outbox, Snapshot};
 use replicator::io::clock;
+use replicator::meta::evidence::Evidence;
 use replicator::protocol::Message;
 use replicator::types::time::earliest;
 use replicator::types::{BlockCount, Instant, Role, VolumeRow};

@@ -1,10 +1,10 @@
 //! Disks without an identity, which a node can recognise only by the recorded samples of their content
 //! (docs/dev/design.md#disk-identity).
 
-use replicator::engine::evidence::{Candidate, Evidence, Verdict};
+use replicator::meta::evidence::{Candidate, Evidence, Verdict};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::page::PageBytes;
-use replicator::meta::{SAMPLES_OFFSET, Superblock, probe};
+use replicator::meta::{SAMPLES_OFFSETS, Superblock, probe};
 use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, DeviceIdentity, NodeId};
 
 use super::World;
@@ -72,7 +72,10 @@ impl World {
     /// Whether the metadata hold the checksum of a sector of that volume, whatever their cache loses. The bytes are read
     /// as docs/dev/on-disk-format.md describes them, so that a planted bug cannot prevent the exchange that shows it.
     pub(super) fn has_checksum(&self, node: NodeId, place: usize) -> bool {
-        let (meta, nr) = (&self.nodes[node.index()].meta, SAMPLES_OFFSET.0 / BLOCK_LEN);
+        let (meta, nr) = (
+            &self.nodes[node.index()].meta,
+            SAMPLES_OFFSETS[0].0 / BLOCK_LEN,
+        );
         let slot = &page_of(meta, nr)[place * 256..][..108];
         let loaded = self.load_metadata(node);
         let Ok(superblock) = loaded
@@ -86,9 +89,11 @@ impl World {
             crc32c::crc32c(&superblock.replica.0.to_le_bytes()),
             &slot[4..],
         );
-        let counts = !superblock.is_new()
-            && superblock.features.compat & 1 != 0
-            && slot[..4] == crc.to_le_bytes();
+        // Operators and downgrades end the samples, and nothing else may.
+        let is_ended = superblock.features.compat & 1 == 0
+            && (self.nodes[node.index()].exchanged.backup.is_some()
+                || !self.verified.rotten.is_empty());
+        let counts = !superblock.is_new() && !is_ended && slot[..4] == crc.to_le_bytes();
         counts
             && !meta.is_volatile(nr)
             && slot[76..].chunks(4).any(|content| content[1..] != [0; 3])
@@ -104,10 +109,9 @@ impl World {
     fn examine(&self, node: NodeId) -> Option<(Evidence, Vec<usize>)> {
         let target = &self.nodes[node.index()];
         let superblock = self.newest_superblock(node)?;
-        let mut evidence = Evidence::new(
-            &superblock,
-            &page_of(&target.meta, SAMPLES_OFFSET.0 / BLOCK_LEN),
-        );
+        let mut evidence = Evidence::new(&superblock, |offset| {
+            Some(page_of(&target.meta, offset.0 / BLOCK_LEN))
+        });
         let identities = self.identities(node);
         let rejected = target.row.disk_places().filter(|&place| {
             let (pages, identity) = (target.pages_of(place), identities[place].clone());

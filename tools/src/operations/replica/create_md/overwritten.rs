@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Superblock;
+use replicator::meta::evidence::Verdict;
 use twinblk_host::config::size_text;
+use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
 use twinblk_host::disk_owner::{Content, content_of, is_blank, superblock_in};
 
@@ -58,7 +60,7 @@ pub(super) fn check_disks(
     let own = superblock_in(&wanted.meta).filter(is_own);
     for (place, volume) in wanted.row.disk_places().zip(&wanted.volumes) {
         let disk = &volume.disk;
-        match (ownership(own.as_ref(), place, disk, held), fate) {
+        match (ownership(wanted, own.as_ref(), place, disk, held), fate) {
             (Ownership::Own, _) => {}
             (_, Fate::Kept) => check_resources(heir, disk)?,
             (Ownership::LikelyOwn, Fate::Overwritten) => check_owner(heir, disk, order)?,
@@ -78,6 +80,7 @@ pub(super) fn check_disks(
 
 /// Whether `disk` was this replica's volume at `place`, as its existing metadata `own` and the `held` disks say.
 fn ownership(
+    wanted: &Wanted,
     own: Option<&Superblock>,
     place: usize,
     disk: &Path,
@@ -88,13 +91,20 @@ fn ownership(
         return Ownership::Unknown;
     };
     let found = disk_identity::at(disk);
+    // The samples of a disk that the daemon has open may change while they are read.
+    let is_open = held.is_some_and(|held| held.iter().any(|open| is_same(open, disk)));
+    let offered = OfferedDisk::new(disk, disk.to_owned(), found.clone());
+    let verdict =
+        || disk_evidence::recorded(own, &wanted.meta).examine(own, &wanted.row, place, &offered);
+    if !is_open && verdict() == Verdict::Foreign {
+        return Ownership::Unknown;
+    }
     let known = own.devices.get(place);
     if found.is_known() && known == Some(&found) {
         return Ownership::Own;
     }
     let may_be = known.is_none_or(|known| !found.is_other_than(known));
-    let is_held = held.is_none_or(|held| held.iter().any(|it| is_same(it, disk)));
-    match may_be && is_held {
+    match may_be && (held.is_none() || is_open) {
         true => Ownership::LikelyOwn,
         false => Ownership::Unknown,
     }
@@ -115,11 +125,11 @@ pub(super) fn holds_data(
     for (volume, disk) in wanted.volumes.iter().zip(disks) {
         let failed = |error| failed(&volume.disk, &error);
         let is_named = yes_overwrite.contains(&volume.disk);
-        let Content::Known(content) = content_of(&volume.disk).map_err(failed)? else {
+        let content = match content_of(&volume.disk).map_err(failed)? {
+            Content::Known(content) => content,
+            _ if is_blank(&volume.disk, disk.facts().len).map_err(failed)? => continue,
             // Plain dm-crypt and raw databases have no signature.
-            holds |=
-                !(is_named && force || is_blank(&volume.disk, disk.facts().len).map_err(failed)?);
-            continue;
+            Content::Nothing | Content::Unknown => "data",
         };
         holds |= !(is_named && force);
         // Behind the device of DRBD are its metadata.

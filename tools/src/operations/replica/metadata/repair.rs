@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use replicator::engine::evidence::Verdict;
+use replicator::meta::evidence::Verdict;
 use replicator::meta::inspect::{CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{
@@ -168,7 +168,7 @@ fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
 fn take_disks(superblock: &mut Superblock, is_only_copy: bool) {
     // The next attach records the new disks.
     superblock.devices.clear();
-    superblock.forget_checksums();
+    superblock.forget_content();
     if is_only_copy {
         // The other node may be Primary, and remember what its own disk lacks of the one before. This tells
         // it not to rely on that.

@@ -152,7 +152,7 @@ fn again(new: &Superblock, lost: &Standing) -> Superblock {
         })
     };
     // The operator vouches for the content, even if a volume is blank.
-    superblock.forget_checksums();
+    superblock.forget_content();
     superblock
 }
 

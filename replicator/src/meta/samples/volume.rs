@@ -11,14 +11,14 @@ use crate::types::slab::Key;
 const COLD_SAMPLES: usize = 5;
 
 /// The part of a write that is on one disk.
-pub(super) struct Write<'w> {
+pub(crate) struct Write<'w> {
     sectors: Range<u64>,
     /// `None` for zeroes.
     bytes: Option<&'w [u8]>,
 }
 
 impl<'w> Write<'w> {
-    pub(super) fn new(blocks: BlockRange, bytes: Option<&'w [u8]>) -> Self {
+    pub(crate) fn new(blocks: BlockRange, bytes: Option<&'w [u8]>) -> Self {
         let sectors = blocks.start().0 * SECTORS_PER_BLOCK..blocks.end().0 * SECTORS_PER_BLOCK;
         Self { sectors, bytes }
     }
@@ -35,7 +35,7 @@ impl<'w> Write<'w> {
     }
 
     /// Whether it makes a sample of `slot` false.
-    pub(super) fn contradicts(&self, slot: &Slot) -> bool {
+    pub(crate) fn contradicts(&self, slot: &Slot) -> bool {
         slot.samples.iter().any(|sample| {
             let content = self.content_of(sample.sector);
             content.is_some_and(|content| !sample.content.admits(content))
@@ -80,14 +80,14 @@ enum Standing {
 
 /// The samples of one volume, ordered by the time of their last change.
 #[derive(Clone, Debug)]
-pub(in crate::engine::disk) struct VolumeSamples {
+pub(crate) struct VolumeSamples {
     standing: Standing,
     path: u32,
     tracked: Vec<Tracked>,
 }
 
 impl VolumeSamples {
-    pub(in crate::engine::disk) fn unexamined(recorded: Option<Slot>) -> Self {
+    pub(crate) fn unexamined(recorded: Option<Slot>) -> Self {
         Self {
             standing: Standing::Unexamined(recorded),
             path: 0,
@@ -96,7 +96,7 @@ impl VolumeSamples {
     }
 
     /// The entry for `place`, which is added if the volume is new.
-    pub(in crate::engine::disk) fn at(volumes: &mut Vec<Self>, place: usize) -> &mut Self {
+    pub(crate) fn at(volumes: &mut Vec<Self>, place: usize) -> &mut Self {
         if volumes.len() <= place {
             volumes.resize_with(place + 1, || Self::unexamined(None));
         }
@@ -104,7 +104,7 @@ impl VolumeSamples {
     }
 
     /// The disk with this checksum of its path was examined.
-    pub(in crate::engine::disk) fn begin(&mut self, path: u32, is_trusted: bool) {
+    pub(crate) fn begin(&mut self, path: u32, is_trusted: bool) {
         self.standing = match is_trusted {
             true => Standing::Accepted,
             false => Standing::Rejected(self.slot()),
@@ -113,7 +113,7 @@ impl VolumeSamples {
     }
 
     /// Continues with a recorded sample, unless the disk contradicts it.
-    pub(in crate::engine::disk) fn resume(&mut self, recorded: Sample, found: Option<Content>) {
+    pub(crate) fn resume(&mut self, recorded: Sample, found: Option<Content>) {
         let content = found.unwrap_or(recorded.content);
         if recorded.content.admits(content) {
             self.add(Tracked {
@@ -132,7 +132,7 @@ impl VolumeSamples {
     }
 
     /// Adds a sample that was read from the disk.
-    pub(in crate::engine::disk) fn add_found(&mut self, newest: Sample, is_flushed: bool) {
+    pub(crate) fn add_found(&mut self, newest: Sample, is_flushed: bool) {
         self.add(Tracked {
             newest,
             stage: if is_flushed {
@@ -145,7 +145,7 @@ impl VolumeSamples {
     }
 
     /// What may be recorded now.
-    pub(in crate::engine::disk) fn slot(&self) -> Option<Slot> {
+    pub(crate) fn slot(&self) -> Option<Slot> {
         let claimed = |tracked: &Tracked| {
             Some(Sample {
                 content: tracked.claim?,
@@ -156,23 +156,24 @@ impl VolumeSamples {
             Standing::Unexamined(recorded) | Standing::Rejected(recorded) => recorded.clone(),
             Standing::Accepted => Some(Slot {
                 path: self.path,
+                is_lost: false,
                 samples: self.tracked.iter().filter_map(claimed).collect(),
             }),
         }
     }
 
-    pub(super) fn is_rejected(&self) -> bool {
+    pub(crate) fn is_rejected(&self) -> bool {
         matches!(self.standing, Standing::Rejected(_))
     }
 
     /// Makes the attached disk the replica's. Returns whether that changes anything.
-    pub(super) fn accept(&mut self) -> bool {
+    pub(crate) fn accept(&mut self) -> bool {
         let before = core::mem::replace(&mut self.standing, Standing::Accepted);
         !matches!(before, Standing::Accepted)
     }
 
     /// The disk has left the configuration, and another one may get its place.
-    pub(super) fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         *self = Self::unexamined(self.slot());
     }
 
@@ -193,7 +194,7 @@ impl VolumeSamples {
     }
 
     /// Weakens the claims that `write` would make false, and may take a new sample from it.
-    pub(super) fn begin_write(&mut self, op: Key, write: &Write<'_>) {
+    pub(crate) fn begin_write(&mut self, op: Key, write: &Write<'_>) {
         let stage = Stage::Writing(op);
         // One new sample for each flush is enough, once there is no room.
         let wants_sample = self.tracked.len() < SAMPLES_MAX
@@ -231,7 +232,7 @@ impl VolumeSamples {
     }
 
     /// A write has succeeded. Returns whether more can be claimed now.
-    pub(super) fn end_write(&mut self, op: Key, is_durable: bool) -> bool {
+    pub(crate) fn end_write(&mut self, op: Key, is_durable: bool) -> bool {
         match is_durable {
             true => self.advance(Stage::Writing(op), Tracked::note_durable),
             false => {
@@ -241,17 +242,17 @@ impl VolumeSamples {
         }
     }
 
-    pub(super) fn begin_flush(&mut self) {
+    pub(crate) fn begin_flush(&mut self) {
         self.advance(Stage::Cached, |tracked| tracked.stage = Stage::Flushing);
     }
 
     /// The flush has succeeded. Returns whether more can be claimed now.
-    pub(super) fn end_flush(&mut self) -> bool {
+    pub(crate) fn end_flush(&mut self) -> bool {
         self.advance(Stage::Flushing, Tracked::note_durable)
     }
 
     /// The disk may have lost whatever is not durable yet, and a later flush would not tell (promise 6).
-    pub(super) fn note_error(&mut self) {
+    pub(crate) fn note_error(&mut self) {
         self.tracked.retain_mut(|tracked| {
             tracked.stage = Stage::Settled;
             tracked.claim.is_some()

@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::meta::page::ZERO_PAGE;
 use crate::meta::{MetaOptions, NewReplica, PAGE_LEN, ReplicaState};
 use crate::types::{NodeId, ResourceId, VolumeId};
 
@@ -81,9 +82,9 @@ impl Metadata {
     }
 
     fn attach(&mut self, disk: &Disk) -> Verdict {
-        let mut evidence = Evidence::new(&self.0, &self.1);
+        let mut evidence = Evidence::new(&self.0, |_| Some(self.1));
         let verdict = evidence.examine(&self.0, &VolumeRow::only(VolumeId(0)), 0, disk);
-        let page = samples::encode(&vec![evidence.volumes[0].slot()], self.0.replica);
+        let [page, _] = samples::encode(&vec![evidence.volumes[0].slot()], self.0.replica);
         self.1.copy_from_slice(&page.bytes);
         self.0.set_sampling(Sampling::Kept);
         verdict
@@ -97,6 +98,7 @@ fn a_disk_without_identity_is_known_by_its_content_and_may_come_back() {
     for (other, verdict) in [
         (disk.filled(0..512, 0), Verdict::Foreign),
         (disk.filled(0..512, 9), Verdict::Foreign),
+        (disk.filled(1..512, 9), Verdict::Foreign),
         (disk.filled(16..17, 9), Verdict::Related),
         (
             Disk {
@@ -125,6 +127,7 @@ fn a_cloned_identity_proves_nothing_and_a_lost_one_costs_nothing() {
         (disk.filled(0..512, 9), Verdict::Foreign),
         (disk.filled(16..17, 9).moved(), Verdict::Related),
         (disk.filled(16..17, 9), Verdict::Trusted),
+        (disk.filled(1..512, 9), Verdict::Related),
         (with("naa.2"), Verdict::Related),
         (with("t10.ATA"), Verdict::Trusted),
         (with(""), Verdict::Trusted),
@@ -140,10 +143,22 @@ fn released_metadata_accept_no_blank_disk_without_identity_until_the_operator_do
         let mut metadata = Metadata::released(&used_disk(serial));
         assert_eq!(metadata.attach(&blank), Verdict::Foreign);
         assert_eq!(metadata.attach(&blank), Verdict::Foreign);
-        metadata.0.forget_checksums();
+        metadata.0.forget_content();
         assert_eq!(metadata.attach(&blank), Verdict::Trusted);
         assert_eq!(metadata.attach(&blank), Verdict::Trusted);
     }
+}
+
+#[test]
+fn neither_a_disk_failure_nor_damaged_samples_let_a_stranger_in() {
+    let disk = used_disk("");
+    let stranger = disk.filled(0..512, 9);
+    let mut metadata = Metadata::sampled(&disk);
+    crate::meta::recovery::note_lost_cache(&mut metadata.0);
+    assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
+    metadata.1[20] ^= 1;
+    assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
+    assert_eq!(metadata.attach(&stranger), Verdict::Foreign);
 }
 
 #[test]

@@ -5,20 +5,20 @@
 //! the recorded samples of its content show that this disk must neither serve nor be copied to the peer.
 //!
 //! The executor gathers the [`Evidence`] before an attach, on a thread that may block, and gives it to
-//! [`Engine::set_evidence`](crate::engine::Engine::set_evidence). From then on the engine keeps the samples true.
+//! `Engine::set_evidence`. From then on the engine keeps the samples true.
 
 #[cfg(test)]
 mod tests;
 
-use super::sampler::VolumeSamples;
 use crate::meta::Superblock;
-use crate::meta::page::{PageBytes, ZERO_PAGE};
+use crate::meta::page::PageBytes;
+use crate::meta::samples::volume::VolumeSamples;
 use crate::meta::samples::{self, Content, SECTOR_LEN, SECTORS_PER_BLOCK, Sample};
 use crate::meta::superblock::Sampling;
-use crate::types::{BlockCount, BlockIndex, DeviceIdentity, ReplicaId, VolumeRow};
+use crate::types::{BlockCount, BlockIndex, ByteOffset, DeviceIdentity, ReplicaId, VolumeRow};
 
-/// If at least this many samples hold data and all of them differ, no stray write explains that.
-const CONCLUSIVE_SAMPLES: usize = 4;
+/// The search for first samples ends with this many.
+const FIRST_SAMPLES: usize = 4;
 /// The sectors with a partition table and with ext4's superblock. Zeroes there tell an empty volume from a used disk.
 const SIGNATURE_SECTORS: [u64; 2] = [0, 2];
 /// Blocks that are searched for first samples, besides evenly spaced ones: those at 0, 4 KiB, 64 KiB and 1 MiB.
@@ -77,28 +77,33 @@ enum Comparison {
     Unsampled,
     /// The same, but no data is found on the disk.
     UnsampledBlank,
+    /// The record of the samples is damaged.
+    SamplesLost,
     Unreadable,
+    /// A single sample differs, which a bad sector would explain.
+    Blemished,
+    /// Several samples differ, or the data are gone.
     Differs,
-    /// Nothing of the sampled data is there.
-    Replaced,
 }
 
 /// Whether the disk counts as the replica's. `is_moved`: its configured path has changed.
 fn is_trusted(identity: Identity, content: Comparison, is_moved: bool) -> bool {
     use Comparison::{
-        Differs, Empty, Inconclusive, Matches, Replaced, Unreadable, Unsampled, UnsampledBlank,
-        Waived,
+        Blemished, Differs, Empty, Inconclusive, Matches, SamplesLost, Unreadable, Unsampled,
+        UnsampledBlank, Waived,
     };
     match (identity, content) {
-        // A copied partition table and `vgcfgrestore` give a new disk the identity of the old one.
-        (Identity::Other, _) | (_, Replaced) => false,
+        // The identity outlasts a rollback, and a copied partition table or `vgcfgrestore` gives it to a new disk.
+        (Identity::Other, _) | (_, Differs) => false,
         (_, Waived | Matches) | (Identity::Same, Empty) => true,
         _ if is_moved => false,
         // One bad sector must not cost a replica that is known to be the same disk.
         (Identity::Same, _) | (_, Empty) => true,
         // Nothing could tell these from an unchanged disk, which has to come back unattended.
         (Identity::Absent, Inconclusive) | (Identity::Absent | Identity::Gained, Unsampled) => true,
-        (_, Inconclusive | Unsampled | UnsampledBlank | Unreadable | Differs) => false,
+        (_, Inconclusive | Unsampled | UnsampledBlank | SamplesLost | Unreadable | Blemished) => {
+            false
+        }
     }
 }
 
@@ -112,24 +117,19 @@ fn has_equal_checksum(&(sample, found): &Reading) -> bool {
 fn compare(readings: &[Reading], is_blank: impl Fn() -> Option<bool>) -> Comparison {
     let differs =
         |(sample, found): &Reading| found.is_some_and(|found| !sample.content.admits(found));
-    let data = || {
-        readings
-            .iter()
-            .filter(|(sample, _)| sample.content != Content::Zero)
-    };
-    if readings.iter().any(differs) {
-        let is_gone = data().all(differs)
-            && (data().count() >= CONCLUSIVE_SAMPLES || is_blank() == Some(true));
-        if is_gone {
-            Comparison::Replaced
-        } else {
-            Comparison::Differs
-        }
+    let has_data = readings
+        .iter()
+        .any(|(sample, _)| sample.content != Content::Zero);
+    let differing = readings.iter().filter(|reading| differs(reading)).count();
+    if differing == 1 && is_blank() == Some(false) {
+        Comparison::Blemished
+    } else if differing > 0 {
+        Comparison::Differs
     } else if readings.iter().any(has_equal_checksum) {
         Comparison::Matches
     } else if readings.iter().any(|(_, found)| found.is_none()) {
         Comparison::Unreadable
-    } else if data().count() == 0 && is_blank() == Some(true) {
+    } else if !has_data && is_blank() == Some(true) {
         Comparison::Empty
     } else {
         Comparison::Inconclusive
@@ -142,7 +142,7 @@ fn compare(readings: &[Reading], is_blank: impl Fn() -> Option<bool>) -> Compari
 pub enum Verdict {
     /// It is the replica's disk.
     Trusted,
-    /// It is not trusted, but has some of the replica's data: it is a copy, or an older state.
+    /// It is not trusted, but has much of the replica's data: it is a copy, or an older state.
     Related,
     /// It would have to show its content, and cannot be read.
     Unreadable,
@@ -153,17 +153,20 @@ pub enum Verdict {
 /// What the disks of a replica have shown before an attach.
 #[derive(Clone, Debug)]
 pub struct Evidence {
-    pub(super) replica: ReplicaId,
-    pub(super) volumes: Vec<VolumeSamples>,
+    pub(crate) replica: ReplicaId,
+    pub(crate) volumes: Vec<VolumeSamples>,
 }
 
 impl Evidence {
-    /// Starts from the replica's metadata. `page` is the one at [`SAMPLES_OFFSET`](crate::meta::SAMPLES_OFFSET).
+    /// Starts from the replica's metadata. `read` returns a page of them, or `None` if that fails.
     #[must_use]
-    pub fn new(superblock: &Superblock, page: &PageBytes) -> Self {
-        let is_kept = superblock.sampling() == Sampling::Kept;
-        let mut slots =
-            samples::decode(if is_kept { page } else { &ZERO_PAGE }, superblock.replica);
+    pub fn new(superblock: &Superblock, read: impl Fn(ByteOffset) -> Option<PageBytes>) -> Self {
+        let mut slots = match superblock.sampling() {
+            Sampling::Kept => {
+                samples::decode(&samples::SAMPLES_OFFSETS.map(read), superblock.replica)
+            }
+            Sampling::Absent | Sampling::Waived => Vec::new(),
+        };
         slots.truncate(
             slots
                 .iter()
@@ -201,6 +204,11 @@ impl Evidence {
         let identity = Identity::of(&recorded, &disk.identity());
         let content = match slot {
             _ if is_waived => Comparison::Waived,
+            Some(slot) if slot.is_lost => Comparison::SamplesLost,
+            // Searching the disk for data would not change the verdict.
+            _ if identity == Identity::Same && !is_moved && readings.is_empty() => {
+                Comparison::Inconclusive
+            }
             Some(_) => compare(&readings, || disk.is_blank(blocks)),
             None => match disk.is_blank(blocks) {
                 Some(true) => Comparison::UnsampledBlank,
@@ -208,7 +216,18 @@ impl Evidence {
                 None => Comparison::Unreadable,
             },
         };
-        let is_related = readings.iter().any(has_equal_checksum);
+        let equal = readings
+            .iter()
+            .filter(|reading| has_equal_checksum(reading))
+            .count();
+        // Two unrelated disks may share a sector, such as a header.
+        let is_related = 2 * equal > readings.len() || (equal > 0 && identity == Identity::Same);
+        if content == Comparison::Blemished {
+            tracing::warn!(
+                place,
+                "a sampled sector of a disk differs from what was written; `twinadm verify` finds it"
+            );
+        }
         let verdict = match is_trusted(identity, content, is_moved) {
             true => Verdict::Trusted,
             false if is_related => Verdict::Related,
@@ -224,7 +243,7 @@ impl Evidence {
                 volume.resume(sample, found);
             }
         }
-        if !(is_accepted && is_related) {
+        if !(is_accepted && equal > 0) {
             // After a crash, or a copy by another program, what is read here may only be in the disk's cache.
             let is_flushed = is_accepted && !superblock.open && !is_waived;
             for sample in first_samples(blocks, disk, identity != Identity::Same) {
@@ -279,7 +298,7 @@ fn first_samples(blocks: BlockCount, disk: &impl Candidate, with_zeroes: bool) -
             }
             None => {}
         }
-        if found.len() >= CONCLUSIVE_SAMPLES {
+        if found.len() >= FIRST_SAMPLES {
             break;
         }
     }
