@@ -392,8 +392,10 @@ mod tests {
         let devices = (vec![Disk::open(&disk).unwrap()], Disk::open(&meta).unwrap());
         let (paths, meta) = ([disk], MetaPlace::external(meta));
         let check = |expected: &Expected, found| {
-            let refused = expected.check((&paths[..], &meta), &devices, &[lv(found)]);
-            refused.err()
+            let (places, mut identified) = ((&paths[..], &meta), Identified::default());
+            identified.devices.push(lv(found));
+            let refused = expected.check(places, &devices, &identified.devices).err();
+            refused.or_else(|| expected.examine(places, &devices, &identified).err())
         };
         assert_eq!(check(&expected, "web"), None);
         let refused = check(&expected, "mail");
