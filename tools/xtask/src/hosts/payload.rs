@@ -9,7 +9,8 @@ use super::{guest, image};
 use crate::{deb, run, version};
 
 /// The versions from which an upgrade can start, and their commits; the latest first.
-pub(crate) const RELEASES: [(&str, &str); 3] = [
+pub(crate) const RELEASES: [(&str, &str); 4] = [
+    ("0.4.0", "be1735840139"),
     ("0.3.0", "ec7e6a635b5a"),
     ("0.2.0", "f4bc128ea7b2"),
     ("0.1.0", "42b3211952ea"),

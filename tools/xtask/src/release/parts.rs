@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn the_stories_that_get_options_exist() {
         let lines = Vec::from_iter(all(1).into_iter().map(|it| it.line));
-        for ending in ["failures --from 0.3.0", "site --suite trixie"] {
+        for ending in ["failures --from 0.4.0", "site --suite trixie"] {
             assert!(lines.iter().any(|it| it.ends_with(ending)), "{ending}");
         }
     }
