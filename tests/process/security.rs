@@ -56,6 +56,7 @@ fn a_token_outlives_a_refusal_by_a_daemon_that_does_not_know_its_node_yet() {
     let file = cluster.config_file();
     test_common::files::edit(&file, |text| text.replace("[node.arb]", "[node.nas]"));
     cluster.start(A);
+    cluster.wait_status(A, "it has read its files", |_| true);
     test_common::files::edit(&file, |text| text.replace("[node.nas]", "[node.arb]"));
     cluster.with_state(ARBITRATOR, &join).exits(4);
     cluster.restart(A);

@@ -184,4 +184,11 @@ fn no_way_of_starting_a_backup_writes_into_a_bare_mount_point() {
 
     edit(&cluster.config_file(), |text| text + "[typo");
     assert_contains!(refusal("nas/nightly/web", &[]), "what must be mounted");
+    let local = cluster.dir.join("local");
+    cluster
+        .adm(
+            A,
+            &["backup", RES, "--to", local.to_str().unwrap(), "--yes"],
+        )
+        .ok();
 }

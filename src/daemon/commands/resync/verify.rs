@@ -243,3 +243,28 @@ fn no_answer(resource: &ResourceConfig) -> ErrorReport {
     let why = "the engine did not accept the command in time";
     ErrorReport::new(ErrorId::TimedOut, what, why)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_repairing_the_peer() {
+        use replicator::types::{ConnectionState, DiskState};
+        test_common::assert_unknown_never_permits(|are_up_to_date: [_; 2]| {
+            let disks = are_up_to_date.map(|is_up_to_date| match is_up_to_date {
+                Some(true) => DiskState::UpToDate,
+                Some(false) => DiskState::Outdated,
+                None => DiskState::DUnknown,
+            });
+            preconditions::mirrored(
+                PairWork::Verify,
+                Role::Primary,
+                ConnectionState::Connected,
+                ReplicationState::Established,
+                disks,
+            )
+            .is_none()
+        });
+    }
+}

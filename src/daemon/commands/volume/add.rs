@@ -14,7 +14,8 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, Request, Response, RoomReport, Verb};
 use replicator::engine::AdminRequest;
 use replicator::io::{Disk, OpenError, clock};
-use replicator::types::{BlockCount, NodeId, Segment, VolumeId};
+use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
+use twinblk_control::policy::evidence::Fact;
 
 use super::resize::{
     Growing, Resize, await_growth, check_may_resize, growing, grown_outcome, room_here, room_there,
@@ -35,7 +36,7 @@ use crate::daemon::state::shard_snapshot::AttachFailure;
 use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::disk_identity;
-use twinblk_host::disk_owner::{Content, Facts, Ownership, content_of, neighbours, owner_among};
+use twinblk_host::disk_owner::{Facts, Ownership, is_blank, neighbours, owner_among};
 use twinblk_host::disk_users;
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
@@ -507,21 +508,20 @@ pub(crate) fn occupied(
     for disk in disks {
         check_nobodys(settings, resource, disk)?;
         let guest = || defined_with(settings.config().node(settings.node()), disk, None);
-        if needs_force(disk, content_of(disk).ok(), guest)? {
+        if needs_force(disk, is_blank(disk, ByteLen::ALL).ok().into(), guest)? {
             occupied.push(disk.display().to_string());
         }
     }
     Ok(occupied)
 }
 
-/// Whether zeroing a disk may lose data; its `content` is `None` if it cannot be read. Refuses such a disk unless libvirt
-/// says that no `guest` is defined with it.
+/// Whether zeroing a disk may lose data. Refuses such a disk unless libvirt says that no `guest` is defined with it.
 fn needs_force(
     disk: &Path,
-    content: Option<Content>,
+    is_empty: Fact,
     guest: impl FnOnce() -> Result<Option<String>, LibvirtError>,
 ) -> Result<bool, ErrorReport> {
-    if content == Some(Content::Nothing) {
+    if is_empty == Fact::Yes {
         return Ok(false);
     }
     let what = format!("{} is not zeroed", disk.display());
@@ -584,19 +584,12 @@ mod tests {
 
     #[test]
     fn unknown_never_permits_zeroing_the_disk_of_a_new_volume() {
-        for unknown in [None, Some(Content::Unknown)] {
-            test_common::assert_unknown_never_permits(|[is_empty, has_no_guest, is_forced]| {
-                let content = match is_empty {
-                    Some(true) => Some(Content::Nothing),
-                    Some(false) => Some(Content::Known("a partition table")),
-                    None => unknown,
-                };
-                let guest = has_no_guest.map(|has_none| (!has_none).then(|| "mail".to_owned()));
-                let verdict = needs_force(Path::new("/dev/sdc"), content, || {
-                    guest.ok_or(LibvirtError::Incomplete)
-                });
-                verdict.is_ok_and(|needs_force| !needs_force || is_forced == Some(true))
+        test_common::assert_unknown_never_permits(|[is_empty, has_no_guest, is_forced]| {
+            let guest = has_no_guest.map(|has_none| (!has_none).then(|| "mail".to_owned()));
+            let verdict = needs_force(Path::new("/dev/sdc"), is_empty.into(), || {
+                guest.ok_or(LibvirtError::Incomplete)
             });
-        }
+            verdict.is_ok_and(|needs_force| !needs_force || is_forced == Some(true))
+        });
     }
 }

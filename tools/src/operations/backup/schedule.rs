@@ -99,18 +99,14 @@ pub(super) fn hold_configured_mounts(
     let is_known = configuration
         .as_ref()
         .is_some_and(|known| known.base.resource(name).is_some());
-    // A typing error in the files must not end the backups. A directory that exists shows that its storage is there.
-    if !is_known && !to.is_dir() {
-        let what = format!("{} is not created", to.display());
+    if !is_known && !context.yes {
+        let what = format!("no backup is written to {}", to.display());
         let why = format!(
             "the configuration of {name} cannot be read, so it is not known what must be mounted there"
         );
         return Err(ErrorReport::new(ErrorId::DirectoryUnusable, what, why)
             .next("correct the errors that this shows: twinadm check")
-            .next(format!(
-                "or, if its storage is mounted: mkdir {}",
-                quoted(&to.to_string_lossy())
-            )));
+            .next("or, if its storage is mounted, add --yes"));
     }
     // The configured paths are not resolved: they may lead to a server that hangs, and that this backup avoids.
     let absolute = std::path::absolute(to).map_err(writing(to))?;

@@ -3,8 +3,6 @@
 //!
 //! A program that writes to the disk at the moment is found where the disk is locked (`create_md::check_no_writer`).
 
-use std::fs::File;
-use std::io::{self, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
@@ -14,13 +12,12 @@ use replicator::types::NodeId;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_identity;
 use twinblk_host::disk_owner::{
-    Content, Facts, Owner, Ownership, content_of, neighbours, owner_among,
+    Content, Facts, Owner, Ownership, content_of, is_blank, neighbours, owner_among,
 };
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
-use twinblk_host::lvm::Volume;
+use twinblk_host::lvm::{Found, Volume};
 
-use super::create_md::first_byte;
 use crate::operations::replica::create_md::failed;
 
 /// For whom a disk would be overwritten. A disk that already belongs to this resource or guest is accepted.
@@ -49,25 +46,17 @@ pub(crate) struct Order<'a> {
 /// If the disk is refused, or cannot be read.
 pub(crate) fn check(heir: Heir<'_>, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport> {
     let mut facts = heir.facts_of(disk)?;
-    if facts.content == Content::Unknown
-        && is_new_volume(disk).map_err(|error| failed(disk, &error))?
-    {
+    if facts.content == Content::Unknown && is_new_volume(disk) {
         facts.content = Content::Nothing;
     }
     judge(facts, disk, order)
 }
 
-/// Whether `disk` is a logical volume as `--pool` creates it. Only its ends are zeroed; between them a thick one has the
-/// data of deleted volumes.
-fn is_new_volume(disk: &Path) -> io::Result<bool> {
-    const END_LEN: u64 = 1 << 20;
-    if Volume::of(disk).is_none() {
-        return Ok(false);
-    }
-    let mut file = File::open(disk)?;
-    let len = file.seek(SeekFrom::End(0))?;
-    Ok(first_byte(&file, 0, ByteLen(len.min(END_LEN)))?.is_none()
-        && first_byte(&file, len.saturating_sub(END_LEN), ByteLen(len))?.is_none())
+/// Whether `disk` is a logical volume that twinblk has created, and not used yet. A thick one has the data of deleted
+/// volumes.
+fn is_new_volume(disk: &Path) -> bool {
+    let found = Volume::of(disk).map(|volume| volume.lookup(0));
+    matches!(found, Some(Ok(Found::New | Found::NewOfOtherSize)))
 }
 
 /// Like [`check`], for a disk that probably belongs to this resource already: refuses it only if another owner is
@@ -113,7 +102,13 @@ impl Heir<'_> {
         // Its own guest may still be defined as before it had a resource.
         let own = self.resource.and_then(|it| it.guest.as_ref());
         let own = own.map(|it| it.domain.as_str());
-        let content = content_of(disk).map_err(|error| failed(disk, &error))?;
+        let unreadable = |error| failed(disk, &error);
+        let content = match content_of(disk).map_err(unreadable)? {
+            Content::Nothing if !is_blank(disk, ByteLen::ALL).map_err(unreadable)? => {
+                Content::Unknown
+            }
+            content => content,
+        };
         let guest = defined_with(self.config.node(self.node), disk, own);
         Ok(Facts {
             writer: None,

@@ -193,6 +193,7 @@ impl<'a> Retention<'a> {
     /// Also finishes what an earlier run has left.
     pub(super) fn apply(&mut self, dir: &Directory, verifier: &mut Verifier<'_>) -> Result<()> {
         let mut pruner = Pruner::new(dir, self.plan(dir, verifier)?);
+        pruner.is_sole_user = self.context.yes;
         let total = pruner.total_bytes()?;
         let pruned = metered(self.context, "merging", total, self.rate_max, |it| {
             pruner.run(it)

@@ -53,6 +53,8 @@ fn possible_reader(is_unlocked: Fact, mount_options: Option<&[String]>) -> Optio
 pub(crate) struct Pruner<'a> {
     dir: &'a Directory,
     plan: Plan,
+    /// The operator says that no other host uses the directory, which its locks may be unable to show.
+    pub(super) is_sole_user: bool,
     /// The backups that this run has dropped, also if it has failed.
     pub(crate) dropped: BTreeSet<u32>,
     /// The backups that still read images of dropped ones, since there is no room to merge them.
@@ -64,6 +66,7 @@ impl<'a> Pruner<'a> {
         Self {
             dir,
             plan,
+            is_sole_user: false,
             dropped: BTreeSet::new(),
             postponed: Vec::new(),
         }
@@ -220,6 +223,8 @@ impl<'a> Pruner<'a> {
     }
 
     fn check_unused(&self) -> Result<()> {
+        const OR_CONFIRM: &str =
+            "or, while nothing else uses the directory, run `backup prune` with --yes";
         let going = self
             .plan
             .links
@@ -231,20 +236,21 @@ impl<'a> Pruner<'a> {
         paths.try_for_each(|path| {
             let (why, next) = match possible_reader(files::is_unlocked(&path), options.as_deref()) {
                 None => return Ok(()),
+Some(Reader::HiddenBy(_) | Reader::NotChecked) if self.is_sole_user => return Ok(()),
                 Some(Reader::Seen) => (
                     format!("QEMU has {} open", path.display()),
-                    "stop the guest or tool that reads it".to_owned(),
+                    "stop the guest or tool that reads it, then run the command again".to_owned(),
                 ),
                 Some(Reader::HiddenBy(option)) => (
                     format!("it is mounted with {option}, which hides a backup or restore on another host"),
-                    format!("mount it without {option}"),
+                    format!("mount it without {option}; {OR_CONFIRM}"),
                 ),
                 Some(Reader::NotChecked) => (
                     format!("the locks of {} cannot be checked, so it may be in use", path.display()),
-                    "repair file locking on that mount".to_owned(),
+                    format!("repair file locking on that mount; {OR_CONFIRM}"),
                 ),
             };
-            Err(self.refusal(ErrorId::BackupBusy, why).next(next + ", then run the command again"))
+            Err(self.refusal(ErrorId::BackupBusy, why).next(next))
         })
     }
 
