@@ -125,7 +125,7 @@ fn parts_of_different_guests_or_firmwares_are_not_combined() {
 }
 
 #[test]
-fn state_goes_without_a_copy_only_on_evidence_and_starts_blank_only_with_a_witness() {
+fn unknown_never_permits_losing_a_guests_state() {
     use Fact::{Unknown, Yes};
     for first in Fact::ALL {
         for second in Fact::ALL {
