@@ -10,7 +10,7 @@ use replicator::types::{BLOCK_LEN, BlockCount, BlockIndex, DeviceIdentity, NodeI
 use super::World;
 use crate::checkers::Violation;
 use crate::disk::{Device, bytes_of};
-use crate::plan::{LOAD_FROM, SAMPLES_FROM};
+use crate::plan::{FaultWhat, LOAD_FROM, SAMPLES_FROM};
 
 /// One volume's disk.
 struct Offered<'w> {
@@ -53,14 +53,26 @@ impl Candidate for Offered<'_> {
     }
 }
 
+fn is_silent(fault: &FaultWhat) -> bool {
+    use FaultWhat::{Beyond, LoseWrite, Restore, Rot};
+    matches!(
+        fault,
+        Rot { .. } | LoseWrite { .. } | Restore(_) | Beyond(_)
+    )
+}
+
 impl World {
     fn takes_samples(&self) -> bool {
         (SAMPLES_FROM..LOAD_FROM).contains(&self.plan.seed)
     }
 
-    /// Whether the disks of this run have no identity.
+    /// Whether the disks of this run have no identity. Not if their data may change silently: such a disk is rightly
+    /// refused, and only an operator who checks its content could help.
     pub(super) fn is_anonymous(&self) -> bool {
-        self.takes_samples() && self.plan.seed % 2 == 1
+        let mut faults = self.plan.faults.iter();
+        self.takes_samples()
+            && self.plan.seed % 2 == 1
+            && !faults.any(|fault| is_silent(&fault.what))
     }
 
     fn newest_superblock(&self, node: NodeId) -> Option<Superblock> {
@@ -89,11 +101,7 @@ impl World {
             crc32c::crc32c(&superblock.replica.0.to_le_bytes()),
             &slot[4..],
         );
-        // Operators and downgrades end the samples, and nothing else may.
-        let is_ended = superblock.features.compat & 1 == 0
-            && (self.nodes[node.index()].exchanged.backup.is_some()
-                || !self.verified.rotten.is_empty());
-        let counts = !superblock.is_new() && !is_ended && slot[..4] == crc.to_le_bytes();
+        let counts = !superblock.is_new() && slot[..4] == crc.to_le_bytes();
         counts
             && !meta.is_volatile(nr)
             && slot[76..].chunks(4).any(|content| content[1..] != [0; 3])
@@ -134,13 +142,14 @@ impl World {
             return;
         };
         let is_touched = target.exchanged.is_foreign || !target.exchanged.numbers.is_empty();
-        if !rejected.is_empty() && !is_touched {
-            if self.verified.rotten.is_empty() {
-                let detail = format!("{node:?} rejects its own disks {rejected:?}");
-                self.fail(Violation::new("samples are true", detail));
-            }
-            // Silent corruption has hit a sample. The run goes on as after a downgrade, so that a verify must find it.
+        if !rejected.is_empty() && !self.verified.rotten.is_empty() {
+            // Silent corruption may have hit the samples. The run goes on as after a downgrade, so that a verify must
+            // find it.
             return;
+        }
+        if !rejected.is_empty() && !is_touched {
+            let detail = format!("{node:?} rejects its own disks {rejected:?}");
+            self.fail(Violation::new("samples are true", detail));
         }
         if let Some(side) = self.node(node).engine_side() {
             side.engine.set_evidence(evidence);
