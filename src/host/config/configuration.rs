@@ -295,10 +295,13 @@ impl Extensions {
     }
 
     /// Whether the text of a file has a key that some versions refuse whatever its value: `[net] compression` before
-    /// 0.4.0, or `[disk]` before 0.5.0.
+    /// 0.4.0, or `[disk]` and `unmanaged` before 0.5.0.
     pub fn has_newer_key(text: &str) -> bool {
         let top = text.parse::<toml::Table>().unwrap_or_default();
+        let resources = top.get("resource").and_then(toml::Value::as_table);
         top.contains_key("disk")
+            || resources
+                .is_some_and(|all| all.values().any(|table| table.get("unmanaged").is_some()))
             || top
                 .get("net")
                 .is_some_and(|net| net.get("compression").is_some())
@@ -402,6 +405,14 @@ mod tests {
             assert_eq!(adjusted.restart_of("r"), restart);
         }
         assert_eq!(new.with(old, |_| true), *old);
+    }
+
+    #[test]
+    fn unmanaged_is_kept_from_older_nodes() {
+        assert!(Extensions::has_newer_key(
+            "[resource.db]\nunmanaged = false"
+        ));
+        assert!(!Extensions::has_newer_key("[resource.unmanaged]"));
     }
 
     #[test]
