@@ -204,7 +204,12 @@ fn rehearsal(program: Program, arguments: &[OsString]) -> ExitCode {
         }),
     };
     let Some(failure) = failure else {
-        print(reexec::WOULD_START);
+        let predecessor =
+            preflight::rehearsal::Predecessor::from_variables(|name| std::env::var(name).ok());
+        print(match predecessor.pauses_guests {
+            true => reexec::WOULD_RESUME,
+            false => reexec::WOULD_START,
+        });
         return ExitCode::SUCCESS;
     };
     emergency_log::say(&failure.text);

@@ -7,7 +7,7 @@ use std::path::Path;
 use roxmltree::{Document, Node};
 
 use crate::qemu_disks::names_without_delay;
-use twinblk_control::policy::guest_risk::OnDisconnect;
+use twinblk_control::guests::risk::OnDisconnect;
 
 /// One entry for each disk of `definition` that uses a volume of `resource`; `None` if it is no XML. The target of a
 /// block job does not count, since its errors end only the job.

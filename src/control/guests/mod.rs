@@ -33,6 +33,7 @@ mod failed_start;
 mod machine;
 #[cfg(test)]
 mod pair;
+pub mod risk;
 mod room;
 #[cfg(test)]
 mod scenarios;

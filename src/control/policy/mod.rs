@@ -10,7 +10,6 @@ pub mod evidence;
 pub mod fencing;
 pub mod first_promotion;
 pub mod guest_generation;
-pub mod guest_risk;
 pub mod guest_state;
 pub mod libvirt_hook;
 pub mod mapping;

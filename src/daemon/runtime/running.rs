@@ -68,7 +68,7 @@ use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::Carrier;
 use crate::daemon::operations::ENTRY_POINTS;
 use crate::daemon::operations::cancel::{Cause, end_backups};
-use crate::daemon::operations::guest_pause::pause_guests;
+use crate::daemon::operations::guest_pause::{Scope, pause_guests};
 use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::polling::poll_until;
@@ -465,7 +465,9 @@ impl Running {
     /// Stops all threads in order. Returns whether all have ended that another program would have to wait for.
     fn stop(self, again: bool) -> bool {
         // `reexec` has done this while it could refuse, but a guest may have been started or resumed since.
-        if let Err(failure) = pause_guests(&self.node.settings, &self.node.board, &mut || ()) {
+        let scope = if again { Scope::Fragile } else { Scope::All };
+        if let Err(failure) = pause_guests(&self.node.settings, &self.node.board, scope, &mut || ())
+        {
             let report = failure.report("the daemon stops all the same".to_owned());
             tracing::error!(id = report.id, "{}; {}", report.why, report.what);
         }

@@ -303,6 +303,27 @@ mod tests {
     const SOCKET: &str = "/run/test-of-marks/vm-web.sock";
 
     #[test]
+    fn a_guest_on_a_partition_uses_only_that_device() {
+        let dir = TestDir::new("devices");
+        let program = dir.join("qemu-system-x86");
+        symlink("/bin/sh", &program).unwrap();
+        let mut guest = Command::new(program)
+            .args(["-c", "echo; read line"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(fs::File::create(dir.join("nbd10p1")).unwrap())
+            .spawn()
+            .unwrap();
+        guest.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        qemus(Duration::ZERO).unwrap();
+        let real = fs::canonicalize(&dir).unwrap();
+        let users =
+            ["nbd10", "nbd1"].map(|name| qemus_on_device(real.join(name).to_str().unwrap()));
+        guest.wait().unwrap();
+        assert_eq!(users, [vec![guest.id().cast_signed()], vec![]]);
+    }
+
+    #[test]
     fn a_guest_is_its_name_and_its_disk() {
         let mark = Mark::new("web", Path::new(SOCKET));
         let line = |name: &str, path: &str| {

@@ -1,6 +1,7 @@
 //! Guests that a restart of the daemon would hurt, and guests that would not fail over.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -184,13 +185,32 @@ fn a_linux_guest_that_was_protected_while_it_ran_writes_through_every_restart() 
     site.stays_paused_by_its_administrator();
     site.restart_service();
 
-    // The command dies in the pause, and so does the daemon.
-    site.0.cluster.wait_no_problem(A, "W0343");
+    let log = site.0.cluster.log(A);
+    let pauses = || {
+        fs::read_to_string(&log)
+            .unwrap()
+            .matches("pausing shop")
+            .count()
+    };
+    let before = pauses();
     let mut command = site.0.cluster.adm_command(A, &["reexec"]).spawn().unwrap();
-    wait_until("the guest is paused", LIMIT, || site.state() == "paused");
+    wait_until("the guest is paused", LIMIT, || pauses() > before);
     command.kill().unwrap();
     command.wait().unwrap();
-    site.0.cluster.restart(A);
+    wait_until("the guest is resumed", LIMIT, || {
+        let text = fs::read_to_string(&log).unwrap();
+        text.rfind("shop has its disks again") > text.rfind("pausing shop")
+    });
+    site.assert_writes("the death of the command");
+
+    // Without libvirt, the daemon cannot resume the guest before it crashes.
+    site.0.cluster.terminate(A, LIMIT);
+    site.0.libvirt(A).signal(Signal::SIGSTOP);
+    site.0.cluster.start(A);
+    site.0.cluster.wait_problem(A, "W0343", DOMAIN);
+    site.0.cluster.kill(A);
+    site.0.libvirt(A).signal(Signal::SIGCONT);
+    site.0.cluster.start(A);
     site.assert_writes("a crash in the pause");
     assert_eq!(site.0.libvirt(A).process(DOMAIN).unwrap(), process);
 
@@ -222,17 +242,44 @@ fn an_unmanaged_guest_is_paused_too_and_reported_until_it_is_protected() {
     site.assert_writes("a refusal");
 
     cluster.follow_problem(B, "W0334", "twinadm guest protect");
+    for line in [
+        "detach vm-web",
+        "attach vm-web",
+        "wait-sync vm-web",
+        "disconnect vm-web",
+        "connect vm-web",
+    ] {
+        site.survives(A, line);
+    }
+    cluster.wait_both_up_to_date(A);
+    site.survives(A, "set vm-web.guest.replicate-state false");
+    let refusal = cluster
+        .adm(A, &["volume", "add", RES, "--size", "1MiB", "--attach"])
+        .exits(4);
+    cluster.follow(A, &refusal, "twinadm guest protect");
+    assert_contains!(cluster.adm(A, &["dump"]).ok(), "replicate-state = true");
+
     let definition = site.virsh(&["dumpxml", "--migratable", DOMAIN]);
     let [here, there] = [A, B].map(|node| cluster.nbd_socket(node).display().to_string());
     // The nodes of one machine have different paths, unlike two hosts.
     fs::write(site.path("there.xml"), definition.replace(&here, &there)).unwrap();
+    for node in [A, B] {
+        symlink(
+            site.0.libvirt(node).socket(),
+            site.path(NAMES[node]) + ".libvirt",
+        )
+        .unwrap();
+    }
+    let to = format!(
+        "{RES}.guest.migrate-to=qemu+unix:///system?socket={}",
+        site.path("{node}.libvirt")
+    );
     let options = format!(
-        "{RES}.guest.migrate-options=--xml {}",
+        "{RES}.guest.migrate-options=--migrateuri unix://{} --xml {}",
+        site.path("memory"),
         site.path("there.xml")
     );
-    cluster
-        .adm(A, &["set", "vm-web.guest.migrate-to=peer", &options])
-        .ok();
+    cluster.adm(A, &["set", &to, &options]).ok();
     assert_contains!(
         cluster.adm(A, &["move", RES, NAMES[B]]).exits(0),
         "migrated live"
@@ -267,6 +314,14 @@ fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
         .unwrap();
     site.survives(B, "reexec --all");
     site.0.cluster.wait_problem(A, "W0333", DOMAIN);
+
+    site.0.cluster.install(A, released.as_ref()).unwrap();
+    assert_contains!(
+        site.0.cluster.adm(A, &["reexec"]).exits(4),
+        "E0623",
+        "older"
+    );
+    site.assert_writes("a refused downgrade");
 }
 
 #[test]

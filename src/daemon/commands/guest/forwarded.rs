@@ -37,6 +37,7 @@ pub(crate) fn check_forwarded_guests(
         .find(|problem| problem.is(Code::ForwardedGuestGetsErrors))
         .map_or(Ok(()), |problem| {
             Err(ErrorReport::new(Code::GuestNotPaused, what(), problem.what)
-                .next("shut that guest down; then run the command again"))
+                .next("migrate that guest back with virsh; then run the command again")
+                .next("or shut it down; then run the command again"))
         })
 }

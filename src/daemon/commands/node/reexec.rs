@@ -33,7 +33,7 @@ use crate::daemon::commands::role::majority::votes_seen;
 use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::claims::Claims;
-use crate::daemon::operations::guest_pause::pause_guests;
+use crate::daemon::operations::guest_pause::{Scope, pause_guests};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::preflight::rehearsal::Predecessor;
@@ -56,6 +56,9 @@ pub(crate) const REHEARSAL: &str = "--rehearse";
 /// Printed on stdout by a program that would start. The exit code is not enough: any other program in its place
 /// might succeed, too.
 pub(crate) const WOULD_START: &str = "would start\n";
+
+/// Printed in its place for a daemon that pauses guests. Older programs never print it, and resume none.
+pub(crate) const WOULD_RESUME: &str = "would start, and resume guests\n";
 
 /// How long the rehearsal may take. The client that gave the order waits a little longer.
 const REHEARSAL_PATIENCE: Duration = Duration::from_secs(4);
@@ -87,13 +90,13 @@ pub(crate) fn reexec(
     guest_memory::prepare_for_exec(|| voice.remind_after(SPEAKS_AFTER, progress));
     // The rehearsal may need most of the client's timeout.
     voice.remind_after(WORTH_TELLING, progress);
-    let prepared = check_reexec(settings, board, claims, quorum).and_then(|passings| {
+    let prepared = check_reexec(settings, board, claims, quorum).and_then(|(passings, scope)| {
         let progress = || format!("{} is pausing the guests that need it", settings.name());
         for resource in settings.resources().all() {
             voice.remind_after(SPEAKS_AFTER, progress);
             check_forwarded_guests(board, peers, &resource, || not_again(settings))?;
         }
-        let paused = pause_guests(settings, board, &mut || {
+        let paused = pause_guests(settings, board, scope, &mut || {
             voice.remind_after(SPEAKS_AFTER, progress)
         });
         let paused = paused.map_err(|failure| failure.report(not_again(settings)))?;
@@ -136,7 +139,7 @@ fn check_reexec<'a>(
     board: &'a Board,
     claims: &'a Claims,
     quorum: &'a QuorumHandle,
-) -> Result<Vec<Passing<'a>>, ErrorReport> {
+) -> Result<(Vec<Passing<'a>>, Scope), ErrorReport> {
     let resources = settings.resources().all();
     // Snapshots that an operator is taking depend on the writes that are held here.
     let passings = resources
@@ -149,12 +152,13 @@ fn check_reexec<'a>(
     let refused = |why| ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
     let begun = clock::now();
     let written = begin_writing_votes(quorum).map_err(refused)?;
-    rehearse(settings.program_path(), &Predecessor::of(settings, board)).map_err(refused)?;
+    let scope =
+        rehearse(settings.program_path(), &Predecessor::of(settings, board)).map_err(refused)?;
     let left = STORE_PATIENCE.saturating_sub(clock::now().since(begun));
     await_votes(&written, left).map_err(refused)?;
     check_changes(settings, board)?;
     check_no_stop(settings, board)?;
-    Ok(passings)
+    Ok((passings, scope))
 }
 
 fn check_still_possible(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
@@ -393,8 +397,9 @@ pub(crate) fn collect_children() {
     }
 }
 
-/// Runs the program that would be started, and has it report whether it would start.
-fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<(), String> {
+/// Runs the program that would be started, and has it report whether it would start. Returns the guests that it
+/// would resume.
+fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, String> {
     if program.as_os_str().is_empty() {
         return Err(
             "the path of the program could not be determined when the daemon started".to_owned(),
@@ -417,7 +422,10 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<(), String> {
     })?;
     let status = output.status;
     if status.success() && output.stdout == WOULD_START.as_bytes() {
-        return Ok(());
+        return Ok(Scope::Nobody);
+    }
+    if status.success() && output.stdout == WOULD_RESUME.as_bytes() {
+        return Ok(Scope::All);
     }
     output.stderr.truncate(REHEARSAL_WORDS_MAX);
     let words = String::from_utf8_lossy(&output.stderr);

@@ -24,7 +24,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_control::guests::Fault;
-use twinblk_control::policy::guest_risk::Management;
+use twinblk_control::guests::risk::Management;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Libvirt;
 
@@ -84,6 +84,17 @@ impl VolumeUse {
     }
 }
 
+/// Which guests are paused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// All that a long interruption would hurt.
+    All,
+    /// Only those that even a short one would hurt.
+    Fragile,
+    /// None, because the next program would not resume them. A fragile guest is then an error.
+    Nobody,
+}
+
 /// A guest that needs a pause, and may still run.
 #[derive(Debug)]
 pub(crate) struct NotPaused {
@@ -97,6 +108,7 @@ enum Cause {
     Hypervisor(Fault),
     System(io::Error),
     TimedOut,
+    Downgrade,
 }
 
 impl NotPaused {
@@ -109,7 +121,10 @@ impl NotPaused {
             Cause::System(error) => {
                 format!("the pause cannot be recorded in the run directory: {error}")
             }
-            Cause::TimedOut => "it does not answer".to_owned(),
+            Cause::Downgrade => {
+                "the installed program is older, and would not resume it".to_owned()
+            }
+            Cause::TimedOut => "libvirt or QEMU has not answered in time".to_owned(),
         };
         let why = format!(
             "a guest on {} may get I/O errors, and cannot be paused: {cause}",
@@ -124,6 +139,7 @@ impl NotPaused {
 pub(crate) fn pause_guests(
     settings: &Settings,
     board: &Board,
+    scope: Scope,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
     let libvirt = Libvirt::of(settings.config().node(settings.node()));
@@ -131,6 +147,8 @@ pub(crate) fn pause_guests(
         settings.run_dir(),
         &libvirt,
         VolumeUse::all(settings, board),
+        scope,
+        PAUSE_TIMEOUT,
         on_wait,
     )
 }
@@ -139,12 +157,14 @@ fn pause_all(
     run_dir: &Path,
     libvirt: &Libvirt,
     mut uses: Vec<VolumeUse>,
+    scope: Scope,
+    timeout: Duration,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
     if uses.is_empty() {
         return Ok(None);
     }
-    let deadline = clock::now().plus(PAUSE_TIMEOUT);
+    let deadline = clock::now().plus(timeout);
     let mut may_wait = || {
         on_wait();
         clock::now() < deadline
@@ -161,11 +181,10 @@ fn pause_all(
     let mut failure = None;
     // A failure ends nothing: a daemon that has got SIGTERM stops anyway, and the other guests need their pause.
     for batch in guests.chunks(PARALLEL_MAX) {
-        let results = Vec::from_iter(
-            batch
-                .iter()
-                .map(|uses| begin_pause(run_dir.to_owned(), libvirt.clone(), uses.to_vec())),
-        );
+        let results =
+            Vec::from_iter(batch.iter().map(|uses| {
+                begin_pause(run_dir.to_owned(), libvirt.clone(), uses.to_vec(), scope)
+            }));
         for (uses, result) in batch.iter().zip(results) {
             may_wait();
             let result = loop {
@@ -187,11 +206,12 @@ fn begin_pause(
     run_dir: PathBuf,
     libvirt: Libvirt,
     uses: Vec<VolumeUse>,
+    scope: Scope,
 ) -> mpsc::Receiver<Result<(), Cause>> {
     let (sender, result) = mpsc::sync_channel(1);
     let run = move || {
         sender
-            .send(pause(&Pauses::of(&run_dir), &libvirt, &uses))
+            .send(pause(&Pauses::of(&run_dir), &libvirt, &uses, scope))
             .ok()
     };
     spawn_named("guest-pause", STACK_LEN, run).ok();
@@ -199,7 +219,12 @@ fn begin_pause(
 }
 
 /// Pauses the one guest of `uses` if it needs that.
-fn pause(pauses: &Pauses, libvirt: &Libvirt, uses: &[VolumeUse]) -> Result<(), Cause> {
+fn pause(
+    pauses: &Pauses,
+    libvirt: &Libvirt,
+    uses: &[VolumeUse],
+    scope: Scope,
+) -> Result<(), Cause> {
     let pid = uses[0].pid;
     let (mut needs_pause, mut is_fragile, mut reachable) = (false, false, None);
     for used in uses {
@@ -212,8 +237,11 @@ fn pause(pauses: &Pauses, libvirt: &Libvirt, uses: &[VolumeUse]) -> Result<(), C
         }
         reachable = reachable.or(guest.control.map(|control| (guest.name, control)));
     }
-    if !needs_pause {
-        return Ok(());
+    match scope {
+        Scope::All if needs_pause => {}
+        Scope::Fragile if is_fragile => {}
+        Scope::Nobody if is_fragile => return Err(Cause::Downgrade),
+        _ => return Ok(()),
     }
     let paused = reachable
         .ok_or(Cause::NoMonitor { pid })

@@ -18,7 +18,7 @@ use replicator::io::clock;
 use replicator::types::NodeId;
 
 use super::record::Pauses;
-use super::{Cause, NotPaused, VolumeUse, pause_all};
+use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use crate::daemon::os::polling::poll_until;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
@@ -31,6 +31,9 @@ const LAST_REHEARSAL: &str = "rehearsal";
 
 /// An older daemon decides within 4 s of the start of its rehearsal.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Ends before the daemon gives the rehearsal up, so that its refusal names the cause.
+const PAUSE_TIMEOUT: Duration = Duration::from_millis(3300);
 
 const ATTEMPTS_MAX: usize = 100;
 
@@ -52,7 +55,15 @@ pub(crate) fn pause_for_older(
         resource: first.resource.name.clone(),
         cause: Cause::System(error),
     })?;
-    pause_all(run_dir, &Libvirt::of(config.node(node)), uses, &mut || ()).map(drop)
+    pause_all(
+        run_dir,
+        &Libvirt::of(config.node(node)),
+        uses,
+        Scope::Fragile,
+        PAUSE_TIMEOUT,
+        &mut || (),
+    )
+    .map(drop)
 }
 
 fn start_resumer(run_dir: &Path, control_socket: &Path) -> io::Result<()> {

@@ -47,7 +47,7 @@ pub(crate) struct Predecessor {
     /// The URI of its libvirt.
     libvirt: Option<String>,
     /// It pauses guests around its restart, as versions from 0.5.0 on do.
-    pauses_guests: bool,
+    pub(crate) pauses_guests: bool,
 }
 
 impl Predecessor {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::qmp::Monitor;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
-use twinblk_control::policy::guest_risk::{Management, OnDisconnect};
+use twinblk_control::guests::risk::{Management, OnDisconnect};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_error_policy;
 use twinblk_host::libvirt::{Libvirt, REPLY_TIMEOUT, condition_of};
@@ -59,14 +59,18 @@ impl RunningGuest {
                 .replace(",,", "\0");
             Some(value.split(',').next()?.replace('\0', ","))
         });
+        let is_of_libvirt = arguments.iter().any(|word| word.contains("charmonitor"));
         let (management, qemu) = match &resource.guest {
+            // The units of a service may start QEMU, but libvirt's guests are not theirs.
+            Some(table) if table.service.is_some() && is_of_libvirt => {
+                (Management::OtherGuest, None)
+            }
             Some(table) if table.service.is_some() || Some(&table.domain) == name.as_ref() => {
                 (Management::Managed, table.qemu.as_ref())
             }
             Some(_) => (Management::OtherGuest, None),
             None => (Management::Unmanaged, None),
         };
-        let is_of_libvirt = arguments.iter().any(|word| word.contains("charmonitor"));
         let domain = value("-uuid")
             .filter(|_| is_of_libvirt)
             .map(|uuid| Control::Libvirt {

@@ -1,6 +1,6 @@
-//! Remembers the resources that had no protected guest when this node was upgraded to 0.5.0 or later.
+//! Remembers the resources that this node had when it was upgraded to 0.5.0 or later.
 //!
-//! Earlier versions had no way to say that this is intended, so their guests get a note instead of a warning.
+//! Earlier versions had no way to say that an unprotected guest is intended, so it gets a note instead of a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,13 +9,15 @@ use std::path::{Path, PathBuf};
 use replicator::types::ResourceId;
 
 use crate::daemon::os::state_file;
+use twinblk_control::guests::risk::Management;
 
-/// One resource id on each line. Its absence shows that an earlier version ran last.
+/// Has `Exempt::was_protected` as JSON. Its absence shows that an earlier version ran last.
 const FILE: &str = "unmanaged-at-upgrade";
 
 pub(super) struct Exempt {
     state_dir: PathBuf,
-    resources: BTreeSet<ResourceId>,
+    /// For the id of each such resource, whether it has had a protected guest since.
+    was_protected: BTreeMap<u64, bool>,
     /// Those of the last update. A resource whose file is unusable at the start was not removed.
     configured: BTreeSet<ResourceId>,
     is_saved: bool,
@@ -24,41 +26,43 @@ pub(super) struct Exempt {
 impl Exempt {
     /// `stored`: the resources that this node knew before its start. An unreadable file exempts nothing.
     pub(super) fn load(state_dir: &Path, stored: &BTreeSet<ResourceId>) -> Self {
-        let (resources, is_saved) = match state_file::read(&state_dir.join(FILE)) {
-            Ok(text) => (
-                text.lines()
-                    .filter_map(|line| line.parse().ok().map(ResourceId))
-                    .collect(),
+        let (was_protected, is_saved) = match state_file::read(&state_dir.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                (stored.iter().map(|id| (id.0, false)).collect(), false)
+            }
+            text => (
+                serde_json::from_str(&text.unwrap_or_default()).unwrap_or_default(),
                 true,
             ),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => (stored.clone(), false),
-            Err(_) => (BTreeSet::new(), true),
         };
         Self {
             state_dir: state_dir.to_owned(),
-            resources,
+            was_protected,
             configured: BTreeSet::new(),
             is_saved,
         }
     }
 
-    pub(super) fn contains(&self, resource: ResourceId) -> bool {
-        self.resources.contains(&resource)
+    /// Protecting a guest ends the exemption, except for further guests that share its resource.
+    pub(super) fn covers(&self, resource: ResourceId, guest: Management) -> bool {
+        self.was_protected
+            .get(&resource.0)
+            .is_some_and(|was_protected| !was_protected || guest == Management::OtherGuest)
     }
 
-    /// Ends the exemption of the resources that were protected or removed. `is_protected` has all configured ones.
+    /// Records which resources were protected or removed. `is_protected` has all configured ones.
     pub(super) fn update(&mut self, is_protected: BTreeMap<ResourceId, bool>) {
-        let count = self.resources.len();
-        self.resources.retain(|id| {
-            !is_protected
-                .get(id)
-                .copied()
-                .unwrap_or(self.configured.contains(id))
+        let before = self.was_protected.clone();
+        self.was_protected.retain(|id, was_protected| {
+            let now = is_protected.get(&ResourceId(*id));
+            *was_protected |= now == Some(&true);
+            now.is_some() || !self.configured.contains(&ResourceId(*id))
         });
         self.configured = is_protected.into_keys().collect();
-        if !self.is_saved || self.resources.len() != count {
-            let lines = Vec::from_iter(self.resources.iter().map(|id| format!("{}\n", id.0)));
-            self.is_saved = state_file::replace(&self.state_dir, FILE, &lines.concat()).is_ok();
+        if !self.is_saved || self.was_protected != before {
+            let text = serde_json::to_string(&self.was_protected);
+            self.is_saved =
+                text.is_ok_and(|text| state_file::replace(&self.state_dir, FILE, &text).is_ok());
         }
     }
 }
@@ -79,6 +83,9 @@ mod tests {
 
         let mut restarted = Exempt::load(&dir, &all.into());
         restarted.update(all.map(|id| (id, false)).into());
-        assert_eq!(restarted.resources, [kept, unusable].into());
+        let covered =
+            |guest| Vec::from_iter(all.into_iter().filter(|id| restarted.covers(*id, guest)));
+        assert_eq!(covered(Management::Unmanaged), [kept, unusable]);
+        assert_eq!(covered(Management::OtherGuest), [kept, unusable, protected]);
     }
 }

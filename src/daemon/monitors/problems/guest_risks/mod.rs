@@ -20,9 +20,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
 use crate::daemon::workloads::qemus_on_device;
-use twinblk_control::policy::guest_risk::{
-    FailoverIntent, Management, OnDisconnect, is_unprotected,
-};
+use twinblk_control::guests::risk::{FailoverIntent, Management, OnDisconnect, is_unprotected};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Libvirt;
 
@@ -144,6 +142,7 @@ impl GuestRiskMonitor {
             }
             if self.is_unprotected(&guest, resource) {
                 problems.push(self.ranked(
+                    &guest,
                     text::unprotected(host, &guest, &resource.name, false),
                     resource,
                 ));
@@ -157,7 +156,7 @@ impl GuestRiskMonitor {
                 text::fragile(host, &guest, &resource.name, &disks, is_forwarded).map(|problem| {
                     match guest.management {
                         Management::Managed => problem,
-                        _ => self.ranked(problem, resource),
+                        _ => self.ranked(&guest, problem, resource),
                     }
                 }),
             );
@@ -170,6 +169,7 @@ impl GuestRiskMonitor {
                 .filter_map(|pid| RunningGuest::of(pid, &resource, &libvirt));
             for guest in guests.filter(|guest| self.is_unprotected(guest, &resource)) {
                 problems.push(self.ranked(
+                    &guest,
                     text::unprotected(host, &guest, &resource.name, true),
                     &resource,
                 ));
@@ -178,8 +178,13 @@ impl GuestRiskMonitor {
         problems
     }
 
-    fn ranked(&self, mut problem: Problem, resource: &ResourceConfig) -> Problem {
-        if self.exempt.contains(resource.id()) {
+    fn ranked(
+        &self,
+        guest: &RunningGuest,
+        mut problem: Problem,
+        resource: &ResourceConfig,
+    ) -> Problem {
+        if self.exempt.covers(resource.id(), guest.management) {
             problem.severity = Severity::Note;
         }
         problem

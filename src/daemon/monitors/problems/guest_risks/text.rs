@@ -5,7 +5,7 @@ use replicator::admin::{Code, Problem, Severity};
 
 use super::Disks;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
-use twinblk_control::policy::guest_risk::{Management, OnDisconnect};
+use twinblk_control::guests::risk::{Management, OnDisconnect};
 
 /// `is_mapped`: the guest uses the block device of a mapped volume.
 pub(super) fn unprotected(
