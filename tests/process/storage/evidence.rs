@@ -110,6 +110,8 @@ fn without_identity_only_the_unchanged_disk_serves_after_a_crash() {
         plug(&cluster, B, other);
         cluster.start(B);
         wait_for_refusal(&cluster, B);
+        let asked = cluster.with_state(B, &["repair-md", RES]);
+        assert_contains!(asked.exits(4), "its content");
         cluster.kill(B);
     }
     assert_eq!(byte_on(&cluster.disk(A)), 7);

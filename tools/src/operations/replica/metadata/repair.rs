@@ -3,8 +3,8 @@
 //! verb does it at once, and says what it did.
 
 use std::io;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileExt, FileTypeExt};
+use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::evidence::Verdict;
@@ -18,7 +18,6 @@ use replicator::types::{DeviceIdentity, VolumeRow};
 use twinblk_host::config::Config;
 use twinblk_host::disk_evidence::{self, OfferedDisk};
 use twinblk_host::disk_identity;
-use twinblk_host::disk_users::is_device;
 use twinblk_host::meta_area::MetaArea;
 
 use super::area;
@@ -148,7 +147,7 @@ fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
     let mut evidence = disk_evidence::recorded(superblock, &wanted.place);
     let disks = wanted.disks.iter().enumerate();
     let mut others = disks
-        .filter(|(_, path)| path.is_file() || is_device(path))
+        .filter(|(_, path)| is_disk(path))
         .filter_map(|(place, path)| {
             let found = disk_identity::at(path);
             let offered = OfferedDisk::new(path, path.clone(), found.clone());
@@ -161,6 +160,12 @@ fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
             })
         });
     others.next()
+}
+
+/// Nothing else is opened, since opening a FIFO blocks.
+fn is_disk(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|found| found.is_file() || found.file_type().is_block_device())
 }
 
 /// Accepts other disks, which people say hold the same data. If another node has the data, both are compared: that
