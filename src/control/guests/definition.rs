@@ -24,7 +24,7 @@ pub use self::edit::{
     with_volume_path, without_address, without_encryption,
 };
 pub use self::inventory::{Inventory, LocalDevice, Mirror, WritableDisk};
-pub use self::state_files::{StateFiles, UnsupportedState, state_files, state_layout};
+pub use self::state_files::{StateFiles, UnsupportedState, nvram_template, state_files};
 pub use self::xml::{LEN_MAX, XmlError, escaped};
 use self::xml::{Tree, child, is, read, target_of};
 use super::facts::Fault;

@@ -17,7 +17,7 @@ use super::control_socket::CONTROL_SOCKET;
 use crate::daemon::commands::guest::libvirt_hook::{disk_sockets, refusal_without_daemon};
 use crate::daemon::os::emergency_log;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use twinblk_control::guests::definition::state_layout;
+use crate::daemon::workloads::hypervisor::guest_state::state_layout;
 
 /// First argument of this process. The others: configuration directory, run directory, domain, operation.
 pub(crate) const HOOK: &str = "--libvirt-hook";

@@ -153,15 +153,12 @@ fn the_old_disk_is_named_if_the_command_is_killed_and_the_peer_is_lost() {
                 "twinadm set"
             },
         );
-        if !is_attached {
-            cluster.adm(B, &["primary", RES]).ok();
+        if is_attached {
+            // A replica that returns after another one was attached serves only by force.
+            let refused = cluster.adm(B, &["primary", RES, "--force"]).exits(4);
+            cluster.follow(B, &refused, "twinadm primary vm-web --force");
         } else {
-            let said = cluster.adm(B, &["primary", RES]);
-            eprintln!(
-                "XXX {said:?} {:?} {:?}",
-                cluster.adm(B, &["status"]),
-                cluster.adm(B, &["primary", RES, "--force"])
-            );
+            cluster.adm(B, &["primary", RES]).ok();
         }
         assert_eq!(cluster.attach(B).read(0, 4096).unwrap(), [7; 4096]);
     }

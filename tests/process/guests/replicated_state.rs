@@ -328,4 +328,24 @@ fn a_generation_ends_only_on_request_and_can_be_restored() {
     let device = text.find("<tpm").unwrap()..text.find("</tpm>").unwrap() + "</tpm>".len();
     define(&hosts, &text.replace(&text[device], ""));
     cluster.adm(A, &["start", RES]).ok();
+    cluster.adm(A, &["stop", RES, "--force"]).ok();
+    verb(&["--restore", generations[0]]).ok();
+
+    cluster
+        .adm(A, &["set", "vm-web.guest.replicate-state", "false"])
+        .ok();
+    cluster.follow_problem(B, "W0285", "twinadm set");
+
+    // Another UUID inherits the TPM, unless the guest is installed anew.
+    undefine(&hosts, A);
+    define(&hosts, &text.replace("0a9f52c4", "11111111"));
+    verb(&["--accept"]).ok();
+    cluster.adm(A, &["start", RES]).ok();
+    cluster.adm(A, &["stop", RES, "--force"]).ok();
+    assert_eq!(tpms_made(&hosts, A), 2);
+    undefine(&hosts, A);
+    verb(&["--reset", "nvram,tpm"]).ok();
+    define(&hosts, &text.replace("0a9f52c4", "22222222"));
+    cluster.adm(A, &["start", RES]).ok();
+    assert_eq!(tpms_made(&hosts, A), 3);
 }

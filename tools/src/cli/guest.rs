@@ -79,7 +79,7 @@ pub(crate) struct GuestState {
     /// Put a state back, for example after `virsh undefine`
     #[arg(long, group = "change")]
     pub(crate) restore: bool,
-    /// Continue with the present state, although it has another UUID or TPM, or lacks a file
+    /// Continue with another UUID or TPM; a missing file is taken from the last complete state
     #[arg(long, group = "change")]
     pub(crate) accept: bool,
     /// Give the guest blank UEFI variables or a blank TPM at its next start

@@ -5,7 +5,6 @@
 //! them, a Windows guest with BitLocker would ask for its recovery key after a failover. The copy overwrites the same
 //! path on the other host, so paths in system directories are refused, as is state that the other host could not use.
 
-use replicator::admin::StateLayout;
 use roxmltree::Node;
 use thiserror::Error;
 
@@ -99,11 +98,8 @@ pub fn state_files(domain: &str) -> Result<StateFiles, UnsupportedState> {
     read(domain, files)?
 }
 
-/// Like [`state_files`], with the firmware that the UEFI variables must fit.
-///
-/// # Errors
-/// If the domain has state that cannot be replicated.
-pub fn state_layout(domain: &str) -> Result<StateLayout, UnsupportedState> {
+/// Path of the blank UEFI variables of the firmware that a definition names.
+pub fn nvram_template(domain: &str) -> Option<String> {
     let template = |tree: &Tree<'_>| {
         let os = child(child(tree.top, "domain")?, "os")?;
         match child(os, "nvram").and_then(|nvram| nvram.attribute("template")) {
@@ -115,10 +111,7 @@ pub fn state_layout(domain: &str) -> Result<StateLayout, UnsupportedState> {
             }
         }
     };
-    let (files, mut layout) = (state_files(domain)?, StateLayout::default());
-    (layout.uuid, layout.nvram, layout.tpm) = (files.uuid, files.nvram, files.tpm);
-    layout.template = read(domain, template)?;
-    Ok(layout)
+    read(domain, template).ok()?
 }
 
 fn nvram_of(os: Node<'_, '_>, name: &str) -> Result<Option<String>, UnsupportedState> {

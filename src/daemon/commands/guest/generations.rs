@@ -191,7 +191,9 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
         for definition in own.iter().chain(&state.definition) {
             guest.check_disk(definition).map_err(StateError::Libvirt)?;
         }
-        local.replace(&lock, own, &state)
+        let later = local.recorder().with_later_files(&state);
+        let later = later.filter(|_| copy.is_none());
+        local.replace(&lock, own, later.as_ref().unwrap_or(&state))
     };
     install().map_err(|error| failed(guest, &error))?;
     let source = copy.unwrap_or("its last record");
@@ -206,16 +208,28 @@ fn begin(guest: &Transfer<'_>, history: &History, reset: &[StatePart]) -> Outcom
     let change = || {
         local.settle()?;
         let lock = local.lock()?;
-        if !reset.is_empty() {
-            local.check_inactive()?;
+        let recorder = local.recorder();
+        // An installer starts a domain before it defines it.
+        let recorded = recorder
+            .read()
+            .state
+            .definition
+            .filter(|_| !reset.is_empty());
+        let definition = local
+            .definition()?
+            .or(recorded)
+            .ok_or(StateError::Libvirt(Fault::NoDomain))?;
+        guest.check_disk(&definition).map_err(StateError::Libvirt)?;
+        if reset.is_empty() {
+            return recorder.accept(&lock, definition);
         }
-        let present = local.capture()?;
-        let definition = present.definition.as_deref().unwrap_or_default();
-        guest.check_disk(definition).map_err(StateError::Libvirt)?;
-        local.recorder().begin_generation(&lock, present, reset)
+        local.check_inactive()?;
+        recorder
+            .reset(&lock, definition, reset)
+            .map(|()| reset.to_vec())
     };
-    change().map_err(|error| failed(guest, &error))?;
-    let result = match Vec::from_iter(reset.iter().map(ToString::to_string)) {
+    let blank = change().map_err(|error| failed(guest, &error))?;
+    let result = match Vec::from_iter(blank.iter().map(ToString::to_string)) {
         parts if parts.is_empty() => "continues with its present state".to_owned(),
         parts => format!("gets blank {} at its next start", parts.join(" and ")),
     };

@@ -1,9 +1,10 @@
-//! Finds managed guests that were renamed or undefined in libvirt, which calls no hook for either.
+//! Finds managed guests that were renamed or undefined in libvirt, which calls no hook for either. Also finds those
+//! whose UEFI variables or TPM state would not follow them.
 
 use std::collections::BTreeMap;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{Code, Problem};
+use replicator::admin::{Code, ErrorId, Problem, Severity};
 
 use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::state::GuestState;
@@ -47,7 +48,7 @@ impl LostDomains {
         lost.retain(|(_, domain)| defined.iter().all(|it| it != domain));
         if lost.is_empty() {
             self.sockets.clear();
-            return Some(Vec::new());
+            return Some(unreplicated(settings, board));
         }
         self.sockets.retain(|name, _| defined.contains(name));
         defined.retain(|name| !self.sockets.contains_key(name));
@@ -72,8 +73,38 @@ impl LostDomains {
             let is_news = served == Served::Here || matches!(loss, Loss::Renamed(_));
             is_news.then(|| problem(settings, domain, &loss).about(&resource.name))
         });
-        Some(problems.collect())
+        Some(problems.chain(unreplicated(settings, board)).collect())
     }
+}
+
+/// Guests that have state files, but no `replicate-state`. It is only a note if somebody has copied the files by hand.
+fn unreplicated(settings: &Settings, board: &Board) -> Vec<Problem> {
+    let resources = settings.resources().all();
+    let found = resources.iter().filter_map(|resource| {
+        resource
+            .guest
+            .as_ref()
+            .filter(|guest| !guest.replicate_state)?;
+        let (name, domain, node) = (&resource.name, libvirt_domain(resource)?, settings.name());
+        let state = GuestState::new(settings, name, domain);
+        let files = state.stored_files()?;
+        let needed = files.nvram.iter().chain(&files.tpm).count();
+        let is_standby =
+            board.read(|board| served(board, resource.id(), settings.node())) == Served::OnPeer;
+        let (severity, age) = match state.file_stamps(&files).iter().flatten().count() < needed {
+            true => (Severity::Warning, "blank"),
+            false => (Severity::Note, "older"),
+        };
+        let what = format!("the UEFI variables or TPM state of {domain} are not replicated");
+        let found = Problem::new(ErrorId::GuestStateStale, what)
+            .about(name)
+            .why(format!(
+                "after a failover to {node}, it would start with {age} ones"
+            ))
+            .steps([format!("twinadm set {name}.guest.replicate-state true")]);
+        (needed > 0 && is_standby).then_some(Problem { severity, ..found })
+    });
+    found.collect()
 }
 
 fn problem(settings: &Settings, domain: &str, loss: &Loss<'_>) -> Problem {

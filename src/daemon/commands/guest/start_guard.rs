@@ -15,9 +15,10 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::guest_state::{StartGuard, StateError, unit_of};
+use crate::daemon::workloads::hypervisor::guest_state::{
+    StartGuard, StateError, state_layout, unit_of,
+};
 use twinblk_control::guests::Fault;
-use twinblk_control::guests::definition::state_layout;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::guest_generation::{Finding, Misfit, may_start_blank};
 
@@ -212,7 +213,11 @@ fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
         Refusal::State(StateError::Misfit(misfit)) => {
             let onward = match misfit {
                 Misfit::OtherFirmware => reset_step(guest, StatePart::Nvram),
-                Misfit::OtherUuid(_) | Misfit::OtherTpm => {
+                Misfit::OtherUuid(_) => format!(
+                    "to give them to the new domain, {0} --accept; for a new installation, {0} --reset nvram,tpm",
+                    command(guest)
+                ),
+                Misfit::OtherTpm => {
                     format!("if the change is intended, {} --accept", command(guest))
                 }
             };

@@ -25,7 +25,7 @@ use thiserror::Error;
 use self::copies::Copies;
 pub(crate) use self::files::Stamp;
 use self::record::Recorder;
-pub(crate) use self::record::{Record, unit_of};
+pub(crate) use self::record::{Record, state_layout, unit_of};
 use self::store::{Receipt, Store};
 use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::report::errors::guest_fault;
@@ -43,7 +43,7 @@ const STATE_LEN_MAX: usize = 3 << 20;
 /// How often the files are read in search of two equal results in a row.
 const READS_MAX: usize = 8;
 
-/// libvirt's directory of definitions. Only file times and references to NVRAM files are taken from there.
+/// libvirt's directory of definitions. Only file times and the paths of state files are taken from there.
 const DEFINITIONS: &str = "/etc/libvirt/qemu";
 
 /// Environment variable by which a test names the root of a libvirt's mount namespace, without the node's index.
@@ -160,6 +160,11 @@ impl GuestState {
     /// Changes with the definition. `None` if libvirt has no file for it in the usual place.
     pub(crate) fn definition_stamp(&self) -> Option<Stamp> {
         Stamp::of(&self.definition_file())
+    }
+
+    /// The state files by libvirt's stored definition, without asking libvirt.
+    pub(crate) fn stored_files(&self) -> Option<StateFiles> {
+        state_files(&fs::read_to_string(self.definition_file()).ok()?).ok()
     }
 
     pub(crate) fn file_stamps(&self, files: &StateFiles) -> [Option<Stamp>; 2] {

@@ -12,7 +12,7 @@ use replicator::admin::{StateLayout, StatePart};
 use serde::{Deserialize, Serialize};
 
 use super::{GuestState, InstallLock, StateError, decode, encode, files};
-use twinblk_control::guests::definition::state_layout;
+use twinblk_control::guests::definition::{nvram_template, state_files};
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::guest_generation::{
     CopyKind, Finding, Misfit, Unit, continues, copy_before_overwrite, examine,
@@ -32,6 +32,13 @@ pub(crate) struct Record {
 
 /// Keeps the [`Record`] of one guest.
 pub(crate) struct Recorder<'a>(pub(super) &'a GuestState);
+
+pub(crate) fn state_layout(definition: &str) -> Result<StateLayout, StateError> {
+    let (files, mut layout) = (state_files(definition)?, StateLayout::default());
+    (layout.uuid, layout.nvram, layout.tpm) = (files.uuid, files.nvram, files.tpm);
+    layout.template = nvram_template(definition);
+    Ok(layout)
+}
 
 /// Decodes a state. One without a definition is empty.
 pub(crate) fn unit_of(state: &Parts) -> Result<Unit, StateError> {
@@ -93,6 +100,15 @@ impl Recorder<'_> {
             }
         }
         Ok(Record { state, lost, reset })
+    }
+
+    /// `recorded`, with the files that have survived if they are later versions of its own.
+    pub(crate) fn with_later_files(&self, recorded: &Parts) -> Option<Parts> {
+        let mut later = self.0.capture_with(recorded.definition.clone()?).ok()?;
+        later.nvram = later.nvram.or(recorded.nvram.clone());
+        later.tpm = later.tpm.or(recorded.tpm.clone());
+        let (old, new) = (unit_of(recorded).ok()?, unit_of(&later).ok()?);
+        (continues(&old, &new) == Fact::Yes).then_some(later)
     }
 
     /// On the Primary: records the present state, and returns it complete. A full disk must not stop its replication.
@@ -161,48 +177,65 @@ impl Recorder<'_> {
         files::install(part, &path, content)
     }
 
-    /// Begins a generation with the `present` state, less the parts to `reset`. The previous one is kept.
-    pub(crate) fn begin_generation(
+    /// Begins a generation with the present files of `definition`. A lost one comes from the record, even under a new
+    /// UUID. Returns the parts that will be blank.
+    pub(crate) fn accept(
         &self,
         _lock: &InstallLock,
-        mut present: Parts,
-        reset: &[StatePart],
-    ) -> Result<(), StateError> {
-        let layout = unit_of(&present)?.layout;
-        let mut deleted = Vec::new();
-        if !reset.is_empty() {
-            self.0.copies().keep(&present, CopyKind::Generation)?;
-        }
-        for part in reset {
-            *present.file_mut(*part) = None;
-            deleted.extend(layout.path(*part).map(|path| (*part, self.0.path(path))));
-        }
-        let new = if reset.is_empty() {
-            let absent = StatePart::ALL
-                .into_iter()
-                .filter(|part| present.file_mut(*part).is_none());
-            Record {
-                reset: absent.collect(),
-                state: present,
-                lost: Vec::new(),
-            }
-        } else {
-            // The other part stays as recorded, since its file may be lost, too.
-            let mut record = self.read();
-            if record.state.definition.is_none() {
-                record.state = present;
-            }
-            for part in reset {
-                *record.state.file_mut(*part) = None;
-            }
-            record.reset.extend(reset);
-            record
+        definition: String,
+    ) -> Result<Vec<StatePart>, StateError> {
+        let mut new = Record {
+            state: self.0.capture_with(definition)?,
+            ..Record::default()
         };
+        let (present, mut recorded) = (unit_of(&new.state)?, unit_of(&self.read().state)?);
+        let uuid = &present.layout.uuid;
+        let old_uuid = std::mem::replace(&mut recorded.layout.uuid, uuid.clone());
+        recorded.layout.tpm = recorded
+            .layout
+            .tpm
+            .take()
+            .map(|path| path.replace(&old_uuid, uuid));
+        for part in StatePart::ALL {
+            match self.examine(part, &present, &recorded) {
+                Ok(Finding::Sound) | Err(Misfit::OtherTpm) => {}
+                Ok(Finding::Lost(content)) => *new.state.file_mut(part) = Some(encode(content)),
+                Ok(Finding::Absent) => new.reset.push(part),
+                Err(misfit) => return Err(misfit.into()),
+            }
+        }
         self.write(&new)?;
         self.0.store.set_receipt(None)?;
-        deleted
-            .iter()
-            .try_for_each(|(part, path)| files::discard(*part, path))
+        Ok(new.reset)
+    }
+
+    /// Begins a generation without these files of `definition`. The previous one is kept.
+    pub(crate) fn reset(
+        &self,
+        _lock: &InstallLock,
+        definition: String,
+        parts: &[StatePart],
+    ) -> Result<(), StateError> {
+        let layout = state_layout(&definition)?;
+        let present = self.0.capture_with(definition)?;
+        self.0.copies().keep(&present, CopyKind::Generation)?;
+        // The other part stays as recorded, since its file may be lost, too.
+        let mut record = self.read();
+        if record.state.definition.is_none() {
+            record.state = present;
+        }
+        for part in parts {
+            *record.state.file_mut(*part) = None;
+        }
+        record.reset.extend(parts);
+        self.write(&record)?;
+        self.0.store.set_receipt(None)?;
+        for part in parts {
+            if let Some(path) = layout.path(*part) {
+                files::discard(*part, &self.0.path(path))?;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the guest has never had this file, by the traces on this host.
