@@ -150,7 +150,9 @@ fn a_host_that_was_away_never_serves_the_old_disk_as_the_new_one() {
     cluster.wait_primary(B);
     cluster.adm(A, &["down", RES]).ok();
     cluster.with_state(A, &["wipe-md", RES, "--yes"]).ok();
-    cluster.with_state(A, &["create-md", RES]).ok();
+    let overwrite = format!("--yes-overwrite={}", cluster.disk(A).display());
+    cluster.with_state(A, &["create-md", RES]).exits(4);
+    cluster.with_state(A, &["create-md", RES, &overwrite]).ok();
     cluster.adm(A, &["up", RES]).ok();
     cluster.adm(B, &["connect", RES]).ok();
     cluster.wait_both_up_to_date(B);

@@ -421,7 +421,8 @@ fn a_disk_without_its_metadata_serves_where_the_other_host_is_gone() {
     fs::remove_file(cluster.disk(A).with_extension("md")).unwrap();
     cluster.start(A);
     // The new replica takes the place of the old one in the view, which is right while the other host lives.
-    cluster.adm(A, &["create-md", RES]).ok();
+    let overwrite = format!("--yes-overwrite={}", cluster.disk(A).display());
+    cluster.adm(A, &["create-md", RES, &overwrite]).ok();
     cluster.adm(A, &["up", RES]).ok();
     let force = ["--timeout", "8s", "primary", RES, "--force"];
     let asked = cluster.adm(A, &force).exits(4);

@@ -128,7 +128,7 @@ impl Storage {
                 .steps([format!("on {node}: lvchange -Zy {pool}"), format!("then: twinadm verify {resource}")]),
             Hazard::MergePostponed(snapshot) => problem(format!("has a postponed merge of the snapshot {snapshot}"))
                 .why("at its next activation, as at a reboot, this replica loses all writes since that snapshot")
-                .steps([format!("before that, while the other replica is up to date, on {node}: twinadm replace-disk {resource} --pool {}", snapshot.group)]),
+                .steps([format!("before that, while the other replica is up to date, on {node}: twinadm replace-disk {resource} --pool {} --yes", snapshot.group)]),
             Hazard::SyncDisabled(dataset) => problem(format!("is on the ZFS dataset {dataset}, which has sync=disabled"))
                 .why("a power cut loses data that was reported as durable")
                 .steps([format!("on {node}: zfs set sync=standard {}", quoted(&dataset))]),
