@@ -139,7 +139,8 @@ fn what_was_said_of_one_disk_or_of_two_that_differ_is_refused() {
         cluster.adm(node, &["down", RES]).ok();
         create(&cluster, node, &["--force"]);
     }
-    cluster.adm(A, &["primary", RES]).ok();
+    assert_contains!(cluster.adm(A, &["primary", RES]).exits(4), "E0467");
+    cluster.adm(A, &["primary", RES, "--force"]).ok();
     let status = cluster.wait_both_up_to_date(A);
     assert_eq!(pair(&status)["last_resync"]["checked_bytes"], 64 * MIB);
 }

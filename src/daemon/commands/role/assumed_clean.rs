@@ -78,7 +78,7 @@ pub(crate) fn check_said_equal(
     // Only the operator knows which disk has the good data. It need not be that of the node that got the order.
     let overwrites = format!(
         "then, only on the node whose disk has the good data, since it is copied over the disk of the other \
-         node: twinadm primary {name}"
+         node: twinadm primary {name} --force"
     );
     let what = format!("{node} may not become Primary for {name}");
     let report = ErrorReport::new(ErrorId::EqualityDoubtful, what, why);
