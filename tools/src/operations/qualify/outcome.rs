@@ -257,7 +257,13 @@ impl Check {
 
     /// Converts a check that version 0.4.0 has stored. Only its sentences tell why it was skipped.
     fn upgrade(&mut self) {
-        const UNREQUESTED: [&str; 2] = ["only a power cut shows", "it would pause the I/O"];
+        const UNREQUESTED: [&str; 4] = [
+            "only a power cut shows",
+            "it would pause the I/O",
+            "the guest's memory travels within TLS",
+            // The check of the first migration says why, and decides.
+            "the guest has not migrated",
+        ];
         self.optional = UNREQUESTED
             .iter()
             .any(|start| self.message.starts_with(start));
@@ -453,6 +459,14 @@ mod tests {
             "only a power cut shows whether flushed writes survive",
         );
         assert_eq!(stored(flushes).verdict, Verdict::Passed);
+        for (why, verdict) in [
+            ("the guest's memory travels within TLS", Verdict::Passed),
+            ("the guest has not migrated from b", Verdict::Passed),
+            ("the time for this stage is used up", Verdict::Skipped),
+        ] {
+            let migration = Check::skipped("live-migration", why);
+            assert_eq!(stored(migration).verdict, verdict);
+        }
         let note = Check::passed("doctor-guests", "").next("add memory");
         assert_eq!(stored(note).verdict, Verdict::Warning);
         let drained = stored(Check::skipped("stage", "").next("twinadm node resume --node b"));
