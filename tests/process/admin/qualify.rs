@@ -132,8 +132,8 @@ fn nothing_begins_unconfirmed_or_on_what_belongs_to_a_user() {
 fn a_run_without_a_requested_stage_is_incomplete_and_its_advice_removes_every_obstacle() {
     let cluster = serving();
     let run = |line| end(start(&cluster, line));
-    cluster.adm(A, &["node", "drain", "kvm-b"]).ok();
-    cluster.adm(A, &["maintenance", "on"]).ok();
+    cluster.adm(B, &["node", "drain", "kvm-b"]).ok();
+    cluster.adm(B, &["maintenance", "on"]).ok();
     cluster.adm(A, &["freeze-automation", "on"]).ok();
     let plan = run("qualify -n").stdout;
     assert_contains!(plan, "skip the stage guest", "skip the stage failures");
@@ -155,7 +155,7 @@ fn a_run_without_a_requested_stage_is_incomplete_and_its_advice_removes_every_ob
         .lines()
         .filter_map(|line| line.split_once("next  twinadm "))
     {
-        cluster.adm(A, &Vec::from_iter(command.split(' '))).ok();
+        cluster.follow(A, &format!("twinadm {command}"), "twinadm");
     }
     let plan = run("qualify -n").stdout;
     assert_contains!(plan, "tiny guest\n", "cut off only the scratch resource on");
