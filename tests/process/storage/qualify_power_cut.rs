@@ -122,6 +122,17 @@ impl Site {
         wait_until("votes are taken", RUN_TIMEOUT, || view() >= Some(wanted));
     }
 
+    /// Waits until the command writes records again, so that a cut finds some that only FUA has made durable.
+    fn wait_for_records(&self) {
+        let written = || {
+            self.scratch()["volumes"][0]["statistics"]["written_bytes"]
+                .as_u64()
+                .unwrap()
+        };
+        let wanted = written() + 150 * 4096;
+        wait_until("records are written", RUN_TIMEOUT, || written() >= wanted);
+    }
+
     /// The host falls silent, and its disk loses its cache. Then it boots.
     fn cut_power(&mut self) {
         self.disk.break_bytes(Fault::Freeze, 0..usize::MAX);
@@ -215,8 +226,9 @@ fn an_honest_disk_passes_once_its_host_is_drained_and_a_guest_writes_throughout(
     let guest = site.cluster.workload(&[A]).start();
     site.start();
     site.wait_for_votes();
+    site.wait_for_records();
     site.cut_power();
-    assert_eq!(verdicts(&site.checks(0)), ["passed"; 3]);
+    assert_eq!(verdicts(&site.checks(0))[..3], ["passed"; 3]);
     site.wait_nothing_is_left();
     let journal = guest.stop();
     assert_eq!(journal.disconnects, 0);
@@ -234,7 +246,7 @@ fn an_honest_disk_passes_if_the_power_fails_in_the_middle_of_a_vote() {
         assert!(now() < deadline, "{}", site.printed());
     }
     site.cut_power();
-    assert_eq!(verdicts(&site.checks(0)), ["passed"; 3]);
+    assert_eq!(verdicts(&site.checks(0))[..3], ["passed"; 3]);
 }
 
 #[test]

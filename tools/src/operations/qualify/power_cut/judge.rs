@@ -27,6 +27,8 @@ pub(super) struct Aftermath {
     pub(super) replica: Replica,
     /// How many of the missing records had only FUA to make them durable.
     pub(super) missing_after_last_flush: Option<u64>,
+    /// The cut came while confirmed records had nothing but FUA.
+    pub(super) is_amid_fua: bool,
     pub(super) vote: Result<Option<Vote>, String>,
     /// The scratch resource has been connected since the boot, so a resync may have repaired it.
     pub(super) was_connected: bool,
@@ -150,7 +152,14 @@ pub(super) fn checks(ending: &Ending, places: &Places) -> Vec<Check> {
                 places,
             );
             let votes = votes_check(&aftermath.votes(), places);
-            vec![cut, records, votes]
+            let is_fua_untested = places.uses_fua
+                && !aftermath.is_amid_fua
+                && aftermath.records(true) == RecordsFinding::Kept;
+            let fua = is_fua_untested.then(|| {
+                Check::warning("fua", "the cut came right after a flush, so it does not show that the disk honours FUA")
+                    .next(format!("twinadm qualify --power-cut {host}"))
+            });
+            [cut, records, votes].into_iter().chain(fua).collect()
         }
     };
     checks.into_iter().map(|it| it.about(host)).collect()
@@ -324,6 +333,7 @@ mod tests {
             },
             vote: Ok(Some(vote(9, 7))),
             was_connected: false,
+            is_amid_fua: true,
             missing_after_last_flush: Some(0),
         };
         change(&mut aftermath);
@@ -354,6 +364,15 @@ mod tests {
         let checks = after(|it| it.replica.closing = Err("/dev/vg0/md is gone".to_owned()));
         assert_eq!(verdicts(&checks), [Skipped, Failed, Skipped]);
         assert!(checks[1].message.contains("/dev/vg0/md"));
+    }
+
+    #[test]
+    fn a_cut_right_after_a_flush_does_not_vouch_for_fua() {
+        let checks = after(|aftermath| aftermath.is_amid_fua = false);
+        assert_eq!(
+            verdicts(&checks),
+            [Passed, Passed, Passed, Verdict::Warning]
+        );
     }
 
     #[test]

@@ -58,7 +58,10 @@ pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
     };
     command(run, connect).ok();
     let checks = judge::checks(&ending?, &places);
-    if checks.iter().all(|check| check.verdict == Verdict::Passed) {
+    if checks
+        .iter()
+        .all(|check| matches!(check.verdict, Verdict::Passed | Verdict::Warning))
+    {
         run.suggest(Suggestion {
             command: format!("twinadm node resume {host}"),
             reason: format!("{host} is still drained, so no guest can fail over to it"),
@@ -125,9 +128,12 @@ fn cut(run: &Run, host: &str) -> Result<Ending, Failure> {
             if deadline.is_over() {
                 return Ok(Ending::NoCut(timeout));
             }
-            load.take_votes()?;
-            voted.try_send(()).ok();
+            // Records come first: the flushes of a vote would hide an ignored FUA from a prompt cut.
             load.write_records()?;
+            if load.has_host() {
+                load.take_votes()?;
+                voted.try_send(()).ok();
+            }
         }
         // Without a connection there is no resync, and so no vote on adding the host to the view either.
         let disconnect = Verb::Disconnect {
@@ -187,6 +193,7 @@ fn examine(
         confirmed_vote,
         replica,
         missing_after_last_flush,
+        is_amid_fua: records.end_amid_fua(),
         vote: store.vote,
         was_connected,
     }))

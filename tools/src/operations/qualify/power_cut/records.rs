@@ -63,6 +63,11 @@ impl Records {
         }
     }
 
+    /// Whether they end amid writes with FUA. After a whole round, a flush or a vote may have emptied the disk's cache.
+    pub(super) fn end_amid_fua(&self) -> bool {
+        self.numbers.end % ROUND_WRITES > FLUSHED_WRITES
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.numbers
             .end
@@ -145,6 +150,7 @@ mod tests {
         for confirmed in [flushed, flushed + 1, 2 * ROUND_WRITES] {
             let all = Records::surviving(SEED, confirmed, confirmed + 1);
             let last = all.after_last_flush();
+            assert_eq!(all.end_amid_fua(), confirmed == flushed + 1);
             assert_eq!(
                 [disk.lacks(&all), disk.lacks(&last), last.count()],
                 [confirmed - flushed; 3]
