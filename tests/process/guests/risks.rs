@@ -239,6 +239,12 @@ fn an_unmanaged_guest_is_paused_too_and_reported_until_it_is_protected() {
     let refused = cluster.adm(A, &["reexec"]);
     site.0.libvirt(A).signal(Signal::SIGCONT);
     assert_contains!(refused.exits(4), "E0623");
+    cluster.wait_both_up_to_date(A);
+    assert_contains!(
+        cluster.adm(A, &["move", RES, NAMES[B]]).exits(4),
+        "E0623",
+        "virsh shutdown shop"
+    );
     site.assert_writes("a refusal");
 
     cluster.follow_problem(B, "W0334", "twinadm guest protect");

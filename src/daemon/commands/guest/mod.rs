@@ -16,4 +16,5 @@ pub(crate) mod settle;
 pub(crate) mod start_guard;
 pub(crate) mod state;
 pub(crate) mod stop;
+pub(crate) mod stranded;
 mod vhost_disks;

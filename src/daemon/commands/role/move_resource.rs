@@ -29,6 +29,7 @@ use crate::daemon::commands::guest::migrate::{Migrate, await_old_process, migrat
 use crate::daemon::commands::guest::readiness::check_ready_to_move;
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
+use crate::daemon::commands::guest::stranded::check_stranded_guests;
 use crate::daemon::commands::node::drain::peer_is_drained;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::query::why::controller_silent;
@@ -222,9 +223,9 @@ impl Mover {
         }
         check_running(&self.settings, &self.board, resource)?;
         check_not_mapped(&self.settings, &self.board, resource)?;
-        check_forwarded_guests(&self.board, &self.peers, resource, || {
-            format!("{name} was not moved to {to}")
-        })?;
+        let refused = || format!("{name} was not moved to {to}");
+        check_forwarded_guests(&self.board, &self.peers, resource, refused)?;
+        check_stranded_guests(&self.settings, &self.board, resource, refused)?;
         let _passing =
             pass_after_snapshot(&self.settings, &self.board, &self.claims, resource, voice)?;
         wait_until_thawed(&self.settings, &self.board, &resource.name)?;

@@ -1,0 +1,51 @@
+//! Protects an unmanaged guest from a move of its resource, which takes its disk away and leaves the guest here.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, ErrorReport};
+
+use crate::daemon::operations::guest_pause::VolumeUse;
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
+use twinblk_control::guests::risk::{Management, OnDisconnect};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::libvirt::Libvirt;
+
+/// Refuses to move `resource` while a domain of libvirt would stay behind and get I/O errors. A pause would not help,
+/// since a guest never gets back a volume that was served elsewhere.
+pub(crate) fn check_stranded_guests(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    what: impl FnOnce() -> String,
+) -> Result<(), ErrorReport> {
+    let libvirt = Libvirt::of(settings.config().node(settings.node()));
+    let uses = VolumeUse::all(settings, board).into_iter();
+    let stranded = uses
+        .filter(|used| used.resource.name == resource.name)
+        .find_map(|used| {
+            let guest = RunningGuest::of(used.pid, resource, &libvirt)
+                .filter(|guest| guest.is_of_libvirt() && guest.management != Management::Managed)?;
+            let disks = guest.disks(&resource.name, used.volume_count);
+            disks
+                .iter()
+                .any(|disk| *disk < OnDisconnect::Pauses)
+                .then_some(guest)
+        });
+    let Some(guest) = stranded else {
+        return Ok(());
+    };
+    let (node, domain) = (settings.name(), quoted(&guest.name));
+    let why = format!(
+        "the unmanaged guest {} would stay on {node} without its disk, and get I/O errors",
+        guest.name
+    );
+    let report = ErrorReport::new(Code::GuestNotPaused, what(), why)
+        .next(format!("on {node}: virsh shutdown {domain}"));
+    Err(match guest.management {
+        Management::Unmanaged => report.next(format!(
+            "or, to let it move too, on {node}: twinadm guest protect {domain}"
+        )),
+        _ => report,
+    })
+}
