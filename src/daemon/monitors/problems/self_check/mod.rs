@@ -6,6 +6,7 @@
 mod caches;
 mod disks;
 mod host_name;
+mod mapped;
 mod next_start;
 mod service;
 mod storage;

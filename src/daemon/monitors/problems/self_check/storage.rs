@@ -13,6 +13,7 @@ use replicator::types::Instant;
 use twinblk_host::disk_users::{guest_or_loop, how_to_end};
 use twinblk_host::storage_hazards::{Hazard, Inspection};
 
+use super::mapped::Mapped;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -27,6 +28,7 @@ struct Storage {
     state_dir: PathBuf,
     /// The data and metadata disks that are attached, each with the name of its resource.
     disks: Vec<(String, PathBuf)>,
+    mapped: Vec<Mapped>,
 }
 
 /// Inspects the storage periodically, and whenever a disk is attached or detached.
@@ -77,6 +79,7 @@ impl Storage {
             node: settings.name().to_owned(),
             state_dir: settings.state_dir().to_owned(),
             disks,
+            mapped: Mapped::all(settings, board),
         }
     }
 
@@ -93,6 +96,11 @@ impl Storage {
             found.extend(hazards.map(|hazard| self.problem(name, disk, hazard).about(name)));
         }
         found.extend(self.direct_writer());
+        let disks = self.disks.iter().map(|(_, disk)| disk.as_path());
+        let own_files = Vec::from_iter(disks.chain([self.state_dir.as_path()]));
+        for mapped in &self.mapped {
+            found.extend(mapped.inspect(&self.node, &own_files));
+        }
         found
     }
 

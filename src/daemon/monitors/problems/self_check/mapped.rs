@@ -1,0 +1,154 @@
+//! Reports uses of a mapped volume that work until the first failure, such as swapping to it: the daemon may then wait
+//! for memory that only its own writes could free.
+
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, Problem};
+use replicator::types::Failover;
+use twinblk_host::disk_identity::sysfs;
+
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+
+/// A resource with mapped volumes on this host.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Mapped {
+    resource: String,
+    /// Such as `/dev/nbd0`.
+    devices: Vec<String>,
+    /// A cluster manager would have to map it on the survivor, and `forward` forbids that while the peer is away.
+    blocks_failover: bool,
+}
+
+impl Mapped {
+    pub(super) fn all(settings: &Settings, board: &Board) -> Vec<Self> {
+        let resources = settings.resources().all().into_iter();
+        let mapped = resources.filter_map(|resource| {
+            let devices = board.read(|board| {
+                let mapped = board.resources.get(&resource.id())?.mapped.values();
+                Some(Vec::from_iter(mapped.map(|mapped| mapped.device.clone())))
+            })?;
+            (!devices.is_empty()).then(|| Self {
+                resource: resource.name.clone(),
+                devices,
+                blocks_failover: resource.forward && resource.failover == Failover::Manual,
+            })
+        });
+        mapped.collect()
+    }
+
+    /// `own_files`: the daemon's state directory and disks. May block.
+    pub(super) fn inspect(&self, node: &str, own_files: &[&Path]) -> Vec<Problem> {
+        let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
+        let holds = |path: &Path| device_of(path).is_some_and(|device| self.is_beneath(&device));
+        self.problems(node, &swaps, own_files, holds)
+    }
+
+    /// Whether the block device with this directory in sysfs is one of the volumes, a partition of one, or stacked on one.
+    fn is_beneath(&self, device: &Path) -> bool {
+        let device = fs::canonicalize(device).unwrap_or_default();
+        let mut names = self
+            .devices
+            .iter()
+            .filter_map(|path| Path::new(path).file_name());
+        let mut lower = fs::read_dir(device.join("slaves"))
+            .into_iter()
+            .flatten()
+            .flatten();
+        names.any(|name| device.iter().any(|part| part == name))
+            || lower.any(|entry| self.is_beneath(&entry.path()))
+    }
+
+    fn problems(
+        &self,
+        node: &str,
+        swaps: &str,
+        own_files: &[&Path],
+        holds: impl Fn(&Path) -> bool,
+    ) -> Vec<Problem> {
+        let name = &self.resource;
+        let problem = |what: String, why: &str, step: String| {
+            Problem::new(
+                Code::StorageUnsafe,
+                format!("{name} is mapped on {node}, and {what}"),
+            )
+            .about(name)
+            .why(why)
+            .steps([step])
+        };
+        let deadlock = "the daemon may wait for a request that only it can serve";
+        let swaps = swaps
+            .lines()
+            .skip(1)
+            .filter_map(|line| line.split_whitespace().next());
+        let swaps = swaps
+            .map(|path| path.replace("\\040", " "))
+            .filter(|path| holds(Path::new(path)));
+        let swaps = swaps.map(|path| {
+            problem(
+                format!("holds the swap area {path}"),
+                deadlock,
+                format!("on {node}: swapoff {}", quoted(&path)),
+            )
+        });
+        let files = own_files.iter().filter(|path| holds(path)).map(|path| {
+            problem(
+                format!("holds twinblk's own {}", path.display()),
+                deadlock,
+                "move it to local storage".to_owned(),
+            )
+        });
+        let forwarding = self.blocks_failover.then(|| {
+            problem(
+                "has forward = true".to_owned(),
+                "if this host fails, the other one cannot map it",
+                format!("twinadm set {name}.forward false --restart"),
+            )
+        });
+        swaps.chain(files).chain(forwarding).collect()
+    }
+}
+
+/// The directory in sysfs of a block device, or of the one that holds a file.
+fn device_of(path: &Path) -> Option<PathBuf> {
+    let found = fs::metadata(path).ok()?;
+    Some(sysfs(if found.file_type().is_block_device() {
+        found.rdev()
+    } else {
+        found.dev()
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use test_common::TestDir;
+
+    #[test]
+    fn swap_and_own_files_on_a_mapped_volume_are_reported_through_any_layer() {
+        let dir = TestDir::new("mapped");
+        for device in ["nbd1/nbd1p2", "dm-0/slaves/nbd1", "dm-1/slaves/nbd10"] {
+            fs::create_dir_all(dir.join(device)).unwrap();
+        }
+        let mapped = Mapped {
+            resource: "files".to_owned(),
+            devices: vec!["/dev/nbd1".to_owned()],
+            blocks_failover: true,
+        };
+        let swaps = "Filename Type\nnbd1/nbd1p2 partition\ndm-1 partition\n";
+        let holds = |path: &Path| mapped.is_beneath(&dir.join(path));
+        let found = mapped.problems("a", swaps, &["dm-0", "dm-1"].map(Path::new), holds);
+        let expected = [
+            "holds the swap area nbd1/nbd1p2",
+            "holds twinblk's own dm-0",
+            "has forward = true",
+        ];
+        assert_eq!(
+            Vec::from_iter(found.into_iter().map(|problem| problem.what)),
+            expected.map(|what| format!("files is mapped on a, and {what}"))
+        );
+    }
+}
