@@ -43,6 +43,10 @@ pub(super) struct StorageCheck {
 impl StorageCheck {
     /// The problems of the last inspection that has ended.
     pub(super) fn check(&mut self, settings: &Settings, board: &Board) -> Vec<Problem> {
+        // An arbitrator may serve hundreds of clusters, and without ZFS their threads would find nothing.
+        if !settings.node().is_data() && !Path::new("/sys/module/zfs").exists() {
+            return Vec::new();
+        }
         if let Some(Ok(found)) = self
             .running
             .take_if(|thread| thread.is_finished())
