@@ -144,6 +144,8 @@ impl Lab {
                 definition,
             )?;
         }
+        // The model writes to blocks that the guest does not use, also while that runs.
+        self.insist(A, &format!("set {name}.shareable=true --restart"))?;
         let keys = [
             ("domain", DOMAIN),
             ("on-demote", ON_DEMOTE),
