@@ -14,10 +14,9 @@ use replicator::admin::{
 };
 
 use super::control_socket::CONTROL_SOCKET;
-use crate::daemon::commands::guest::libvirt_hook::{disk_sockets, refusal_without_daemon};
+use crate::daemon::commands::guest::libvirt_hook::{action_of, refusal_without_daemon};
 use crate::daemon::os::emergency_log;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
-use crate::daemon::workloads::hypervisor::guest_state::state_layout;
 
 /// First argument of this process. The others: configuration directory, run directory, domain, operation.
 pub(crate) const HOOK: &str = "--libvirt-hook";
@@ -44,8 +43,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     };
     let definition = io::read_to_string(io::stdin().take(INPUT_LEN_MAX)).unwrap_or_default();
     let domain = domain.to_string_lossy().into_owned();
-    let mut action = LibvirtAction::new(operation, domain, disk_sockets(&definition));
-    action.state = state_layout(&definition).ok();
+    let action = action_of(operation, domain, &definition);
     let Some(report) = refusal(Path::new(config_dir), Path::new(run_dir), &action) else {
         return ExitCode::SUCCESS;
     };

@@ -21,6 +21,7 @@ use crate::daemon::state::board::{Board, BoardState, Presence};
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
+use crate::daemon::workloads::hypervisor::guest_state::state_layout;
 use twinblk_control::guests::definition::{Source, sources};
 use twinblk_control::policy::libvirt_hook::{Facts, Refusal, Served, Verdict, decide};
 use twinblk_host::config::{self, Config, Earlier, ResourceConfig};
@@ -126,6 +127,17 @@ fn refusal_of_blank_state(
     let why = format!("this host lacks its {part}, and twinblkd does not answer");
     let next = format!("once the daemon runs: twinadm start {}", resource.name);
     Some(ErrorReport::new(Code::LibvirtActionRefused, what, why).next(next))
+}
+
+/// What the daemon needs to know of an operation on a domain with this `definition`.
+pub(crate) fn action_of(
+    operation: LibvirtOperation,
+    domain: String,
+    definition: &str,
+) -> LibvirtAction {
+    let mut action = LibvirtAction::new(operation, domain, disk_sockets(definition));
+    action.state = state_layout(definition).ok();
+    action
 }
 
 /// The Unix sockets through which a domain with this definition can write to its disks.
