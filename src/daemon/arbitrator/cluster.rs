@@ -110,6 +110,7 @@ impl Cluster {
             publishers.self_check,
             &node.quorum,
             &node.reporter,
+            &node.peers,
         );
         let cluster = Self {
             key: node.settings.cluster(),

@@ -623,6 +623,7 @@ fn monitors(
             publishers.self_check,
             &node.quorum,
             &node.reporter,
+            &node.peers,
         )),
         Box::new(DomainMonitor::new(
             &node.settings,

@@ -53,4 +53,15 @@ fn a_guest_on_the_backing_disk_of_an_attached_replica_is_reported() {
     });
     cluster.wait_problem(B, "W0218", "open for writing");
     guest.wait().unwrap();
+    cluster.adm(B, &["reexec"]).ok();
+    cluster.wait_both_up_to_date(A);
+    cluster.wait_problem(B, "W0218", "could write to its backing disk");
+    // Dates have whole seconds, so a verify in the second of the last sighting does not count.
+    wait_until("a verify ends it", Duration::from_secs(60), || {
+        cluster.adm(B, &["verify", RES, "--wait"]).ok();
+        !cluster
+            .adm(B, &["status", "-o", "json"])
+            .stdout
+            .contains("W0218")
+    });
 }

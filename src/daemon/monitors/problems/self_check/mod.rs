@@ -4,6 +4,7 @@
 //! Only `status` uses the results.
 
 mod caches;
+mod direct_writes;
 mod disks;
 mod host_name;
 mod mapped;
@@ -18,6 +19,7 @@ use std::{fs, thread};
 
 use replicator::admin::{ErrorId, Problem, Severity};
 
+use self::direct_writes::DirectWrites;
 use self::next_start::NextStart;
 use self::storage::StorageCheck;
 use crate::daemon::commands::disk::former_paths;
@@ -26,6 +28,7 @@ use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{apply, backup};
 use crate::daemon::hooks::findings::fence_hook_finding;
 use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::settings::Settings;
@@ -51,6 +54,8 @@ pub(crate) struct SelfCheck {
     reporter: Arc<Reporter>,
     next_start: NextStart,
     storage: StorageCheck,
+    direct_writes: DirectWrites,
+    peers: Arc<PeerClient>,
 }
 
 impl SelfCheck {
@@ -60,6 +65,7 @@ impl SelfCheck {
         publisher: Publisher<subject::SelfCheck>,
         quorum: &Arc<QuorumHandle>,
         reporter: &Arc<Reporter>,
+        peers: &Arc<PeerClient>,
     ) -> Self {
         Self {
             settings: Arc::clone(settings),
@@ -69,6 +75,8 @@ impl SelfCheck {
             reporter: Arc::clone(reporter),
             next_start: NextStart::new(settings),
             storage: StorageCheck::default(),
+            direct_writes: DirectWrites::load(settings.state_dir()),
+            peers: Arc::clone(peers),
         }
     }
 }
@@ -114,9 +122,22 @@ impl SelfCheck {
     fn check(&mut self) -> Vec<Problem> {
         let mut of_node = self.next_start.check(&self.settings, &self.board);
         of_node.extend(caches::unflushed(&self.settings, &self.board));
-        of_node.extend(self.storage.check(&self.settings, &self.board));
+        of_node.extend(
+            self.storage
+                .check(&self.settings, &self.board, &mut self.direct_writes),
+        );
         if !self.settings.node().is_data() {
             return of_node;
+        }
+        self.direct_writes.settle(|| {
+            let of_peer = self.peers.peer_status(None).map(|status| *status);
+            Vec::from_iter(of_peer.into_iter().chain([self.reporter.status(None)]))
+        });
+        for resource in self.settings.resources().all() {
+            of_node.extend(
+                self.direct_writes
+                    .problem(&resource.name, self.settings.name()),
+            );
         }
         let files = self.next_start.files();
         let mut found = disks::unlinked(&self.settings, &self.board, files);

@@ -13,6 +13,7 @@ use replicator::types::Instant;
 use twinblk_host::disk_users::{guest_or_loop, how_to_end};
 use twinblk_host::storage_hazards::{Hazard, Inspection};
 
+use super::direct_writes::DirectWrites;
 use super::mapped::Mapped;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::state::board::Board;
@@ -36,23 +37,29 @@ struct Storage {
 pub(super) struct StorageCheck {
     inspected: Storage,
     due: Option<Instant>,
-    running: Option<JoinHandle<Vec<Problem>>>,
+    running: Option<JoinHandle<(Vec<Problem>, Option<String>)>>,
     found: Vec<Problem>,
 }
 
 impl StorageCheck {
     /// The problems of the last inspection that has ended.
-    pub(super) fn check(&mut self, settings: &Settings, board: &Board) -> Vec<Problem> {
+    pub(super) fn check(
+        &mut self,
+        settings: &Settings,
+        board: &Board,
+        direct_writes: &mut DirectWrites,
+    ) -> Vec<Problem> {
         // An arbitrator may serve hundreds of clusters, and without ZFS their threads would find nothing.
         if !settings.node().is_data() && !Path::new("/sys/module/zfs").exists() {
             return Vec::new();
         }
-        if let Some(Ok(found)) = self
+        if let Some(Ok((found, written))) = self
             .running
             .take_if(|thread| thread.is_finished())
             .map(JoinHandle::join)
         {
             self.found = found;
+            direct_writes.note_open(written);
         }
         let (storage, now) = (Storage::in_use(settings, board), clock::now());
         if self.running.is_none() && (storage != self.inspected || Some(now) >= self.due) {
@@ -87,7 +94,8 @@ impl Storage {
         }
     }
 
-    fn inspect(&self) -> Vec<Problem> {
+    /// Also returns the resource that has a direct writer.
+    fn inspect(&self) -> (Vec<Problem>, Option<String>) {
         let mut inspection = Inspection::default();
         let of_votes = inspection.of_zfs(&self.state_dir);
         let mut found =
@@ -99,13 +107,15 @@ impl Storage {
                 .chain(inspection.of_zfs(disk));
             found.extend(hazards.map(|hazard| self.problem(name, disk, hazard).about(name)));
         }
-        found.extend(self.direct_writer());
+        let writer = self.direct_writer();
+        let written = writer.as_ref().and_then(|problem| problem.resource.clone());
+        found.extend(writer);
         let disks = self.disks.iter().map(|(_, disk)| disk.as_path());
         let own_files = Vec::from_iter(disks.chain([self.state_dir.as_path()]));
         for mapped in &self.mapped {
             found.extend(mapped.inspect(&self.node, &own_files));
         }
-        found
+        (found, written)
     }
 
     /// An attach refuses such a writer, but no lock keeps out one that comes later.
