@@ -109,10 +109,13 @@ impl Devices {
             DiskCommand::Read(range)
             | DiskCommand::Write { range, .. }
             | DiskCommand::Zeroes { range, .. } => {
-                let start = row.place_of(range.start());
-                let places = row.locate(*range).map(|it| it.place);
-                let (first, last) =
-                    places.fold((start, start), |(min, max), it| (min.min(it), max.max(it)));
+                let (first, last) = if row.is_several() {
+                    let start = row.place_of(range.start());
+                    let places = row.locate(*range).map(|it| it.place);
+                    places.fold((start, start), |(min, max), it| (min.min(it), max.max(it)))
+                } else {
+                    (0, 0)
+                };
                 Devices {
                     first,
                     last,
