@@ -207,13 +207,26 @@ fn volumes_work_with(new: &[usize]) {
     cluster.kill_and_compare_disks();
 }
 
-/// The host `new` is upgraded first. Until its peer follows, both send plain frames, whatever it is configured with.
-fn compression_waits_for_the_peer_of(new: usize) {
+/// The host `new` is upgraded first. Keys that its peer does not know are refused. With a peer before 0.4.0, both send
+/// plain frames, whatever it is configured with.
+fn new_keys_wait_for_the_peer_of(new: usize) {
     let Some(released) = released_dir() else {
         return;
     };
     let (mut cluster, old) = (released_cluster(&released), A + B - new);
     upgrade(&mut cluster, &[new], A);
+    for key in ["disk.fua=false", "vm-web.unmanaged=true"] {
+        assert_contains!(cluster.adm(new, &["set", key]).stderr, "E0511");
+    }
+    if cluster.adm(old, &["--version"]).ok().contains(" 0.4.") {
+        cluster
+            .adm(new, &["set", "net.compression=lz4", "--yes"])
+            .ok();
+        cluster.attach(A).write(0, &log_lines(4 << 20)).unwrap();
+        wait_compression(&cluster, A, |shown| shown["state"] == "on");
+        cluster.kill_and_compare_disks();
+        return;
+    }
     let refused = cluster.adm(new, &["set", "net.compression=lz4"]);
     assert_contains!(refused.stderr, "E0511");
     let only_here = ["set", "net.compression=lz4", "--no-apply"];
@@ -349,14 +362,14 @@ fn volumes_work_if_only_the_second_host_is_old() {
 
 #[test]
 #[ignore = "needs the released programs: cargo xtask mixed"]
-fn compression_waits_if_only_the_first_host_is_new() {
-    compression_waits_for_the_peer_of(A);
+fn new_keys_wait_if_only_the_first_host_is_new() {
+    new_keys_wait_for_the_peer_of(A);
 }
 
 #[test]
 #[ignore = "needs the released programs: cargo xtask mixed"]
-fn compression_waits_if_only_the_second_host_is_new() {
-    compression_waits_for_the_peer_of(B);
+fn new_keys_wait_if_only_the_second_host_is_new() {
+    new_keys_wait_for_the_peer_of(B);
 }
 
 #[test]
