@@ -92,6 +92,7 @@ impl Access {
             Command::ArrivePaused { .. }
             | Command::CheckFiles { .. }
             | Command::NotifyRelay { .. }
+            | Command::PauseForwarded { .. }
             | Command::Tunnel { .. }
             | Command::TunnelCheck { .. } => Self::Peer,
         }

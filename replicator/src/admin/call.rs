@@ -87,6 +87,9 @@ pub enum Command {
     /// List or change the records of operations.
     #[allow(missing_docs, reason = "explained above")]
     Operation { request: OperationRequest },
+    /// Between daemons: pause the forwarded guests of `resources` that need it, until this connection ends.
+    #[allow(missing_docs, reason = "explained above")]
+    PauseForwarded { resources: Vec<String> },
     /// Start or stop a guest, a service or the cluster.
     Power(PowerRequest),
     /// Check or prepare a host for a guest or service.

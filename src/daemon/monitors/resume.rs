@@ -1,4 +1,4 @@
-//! Resumes the guests that were paused for a restart of the daemon, once their disks are connected again.
+//! Resumes the guests that were paused for a planned interruption, once their disks are connected again.
 //!
 //! Being served is not enough: without a reconnect delay, QEMU fails the first two requests after any interruption.
 
@@ -9,17 +9,19 @@ use std::time::Duration;
 
 use replicator::admin::{Code, Problem, Severity};
 use replicator::io::clock;
-use replicator::types::{Instant, VolumeId};
+use replicator::types::{ConnectionState, Instant, Role, VolumeId};
 
 use super::reconnect::{CONNECT_TIMEOUT, may_reconnect};
 use super::scheduler::Monitor;
 use crate::daemon::operations::guest_pause::PARALLEL_MAX;
 use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
+use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::{READS_TO_CONNECT, nbd_nodes, read_node};
 
 /// Finds the pauses of a refused `reexec`, and retries those that are overdue.
@@ -36,10 +38,25 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct ResumeMonitor {
     settings: Arc<Settings>,
     board: Board,
+    peers: Arc<PeerClient>,
     publisher: Publisher<subject::Resume>,
     pauses: Pauses,
     /// By process.
     overdue_at: BTreeMap<i32, Instant>,
+    /// [`forwarded_count`] at the last pass.
+    forwarded_count: usize,
+}
+
+/// The number of connections that this node forwards. It drops when the Primary interrupts them.
+fn forwarded_count(board: &BoardState) -> usize {
+    let shards = board
+        .resources
+        .values()
+        .filter_map(|known| known.shard.as_ref());
+    shards
+        .filter(|shard| shard.engine.role == Role::Secondary)
+        .map(|shard| shard.nbd_clients.len())
+        .sum()
 }
 
 /// Why a guest stays paused.
@@ -53,14 +70,17 @@ impl ResumeMonitor {
     pub(crate) fn new(
         settings: &Arc<Settings>,
         board: &Board,
+        peers: &Arc<PeerClient>,
         publisher: Publisher<subject::Resume>,
     ) -> Self {
         let mut monitor = Self {
             settings: Arc::clone(settings),
             board: board.clone(),
+            peers: Arc::clone(peers),
             publisher,
             pauses: Pauses::of(settings.run_dir()),
             overdue_at: BTreeMap::new(),
+            forwarded_count: 0,
         };
         // The first status has them, so that `reexec` can wait for their end.
         let all = monitor.pauses.all();
@@ -70,6 +90,36 @@ impl ResumeMonitor {
         monitor
     }
 
+    /// Whether this node forwards clients to a Primary that is not about to interrupt them.
+    fn is_forwarded(&self, resource: &ResourceConfig) -> bool {
+        resource.forward
+            && !self.pauses.is_held(&resource.name)
+            && self.board.engine(resource, |engine| {
+                engine.peer_role == Role::Primary && engine.connection == ConnectionState::Connected
+            })
+    }
+
+    /// Whether the Primary serves as many clients as this node forwards. Only the Primary sees a handshake end.
+    fn is_attached_on_peer(&self, resource: &ResourceConfig) -> bool {
+        let count = self.board.read(|board| {
+            board
+                .shard_state(resource.id())
+                .map_or(0, |shard| shard.nbd_clients.len())
+        });
+        self.peers
+            .peer_status(Some(&resource.name))
+            .is_some_and(|status| {
+                let volumes = status
+                    .resources
+                    .iter()
+                    .flat_map(|resource| &resource.volumes);
+                volumes
+                    .map(|volume| volume.nbd_clients as usize)
+                    .sum::<usize>()
+                    >= count
+            })
+    }
+
     fn resume(&self, pause: &Pause) -> Result<(), Obstacle> {
         let resources = Vec::from_iter(
             pause
@@ -77,13 +127,19 @@ impl ResumeMonitor {
                 .iter()
                 .filter_map(|name| self.settings.resources().named(name)),
         );
+        let forwarded = Vec::from_iter(
+            resources
+                .iter()
+                .filter(|resource| self.is_forwarded(resource)),
+        );
+        let is_forwarded = |id| forwarded.iter().any(|resource| resource.id() == id);
         let is_served = |board: &BoardState| {
             let is_ending = board.again || board.stopping;
             !is_ending
                 && resources.len() == pause.resources.len()
-                && resources
-                    .iter()
-                    .all(|resource| may_reconnect(board, resource.id()))
+                && resources.iter().all(|resource| {
+                    is_forwarded(resource.id()) || may_reconnect(board, resource.id())
+                })
         };
         if !self.board.read(is_served) {
             return Err(Obstacle::NotServed);
@@ -101,8 +157,15 @@ impl ResumeMonitor {
                 let mut clients = board
                     .shard_state(*resource)
                     .into_iter()
-                    .flat_map(|shard| shard.nbd_clients.iter());
-                clients.any(|client| client.pid == Some(pause.pid) && client.place == *place)
+                    .flat_map(|shard| shard.nbd_clients.iter())
+                    .filter(|client| client.pid == Some(pause.pid));
+                match is_forwarded(*resource) {
+                    // Only the Primary knows which volume a connection has.
+                    true => {
+                        clients.count() >= disks.iter().filter(|(_, of, _)| of == resource).count()
+                    }
+                    false => clients.any(|client| client.place == *place),
+                }
             })
         };
         let read_all = || {
@@ -115,11 +178,19 @@ impl ResumeMonitor {
         self.board
             .wait(CONNECT_TIMEOUT, |board| is_connected(board).then_some(()))
             .ok_or(Obstacle::NotConnected)?;
+        if !forwarded
+            .iter()
+            .all(|resource| self.is_attached_on_peer(resource))
+        {
+            return Err(Obstacle::NotConnected);
+        }
         // QEMU connects in the background, and takes the connection up with its next request.
         read_all()?;
         let may_run = || {
-            self.board
-                .read(|board| is_served(board) && is_connected(board))
+            forwarded.iter().all(|resource| self.is_forwarded(resource))
+                && self
+                    .board
+                    .read(|board| is_served(board) && is_connected(board))
         };
         if !self
             .pauses
@@ -176,15 +247,17 @@ impl ResumeMonitor {
 impl Obstacle {
     fn problem(&self, guest: &str, resource: &str) -> Problem {
         let cause = match self {
-            Self::NotServed => "its volumes are not served here".to_owned(),
+            Self::NotServed => {
+                "its volumes are not served here, nor forwarded to a Primary".to_owned()
+            }
             Self::NotConnected => "its disks have not reconnected".to_owned(),
             Self::Hypervisor(fault) => guest_fault(fault),
         };
-        Problem::new(Code::GuestAwaitsDisks, format!("{guest} has been paused since the daemon restarted: {cause}"))
+        Problem::new(Code::GuestAwaitsDisks, format!("{guest} is paused until it has its disks again: {cause}"))
             .why("it would get I/O errors if it ran now; the daemon keeps trying")
             .steps([
                 format!("twinadm why {resource}"),
-                format!("if the other host has served {resource} meanwhile, kill the guest, and start it on the Primary"),
+                format!("if {resource} has moved to the other host meanwhile, kill the guest, and start it on the Primary"),
             ])
             .about(resource)
     }
@@ -202,7 +275,12 @@ impl Monitor for ResumeMonitor {
         }
     }
 
+    fn has_news(&self, board: &BoardState) -> bool {
+        forwarded_count(board) != self.forwarded_count
+    }
+
     fn run(&mut self) {
+        self.forwarded_count = self.board.read(forwarded_count);
         let (all, this, mut left) = (self.pauses.all(), &*self, Vec::new());
         for batch in all.chunks(PARALLEL_MAX) {
             thread::scope(|scope| {

@@ -63,6 +63,7 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::notifications::Notifier;
 use crate::daemon::operations::claims::Claims;
+use crate::daemon::operations::guest_pause::forwarded::pause_for_peer;
 use crate::daemon::operations::report::send_status;
 use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;
@@ -609,6 +610,9 @@ impl ControlHandler for Dispatcher {
                     stream,
                 } => {
                     return self.tunnel(resource).serve(*ticket, *stream, answers);
+                }
+                Command::PauseForwarded { resources } => {
+                    return pause_for_peer(&self.settings, &self.board, resources, answers);
                 }
                 _ => self.carry_out_call(call, asker, answers),
             },

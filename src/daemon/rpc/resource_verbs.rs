@@ -35,6 +35,7 @@ use crate::daemon::commands::volume::refresh_guest::refresh_guest;
 use crate::daemon::commands::volume::resize::{Resize, ResizeOrder, report_room};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
+use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::Shards;
@@ -126,6 +127,11 @@ pub(crate) fn carry_out(
         Verb::Disconnect { resource, peer } => {
             let resource = &*find(&resource)?;
             check_peer(settings, peer.as_deref())?;
+            let (name, voice) = (&resource.name, &mut Voice::new(answers));
+            let what = format!("{name} stays connected");
+            let mut forwarded = ForwardedPause::new(settings, board);
+            forwarded.here(std::slice::from_ref(name), &what, voice)?;
+            forwarded.on_peer(peers, Some(name), &what, voice)?;
             set_connected(settings, board, shards, resource, false, timeout)
         }
         Verb::PauseSync { resource } => {

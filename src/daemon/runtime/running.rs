@@ -68,6 +68,7 @@ use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::Carrier;
 use crate::daemon::operations::ENTRY_POINTS;
 use crate::daemon::operations::cancel::{Cause, end_backups};
+use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
 use crate::daemon::operations::guest_pause::{Scope, pause_guests};
 use crate::daemon::os::listeners::{Inherited, InheritedSockets, KeptListeners};
 use crate::daemon::os::log::message_ids;
@@ -466,9 +467,14 @@ impl Running {
     fn stop(self, again: bool) -> bool {
         // `reexec` has done this while it could refuse, but a guest may have been started or resumed since.
         let scope = if again { Scope::Fragile } else { Scope::All };
-        if let Err(failure) = pause_guests(&self.node.settings, &self.node.board, scope, &mut || ())
-        {
-            let report = failure.report("the daemon stops all the same".to_owned());
+        let (settings, board) = (&self.node.settings, &self.node.board);
+        let what = "the daemon stops all the same";
+        let here = pause_guests(settings, board, scope, &mut || ())
+            .map(drop)
+            .map_err(|failure| failure.report(what.to_owned()));
+        let mut forwarded = ForwardedPause::new(settings, board);
+        let there = forwarded.on_peer(&self.node.peers, None, what, &mut Voice::new(&mut Nobody));
+        for report in [here, there].into_iter().filter_map(Result::err) {
             tracing::error!(id = report.id, "{}; {}", report.why, report.what);
         }
         if again {
@@ -671,6 +677,7 @@ fn monitors(
         Box::new(ResumeMonitor::new(
             &node.settings,
             &node.board,
+            &node.peers,
             publishers.resume,
         )),
         Box::new(GuestRiskMonitor::new(

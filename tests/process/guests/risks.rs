@@ -13,7 +13,7 @@ use test_common::files::{edit, sparse_file, write_with_mode};
 use super::{Hosts, libvirt_of};
 use crate::alone::qemu_guest::{initramfs, kernel};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
-use crate::support::programs::{am_root, built, have, wait_until};
+use crate::support::programs::{am_root, built, have, program, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const DOMAIN: &str = "shop";
@@ -32,25 +32,31 @@ while true; do
 done
 ";
 
-/// Two hosts, and a Linux guest on `kvm-a` with libvirt's default error policy, which twinblk does not know.
-struct Site(Hosts);
+/// Two hosts, and a Linux guest on the given one with libvirt's default error policy, which twinblk does not know.
+struct Site(Hosts, usize);
 
 impl Drop for Site {
     fn drop(&mut self) {
         // `Hosts` misses a guest whose command line names no volume.
         self.0.cluster.kill_all(&[A, B]);
-        self.0.libvirt(A).kill_guests();
+        self.0.libvirt(self.1).kill_guests();
     }
 }
 
 impl Site {
-    /// The guest's disk is a file, or else the volume of [`RES`]. `programs`: those of `kvm-a`, if not this build.
+    /// The guest's disk is a file, or else the volume of [`RES`]. `programs`: those of its host, if not this build.
     fn begin(is_on_file: bool, programs: Option<&Path>) -> Option<Self> {
+        Self::on(A, is_on_file, programs)
+    }
+
+    /// `kvm-a` is Primary, so a guest on `kvm-b` is forwarded.
+    fn on(host: usize, is_on_file: bool, programs: Option<&Path>) -> Option<Self> {
         let kernel = kernel().filter(|_| have(&["libvirtd", "virsh", "unshare"]) && am_root())?;
         let mut cluster = Cluster::new(
             &Setup::default()
                 .timing("relaxed")
                 .tls("required")
+                .resource(if host == B { "forward = true\n" } else { "" })
                 .disk_len(8 << 20),
         );
         let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
@@ -60,10 +66,10 @@ impl Site {
             edit(&cluster.config_file(), |text| text.replace(&table, &with));
         }
         if let Some(programs) = programs {
-            cluster.install_packages(A, programs).unwrap();
+            cluster.install_packages(host, programs).unwrap();
         }
         cluster.bring_up();
-        let site = Self(Hosts::of(cluster, libvirts));
+        let site = Self(Hosts::of(cluster, libvirts), host);
         let [image, initrd, console, file] =
             ["shop.img", "initrd", "console", "shop.xml"].map(|name| site.path(name));
         sparse_file(&image, 8 << 20);
@@ -72,7 +78,7 @@ impl Site {
             true => format!("<disk type='file'><source file='{image}'/>"),
             false => format!(
                 "<disk type='network'><source protocol='nbd' name='{RES}'><host transport='unix' socket='{}'/></source>",
-                site.0.cluster.nbd_socket(A).display()
+                site.0.cluster.nbd_socket(host).display()
             ),
         };
         let definition = format!(
@@ -94,7 +100,7 @@ impl Site {
     }
 
     fn virsh(&self, words: &[&str]) -> String {
-        self.0.libvirt(A).virsh(words).ok()
+        self.0.libvirt(self.1).virsh(words).ok()
     }
 
     fn state(&self) -> String {
@@ -295,6 +301,66 @@ fn an_unmanaged_guest_is_paused_too_and_reported_until_it_is_protected() {
 }
 
 #[test]
+fn a_forwarded_guest_writes_through_every_planned_interruption() {
+    let Some(mut site) = Site::on(B, false, None) else {
+        return;
+    };
+    site.0.cluster.adm(A, &["reexec"]).ok();
+    site.assert_writes("reexec");
+
+    // A client of its own keeps the resource on the Primary.
+    let client = site.0.cluster.attach(A);
+    site.restart_service();
+    drop(client);
+
+    let cluster = &site.0.cluster;
+    for node in [A, B] {
+        cluster.wait_both_up_to_date(A);
+        cluster.adm(node, &["disconnect", RES]).ok();
+        cluster.wait_problem(B, "W0343", DOMAIN);
+        assert_eq!(site.state(), "paused");
+        cluster.adm(node, &["connect", RES]).ok();
+        site.assert_writes("disconnect");
+    }
+    cluster.wait_both_up_to_date(A);
+    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    site.assert_writes("a move");
+}
+
+#[test]
+fn a_forwarded_guest_writes_on_when_the_primary_stops_for_good() {
+    let Some(mut site) = Site::on(B, false, None) else {
+        return;
+    };
+    site.0.cluster.terminate(A, LIMIT);
+    site.assert_writes("SIGTERM");
+}
+
+#[test]
+#[ignore = "TWINBLK_TEST_RELEASED names a directory with the programs of 0.4.0"]
+fn a_guest_that_an_older_peer_forwards_is_not_interrupted() {
+    let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
+    let Some(site) = Site::on(B, false, Some(released.as_ref())) else {
+        return;
+    };
+    let cluster = &site.0.cluster;
+    assert_contains!(cluster.adm(A, &["reexec"]).exits(4), "E0623", "its version");
+    site.assert_writes("a refusal");
+    site.virsh(&["destroy", DOMAIN]);
+    cluster.wait_status(B, "it has left", |status| {
+        status["volumes"][0]["nbd_clients"] == 0
+    });
+    cluster.adm(A, &["move", RES, NAMES[B]]).ok();
+    // The older node takes a forwarded client, too.
+    cluster.wait_both_up_to_date(B);
+    program(
+        "qemu-io",
+        &["-f", "raw", &cluster.nbd_uri(A), "-c", "write 0 4k"],
+    )
+    .ok();
+}
+
+#[test]
 #[ignore = "TWINBLK_TEST_RELEASED names a directory with the programs of 0.4.0"]
 fn an_upgrade_pauses_the_guest_for_a_daemon_that_does_not() {
     let released = std::env::var_os("TWINBLK_TEST_RELEASED").unwrap();
@@ -376,7 +442,12 @@ fn a_guest_without_a_table_is_a_warning_unless_it_is_intended_or_from_before_the
     let forwarded = start(drive(B));
     cluster.wait_problem(B, "W0344", "mail on kvm-b");
     for words in [&["reexec"][..], &["move", RES, NAMES[B]]] {
-        assert_contains!(cluster.adm(A, words).exits(4), "E0623", "mail on kvm-b");
+        assert_contains!(
+            cluster.adm(A, words).exits(4),
+            "E0623",
+            "on kvm-b",
+            "cannot be paused"
+        );
     }
     drop(forwarded);
     cluster.wait_no_problem(B, "W0344");

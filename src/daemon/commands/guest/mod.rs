@@ -2,7 +2,6 @@
 
 pub(crate) mod arrival;
 pub(crate) mod check;
-pub(crate) mod forwarded;
 pub(crate) mod generations;
 pub(crate) mod kills;
 pub(crate) mod libvirt_hook;

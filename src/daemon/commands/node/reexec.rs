@@ -21,7 +21,6 @@ use replicator::types::{Role, VoterSet};
 use super::adjust::{self, config_in_force, is_away, load_usable};
 use super::hung_disk::hanging_disk;
 use crate::daemon::commands::disk::attach::needs_peers_disk;
-use crate::daemon::commands::guest::forwarded::check_forwarded_guests;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::resource::idle_clients::{
@@ -33,6 +32,7 @@ use crate::daemon::commands::role::majority::votes_seen;
 use crate::daemon::commands::volume::add::size_in_force;
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::claims::Claims;
+use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
 use crate::daemon::operations::guest_pause::{Scope, pause_guests};
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
@@ -92,19 +92,18 @@ pub(crate) fn reexec(
     voice.remind_after(WORTH_TELLING, progress);
     let prepared = check_reexec(settings, board, claims, quorum).and_then(|(passings, scope)| {
         let progress = || format!("{} is pausing the guests that need it", settings.name());
-        for resource in settings.resources().all() {
-            voice.remind_after(SPEAKS_AFTER, progress);
-            check_forwarded_guests(board, peers, &resource, || not_again(settings))?;
-        }
+        voice.remind_after(WORTH_TELLING, progress);
+        let mut forwarded = ForwardedPause::new(settings, board);
+        forwarded.on_peer(peers, None, &not_again(settings), &mut voice)?;
         let paused = pause_guests(settings, board, scope, &mut || {
             voice.remind_after(SPEAKS_AFTER, progress)
         });
         let paused = paused.map_err(|failure| failure.report(not_again(settings)))?;
         // The rehearsal and the pauses took a while, so check again.
         check_still_possible(settings, board)?;
-        Ok((passings, paused))
+        Ok((passings, forwarded, paused))
     });
-    let (passings, _paused) = match prepared {
+    let (passings, forwarded, _paused) = match prepared {
         Ok(prepared) => prepared,
         Err(report) => return answers.send(&Response::Error(report)),
     };
@@ -114,7 +113,7 @@ pub(crate) fn reexec(
         return answers.send(&Response::Error(report));
     }
     // Kept until this process ends.
-    let _held = ManuallyDrop::new(passings);
+    let _held = ManuallyDrop::new((passings, forwarded));
     tracing::info!(
         "reexec: restarting as {}",
         settings.program_path().display()

@@ -23,7 +23,6 @@ use super::change_role::client_names;
 use super::pre_promote::check_peer_agrees;
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
-use crate::daemon::commands::guest::forwarded::check_forwarded_guests;
 use crate::daemon::commands::guest::kills::{KillWatch, name_kill};
 use crate::daemon::commands::guest::migrate::{Migrate, await_old_process, migrate_or};
 use crate::daemon::commands::guest::readiness::check_ready_to_move;
@@ -40,6 +39,7 @@ use crate::daemon::commands::volume::map::check_not_mapped;
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::claims::Claims;
+use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
 use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
@@ -224,7 +224,6 @@ impl Mover {
         check_running(&self.settings, &self.board, resource)?;
         check_not_mapped(&self.settings, &self.board, resource)?;
         let refused = || format!("{name} was not moved to {to}");
-        check_forwarded_guests(&self.board, &self.peers, resource, refused)?;
         check_stranded_guests(&self.settings, &self.board, resource, refused)?;
         let _passing =
             pass_after_snapshot(&self.settings, &self.board, &self.claims, resource, voice)?;
@@ -266,6 +265,8 @@ impl Mover {
             stop,
             voice,
         )?;
+        let mut forwarded = ForwardedPause::new(&self.settings, &self.board);
+        forwarded.on_peer(&self.peers, Some(name), &refused(), voice)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
         let stop = match stop {
             Stop::Migrates => migrate_or(&self.settings, &self.board, Stop::Wished, resource),

@@ -3,6 +3,7 @@
 //!
 //! Invariant: from before such a pause until after the resume, a [`Pause`] names the guest.
 
+pub(crate) mod forwarded;
 pub(crate) mod record;
 pub(crate) mod upgrade;
 
@@ -89,6 +90,8 @@ impl VolumeUse {
 pub(crate) enum Scope {
     /// All that a long interruption would hurt.
     All,
+    /// The same on a Secondary, where not even a managed guest is resumed after an I/O error.
+    Forwarded,
     /// Only those that even a short one would hurt.
     Fragile,
     /// None, because the next program would not resume them. A fragile guest is then an error.
@@ -232,13 +235,14 @@ fn pause(
             return Ok(());
         };
         for disk in guest.disks(&used.resource.name, used.volume_count) {
-            needs_pause |= disk.needs_pause(guest.management == Management::Managed);
+            needs_pause |= disk
+                .needs_pause(guest.management == Management::Managed && scope != Scope::Forwarded);
             is_fragile |= disk.is_fragile();
         }
         reachable = reachable.or(guest.control.map(|control| (guest.name, control)));
     }
     match scope {
-        Scope::All if needs_pause => {}
+        Scope::All | Scope::Forwarded if needs_pause => {}
         Scope::Fragile if is_fragile => {}
         Scope::Nobody if is_fragile => return Err(Cause::Downgrade),
         _ => return Ok(()),

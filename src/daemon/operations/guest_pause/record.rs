@@ -91,11 +91,7 @@ impl Pauses {
 
     /// Waits for resumes that are under way, and prevents others until the file is closed.
     pub(super) fn lock_to_pause(&self, may_wait: &mut dyn FnMut() -> bool) -> io::Result<File> {
-        // Other users could hold the lock.
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.0)?;
+        self.create()?;
         let lock = File::open(&self.0)?;
         loop {
             match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
@@ -125,6 +121,33 @@ impl Pauses {
         Ok(fs::remove_file(self.file(pid)).is_ok())
     }
 
+    /// Announces an interruption of the forwarded guests of `resource`, until the file is closed.
+    pub(super) fn hold(&self, resource: &str) -> io::Result<File> {
+        self.create()?;
+        let hold = File::create(self.hold_file(resource))?;
+        flock(&hold, FlockOperation::LockShared)?;
+        Ok(hold)
+    }
+
+    pub(crate) fn is_held(&self, resource: &str) -> bool {
+        match File::open(self.hold_file(resource)) {
+            Ok(hold) => flock(&hold, FlockOperation::NonBlockingLockExclusive).is_err(),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+
+    fn create(&self) -> io::Result<()> {
+        // Other users could hold the locks.
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.0)
+    }
+
+    fn hold_file(&self, resource: &str) -> PathBuf {
+        self.0.join(format!("{resource}.hold"))
+    }
+
     fn file(&self, pid: i32) -> PathBuf {
         self.0.join(pid.to_string())
     }
@@ -135,6 +158,17 @@ mod tests {
     use test_common::TestDir;
 
     use super::*;
+
+    #[test]
+    fn a_resource_is_held_until_its_last_interruption_is_over() {
+        let dir = TestDir::new("holds");
+        let pauses = Pauses::of(&dir);
+        for hold in ["web"; 2].map(|resource| pauses.hold(resource).unwrap()) {
+            assert!(pauses.is_held("web") && !pauses.is_held("mail"));
+            flock(&hold, FlockOperation::Unlock).unwrap();
+        }
+        assert!(!pauses.is_held("web"));
+    }
 
     #[test]
     fn a_pause_is_kept_until_its_guest_is_resumed_or_gone() {

@@ -57,7 +57,7 @@ pub(super) fn fragile(
     let problem = match disks.worst {
         worst if is_forwarded && worst.is_fragile() => {
             let what = format!(
-                "{name} on {host} may get I/O errors if the Primary of {resource} restarts or moves"
+                "{name} on {host} may get I/O errors if it loses its connection to the Primary of {resource}"
             );
             Problem::new(Code::ForwardedGuestGetsErrors, what).about(resource)
         }

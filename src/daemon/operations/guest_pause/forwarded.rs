@@ -1,0 +1,202 @@
+//! Pauses the guests that run on the Secondary, as they do after `virsh migrate`, while the Primary restarts or moves.
+//!
+//! The Primary asks for the pause, and keeps the connection of that request open until the interruption has happened.
+//! The Secondary holds its guests until then, so a Primary that gives up or dies has nothing to undo.
+
+use std::fs::File;
+use std::io;
+use std::time::Duration;
+
+use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Response};
+use replicator::io::clock;
+use replicator::types::{ConnectionState, Role};
+
+use super::record::Pauses;
+use super::{Cause, NotPaused, PAUSE_TIMEOUT, POLL_INTERVAL, Scope, VolumeUse, pause_all};
+use crate::daemon::net::dial::words;
+use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::wire::Wire;
+use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::progress::{Voice, WORTH_TELLING};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::settings::Settings;
+use twinblk_host::libvirt::Libvirt;
+
+/// The longest silence of a Secondary that is pausing guests.
+const LINE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Keeps forwarded guests paused until it is dropped, even if others could not be paused.
+pub(crate) struct ForwardedPause<'a> {
+    settings: &'a Settings,
+    board: &'a Board,
+    request: Option<Wire>,
+    holds: Vec<File>,
+}
+
+impl<'a> ForwardedPause<'a> {
+    pub(crate) fn new(settings: &'a Settings, board: &'a Board) -> Self {
+        Self {
+            settings,
+            board,
+            request: None,
+            holds: Vec::new(),
+        }
+    }
+
+    /// Has the peer pause the guests that it forwards to this node, for one resource or for all. `what` heads an error.
+    pub(crate) fn on_peer(
+        &mut self,
+        peers: &PeerClient,
+        only: Option<&str>,
+        what: &str,
+        voice: &mut Voice<'_>,
+    ) -> Result<(), ErrorReport> {
+        let resources = self.forwarding(Role::Primary, |name| only.is_none_or(|only| only == name));
+        if resources.is_empty() {
+            return Ok(());
+        }
+        let peer = self.settings.peer_name();
+        let refused = |why| ErrorReport::new(Code::GuestNotPaused, what, why);
+        let why = match self.ask(peers, resources.clone(), voice) {
+            Ok(Response::Done { .. }) => return Ok(()),
+            Ok(Response::Error(report)) if report.id != ErrorId::BadRequest.code() => {
+                format!("on {peer}, {}", report.why)
+            }
+            Ok(_) => match resources
+                .iter()
+                .find(|name| !is_unused_on_peer(peers, name))
+            {
+                Some(name) => format!(
+                    "{peer} may forward a guest on {name}, and its version cannot pause that"
+                ),
+                None => return Ok(()),
+            },
+            Err(error) => {
+                let why = format!(
+                    "{peer} may forward guests, and has not confirmed their pause: {}",
+                    words(&error)
+                );
+                return Err(refused(why).next("run the command again when it answers"));
+            }
+        };
+        Err(refused(why)
+            .next("migrate that guest back with virsh; then run the command again")
+            .next("or shut it down; then run the command again"))
+    }
+
+    /// Pauses the guests that this node forwards to the peer, for `resources`. `what` heads an error.
+    pub(crate) fn here(
+        &mut self,
+        resources: &[String],
+        what: &str,
+        voice: &mut Voice<'_>,
+    ) -> Result<(), ErrorReport> {
+        let (settings, run_dir) = (self.settings, self.settings.run_dir());
+        let resources = self.forwarding(Role::Secondary, |name| {
+            resources.iter().any(|wanted| wanted == name)
+        });
+        let mut uses = VolumeUse::all(settings, self.board);
+        uses.retain(|used| resources.contains(&used.resource.name));
+        let mut hold = |used: &VolumeUse| {
+            let resource = used.resource.name.clone();
+            let held = Pauses::of(run_dir).hold(&resource);
+            held.map(|file| self.holds.push(file))
+                .map_err(|error| NotPaused {
+                    resource,
+                    cause: Cause::System(error),
+                })
+        };
+        let libvirt = Libvirt::of(settings.config().node(settings.node()));
+        let mut on_wait = || {
+            voice.remind_after(WORTH_TELLING, || {
+                format!("{} is pausing the guests that it forwards", settings.name())
+            })
+        };
+        uses.iter()
+            .try_for_each(&mut hold)
+            .and_then(|()| {
+                pause_all(
+                    run_dir,
+                    &libvirt,
+                    uses,
+                    Scope::Forwarded,
+                    PAUSE_TIMEOUT,
+                    &mut on_wait,
+                )
+            })
+            .map(drop)
+            .map_err(|failure| failure.report(what.to_owned()))
+    }
+
+    /// The wanted resources with `role` that can have forwarded clients. Without the data link, those are cut off already.
+    fn forwarding(&self, role: Role, is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+        let all = self.settings.resources().all().into_iter();
+        all.filter(|resource| resource.forward && is_wanted(&resource.name))
+            .filter(|resource| {
+                self.board.engine(resource, |engine| {
+                    engine.role == role && engine.connection == ConnectionState::Connected
+                })
+            })
+            .map(|resource| resource.name.clone())
+            .collect()
+    }
+
+    fn ask(
+        &mut self,
+        peers: &PeerClient,
+        resources: Vec<String>,
+        voice: &mut Voice<'_>,
+    ) -> io::Result<Response> {
+        let call = Call::new(
+            Command::PauseForwarded { resources },
+            Some(self.settings.peer_name()),
+        );
+        let wire = peers
+            .call(self.settings.peer(), &call, Asker::DAEMON)
+            .map_err(|report| io::Error::other(report.why))?;
+        let wire = self.request.insert(wire);
+        let deadline = clock::now().plus(PAUSE_TIMEOUT + LINE_TIMEOUT);
+        while clock::now() < deadline {
+            match wire.first_answer(LINE_TIMEOUT)? {
+                Response::Progress { message } => voice.tell(message),
+                answer => return Ok(answer),
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+/// Whether the peer confirms that no process there has the resource, with or without a connection.
+fn is_unused_on_peer(peers: &PeerClient, resource: &str) -> bool {
+    peers.peer_status(Some(resource)).is_some_and(|status| {
+        status.resources.iter().all(|resource| {
+            resource.idle_clients.is_empty()
+                && resource
+                    .volumes
+                    .iter()
+                    .all(|volume| volume.nbd_clients == 0)
+        })
+    })
+}
+
+/// Answers [`Command::PauseForwarded`]. TCP keepalive ends the connection of a dead host.
+pub(crate) fn pause_for_peer(
+    settings: &Settings,
+    board: &Board,
+    resources: &[String],
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let mut pause = ForwardedPause::new(settings, board);
+    let paused = pause.here(resources, "a guest is not paused", &mut Voice::new(answers));
+    answers.send(&paused.map_or_else(Response::Error, |()| Response::Done {
+        changed: !pause.holds.is_empty(),
+        message: "the guests that need it are paused".to_owned(),
+    }))?;
+    while !pause.holds.is_empty()
+        && !answers.is_gone()
+        && board
+            .wait(POLL_INTERVAL, |board| board.stopping.then_some(()))
+            .is_none()
+    {}
+    Ok(())
+}
