@@ -311,18 +311,18 @@ impl Ownership {
     }
 }
 
-/// The guest that keeps the process `pid`, which is no guest, from writing to the volume at `place`. Drops the claims
+/// The guest that keeps a tool, with a `pid` if it is local, from writing to the volume at `place`. Drops the claims
 /// of guests that have ended, so that the next write need not ask about them.
 pub fn guest_beside_tool(
     ownership: &mut Ownership,
     place: usize,
-    pid: i32,
+    pid: Option<i32>,
     sharing: Sharing,
     host: &impl Processes,
 ) -> Option<Process> {
     let excludes = |claim: &Claim| {
         claim.place == place
-            && claim.process.pid != pid
+            && Some(claim.process.pid) != pid
             && !claim.is_stale()
             && sharing.excludes_others(claim.process)
     };

@@ -73,6 +73,14 @@ pub(crate) fn open_call(
     call: &OutgoingCall<'_>,
     preamble: &[u8; PREAMBLE_LEN],
 ) -> io::Result<Wire> {
+    negotiate_call(call, preamble).map(|(wire, _)| wire)
+}
+
+/// Like [`open_call`], and returns the version that the other node has chosen.
+pub(super) fn negotiate_call(
+    call: &OutgoingCall<'_>,
+    preamble: &[u8; PREAMBLE_LEN],
+) -> io::Result<(Wire, u16)> {
     // A certificate proves more than a port.
     let privileged = call.privileged && call.security.is_none();
     let stream = dial(call.from, call.to, privileged, call.deadline)?;
@@ -93,21 +101,22 @@ pub(crate) fn open_call(
         let client = Connection::Client(client.map_err(io::Error::other)?);
         wire = wire.secure(client, call.deadline)?;
     }
-    introduce(&mut wire, preamble, call)?;
-    Ok(wire)
+    let version = introduce(&mut wire, preamble, call)?;
+    Ok((wire, version))
 }
 
-fn introduce(
+/// Sends `preamble`, and returns the version in which the other node accepts it.
+pub(super) fn introduce(
     wire: &mut Wire,
-    preamble: &[u8; PREAMBLE_LEN],
+    preamble: &[u8],
     call: &OutgoingCall<'_>,
-) -> io::Result<()> {
+) -> io::Result<u16> {
     wire.write_all(preamble)?;
     let mut reply = [0; PREAMBLE_REPLY_LEN];
     wire.read_until(&mut reply, call.deadline)?;
     let reply = PreambleReply::parse(&reply).map_err(io::Error::other)?;
     match reply.status {
-        PreambleStatus::Accepted => Ok(()),
+        PreambleStatus::Accepted => Ok(reply.version),
         status => Err(io::Error::other((call.refusal)(status))),
     }
 }

@@ -5,21 +5,54 @@
 //! ([`super::origin`]).
 
 use core::time::Duration;
-use std::io;
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use replicator::io::clock;
-use replicator::protocol::{ForwardPreamble, PreambleStatus};
+use replicator::protocol::{ForwardPreamble, PreambleReply, PreambleStatus, VersionRange};
 
-use super::dial::{OTHER_TLS, OutgoingCall, open_call, words};
+use super::dial::{OTHER_TLS, OutgoingCall, introduce, negotiate_call, words};
 use super::security::Security;
 use super::udp::source_for;
 use super::wire::Wire;
 
 /// Time for a call: a client that cannot be forwarded is refused within a second.
 const CALL_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// The form of a forward in which the Secondary names the [`ClientKind`].
+const FORM_WITH_KIND: u16 = 2;
+
+/// The forms of a forward that this daemon speaks.
+pub(crate) const FORMS: VersionRange = VersionRange {
+    min: VersionRange::FORWARD.min,
+    max: FORM_WITH_KIND,
+};
+
+/// The program behind a forwarded client, which only the Secondary can see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ClientKind {
+    Unknown = 0,
+    Guest = 1,
+    Tool = 2,
+}
+
+impl ClientKind {
+    /// Asks the Secondary that has sent `preamble`, unless it is too old to say. Waits up to [`CALL_TIMEOUT`].
+    pub(crate) fn ask(wire: &mut Wire, preamble: &ForwardPreamble) -> io::Result<Self> {
+        let Some(version @ FORM_WITH_KIND) = preamble.versions.newest_common(FORMS) else {
+            return Ok(Self::Unknown);
+        };
+        let (status, mut byte) = (PreambleStatus::Accepted, [0]);
+        wire.write_all(&PreambleReply { status, version }.encode())?;
+        wire.read_until(&mut byte, clock::now().plus(CALL_TIMEOUT))?;
+        let mut kinds = [Self::Guest, Self::Tool].into_iter();
+        Ok(kinds
+            .find(|kind| byte == [*kind as u8])
+            .unwrap_or(Self::Unknown))
+    }
+}
 
 /// Connects to the peer for NBD clients.
 #[derive(Debug, Default)]
@@ -39,7 +72,12 @@ impl Caller {
     ///
     /// # Errors
     /// A message that says why there is no connection.
-    pub fn call(&self, preamble: &ForwardPreamble, path: usize) -> Result<Wire, String> {
+    pub(crate) fn call(
+        &self,
+        preamble: &ForwardPreamble,
+        kind: ClientKind,
+        path: usize,
+    ) -> Result<Wire, String> {
         let Some(&to) = self.peer.get(path) else {
             return Err("the other node has no such address".to_owned());
         };
@@ -53,7 +91,10 @@ impl Caller {
             cluster: preamble.cluster,
             nodes: [preamble.from, preamble.to],
         };
-        let opened = open_call(&call, &preamble.encode()).and_then(|wire| {
+        let opened = negotiate_call(&call, &preamble.encode()).and_then(|(mut wire, form)| {
+            if form == FORM_WITH_KIND {
+                introduce(&mut wire, &[kind as u8], &call)?;
+            }
             be_patient(wire.socket())?;
             forget_at_the_end(wire.socket())?;
             Ok(wire)

@@ -59,6 +59,7 @@ use crate::daemon::commands::snapshot::{Subject, content};
 use crate::daemon::commands::volume::delete::report_volume_use;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::migration::target::TunnelTarget;
+use crate::daemon::net::forward::ClientKind;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::notifications::Notifier;
@@ -624,11 +625,13 @@ impl ControlHandler for Dispatcher {
         answers.send_line(&line)
     }
 
-    fn take_client(&self, stream: Wire, preamble: ForwardPreamble) {
-        self.shards.send(ShardCommand::Forwarded {
-            resource: preamble.resource,
-            stream,
-        });
+    fn take_client(&self, mut stream: Wire, preamble: ForwardPreamble) {
+        match ClientKind::ask(&mut stream, &preamble) {
+            Ok(kind) => self
+                .shards
+                .send(ShardCommand::forwarded(preamble.resource, stream, kind)),
+            Err(error) => tracing::warn!(%error, "a forwarded client is disconnected"),
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use super::event_loop::Shard;
 use super::handover::{Moved, MovedTo};
 use super::resources::Resource;
 use super::vhost::VhostServer;
+use crate::daemon::net::forward::ClientKind;
 
 impl Shard {
     /// Breaks for [`ShardCommand::Stop`]. A command for a resource that was just removed is too late, and is dropped.
@@ -129,7 +130,12 @@ impl Shard {
                 self.drive_nbd(|nbd, cx| nbd.on_called(cx, Key::from_u64(forward), answer));
             }
             ShardCommand::Forwarded { resource, stream } => {
-                self.drive_nbd(|nbd, cx| nbd.on_forwarded(cx, resource, stream));
+                self.drive_nbd(|nbd, cx| {
+                    nbd.on_forwarded(cx, resource, stream, ClientKind::Unknown)
+                });
+            }
+            ShardCommand::Moved(Moved(MovedTo::Forwarded(resource, stream, kind))) => {
+                self.drive_nbd(|nbd, cx| nbd.on_forwarded(cx, resource, stream, kind));
             }
             ShardCommand::NbdAccess(access) => {
                 self.drive_nbd(|nbd, cx| nbd.set_access(cx, *access))

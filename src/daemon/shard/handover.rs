@@ -8,9 +8,13 @@
 
 use core::fmt;
 
+use replicator::types::ResourceId;
+
 use super::api::ShardCommand;
 use super::nbd::NbdHandover;
 use super::peer::LinkHandover;
+use crate::daemon::net::forward::ClientKind;
+use crate::daemon::net::wire::Wire;
 
 /// Something that one shard hands to another.
 pub struct Moved(pub(super) MovedTo);
@@ -19,12 +23,21 @@ pub struct Moved(pub(super) MovedTo);
 pub(super) enum MovedTo {
     Nbd(NbdHandover),
     Links(LinkHandover),
+    /// From the thread that has taken the peer's call.
+    Forwarded(ResourceId, Wire, ClientKind),
+}
+
+impl ShardCommand {
+    /// Like [`Self::Forwarded`], with what the peer says about the client.
+    pub(crate) fn forwarded(resource: ResourceId, stream: Wire, kind: ClientKind) -> Self {
+        Self::Moved(Moved(MovedTo::Forwarded(resource, stream, kind)))
+    }
 }
 
 impl fmt::Debug for Moved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
-            MovedTo::Nbd(_) => "Moved(nbd)",
+            MovedTo::Nbd(_) | MovedTo::Forwarded(..) => "Moved(nbd)",
             MovedTo::Links(_) => "Moved(link)",
         })
     }

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use replicator::types::ResourceId;
 
 use super::api::{ShardCommand, ShardHandle, ShardSetup, ShardSink};
+use super::handover::{Moved, MovedTo};
 use super::reactor::{LISTENER, ShardGroup, ShardQueue};
 use super::resources::engines;
 use super::{ShardThread, Shared, Surroundings, start_in};
@@ -97,6 +98,7 @@ impl Shards {
             | ShardCommand::Opened { resource, .. }
             | ShardCommand::Engine { resource, .. }
             | ShardCommand::Forwarded { resource, .. }
+            | ShardCommand::Moved(Moved(MovedTo::Forwarded(resource, ..)))
             | ShardCommand::Migration { resource, .. }
             | ShardCommand::Lock { resource, .. }
             | ShardCommand::Reserve { resource, .. }

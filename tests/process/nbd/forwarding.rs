@@ -12,7 +12,7 @@ use nbd_frontend::ClientCommand;
 use testkit::nbd::{Nbd, NbdError};
 
 use crate::nbd::tcp::{option, reply};
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup, Tcp};
 use crate::support::programs::{have, now, program, wait_for, wait_until};
 
 fn serving() -> Cluster {
@@ -101,6 +101,43 @@ fn pour(mut from: UnixStream, mut to: UnixStream) {
         && to.write_all(&buffer[..count]).is_ok()
     {}
     to.shutdown(Shutdown::Write).ok();
+}
+
+#[test]
+fn no_tool_writes_beside_a_guest_of_either_host() {
+    let cluster = Cluster::serving(
+        &Setup::default()
+            .timing("default")
+            .tcp(Tcp::Clear)
+            .resource("forward = true\n"),
+    );
+    let qemu = cluster.dir.join("qemu-system-x86");
+    std::os::unix::fs::symlink(std::env::current_exe().unwrap(), &qemu).unwrap();
+    let by_tcp = || Nbd::attach_tcp(cluster.nbd_address(A), RES, LIMIT).unwrap();
+    let (carrier, mut earlier) = (Carrier::new(&cluster, B), by_tcp());
+    let tools = || [cluster.attach(A), carrier.attach().unwrap(), by_tcp()];
+    // During a live migration, the guest is on both hosts.
+    for hosts in [&[A][..], &[A, B], &[B]] {
+        let guests = Vec::from_iter(
+            hosts
+                .iter()
+                .map(|host| Carrier::of_program(&cluster, *host, &qemu)),
+        );
+        let mut disks = Vec::from_iter(guests.iter().map(|guest| guest.attach().unwrap()));
+        for disk in disks.iter_mut().chain([&mut earlier]) {
+            disk.write(0, &[1; 4096]).unwrap();
+        }
+        for mut tool in tools() {
+            tool.write(0, &[2; 4096]).unwrap_err();
+            assert_eq!(tool.read(0, 4096).unwrap(), [1; 4096]);
+        }
+        drop(guests);
+        for mut tool in tools() {
+            wait_until("the tool writes", PATIENCE, || {
+                tool.write(0, &[3; 4096]).is_ok()
+            });
+        }
+    }
 }
 
 /// What a client of the Secondary writes is on both replicas, and both nodes' clients see one volume.

@@ -30,11 +30,12 @@ use super::Identity;
 use super::clients::Clients;
 use super::owners::VolumeOwners;
 use super::process::ClientProcess;
+use crate::daemon::net::forward::ClientKind;
 use crate::daemon::shard::api::{DeviceClaim, MigrationSide, ResourceSetup};
 use crate::daemon::shard::reactor::KeyMap;
 use crate::daemon::shard::resources::{Resource, Resources};
 use twinblk_control::policy::ownership::{
-    Claim, ClaimState, Loss, LossDetector, Ownership, Program, Sharing, Staleness,
+    Claim, ClaimState, Loss, LossDetector, Ownership, Sharing, Staleness,
 };
 
 /// Why a client may not attach.
@@ -327,33 +328,46 @@ impl Admission {
         })
     }
 
-    /// Why a client may not change the volume at `place` now: it is a tool of this host, and a guest has the volume.
+    /// Why a client may not change the volume at `place` now: it is a tool, and a guest of either host has the volume.
     ///
-    /// NBD does not say whether a client means to write, so this is asked for each write. A client of another host is
-    /// exempt, since it may be the same guest after `virsh migrate`.
+    /// NBD does not say whether a client means to write, so this is asked for each write. A client that an older peer
+    /// forwards is exempt, since it may be the same guest after `virsh migrate`.
     pub(crate) fn write_denial(
         &mut self,
         clients: &Clients,
         client: Key,
         key: Key,
+        resource: &Resource,
         place: usize,
     ) -> Option<Denial> {
-        let info = clients.get(client)?;
-        if info
-            .process
-            .as_ref()
-            .is_some_and(|process| process.id().program == Program::Guest)
-        {
+        let info = clients.get(client).filter(|info| !info.is_guest())?;
+        let (pid, is_tcp) = (info.identity.pid, info.identity.address.is_some());
+        if pid.is_none() && !is_tcp && info.forwarded_kind != ClientKind::Tool {
             return None;
         }
         let Rules {
             owners, sharing, ..
         } = self.rules.get_mut(key)?;
-        let guest = owners.guest_beside_tool(place, info.identity.pid?, *sharing)?;
-        Some(Denial::Held {
-            by: owners.describe(guest),
-            record: (!clients.is_connected(key, guest.pid)).then(|| owners.file().to_owned()),
-        })
+        let guests = || clients.guests(key, place);
+        let denial = match owners.guest_beside_tool(place, pid, *sharing) {
+            Some(guest) => Denial::Held {
+                by: owners.describe(guest),
+                record: (!clients.is_connected(key, guest.pid)).then(|| owners.file().to_owned()),
+            },
+            None if resource.setup().forward
+                && *sharing == Sharing::Exclusive
+                && guests().any(|guest| guest.identity.forwarded) =>
+            {
+                Denial::Held {
+                    by: "a guest on the other host".to_owned(),
+                    record: None,
+                }
+            }
+            None => return None,
+        };
+        // A TCP client that came first may be that guest on its way here, or another one that must not get errors.
+        let came_first = guests().map(|guest| guest.born).min() > Some(info.born);
+        (!(is_tcp && came_first)).then_some(denial)
     }
 
     /// Whether a device has a claim on the volume at `place`.

@@ -7,8 +7,10 @@ use replicator::types::slab::{Key, Slab};
 use super::process::ClientProcess;
 use super::roster::{Roster, Stage};
 use super::{Frontend, Identity, Selection};
+use crate::daemon::net::forward::ClientKind;
 use crate::daemon::shard::reactor::{KeyMap, Reactor};
 use crate::daemon::shard::resources::{Resource, Resources};
+use twinblk_control::policy::ownership::Program;
 
 /// What is known about a client, whatever its protocol.
 pub(crate) struct ClientInfo {
@@ -18,6 +20,8 @@ pub(crate) struct ClientInfo {
     pub(crate) identity: Identity,
     /// Its process, if that is known to connect again by itself and may write.
     pub(crate) process: Option<ClientProcess>,
+    /// What the peer says about it, if the peer forwards it.
+    pub(super) forwarded_kind: ClientKind,
     /// It has chosen an export that it can write to.
     can_write: bool,
     /// Sequence number of the connection; older connections have smaller ones.
@@ -27,6 +31,11 @@ pub(crate) struct ClientInfo {
 }
 
 impl ClientInfo {
+    pub(super) fn is_guest(&self) -> bool {
+        let program = self.process.as_ref().map(|process| process.id().program);
+        program == Some(Program::Guest) || self.forwarded_kind == ClientKind::Guest
+    }
+
     pub(super) fn process_id(&self) -> Option<i32> {
         self.process.as_ref().map(|it| it.id().pid)
     }
@@ -66,6 +75,7 @@ impl Clients {
             resource,
             identity,
             process,
+            forwarded_kind: ClientKind::Unknown,
             can_write: false,
             born: io.next_born(),
             stage: None,
@@ -141,6 +151,19 @@ impl Clients {
             info.resource = resource;
         }
         self.restage(resources, client, stage);
+    }
+
+    pub(crate) fn note_forwarded_kind(&mut self, client: Key, kind: ClientKind) {
+        if let Some(info) = self.all.get_mut(client) {
+            info.forwarded_kind = kind;
+        }
+    }
+
+    /// The connections by which guests of either host can write to the volume at `place`.
+    pub(super) fn guests(&self, key: Key, place: usize) -> impl Iterator<Item = &ClientInfo> {
+        let attached = self.attached(key).map(|(_, info)| info);
+        attached
+            .filter(move |info| info.is_guest() && info.can_write && info.identity.place == place)
     }
 
     pub(super) fn note_selection(

@@ -124,7 +124,7 @@ impl VolumeOwners {
     pub(super) fn guest_beside_tool(
         &mut self,
         place: usize,
-        pid: i32,
+        pid: Option<i32>,
         sharing: Sharing,
     ) -> Option<Process> {
         guest_beside_tool(&mut self.ownership, place, pid, sharing, &ANY_HOST)

@@ -23,11 +23,12 @@ use replicator::types::{ConnectionState, Instant, NodeId, ResourceId, Role};
 
 use super::shared::SharedNbd;
 use crate::daemon::net::forward;
-use crate::daemon::net::forward::Caller;
+use crate::daemon::net::forward::{Caller, ClientKind, FORMS};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::process_stat::process_began;
 use crate::daemon::shard::api::{ShardCommand, ShardHandle, ShardSetup};
 use crate::daemon::shard::frontend::{Clients, Context, Frontend, Identity, Stage};
+use crate::daemon::shard::is_guest;
 use crate::daemon::shard::net::Tls;
 use crate::daemon::shard::reactor::{Counted, NbdOp, NbdTimer, Side};
 
@@ -293,7 +294,7 @@ impl Forwarder {
         }
         let id = resource.setup().resource;
         let preamble = ForwardPreamble {
-            versions: VersionRange::FORWARD,
+            versions: FORMS,
             cluster: self.cluster,
             from: self.node,
             to: self.node.peer(),
@@ -301,8 +302,14 @@ impl Forwarder {
         };
         let (caller, queue) = (Arc::clone(&self.caller), cx.io.queue());
         let path = cx.links.data_path(on);
+        let pid = cx.clients.get(forward).and_then(|info| info.identity.pid);
         let call = move || {
-            let answer = caller.call(&preamble, path);
+            let kind = match pid.map(is_guest) {
+                Some(true) => ClientKind::Guest,
+                Some(false) => ClientKind::Tool,
+                None => ClientKind::Unknown,
+            };
+            let answer = caller.call(&preamble, kind, path);
             queue.send(ShardCommand::Called {
                 forward: forward.to_u64(),
                 answer,

@@ -31,6 +31,7 @@ use super::buffers::{Account, Pressure};
 use super::frontend::{Clients, Context, Frontend, Identity, Requester, local_identity};
 use super::reactor::{NbdOp, NbdTimer, Reactor};
 use super::resources::Resources;
+use crate::daemon::net::forward::ClientKind;
 use crate::daemon::net::wire::Wire;
 use client::Client;
 use forward::{Forwarder, Unforwarded, accept_forwarded};
@@ -146,17 +147,28 @@ impl NbdServer {
         let identity = local_identity(&socket);
         match self.forwarder.is_to_forward(cx, key, &identity) {
             Ok(true) => self.forwarder.begin(cx, key, socket, identity),
-            verdict => self
-                .sessions
-                .begin(cx, key, socket, identity, verdict.err(), None),
+            verdict => {
+                _ = self
+                    .sessions
+                    .begin(cx, key, socket, identity, verdict.err(), None)
+            }
         }
     }
 
     /// Serves a client that the peer forwards, like one on the Unix socket.
-    pub(super) fn on_forwarded(&mut self, cx: &mut Context<'_>, id: ResourceId, wire: Wire) {
-        if let Some((key, socket, tls)) = accept_forwarded(cx, id, wire) {
-            self.sessions
-                .begin(cx, key, socket, Identity::FORWARDED, None, tls);
+    pub(super) fn on_forwarded(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: ResourceId,
+        wire: Wire,
+        kind: ClientKind,
+    ) {
+        if let Some((key, socket, tls)) = accept_forwarded(cx, id, wire)
+            && let Some(client) =
+                self.sessions
+                    .begin(cx, key, socket, Identity::FORWARDED, None, tls)
+        {
+            cx.clients.note_forwarded_kind(client, kind);
         }
     }
 

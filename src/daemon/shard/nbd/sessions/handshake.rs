@@ -42,12 +42,10 @@ impl Sessions {
         identity: Identity,
         refused: Option<String>,
         tls: Option<Box<Tls>>,
-    ) {
+    ) -> Option<Key> {
         self.make_room_for_handshake(cx, Some(key));
         cx.admission.notice_removed_record(cx.clients, key);
-        let Some(resource) = cx.resources.get(key) else {
-            return;
-        };
+        let resource = cx.resources.get(key)?;
         let refusal = refused.or_else(|| describe(cx, key, cx.screen(key, &identity)));
         let process = identity
             .pid
@@ -62,7 +60,7 @@ impl Sessions {
             Ok(exports) => exports,
             Err(error) => {
                 tracing::error!(resource = resource.name(), %error, "no export to offer");
-                return;
+                return None;
             }
         };
         let session = Session::new(exports, &mut self.outbox);
@@ -76,6 +74,7 @@ impl Sessions {
             .clients
             .add(cx.io, Frontend::Nbd, Some(key), identity, process);
         self.admit(cx, key, client);
+        Some(key)
     }
 
     /// Greets a device, which has a claim on the volume that `identity` names. It is offered only that.

@@ -414,13 +414,16 @@ impl Sessions {
 fn may_write(cx: &mut Context<'_>, client: Key, volume: Volume) -> bool {
     static LOGGED: LogRateLimiter = LogRateLimiter::new();
     let key = volume.resource();
+    let Some(resource) = cx.resources.get(key) else {
+        return true;
+    };
     let Some(denial) = cx
         .admission
-        .write_denial(cx.clients, client, key, volume.place())
+        .write_denial(cx.clients, client, key, resource, volume.place())
     else {
         return true;
     };
-    let resource = cx.resources.get(key).map_or("", |resource| resource.name());
+    let resource = resource.name();
     // `qualify` puts its load on a part of the scratch volume that its guest does not use.
     if resource == QUALIFY_RESOURCE {
         return true;
