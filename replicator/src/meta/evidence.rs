@@ -13,7 +13,7 @@ mod tests;
 use crate::meta::Superblock;
 use crate::meta::page::PageBytes;
 use crate::meta::samples::volume::VolumeSamples;
-use crate::meta::samples::{self, Content, SECTOR_LEN, SECTORS_PER_BLOCK, Sample};
+use crate::meta::samples::{self, Content, SECTOR_LEN, SECTORS_PER_BLOCK, Sample, Slot};
 use crate::meta::superblock::Sampling;
 use crate::types::{BlockCount, BlockIndex, ByteOffset, DeviceIdentity, ReplicaId, VolumeRow};
 
@@ -162,7 +162,7 @@ impl Evidence {
     #[must_use]
     pub fn new(superblock: &Superblock, read: impl Fn(ByteOffset) -> Option<PageBytes>) -> Self {
         let mut slots = match superblock.sampling() {
-            Sampling::Kept => {
+            Sampling::Kept | Sampling::Stale => {
                 samples::decode(&samples::SAMPLES_OFFSETS.map(read), superblock.replica)
             }
             Sampling::Absent | Sampling::Waived => Vec::new(),
@@ -189,8 +189,15 @@ impl Evidence {
     ) -> Verdict {
         let volume = VolumeSamples::at(&mut self.volumes, place);
         let blocks = row.mapped_blocks(place, superblock.size);
-        let is_waived =
-            superblock.is_new() || superblock.sampling() == Sampling::Waived || blocks.0 == 0;
+        let is_waived = superblock.is_new()
+            || blocks.0 == 0
+            || match superblock.sampling() {
+                Sampling::Absent | Sampling::Kept => false,
+                Sampling::Waived => true,
+                Sampling::Stale => !volume
+                    .slot()
+                    .is_some_and(|slot| is_erased(&slot, blocks, disk)),
+            };
         let slot = volume.slot().filter(|_| !is_waived);
         let readings = slot
             .as_ref()
@@ -275,6 +282,16 @@ fn read_samples(samples: &[Sample], blocks: BlockCount, disk: &impl Candidate) -
     inside
         .map(|sample| (*sample, read(sample.sector)))
         .collect()
+}
+
+/// Whether the disk held data, and now has only zeroes in every sampled sector and wherever else it is searched.
+fn is_erased(slot: &Slot, blocks: BlockCount, disk: &impl Candidate) -> bool {
+    let is_zero = |(_, found): &Reading| *found == Some(Content::Zero);
+    slot.has_data()
+        && read_samples(&slot.samples, blocks, disk)
+            .iter()
+            .all(is_zero)
+        && disk.is_blank(blocks) != Some(false)
 }
 
 /// Samples of data that no write has shown to the engine, as on an adopted disk. The search ends at a read error,

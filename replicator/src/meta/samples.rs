@@ -67,6 +67,15 @@ pub(crate) struct Slot {
     pub(crate) is_lost: bool,
 }
 
+impl Slot {
+    /// Whether it tells the disk from a blank one.
+    pub(crate) fn has_data(&self) -> bool {
+        self.samples
+            .iter()
+            .any(|sample| sample.content != Content::Zero)
+    }
+}
+
 /// The slots by place; `None` for one that was never written.
 pub(crate) type Slots = Vec<Option<Slot>>;
 

@@ -90,6 +90,26 @@ fn a_blank_disk_with_the_old_identity_is_resynced_or_refused() {
 }
 
 #[test]
+fn the_only_copy_does_not_serve_after_it_was_zeroed_while_down() {
+    require!(am_root() && have(&["losetup"]));
+    let mut loops = Loops::default();
+    let mut cluster = Cluster::new(&Setup::default());
+    let disk = anonymous(&cluster, &mut loops);
+    plug(&cluster, B, &disk);
+    cluster.bring_up();
+    write(&cluster, A, 7);
+    cluster.fail_over_to(B);
+    cluster.adm(B, &["down", RES]).ok();
+    let device = open_for_writing(&disk);
+    device.write_all_at(&[0; 4096], AT).unwrap();
+    device.sync_all().unwrap();
+    drop(device);
+    assert_contains!(cluster.adm(B, &["up", RES]).exits(4), "E0449", "repair-md");
+    cluster.with_state(B, &["repair-md", RES, "--yes"]).ok();
+    cluster.adm(B, &["up", RES]).ok();
+}
+
+#[test]
 fn without_identity_only_the_unchanged_disk_serves_after_a_crash() {
     require!(am_root() && have(&["losetup"]));
     let mut loops = Loops::default();

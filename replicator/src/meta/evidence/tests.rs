@@ -150,6 +150,20 @@ fn released_metadata_accept_no_blank_disk_without_identity_until_the_operator_do
 }
 
 #[test]
+fn the_only_copy_may_be_changed_from_outside_but_not_erased() {
+    for disk in ["", "naa.1"].map(used_disk) {
+        let mut metadata = Metadata::sampled(&disk);
+        for (byte, verdict) in [(0, Verdict::Foreign), (9, Verdict::Trusted)] {
+            // Each refused attach records the writes again.
+            metadata.0.note_outside_writes(true);
+            metadata.0.note_outside_writes(true);
+            metadata.0 = Superblock::decode(&metadata.0.encode()).unwrap();
+            assert_eq!(metadata.attach(&disk.filled(0..512, byte)), verdict);
+        }
+    }
+}
+
+#[test]
 fn neither_a_disk_failure_nor_damaged_samples_let_a_stranger_in() {
     let disk = used_disk("");
     let stranger = disk.filled(0..512, 9);

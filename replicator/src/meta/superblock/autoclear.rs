@@ -21,6 +21,8 @@ pub(crate) enum Sampling {
     Kept,
     /// The content has changed in a way that the metadata account for, as after `repair-md --yes`.
     Waived,
+    /// Others have written to the only copy. Any content is accepted, but not that all data are gone.
+    Stale,
 }
 
 pub(super) fn put(page: &mut PageBytes, compat: u64) {
@@ -37,7 +39,8 @@ impl Superblock {
         match self.features.compat & (SAMPLES_KEPT | SAMPLES_WAIVED) {
             SAMPLES_KEPT => Sampling::Kept,
             SAMPLES_WAIVED => Sampling::Waived,
-            _ => Sampling::Absent,
+            0 => Sampling::Absent,
+            _ => Sampling::Stale,
         }
     }
 
@@ -47,6 +50,7 @@ impl Superblock {
             Sampling::Absent => 0,
             Sampling::Kept => SAMPLES_KEPT,
             Sampling::Waived => SAMPLES_WAIVED,
+            Sampling::Stale => SAMPLES_KEPT | SAMPLES_WAIVED,
         };
     }
 

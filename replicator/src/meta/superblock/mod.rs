@@ -240,7 +240,11 @@ impl Superblock {
     /// replica is [protected](Self::protected), and no longer counts as zeroed or as equal to the other one.
     /// `is_only_copy`: the newest view counts on no other replica.
     pub fn note_outside_writes(&mut self, is_only_copy: bool) {
+        let has_samples = matches!(self.sampling(), Sampling::Kept | Sampling::Stale);
         self.forget_content();
+        if is_only_copy && has_samples {
+            self.set_sampling(Sampling::Stale);
+        }
         if self.is_new() {
             self.bitmap_base = Some(self.replica);
             self.zero_proven = false;
