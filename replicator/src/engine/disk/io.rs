@@ -61,7 +61,7 @@ impl Engine {
         let op = Key::from_u64(op.0);
         if self.disk.shared_flush.is(op) {
             self.on_shared_flush(result, out);
-        } else {
+        } else if result.is_err() || !self.disk.hold_for_first_data(self.now, op, out) {
             self.end_disk_op(op, result, out);
         }
     }
@@ -294,6 +294,9 @@ impl Engine {
             (Some(sampler), Err(_)) => sampler.note_error(),
             (None, _) => {}
         }
+        if result.is_ok() && self.disk.record_first_data(self.now, out) {
+            return self.disk.shared_flush.await_metadata();
+        }
         let mut ended = self
             .disk
             .shared_flush
@@ -312,6 +315,7 @@ impl Engine {
         let Some(sampler) = &mut self.disk.sampler else {
             return;
         };
+        let held = sampler.take_held();
         for (op, command) in sampler.end_record(&self.config.row, result.is_ok()) {
             match (result, self.disk.ops.disk_op(op)) {
                 (Ok(()), Some((what, on))) if what != DiskOp::Late => {
@@ -320,6 +324,9 @@ impl Engine {
                 // A write that was given up has no lock on its blocks any more.
                 _ => self.end_disk_op(op, Err(result.err().unwrap_or(DiskError::Timeout)), out),
             }
+        }
+        for op in held {
+            self.handle_disk_done(OpId(op.to_u64()), result.map(|()| DiskReply::Done), out);
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! Invariant: whenever the power fails, every recorded sample is true of its disk. So an unchanged disk is always
 //! recognised. A sample is recorded only after a flush, and a write that contradicts one waits for a record without it.
+//!
+//! If a disk has no identity, its first data count as durable only once a record tells it from a blank disk.
 
 use core::time::Duration;
 use std::collections::VecDeque;
@@ -33,6 +35,8 @@ pub(super) struct Sampler {
     writing: usize,
     /// Writes that contradict one of `records`; bounded by the engine's operations in flight.
     waiting: Vec<(Key, DiskCommand)>,
+    /// Durable writes that have ended, and wait for a record that shows data; bounded likewise.
+    held: Vec<Key>,
     /// The volumes can claim more than the newest record does.
     has_news: bool,
     interval: Duration,
@@ -73,6 +77,7 @@ impl Sampler {
             records: VecDeque::new(),
             writing: 0,
             waiting: Vec::new(),
+            held: Vec::new(),
             has_news: false,
             interval: INTERVAL,
             paced_until: Instant::ZERO,
@@ -95,6 +100,22 @@ impl Sampler {
         self.records
             .iter()
             .any(|record| contradicts(row, command, record))
+    }
+
+    fn is_anonymous(&self) -> bool {
+        self.interval == INTERVAL_ANONYMOUS
+    }
+
+    /// Whether a volume has durable data, although `record` would accept a blank disk for it.
+    fn lacks_data(&self, record: &Slots) -> bool {
+        self.volumes.iter().enumerate().any(|(place, volume)| {
+            !matches!(record.get(place), Some(Some(slot)) if slot.has_data())
+                && volume.claims_data()
+        })
+    }
+
+    pub(super) fn take_held(&mut self) -> Vec<Key> {
+        core::mem::take(&mut self.held)
     }
 
     pub(super) fn has_waiting(&self) -> bool {
@@ -241,6 +262,51 @@ impl LocalDisk {
         if sampler.records.back() != Some(&slots) {
             self.write_samples(now, slots, out);
         }
+    }
+
+    /// Records the first data of a disk without identity. Returns whether such a record is on its way.
+    pub(super) fn record_first_data(&mut self, now: Instant, out: &mut Outbox) -> bool {
+        let Some(sampler) = self
+            .sampler
+            .as_ref()
+            .filter(|sampler| sampler.is_anonymous())
+        else {
+            return false;
+        };
+        let lacks_data = |record: &Slots| sampler.lacks_data(record);
+        if self.state != AttachState::Attached || !sampler.records.iter().any(lacks_data) {
+            return false;
+        }
+        if !sampler.records.back().is_some_and(lacks_data) {
+            return sampler.writing > 0;
+        }
+        self.record_samples(now, out);
+        true
+    }
+
+    /// The operation `op` has ended well. Returns whether it is a durable write that waits for
+    /// [`Self::record_first_data`]; [`Sampler::take_held`] returns it after the next record.
+    pub(super) fn hold_for_first_data(&mut self, now: Instant, op: Key, out: &mut Outbox) -> bool {
+        let Some(sampler) = self
+            .sampler
+            .as_mut()
+            .filter(|sampler| sampler.is_anonymous())
+        else {
+            return false;
+        };
+        if !self
+            .ops
+            .disk_op(op)
+            .is_some_and(|(what, _)| what.writes_durably())
+        {
+            return false;
+        }
+        sampler.end_write(op, true);
+        let waits = self.record_first_data(now, out);
+        if waits && let Some(sampler) = &mut self.sampler {
+            sampler.held.push(op);
+        }
+        waits
     }
 
     /// When newer samples are to be recorded. Not during a takeover, which waits for every operation.

@@ -69,6 +69,11 @@ impl SharedFlush {
         crate::rare!("a flush waits for a durable write beside it", if !self.beside.is_empty());
     }
 
+    /// The flush has ended well, but waits for a record of what it has made durable.
+    pub(super) fn await_metadata(&mut self) {
+        self.unproven = true;
+    }
+
     pub(super) fn awaits_proof(&self) -> bool {
         self.unproven || !self.beside.is_empty()
     }

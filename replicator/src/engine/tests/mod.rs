@@ -40,6 +40,7 @@ mod random;
 mod repairing;
 mod resync_orders;
 mod resyncs;
+mod samples;
 mod shortening;
 mod sizes;
 mod stalling;

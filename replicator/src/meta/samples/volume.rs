@@ -162,6 +162,12 @@ impl VolumeSamples {
         }
     }
 
+    /// Whether the attached disk is the replica's, and has durable data in a sampled sector.
+    pub(crate) fn claims_data(&self) -> bool {
+        let mut claims = self.tracked.iter().filter_map(|tracked| tracked.claim);
+        matches!(self.standing, Standing::Accepted) && claims.any(|claim| claim != Content::Zero)
+    }
+
     pub(crate) fn is_rejected(&self) -> bool {
         matches!(self.standing, Standing::Rejected(_))
     }
