@@ -206,6 +206,17 @@ impl Drop for Site {
     }
 }
 
+/// A cut right after a flush proves nothing about FUA, and says so.
+fn assert_honest(checks: &[Value]) {
+    match checks.get(3) {
+        None => assert_eq!(verdicts(checks), ["passed"; 3]),
+        Some(fua) => {
+            assert_eq!(verdicts(checks), ["passed", "passed", "passed", "warning"]);
+            assert_contains!(fua.to_string(), "honours FUA");
+        }
+    }
+}
+
 fn verdicts(checks: &[Value]) -> Vec<&str> {
     checks.iter().map(|it| text(it, "verdict")).collect()
 }
@@ -228,7 +239,7 @@ fn an_honest_disk_passes_once_its_host_is_drained_and_a_guest_writes_throughout(
     site.wait_for_votes();
     site.wait_for_records();
     site.cut_power();
-    assert_eq!(verdicts(&site.checks(0))[..3], ["passed"; 3]);
+    assert_honest(&site.checks(0));
     site.wait_nothing_is_left();
     let journal = guest.stop();
     assert_eq!(journal.disconnects, 0);
@@ -246,7 +257,7 @@ fn an_honest_disk_passes_if_the_power_fails_in_the_middle_of_a_vote() {
         assert!(now() < deadline, "{}", site.printed());
     }
     site.cut_power();
-    assert_eq!(verdicts(&site.checks(0))[..3], ["passed"; 3]);
+    assert_honest(&site.checks(0));
 }
 
 #[test]
