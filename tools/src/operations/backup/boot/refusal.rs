@@ -37,6 +37,8 @@ pub(super) enum Refusal {
     NotBooted,
     #[error("it has become a guest on replicated volumes")]
     Protected,
+    #[error("its definition cannot be parsed, so it may have become a guest on replicated volumes")]
+    DisksUnknown,
     #[error("its definition would let the guest read files of this host: {0}")]
     HostFiles(String),
     #[error(
@@ -87,7 +89,7 @@ impl Refusal {
                 ErrorId::NoSuchGuest,
                 "give the --name and --work-dir with which it was booted".to_owned(),
             ),
-            Self::Protected => (
+            Self::Protected | Self::DisksUnknown => (
                 ErrorId::BackupRefused,
                 format!(
                     "to free space, remove only the images in {} that this does not list: virsh domblklist {}",

@@ -135,14 +135,8 @@ impl<'a> Survey<'a> {
             let definition = self
                 .libvirt
                 .ask(&["dumpxml", "--inactive"], &[&self.record.uuid])?;
-            let is_volume = |it: &Source| matches!(it, Source::Export { socket: Some(it), .. } if !Path::new(it).starts_with(&self.instance.path));
-            self.refuse_if(
-                sources(&definition)
-                    .unwrap_or_default()
-                    .iter()
-                    .any(is_volume),
-                Refusal::Protected,
-            )?;
+            check_unprotected(&definition, &self.instance.path)
+                .map_err(|refusal| refusal.about(&self.instance))?;
         }
         let is_valuable = match self.facts().disks {
             Disks::Missing => false,
@@ -336,5 +330,42 @@ pub(super) fn domain_state(libvirt: &Libvirt, domain: &str) -> Result<Domain> {
         Ok(_) => Ok(Domain::Active),
         Err(LibvirtError::NoDomain { .. }) => Ok(Domain::Undefined),
         Err(error) => Err(error.into()),
+    }
+}
+
+/// Refuses a guest that has a volume, which is any export outside its own `directory`.
+fn check_unprotected(definition: &str, directory: &Path) -> std::result::Result<(), Refusal> {
+    let is_volume = |source: &Source| match source {
+        Source::Export {
+            socket: Some(socket),
+            ..
+        } => !Path::new(socket).starts_with(directory),
+        _ => false,
+    };
+    match sources(definition) {
+        Ok(sources) if sources.iter().any(is_volume) => Err(Refusal::Protected),
+        Ok(_) => Ok(()),
+        Err(_) => Err(Refusal::DisksUnknown),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_discarding_a_booted_backup() {
+        test_common::assert_unknown_never_permits(|[has_own_disks]| {
+            let socket = match has_own_disks {
+                Some(true) => "/boot/web/nbd",
+                Some(false) => "/run/twinblk/nbd/web.sock",
+                None => "<",
+            };
+            let definition = format!(
+                "<domain><devices><disk type='network'><source protocol='nbd' name='web/0'>\
+             <host transport='unix' socket='{socket}'/></source></disk></devices></domain>"
+            );
+            check_unprotected(&definition, Path::new("/boot/web")).is_ok()
+        });
     }
 }
