@@ -37,6 +37,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshot_board::SnapshotWork;
 use crate::daemon::workloads::hypervisor;
 use twinblk_control::controller::Order;
+use twinblk_control::guests::Fault;
 use twinblk_host::config::ResourceConfig;
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.
@@ -525,13 +526,9 @@ fn users_of(
     let (known, fault) = libvirt.map_or_else(Default::default, |uri| {
         hypervisor::guests_with(uri, &export)
     });
-    // Unless libvirt has its guest, the resource may be on a host without libvirt.
     let guest = resource.guest.as_ref();
-    let fault = fault.filter(|_| guest.is_some_and(|it| it.qemu.is_none() && it.service.is_none()));
-    let fault = fault.map(|it| {
-        let why = errors::guest_fault(&it);
-        format!("libvirt does not say which guests have it ({why})")
-    });
+    let is_libvirt_guest = guest.is_some_and(|it| it.qemu.is_none() && it.service.is_none());
+    let guests = possible_guests(known, fault, is_libvirt_guest);
     let clients = board.read(|board| {
         let clients = board
             .shard_state(resource.id())
@@ -543,7 +540,21 @@ fn users_of(
             .count()
     });
     let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
-    processes.chain(known).chain(fault).chain(clients).collect()
+    processes.chain(guests).chain(clients).collect()
+}
+
+/// The `known` guests, and a line for those that a `fault` may hide. Unless the resource has a libvirt guest, its host
+/// may lack libvirt; but one that times out is there.
+fn possible_guests(
+    mut known: Vec<String>,
+    fault: Option<Fault>,
+    is_libvirt_guest: bool,
+) -> Vec<String> {
+    if let Some(fault) = fault.filter(|fault| is_libvirt_guest || *fault == Fault::TimedOut) {
+        let why = errors::guest_fault(&fault);
+        known.push(format!("libvirt does not say which guests have it ({why})"));
+    }
+    known
 }
 
 // --- It leaves ---------------------------------------------------------------------------
@@ -690,5 +701,16 @@ mod tests {
         assert_eq!(source(InSync::only(NodeId::B)), NodeId::B);
         assert_eq!(source(InSync::only(NodeId::A)), NodeId::A);
         assert_eq!(source(InSync::BOTH), NodeId::A);
+    }
+
+    #[test]
+    fn unknown_never_permits_deleting_a_volume() {
+        for is_libvirt_guest in [false, true] {
+            test_common::assert_unknown_never_permits(|[is_unused]| {
+                let known = Vec::from_iter((is_unused == Some(false)).then(|| "web".to_owned()));
+                let fault = is_unused.is_none().then_some(Fault::TimedOut);
+                possible_guests(known, fault, is_libvirt_guest).is_empty()
+            });
+        }
     }
 }
