@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use replicator::types::NodeId;
+use replicator::types::{NodeId, ViewNumber};
 
 use super::change_role::Promote;
 use crate::daemon::commands::Outcome;
@@ -55,9 +55,13 @@ fn patience(blockers: &[Blocker], grant: Duration) -> Option<Duration> {
 }
 
 /// What the operator must type: the resource, and the view that is given up.
-fn word_for(resource: &ResourceConfig, why: &Why) -> String {
-    let number = why.view.map_or(0, |view| view.number.0);
-    format!("{}@{number}", resource.name)
+fn word_for(resource: &str, view: ViewNumber) -> String {
+    format!("{resource}@{}", view.0)
+}
+
+/// The name alone could confirm the loss of another view than the one that was reported.
+fn is_confirmed(resource: &str, view: Option<ViewNumber>, yes_lose: Option<&str>) -> bool {
+    view.is_some_and(|view| yes_lose == Some(&word_for(resource, view)))
 }
 
 /// The command `primary --force`.
@@ -156,9 +160,8 @@ pub(crate) fn forced_order(
     let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(resource.id())) else {
         return Err(controller_silent(settings));
     };
-    // The name alone could confirm the loss of another view than the one that was reported. Whether the order can
-    // do without force is decided by the controller.
-    if why.view.is_some() && yes_lose == Some(word_for(resource, &why).as_str()) {
+    // Whether the order can do without force is decided by the controller.
+    if is_confirmed(&resource.name, why.view.map(|view| view.number), yes_lose) {
         return Ok(Order::Force);
     }
     if !is_needed(&why) || is_hopeless(&why) {
@@ -251,7 +254,7 @@ fn would_lose(
         .next(format!("to see all details: twinadm why {name} {node}"))
         .next(format!(
             "to accept this loss: twinadm primary {name} --force --yes-lose={}",
-            word_for(resource, why)
+            word_for(name, why.view.map_or(ViewNumber::NONE, |view| view.number))
         ))
 }
 
@@ -328,5 +331,14 @@ mod tests {
         let silent = Blocker::NoQuorum { seen: 1 };
         assert_eq!(patience(&[silent], grant), Some(grant + SILENCE_TELLS));
         assert_eq!(patience(&[Blocker::NoReplica, silent], grant), None);
+    }
+
+    #[test]
+    fn unknown_never_permits_a_forced_promotion() {
+        test_common::assert_unknown_never_permits(|[is_reported_view, is_named]| {
+            let view = is_reported_view.map(|is_same| ViewNumber(if is_same { 7 } else { 8 }));
+            let typed = is_named.map(|is_named| if is_named { "web@7" } else { "web@0" });
+            is_confirmed("web", view, typed)
+        });
     }
 }

@@ -19,7 +19,9 @@ use replicator::meta::layout::{BITMAP_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::recovery::is_one_lost;
 use replicator::meta::superblock::unreadable_page;
 use replicator::meta::{PAGE_LEN, ReplicaState, Superblock, probe};
-use replicator::types::{BlockCount, DeviceIdentity, DiskError, NodeId, ResourceId, VolumeRow};
+use replicator::types::{
+    BlockCount, ByteLen, DeviceIdentity, DiskError, NodeId, ResourceId, VolumeRow,
+};
 
 use super::open::Devices;
 use super::outside_writes::first_written;
@@ -96,7 +98,12 @@ impl Expected {
             }
             if verdict != Verdict::Trusted && self.is_copied_to(&own, place) {
                 let known = own.devices.get(place).cloned().unwrap_or_default();
-                check_empty(path, disk, (&known, found), verdict)?;
+                check_empty(
+                    path,
+                    (&path_of(disk.file()), disk.len()),
+                    (&known, found),
+                    verdict,
+                )?;
             }
         }
         Ok(Some(evidence))
@@ -277,18 +284,17 @@ pub(super) fn is_filled(own: &Superblock, disks: &[Disk]) -> bool {
 /// Refuses a disk with data, unless these have no signature and are a copy of the replica's.
 fn check_empty(
     path: &Path,
-    disk: &Disk,
+    (opened, len): (&Path, ByteLen),
     (expected, found): (&DeviceIdentity, &DeviceIdentity),
     verdict: Verdict,
 ) -> Result<(), OpenError> {
-    let opened = path_of(disk.file());
     let failed = |error| OpenError::Os {
         path: path.to_path_buf(),
         errno: errno_of(&error),
     };
-    let content = match content_of(&opened).map_err(failed)? {
+    let content = match content_of(opened).map_err(failed)? {
         Content::Known(content) => content,
-        _ if verdict == Verdict::Related || is_blank(&opened, disk.len()).map_err(failed)? => {
+        _ if verdict == Verdict::Related || is_blank(opened, len).map_err(failed)? => {
             return Ok(());
         }
         Content::Nothing | Content::Unknown => "data",
@@ -463,5 +469,23 @@ mod tests {
         ] {
             assert!(!expected.is_written_to(&others, &configured(web), web));
         }
+    }
+
+    #[test]
+    fn unknown_never_permits_a_resync_over_an_exchanged_disk() {
+        test_common::assert_unknown_never_permits(|[is_blank, is_copy]| {
+            let directory = TestDir::new("exchanged");
+            let disk = directory.join("disk");
+            if let Some(is_blank) = is_blank {
+                fs::write(&disk, [u8::from(!is_blank); 8192]).unwrap();
+            }
+            let verdict = match is_copy {
+                Some(true) => Verdict::Related,
+                Some(false) => Verdict::Foreign,
+                None => Verdict::Unreadable,
+            };
+            let identity = &DeviceIdentity::default();
+            check_empty(&disk, (&disk, ByteLen(8192)), (identity, identity), verdict).is_ok()
+        });
     }
 }

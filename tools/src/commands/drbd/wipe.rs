@@ -98,3 +98,37 @@ fn find_behind(disk: &Path, size: u64) -> io::Result<Option<u64>> {
     file.read_exact_at(&mut page, at)?;
     Ok(decode(&page).map(|_| at))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_erasing_drbds_metadata() {
+        test_common::assert_unknown_never_permits(|[is_up_to_date, is_behind, is_drbds]| {
+            let directory = test_common::TestDir::new("wipe-drbd");
+            let disk = directory.join("disk");
+            if let Some(is_drbds) = is_drbds {
+                let mut bytes = [0; 8192];
+                bytes[4096 + 7] = 8;
+                bytes[4096 + 60..][..4].copy_from_slice(&[
+                    0x83,
+                    0x74,
+                    2,
+                    0x6b * u8::from(is_drbds),
+                ]);
+                std::fs::write(&disk, bytes).unwrap();
+            }
+            let mut resource = crate::render::samples::healthy().resources.remove(1);
+            let volume = &mut resource.volumes[0];
+            volume.disk_path = Some(disk.display().to_string());
+            volume.size_bytes = is_behind.map(|is_behind| if is_behind { 4096 } else { 8192 });
+            volume.disk = is_up_to_date.map(|is_up_to_date| match is_up_to_date {
+                true => DiskState::UpToDate,
+                false => DiskState::Outdated,
+            });
+            let mut disks = attached_disks("kvm-a", &resource).into_iter().flatten();
+            disks.any(|(disk, size)| matches!(find_behind(disk, size), Ok(Some(_))))
+        });
+    }
+}

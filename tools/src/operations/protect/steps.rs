@@ -296,14 +296,13 @@ impl<'a> Executor<'a> {
         let socket = PathBuf::from(self.facts.socket(name));
         let status = snapshot(self.hosts.context, Some(name))?;
         let volumes = status.resources.iter().flat_map(|it| &it.volumes);
-        for volume in volumes.filter(|it| it.size_bytes.is_some_and(|len| len > 0)) {
-            let export = format!("{name}/{}", volume.volume);
-            let is_blank =
-                Nbd::connect(&socket, &export, REPLY_TIMEOUT).and_then(|mut it| it.is_blank());
-            if !is_blank.map_err(|error| failed(&socket, &error))? {
-                self.task.clear_data(KEY)?;
-                return Err(Refusal::NameTaken(name.clone()).report(self.facts.domain.name()));
-            }
+        // On a Primary, only a volume that has not joined yet has no size.
+        let joined = volumes.filter_map(|volume| volume.size_bytes.map(|_| volume.volume));
+        let is_blank =
+            |volume| Nbd::connect(&socket, &format!("{name}/{volume}"), REPLY_TIMEOUT)?.is_blank();
+        if !are_blank(joined, is_blank).map_err(|error| failed(&socket, &error))? {
+            self.task.clear_data(KEY)?;
+            return Err(Refusal::NameTaken(name.clone()).report(self.facts.domain.name()));
         }
         Ok(())
     }
@@ -423,5 +422,32 @@ fn with_advice(failure: Failure, advice: &[Advice]) -> Failure {
             Failure::Report(report)
         }
         other => other,
+    }
+}
+
+/// Whether all volumes read as zeroes.
+fn are_blank(
+    volumes: impl IntoIterator<Item = u16>,
+    is_blank: impl Fn(u16) -> std::io::Result<bool>,
+) -> std::io::Result<bool> {
+    for volume in volumes {
+        if !is_blank(volume)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_never_permits_filling_a_volume() {
+        test_common::assert_unknown_never_permits(|is_blank: [_; 2]| {
+            let read =
+                |volume| is_blank[usize::from(volume)].ok_or(std::io::ErrorKind::TimedOut.into());
+            matches!(are_blank([0, 1], read), Ok(true))
+        });
     }
 }

@@ -300,7 +300,10 @@ impl<'a> Hosts<'a> {
             });
         }
         let unusable = |error| failed(&directory, &error);
-        let entries = directory.exists().then(|| fs::read_dir(&directory));
+        let entries = directory
+            .try_exists()
+            .map_err(unusable)?
+            .then(|| fs::read_dir(&directory));
         let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
         Ok(ReleaseFacts {
             files: entries

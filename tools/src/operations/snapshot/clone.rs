@@ -110,7 +110,7 @@ pub(super) fn clone(context: &Context, arguments: &cli::SnapshotClone) -> Result
 
 /// Refuses to remove a snapshot from which a clone has begun to make its resource: nothing else could finish that.
 pub(super) fn check_none_unfinished(
-    context: &Context,
+    unfinished: Result<Vec<Operation>, ErrorReport>,
     snapshot: &SnapshotName,
 ) -> Result<(), ErrorReport> {
     let SnapshotName { resource, name } = snapshot;
@@ -119,7 +119,7 @@ pub(super) fn check_none_unfinished(
         let source = ["snapshot", "clone", resource, name];
         it.kind == OperationKind::Restore && has_begun && it.command.iter().take(4).eq(source)
     };
-    let Some(clone) = task::unfinished(context)?.into_iter().find(needs_it) else {
+    let Some(clone) = unfinished?.into_iter().find(needs_it) else {
         return Ok(());
     };
     let (id, node, new) = (&clone.id, &clone.node, &clone.resource);
@@ -407,5 +407,26 @@ mod tests {
             invariant,
         );
         assert_eq!(end, (Stage::HalfWritten, true));
+    }
+
+    #[test]
+    fn unknown_never_permits_removing_a_snapshot() {
+        let snapshot = SnapshotName {
+            resource: "web".to_owned(),
+            name: "monday".to_owned(),
+        };
+        test_common::assert_unknown_never_permits(|[clones_another]| {
+            let tasks = clones_another.map(|clones_another| {
+                let source = if clones_another { "friday" } else { "monday" };
+                let mut clone = Operation::new(OperationKind::Restore, "copy");
+                clone.command = ["snapshot", "clone", "web", source]
+                    .map(str::to_owned)
+                    .into();
+                clone.data.insert("stage".to_owned(), Default::default());
+                vec![clone]
+            });
+            let silence = ErrorReport::new(ErrorId::TimedOut, "", "");
+            check_none_unfinished(tasks.ok_or(silence), &snapshot).is_ok()
+        });
     }
 }

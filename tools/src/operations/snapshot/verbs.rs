@@ -159,7 +159,7 @@ fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8,
     if steps.is_empty() {
         return Err(listing.missing(resource, name).into());
     }
-    check_none_unfinished(context, snapshot)?;
+    check_none_unfinished(task::unfinished(context), snapshot)?;
     if let Executed::DryRun(code) = task.execute(&steps, |it| {
         Ok(remove_on(context, resource, name, it.node)?)
     })? {

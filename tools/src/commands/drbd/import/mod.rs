@@ -122,6 +122,22 @@ fn written(import: &Import) -> Vec<(PathBuf, String)> {
     files
 }
 
+enum FileFate {
+    Equal,
+    Created,
+    Overwritten,
+    Kept,
+}
+
+fn fate(path: &Path, text: &str, may_overwrite: bool) -> FileFate {
+    match read_bytes(path, text.len() as u64).map_err(io::Error::from) {
+        Ok(found) if found == text.as_bytes() => FileFate::Equal,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => FileFate::Created,
+        _ if may_overwrite => FileFate::Overwritten,
+        _ => FileFate::Kept,
+    }
+}
+
 /// Writes the files that are missing, and keeps existing ones that differ. With `force` the files of resources are
 /// overwritten. The cluster's file never is: it has what DRBD does not know, such as the arbitrator.
 fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> Result<u8, Failure> {
@@ -132,13 +148,11 @@ fn write(context: &Context, directory: &Path, import: &Import, force: bool) -> R
     for (path, text) in written(import) {
         let may_overwrite = force && path != Path::new(CLUSTER_FILE);
         let path = directory.join(path);
-        match read_bytes(&path, text.len() as u64).map_err(io::Error::from) {
-            Ok(is) if is == text.as_bytes() => continue,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                steps.push(format!("create {}", path.display()))
-            }
-            _ if may_overwrite => steps.push(format!("overwrite {}", path.display())),
-            _ => {
+        match fate(&path, &text, may_overwrite) {
+            FileFate::Equal => continue,
+            FileFate::Created => steps.push(format!("create {}", path.display())),
+            FileFate::Overwritten => steps.push(format!("overwrite {}", path.display())),
+            FileFate::Kept => {
                 kept.push(path.display().to_string());
                 continue;
             }
@@ -245,5 +259,19 @@ mod tests {
                 "docs/migrating.md should show:\n{made}"
             );
         }
+    }
+
+    #[test]
+    fn unknown_never_permits_overwriting_a_file() {
+        test_common::assert_unknown_never_permits(|[is_absent]| {
+            let directory = test_common::TestDir::new("import");
+            let path = directory.join("web.toml");
+            match is_absent {
+                Some(true) => {}
+                Some(false) => std::fs::write(&path, "old").unwrap(),
+                None => std::os::unix::fs::symlink(&path, &path).unwrap(),
+            }
+            !matches!(fate(&path, "new", false), FileFate::Kept)
+        });
     }
 }

@@ -326,3 +326,23 @@ fn unknown_never_permits_dropping_a_backup_for_an_unverified_one() {
         plan.is_ok_and(|plan| plan.surplus.contains(&1))
     });
 }
+
+#[test]
+fn unknown_never_permits_a_restore() {
+    test_common::assert_unknown_never_permits(|are_images_good: [_; 2]| {
+        let mut world = World::new(&[CLUSTER, CLUSTER]);
+        world.volume(0).fill(0, 1);
+        world.volume(1).fill(0, 2);
+        world.back_up().unwrap();
+        for (volume, is_good) in (0..).zip(are_images_good) {
+            let image = world.dir.file(1, Part::Image(volume));
+            match is_good {
+                Some(true) => {}
+                Some(false) => open_for_writing(image).set_len(CLUSTER).unwrap(),
+                None => fs::remove_file(image).unwrap(),
+            }
+        }
+        let manifest = world.dir.manifest(1).unwrap();
+        super::verifier::check_restorable(&world.dir, &manifest, &mut |_| Ok(())).is_ok()
+    });
+}

@@ -573,4 +573,23 @@ mod tests {
         theirs.view_primary = Some("kvm-b".to_owned());
         assert_eq!(refusal(&known, Some(&theirs)), None);
     }
+
+    #[test]
+    fn unknown_never_permits_giving_up_a_replaced_disk() {
+        test_common::assert_unknown_never_permits(|[is_in_view, is_up, is_up_to_date]| {
+            let mut known = healthy().resources.remove(1);
+            let mut theirs = known.clone();
+            match is_in_view {
+                Some(true) => {}
+                Some(false) => known.in_sync.retain(|node| node == "kvm-a"),
+                None => known.in_sync.clear(),
+            }
+            theirs.up = is_up != Some(false);
+            theirs.volumes[0].disk = is_up_to_date.map(|is_up_to_date| match is_up_to_date {
+                true => DiskState::UpToDate,
+                false => DiskState::Outdated,
+            });
+            refusal(&known, is_up.map(|_| &theirs)).is_none()
+        });
+    }
 }
