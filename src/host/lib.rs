@@ -5,6 +5,7 @@
 //! | `config` | parses and validates the configuration |
 //! | `identity` | makes and checks keys, certificates and tokens |
 //! | `voter_store` | stores a voter's records |
+//! | `wait` | defines timeouts, and waits |
 //! | `program` | waits for a program and collects its output |
 //! | `libvirt` | runs `virsh` |
 //! | `lvm` | runs LVM, parses its reports, and reserves a thin pool's metadata snapshot |
@@ -42,3 +43,4 @@ pub mod snapshot;
 pub mod storage_hazards;
 pub mod system_error;
 pub mod voter_store;
+pub mod wait;

@@ -1,0 +1,150 @@
+//! The one way in which the management layer waits: for a thread, the peer, a disk, libvirt or a guest.
+//!
+//! `move` asks the peer, which asks its libvirt. With a number of its own at each level, the caller gives up before
+//! the callee can answer, and nobody can adapt the numbers to a slow host. So a wait names a [`Timeout`] class, and a
+//! caller adds the classes of its callee. A caller that has less time passes its [`Deadline`] down with [`within`].
+//!
+//! Leases, the guardian, the watchdog and the data path keep their own times, since safety depends on them.
+
+mod answer;
+mod clock;
+#[cfg(test)]
+mod tests;
+mod timeout;
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+pub use self::answer::{Answer, Unknown};
+pub use self::clock::{
+    Clock, Deadline, SimulatedClock, detached, inherit, now, sleep, with_clock, within,
+};
+pub use self::timeout::{SCALE_KEY, Timeout, scaled, set_scale};
+
+/// The limit of a wait that ends only with its result, or by cancellation.
+pub const FOREVER: Duration = Duration::MAX;
+
+/// The first pause between two checks. Pauses double, so a short wait ends promptly and a long one costs little.
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
+const INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// One wait. Its condition is checked at least once, and once more when the time is over.
+#[must_use]
+pub struct Wait<'a> {
+    limit: Duration,
+    deadline: Deadline,
+    interval: Duration,
+    interval_max: Duration,
+    position: Option<u64>,
+    is_cancelled: Box<dyn FnMut() -> bool + 'a>,
+}
+
+impl<'a> Wait<'a> {
+    /// Begins a wait for a [`Timeout`], a sum of them, a [`Deadline`], or the time that a user has given.
+    pub fn new(limit: impl Into<Duration>) -> Self {
+        let limit = limit.into().min(Deadline::inherited().left());
+        Self {
+            limit,
+            deadline: Deadline::after(limit),
+            interval: INTERVAL_MIN,
+            interval_max: INTERVAL_MAX,
+            position: None,
+            is_cancelled: Box::new(|| false),
+        }
+    }
+
+    /// Checks less often, up to a second apart, because each check runs a program or asks another node.
+    pub fn slow(mut self) -> Self {
+        (self.interval, self.interval_max) = (INTERVAL_MAX, 10 * INTERVAL_MAX);
+        self
+    }
+
+    /// Calls `is_cancelled` between the checks. It may also report progress to the user.
+    pub fn unless(mut self, is_cancelled: impl FnMut() -> bool + 'a) -> Self {
+        self.is_cancelled = Box::new(is_cancelled);
+        self
+    }
+
+    /// Records how far long work has come. Each new `position` restarts the limit, so only a stall ends the wait.
+    pub fn progress(&mut self, position: u64) {
+        if self.position.replace(position) != Some(position) {
+            self.deadline = Deadline::after(self.limit);
+        }
+    }
+
+    /// Pauses until the next check, in a loop that has several exits.
+    ///
+    /// # Errors
+    /// If the wait is over.
+    pub fn pause(&mut self) -> Result<(), Unknown> {
+        self.next_interval().map(sleep)
+    }
+
+    /// Calls `check` until it has a result.
+    pub fn poll<T>(mut self, mut check: impl FnMut() -> Option<T>) -> Answer<T> {
+        loop {
+            if let Some(result) = check() {
+                return Answer::Known(result);
+            }
+            if let Err(cause) = self.pause() {
+                return Answer::Unknown(cause);
+            }
+        }
+    }
+
+    /// Repeats `attempt` while it fails with an error that `is_transient`.
+    ///
+    /// # Errors
+    /// The last one of `attempt`.
+    pub fn retry<T, E>(
+        mut self,
+        is_transient: impl Fn(&E) -> bool,
+        mut attempt: impl FnMut() -> Result<T, E>,
+    ) -> Result<T, E> {
+        loop {
+            match attempt() {
+                Err(error) if is_transient(&error) && self.pause().is_ok() => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits for an event, such as a condition variable. `block` waits for it at most for the time that it is given.
+    pub fn on<T>(mut self, mut block: impl FnMut(Duration) -> Option<T>) -> Answer<T> {
+        self.interval = self.interval_max;
+        let mut result = block(Duration::ZERO);
+        loop {
+            if let Some(result) = result {
+                return Answer::Known(result);
+            }
+            match self.next_interval() {
+                Ok(interval) => result = clock::block(interval, &mut block),
+                Err(cause) => return Answer::Unknown(cause),
+            }
+        }
+    }
+
+    /// Waits for a message of another thread.
+    pub fn recv<T>(self, receiver: &Receiver<T>) -> Answer<T> {
+        let received = self.on(|time| match receiver.recv_timeout(time) {
+            Ok(message) => Some(Answer::Known(message)),
+            Err(RecvTimeoutError::Disconnected) => Some(Answer::Unknown(Unknown::Gone)),
+            Err(RecvTimeoutError::Timeout) => None,
+        });
+        received.result().unwrap_or_else(Answer::Unknown)
+    }
+
+    /// Decides for every kind of wait whether it continues, and when its next check is due.
+    fn next_interval(&mut self) -> Result<Duration, Unknown> {
+        if (self.is_cancelled)() {
+            return Err(Unknown::Cancelled);
+        }
+        let interval = self.interval.min(self.deadline.left());
+        self.interval = self.interval_max.min(2 * self.interval);
+        match (interval.is_zero(), self.position) {
+            (false, _) => Ok(interval),
+            (true, None) => Err(Unknown::TimedOut(self.limit)),
+            (true, Some(_)) => Err(Unknown::Stalled(self.limit)),
+        }
+    }
+}
