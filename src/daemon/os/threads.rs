@@ -4,6 +4,7 @@ use std::io;
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
+use twinblk_host::wait::{Wait, detached, inherit};
 
 /// Stack of a thread that carries out orders, answers clients or builds a status: nothing there is recursive.
 pub(crate) const STACK_LEN: usize = 256 * 1024;
@@ -23,7 +24,7 @@ pub(crate) fn spawn_named<T: Send + 'static>(
     thread::Builder::new()
         .name(name.to_owned())
         .stack_size(stack_len)
-        .spawn(run)
+        .spawn(detached(|| inherit(run)))
 }
 
 /// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `patience`.
@@ -39,7 +40,7 @@ pub(crate) fn are_gone(threads: Vec<JoinHandle<()>>, patience: Duration) -> bool
     if let Err(error) = spawn_named("end", WAITER_STACK_LEN, join) {
         tracing::error!(%error, "cannot start a thread that waits for the others");
     }
-    all_gone.recv_timeout(patience).is_ok()
+    Wait::new(patience).recv(&all_gone).is_known()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod running;
 #[cfg(test)]
 mod tests;
 
+use crate::wait::Deadline;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
@@ -178,7 +179,12 @@ impl Program {
     }
 
     /// Runs it to its end, or kills it after `timeout`. An exit code is no error: see [`Output::success`].
-    pub fn run(self, timeout: Duration) -> Result<Output, ProgramError> {
+    /// The caller's deadline also applies, except with [`NO_TIMEOUT`].
+    pub fn run(self, timeout: impl Into<Duration>) -> Result<Output, ProgramError> {
+        let timeout = match timeout.into() {
+            NO_TIMEOUT => NO_TIMEOUT,
+            timeout => timeout.min(Deadline::inherited().left()),
+        };
         self.spawn()?.finish(timeout)
     }
 

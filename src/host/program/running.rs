@@ -2,6 +2,7 @@
 //!
 //! Invariant: a wait ends with the process, not with its pipes, which a background child may keep open.
 
+use crate::wait::{FOREVER, Wait, detached};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,7 +13,6 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::timerfd::{self, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use rustix::io::ioctl_fionread;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, kill_process_group, pidfd_open, waitpid,
@@ -23,11 +23,8 @@ use super::{Output, ProgramError};
 /// How long a killed program is awaited. One that waits for a hung disk outlives SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Longest setting of the timer: 68 years.
-const TIMEOUT_MAX: Duration = Duration::from_secs(i32::MAX as u64);
-
 /// How often the process is checked where the kernel gives no descriptor for it.
-const POLL_INTERVAL_MS: u8 = 20;
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 const REAPER_STACK_LEN: usize = 64 << 10;
 
@@ -96,30 +93,28 @@ impl Running {
     }
 
     fn wait(&mut self, timeout: Duration) -> io::Result<Option<ExitStatus>> {
-        // The kernel keeps the deadline, so no clock is read beside the daemon's. Zero would disarm the timer.
-        let timer = TimerFd::new(timerfd::ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC)?;
-        let timeout = timeout.clamp(Duration::from_nanos(1), TIMEOUT_MAX);
-        timer.set(
-            Expiration::OneShot(timeout.into()),
-            TimerSetTimeFlags::empty(),
-        )?;
-        while self.status.is_none() && !self.poll(Some(timer.as_fd()))? {}
-        Ok(self.status)
+        let ended = detached(|| Wait::new(timeout)).on(|time| match self.status {
+            Some(status) => Some(Ok(status)),
+            None => self.poll(time).map(|()| self.status).transpose(),
+        });
+        ended.known().transpose()
     }
 
-    /// Waits for output, the end of the process or `timer`. Returns whether the timer has expired.
-    fn poll(&mut self, timer: Option<BorrowedFd<'_>>) -> io::Result<bool> {
+    /// Waits for output or the end of the process, at most `time`.
+    fn poll(&mut self, time: Duration) -> io::Result<()> {
         let pidfd = self.pidfd.as_ref().map(AsFd::as_fd);
-        let sources = [self.stdout.fd(), self.stderr.fd(), timer, pidfd];
+        let sources = [self.stdout.fd(), self.stderr.fd(), pidfd];
         let fds = sources.into_iter().flatten();
         let mut fds: Vec<_> = fds.map(|it| PollFd::new(it, PollFlags::POLLIN)).collect();
-        let interval = pidfd.map_or(POLL_INTERVAL_MS.into(), |_| PollTimeout::NONE);
+        let time = pidfd.map_or(time.min(CHECK_INTERVAL), |_| time);
+        let interval =
+            PollTimeout::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(PollTimeout::MAX);
         match poll(&mut fds, interval) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
         let mut ready = fds.iter().map(|it| it.any() == Some(true));
-        let [has_stdout, has_stderr, has_expired, _] =
+        let [has_stdout, has_stderr, _] =
             sources.map(|it| it.is_some() && ready.next() == Some(true));
         // Checked before the pipes are read: all that an ended process has printed is in them.
         self.status = self.child.try_wait()?;
@@ -131,14 +126,14 @@ impl Running {
                 capture.fill()?;
             }
         }
-        Ok(has_expired)
+        Ok(())
     }
 }
 
 impl Read for Running {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.stdout.bytes.is_empty() && self.stdout.pipe.is_some() && self.status.is_none() {
-            self.poll(None)?;
+            self.poll(FOREVER)?;
         }
         self.stdout.bytes.read(buffer)
     }

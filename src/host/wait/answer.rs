@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_control::policy::evidence::Fact;
 
 use super::SCALE_KEY;
@@ -14,6 +15,13 @@ pub enum Answer<T, Cause = Unknown> {
     Known(T),
     /// No answer came. A requested change may or may not have happened.
     Unknown(Cause),
+}
+
+impl<T> Answer<T> {
+    /// Whether the time has passed without an event.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Self::Unknown(Unknown::TimedOut(_)))
+    }
 }
 
 /// Why a wait ended without a result.
@@ -32,6 +40,13 @@ pub enum Unknown {
     /// The thread or process that should answer has ended.
     #[error("it ended without an answer")]
     Gone,
+}
+
+impl Unknown {
+    /// The error of a command that cannot continue. `what` says what has not happened.
+    pub fn report(self, what: impl Into<String>) -> ErrorReport {
+        ErrorReport::new(ErrorId::TimedOut, what, self.to_string())
+    }
 }
 
 impl<T, Cause> Answer<T, Cause> {

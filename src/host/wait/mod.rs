@@ -8,11 +8,13 @@
 
 mod answer;
 mod clock;
+pub mod fixed;
 #[cfg(test)]
 mod tests;
 mod timeout;
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 pub use self::answer::{Answer, Unknown};
@@ -36,7 +38,13 @@ pub struct Wait<'a> {
     interval: Duration,
     interval_max: Duration,
     position: Option<u64>,
-    is_cancelled: Box<dyn FnMut() -> bool + 'a>,
+    is_cancelled: Option<Box<dyn FnMut() -> bool + 'a>>,
+}
+
+impl<Limit: Into<Duration>> From<Limit> for Wait<'_> {
+    fn from(limit: Limit) -> Self {
+        Self::new(limit)
+    }
 }
 
 impl<'a> Wait<'a> {
@@ -49,7 +57,7 @@ impl<'a> Wait<'a> {
             interval: INTERVAL_MIN,
             interval_max: INTERVAL_MAX,
             position: None,
-            is_cancelled: Box::new(|| false),
+            is_cancelled: None,
         }
     }
 
@@ -59,10 +67,24 @@ impl<'a> Wait<'a> {
         self
     }
 
+    /// Keeps checking at the shortest interval, because a guest is paused meanwhile, or others compete for the result.
+    pub fn fast(mut self) -> Self {
+        self.interval_max = INTERVAL_MIN;
+        self
+    }
+
     /// Calls `is_cancelled` between the checks. It may also report progress to the user.
     pub fn unless(mut self, is_cancelled: impl FnMut() -> bool + 'a) -> Self {
-        self.is_cancelled = Box::new(is_cancelled);
+        self.is_cancelled = Some(Box::new(is_cancelled));
         self
+    }
+
+    /// Calls `report` between the checks, which tells the user what is awaited.
+    pub fn reporting(self, mut report: impl FnMut() + 'a) -> Self {
+        self.unless(move || {
+            report();
+            false
+        })
     }
 
     /// Records how far long work has come. Each new `position` restarts the limit, so only a stall ends the wait.
@@ -92,6 +114,11 @@ impl<'a> Wait<'a> {
         }
     }
 
+    /// Waits until a condition holds, and returns whether it does.
+    pub fn until(self, mut holds: impl FnMut() -> bool) -> bool {
+        self.poll(|| holds().then_some(())).is_known()
+    }
+
     /// Repeats `attempt` while it fails with an error that `is_transient`.
     ///
     /// # Errors
@@ -109,8 +136,12 @@ impl<'a> Wait<'a> {
         }
     }
 
-    /// Waits for an event, such as a condition variable. `block` waits for it at most for the time that it is given.
+    /// Waits for an event. `block` waits for it at most for the time that it is given.
     pub fn on<T>(mut self, mut block: impl FnMut(Duration) -> Option<T>) -> Answer<T> {
+        // An idle daemon must not wake up without a reason.
+        if self.is_cancelled.is_none() {
+            self.interval_max = FOREVER;
+        }
         self.interval = self.interval_max;
         let mut result = block(Duration::ZERO);
         loop {
@@ -134,13 +165,31 @@ impl<'a> Wait<'a> {
         received.result().unwrap_or_else(Answer::Unknown)
     }
 
+    /// Calls `check` whenever another thread has `changed` the `state`, until it has a result.
+    pub fn watch<S, T>(
+        self,
+        state: &Mutex<S>,
+        changed: &Condvar,
+        mut check: impl FnMut(&mut S) -> Option<T>,
+    ) -> Answer<T> {
+        self.on(|time| {
+            let mut result = None;
+            let state = state.lock().unwrap_or_else(PoisonError::into_inner);
+            drop(changed.wait_timeout_while(state, time, |state| {
+                result = check(state);
+                result.is_none()
+            }));
+            result
+        })
+    }
+
     /// Decides for every kind of wait whether it continues, and when its next check is due.
     fn next_interval(&mut self) -> Result<Duration, Unknown> {
-        if (self.is_cancelled)() {
+        if self.is_cancelled.as_mut().is_some_and(|check| check()) {
             return Err(Unknown::Cancelled);
         }
         let interval = self.interval.min(self.deadline.left());
-        self.interval = self.interval_max.min(2 * self.interval);
+        self.interval = self.interval_max.min(self.interval.saturating_mul(2));
         match (interval.is_zero(), self.position) {
             (false, _) => Ok(interval),
             (true, None) => Err(Unknown::TimedOut(self.limit)),

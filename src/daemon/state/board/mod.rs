@@ -55,6 +55,7 @@ pub use self::state::{BoardState, PlacementShown, Presence, ResourceBoard};
 pub(crate) use self::subject::{MonitorPublishers, Publishers};
 use super::shard_snapshot::StoredMarks;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Wait;
 
 /// Read access to the board. Clones share one board.
 #[derive(Clone)]
@@ -117,30 +118,24 @@ impl Board {
     }
 
     /// Waits until `look` finds something, at most `timeout`.
-    pub(crate) fn wait<T>(
+    pub(crate) fn wait<'a, T>(
         &self,
-        timeout: Duration,
+        timeout: impl Into<Wait<'a>>,
         mut look: impl FnMut(&BoardState) -> Option<T>,
     ) -> Option<T> {
         self.wait_and_change(timeout, |state| look(state))
     }
 
     /// Like [`Self::wait`], but `look` may take what it finds. That wakes nobody.
-    fn wait_and_change<T>(
+    fn wait_and_change<'a, T>(
         &self,
-        timeout: Duration,
-        mut look: impl FnMut(&mut BoardState) -> Option<T>,
+        timeout: impl Into<Wait<'a>>,
+        look: impl FnMut(&mut BoardState) -> Option<T>,
     ) -> Option<T> {
-        let mut found = None;
-        let waited = self
-            .0
-            .changed
-            .wait_timeout_while(self.lock(), timeout, |state| {
-                found = look(state);
-                found.is_none()
-            });
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
-        found
+        timeout
+            .into()
+            .watch(&self.0.state, &self.0.changed, look)
+            .known()
     }
 
     /// Has all waiting threads check their conditions again, for one that also waits for something beside the board.
@@ -172,10 +167,10 @@ impl Board {
     pub(crate) fn wait_engine(
         &self,
         resource: &ResourceConfig,
-        timeout: Duration,
+        timeout: impl Into<Duration>,
         is_so: impl Fn(&Snapshot) -> bool,
     ) -> bool {
-        let found = self.wait(timeout, |board| {
+        let found = self.wait(Wait::new(timeout), |board| {
             let shard = board.shard_state(resource.id());
             shard.filter(|it| is_so(&it.engine)).map(|_| ())
         });
