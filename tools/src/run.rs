@@ -9,6 +9,8 @@ use std::slice::from_ref;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use replicator::admin::{self, ErrorId, ErrorReport, exit};
+use twinblk_host::config::Extensions;
+use twinblk_host::wait::set_scale;
 
 use crate::cli::{
     self, BackupCommand, BackupSubcommand, Command, CommandLine, ConfigCommand, ConfigQueryCommand,
@@ -48,6 +50,7 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
     if wants_json(&cli.command) {
         context.output = Output::Json;
     }
+    set_scale(Extensions::timeout_scale_in(&context.config_dir));
     install_signal_handlers(&cli.command);
     let (code, error) = match run(&context, &cli.command) {
         Ok(code) | Err(Failure::Told(code)) => (code, None),

@@ -18,6 +18,7 @@ use twinblk_control::controller::Timing;
 use twinblk_host::config::{
     Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
 };
+use twinblk_host::wait::set_scale;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
     match profile {
@@ -261,6 +262,10 @@ impl Settings {
     }
 
     pub(crate) fn set_extensions(&self, new: Extensions) {
+        // An arbitrator's process serves several clusters, and one of them must not slow the others down.
+        if self.node().is_data() {
+            set_scale(new.timeout_scale());
+        }
         *self
             .extensions
             .lock()

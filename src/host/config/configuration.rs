@@ -21,6 +21,9 @@ use super::types::Config;
 const COMPRESSIONS: [(&str, Compression); 2] =
     [("off", Compression::Off), ("lz4", Compression::Lz4)];
 
+/// The values of `[cluster] timeout-scale`.
+const TIMEOUT_SCALES: std::ops::RangeInclusive<u32> = 1..=10;
+
 /// The whole configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -54,6 +57,9 @@ impl Configuration {
         let is_defined =
             |it: &Table| resource_of(it).is_none_or(|name| self.base.resource(&name).is_some());
         for table in &mut tables {
+            if table.path == ["cluster"] {
+                table.entries.push(self.extensions.timeout_scale_entry());
+            }
             if table.path == ["net"] {
                 table.entries.push(self.extensions.compression_entry());
             }
@@ -105,6 +111,8 @@ pub struct Extensions {
     pub compression: Compression,
     /// `[disk] fua` is `false`.
     is_fua_disabled: bool,
+    /// `[cluster] timeout-scale`. The default is left out.
+    timeout_scale: Option<u32>,
     /// `restart` of the guests' tables. The default is left out.
     restart: BTreeMap<String, RestartPolicy>,
     /// `unmanaged` of the resources. The default is left out.
@@ -158,6 +166,12 @@ impl DraftExtensions {
         }
     }
 
+    /// Reads those within `[cluster]`.
+    pub(super) fn read_cluster(&mut self, cluster: &mut Section<'_>, found: &mut Findings) {
+        let scale = cluster.integer("timeout-scale", TIMEOUT_SCALES, found);
+        self.read.timeout_scale = scale.map(|scale| scale.value).filter(|scale| *scale > 1);
+    }
+
     /// Reads those within `[net]`.
     pub(super) fn read_net(&mut self, net: &mut Section<'_>, found: &mut Findings) {
         if let Some(word) = net.word("compression", &COMPRESSIONS, found) {
@@ -205,6 +219,27 @@ impl Extensions {
     #[must_use]
     pub fn restart_of(&self, resource: &str) -> RestartPolicy {
         self.restart.get(resource).copied().unwrap_or_default()
+    }
+
+    /// The key `timeout-scale` of `[cluster]`.
+    #[must_use]
+    pub fn timeout_scale(&self) -> u32 {
+        self.timeout_scale.unwrap_or(1)
+    }
+
+    /// The same from the `twinblk.toml` in `directory`, or the default if that is unreadable or wrong.
+    #[must_use]
+    pub fn timeout_scale_in(directory: &Path) -> u32 {
+        let file = super::read_source(super::FileKind::Cluster, &directory.join("twinblk.toml"));
+        file.map_or(1, |file| Self::of(&[file]).timeout_scale())
+    }
+
+    fn timeout_scale_entry(&self) -> Entry {
+        optional(
+            "timeout-scale",
+            Value::Number(self.timeout_scale().into()),
+            &Value::Number(1),
+        )
     }
 
     /// The key `fua` of `[disk]`.
@@ -295,11 +330,14 @@ impl Extensions {
     }
 
     /// Whether the text of a file has a key that some versions refuse whatever its value: `[net] compression` before
-    /// 0.4.0, or `[disk]` and `unmanaged` before 0.5.0.
+    /// 0.4.0, or `[disk]`, `timeout-scale` and `unmanaged` before 0.5.0.
     pub fn has_newer_key(text: &str) -> bool {
         let top = text.parse::<toml::Table>().unwrap_or_default();
         let resources = top.get("resource").and_then(toml::Value::as_table);
         top.contains_key("disk")
+            || top
+                .get("cluster")
+                .is_some_and(|cluster| cluster.get("timeout-scale").is_some())
             || resources
                 .is_some_and(|all| all.values().any(|table| table.get("unmanaged").is_some()))
             || top
@@ -318,6 +356,7 @@ impl Extensions {
             notify: if is_selected(None) { new } else { self }.notify.clone(),
             compression: if is_selected(None) { new } else { self }.compression,
             is_fua_disabled: if is_selected(None) { new } else { self }.is_fua_disabled,
+            timeout_scale: if is_selected(None) { new } else { self }.timeout_scale,
         }
     }
 
@@ -336,6 +375,11 @@ impl Extensions {
                 repeated: false,
                 entries: vec![restart_entry(side.restart_of(resource))],
             });
+            let cluster = Table {
+                path: vec!["cluster".to_owned()],
+                repeated: false,
+                entries: vec![side.timeout_scale_entry()],
+            };
             let net = Table {
                 path: vec!["net".to_owned()],
                 repeated: false,
@@ -346,7 +390,7 @@ impl Extensions {
                     .into_iter()
                     .chain(unmanaged)
                     .chain(guests)
-                    .chain([net]),
+                    .chain([cluster, net]),
             )
         };
         super::difference::changed_keys(&tables(self), &tables(new))
@@ -446,6 +490,26 @@ mod tests {
         assert!(old.allows_fua() && !new.allows_fua());
         assert_eq!(old.differences(new).len(), 1);
         assert_eq!(old.with(new, |owner| owner.is_some()), *old);
+        assert_eq!(old.with(new, |owner| owner.is_none()), *new);
+    }
+
+    #[test]
+    fn the_timeout_scale_is_bounded_adjusted_and_kept_from_older_nodes() {
+        let usual = with_guest("").unwrap();
+        let with = |value: &str| {
+            let table = format!("[cluster]\ntimeout-scale = {value}");
+            read(usual.to_toml(false).replace("[cluster]", &table))
+        };
+        assert_eq!(with("1").unwrap(), usual);
+        for wrong in ["0", "11", "1.5", "'4'"] {
+            with(wrong).unwrap_err();
+        }
+        let slow = with("4").unwrap();
+        assert_eq!(read(slow.to_toml(false)).unwrap(), slow);
+        assert!(Extensions::has_newer_key(&slow.to_toml(false)));
+        let (old, new) = (&usual.extensions, &slow.extensions);
+        assert_eq!((old.timeout_scale(), new.timeout_scale()), (1, 4));
+        assert_eq!(old.differences(new).len(), 1);
         assert_eq!(old.with(new, |owner| owner.is_none()), *new);
     }
 

@@ -171,7 +171,8 @@ fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
 fn read_cluster<'a>(root: &mut Section<'a>, draft: &mut Draft<'a>, found: &mut Findings) {
     read_version(root, found);
     root.require("cluster", "a table: [cluster] with name = \"lab\"", found);
-    if let Some(section) = root.section("cluster", "`[cluster]`".into(), found) {
+    if let Some(mut section) = root.section("cluster", "`[cluster]`".into(), found) {
+        draft.extensions.read_cluster(&mut section, found);
         draft.cluster = read_cluster_name(section, found);
     }
     for (name, section) in root.named_sections("node", &["address"], found) {

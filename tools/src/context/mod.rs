@@ -13,6 +13,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 use serde::Serialize;
 use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
+use twinblk_host::wait::SCALE_KEY;
 
 use crate::cli::selector::Selector;
 use crate::cli::{self, ColorChoice, Globals, OutputForm};
@@ -63,6 +64,11 @@ impl From<io::Error> for Failure {
             .into(),
         }
     }
+}
+
+/// The last step of an error about a timeout that the user has not chosen.
+pub(crate) fn slow_host_advice() -> String {
+    format!("if the hosts are merely slow, raise {SCALE_KEY} in the configuration")
 }
 
 /// What every verb needs.
@@ -182,7 +188,11 @@ impl Context {
 
     /// Prints an error on stderr.
     pub fn tell_error(&self, report: &ErrorReport) {
-        let report = &twinblk_host::system_error::attribute(report.clone());
+        let mut report = twinblk_host::system_error::attribute(report.clone());
+        if report.id == ErrorId::TimedOut.code() && self.timeout.is_none() {
+            report.next.push(slow_host_advice());
+        }
+        let report = &report;
         FIRST_ERROR.get_or_init(|| report.clone());
         match self.output {
             Output::Plain => tell(&message::coloured(&message::error_text(report), self.color)),
