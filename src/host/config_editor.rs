@@ -13,9 +13,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use crate::files;
 use crate::lock::{LockError, PrivilegedLock};
 use crate::output_file::replace_text;
-
-/// An edit takes a few `fsync`s. A holder that needs longer is stopped, or its disk hangs.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::wait::Timeout;
 
 /// Why a file was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +83,7 @@ impl ConfigEditor {
     /// # Errors
     /// If it cannot be opened, or stays locked.
     pub fn lock(directory: &Path) -> Result<Self, EditError> {
-        Self::lock_within(directory, LOCK_TIMEOUT)
+        Self::lock_within(directory, Timeout::Commit.get())
     }
 
     fn lock_within(directory: &Path, timeout: Duration) -> Result<Self, EditError> {

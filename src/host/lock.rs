@@ -7,17 +7,17 @@
 //! - the *public* lock is taken as well, unless no process of root, of this user or of that owner has it.
 
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, Flock, FlockArg, OFlag, openat};
 use nix::sys::stat::{Mode, fstatat};
 use nix::unistd::{UnlinkatFlags, geteuid, unlinkat};
 
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+use crate::wait::Wait;
 
 /// Name of the guard of a directory, and suffix of that of a file.
 const GUARD: &str = ".guard";
@@ -74,8 +74,8 @@ impl PrivilegedLock {
         trusted: &[u32],
         timeout: Duration,
     ) -> Result<Self, LockError> {
-        let mut patience = Patience(timeout);
-        let guard = Guard::take(directory, guard, trusted, &mut patience)?;
+        let mut wait = Wait::new(timeout).fast();
+        let guard = Guard::take(directory, guard, trusted, &mut wait)?;
         let (mut holder, mut was_untrusted) = (None, false);
         let public = loop {
             if let Some(lock) = try_lock(public)? {
@@ -91,7 +91,7 @@ impl PrivilegedLock {
                 (true, true) => break None,
                 // A trusted holder may have released it during the search.
                 (true, false) => {}
-                (false, _) => patience.wait(|| holder)?,
+                (false, _) => wait.pause().map_err(|_| LockError::Held { holder })?,
             }
             was_untrusted = is_untrusted;
         };
@@ -99,18 +99,6 @@ impl PrivilegedLock {
             _public: public,
             _guard: guard,
         })
-    }
-}
-
-/// The time that is left to wait.
-struct Patience(Duration);
-
-impl Patience {
-    fn wait(&mut self, holder: impl FnOnce() -> Option<u32>) -> Result<(), LockError> {
-        let left = self.0.checked_sub(RETRY_INTERVAL);
-        self.0 = left.ok_or_else(|| LockError::Held { holder: holder() })?;
-        thread::park_timeout(RETRY_INTERVAL);
-        Ok(())
     }
 }
 
@@ -128,14 +116,16 @@ impl Guard {
         directory: &File,
         name: &str,
         trusted: &[u32],
-        patience: &mut Patience,
+        wait: &mut Wait<'_>,
     ) -> Result<Option<Self>, LockError> {
         loop {
             let Ok(file) = open_private(directory, name) else {
                 return Ok(None);
             };
             let Some(lock) = try_lock(&file)? else {
-                patience.wait(|| find_holder(file.metadata().ok()?.ino(), trusted))?;
+                let holder = || find_holder(file.metadata().ok()?.ino(), trusted);
+                wait.pause()
+                    .map_err(|_| LockError::Held { holder: holder() })?;
                 continue;
             };
             // Otherwise its last holder has removed it since it was opened.
@@ -251,6 +241,7 @@ fn locker(line: &str, inode: u64) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
+    use std::thread;
 
     use test_common::TestDir;
 

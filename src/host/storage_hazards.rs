@@ -6,15 +6,13 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
-use std::time::Duration;
 
 use crate::disk_cache::{disks_of, place_of};
 use crate::lvm::Volume;
 use crate::lvm::report::Listing;
 use crate::program::{Output, Program, ProgramError};
+use crate::wait::Timeout;
 use crate::{disk_identity, disk_users, mounts};
-
-const ZFS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A way in which storage loses data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +76,7 @@ impl Inspection {
             let words = "get -H -o name,value -t filesystem,volume sync".split(' ');
             Program::new("zfs")
                 .args(words)
-                .run(ZFS_TIMEOUT)
+                .run(Timeout::Change)
                 .and_then(Output::success)
         };
         match self.sync_properties.get_or_insert_with(query) {

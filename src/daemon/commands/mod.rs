@@ -18,11 +18,5 @@ use std::time::Duration;
 
 pub(crate) use crate::daemon::report::outcome::{Outcome, done};
 
-/// How long `primary` waits for what can still arrive, unless the client says otherwise.
-pub(crate) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The longest that an order takes for which the client gives no timeout.
-pub(crate) const LONGEST_ORDER: Duration = PRIMARY_TIMEOUT;
-
-/// How long every other order waits by default: for a commit and a few disk operations.
+/// How long an order waits by default: for a commit and a few disk operations.
 pub(crate) const ORDER_TIMEOUT: Duration = Duration::from_secs(15);

@@ -9,8 +9,9 @@ use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{Client, ExportInfo};
 use nix::sys::socket::{setsockopt, sockopt};
 use replicator::types::{ResourceId, VolumeId};
+use twinblk_host::wait::{Timeout, Wait};
 
-use super::{MapError, REPLY_TIMEOUT};
+use super::MapError;
 use crate::daemon::shard::api::{DeviceAction, ShardCommand, Shards};
 
 /// Lets several large requests or replies wait in the socket. With the default of about 200 KiB, the driver and the shard
@@ -30,7 +31,7 @@ pub(super) fn ask(
         action,
         answer,
     });
-    let answer = answered.recv_timeout(REPLY_TIMEOUT);
+    let answer = Wait::new(Timeout::Thread).recv(&answered).result();
     Ok(answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??)
 }
 
@@ -45,7 +46,7 @@ pub(super) fn open(
         setsockopt(end, sockopt::SndBufForce, &SOCKET_BUFFER_LEN).ok();
     }
     ask(shards, name, action(served.into()))?;
-    socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    socket.set_read_timeout(Some(Timeout::Thread.get()))?;
     let export = handshake(&mut socket)?;
     // The driver would take the timeout for a dead connection.
     socket.set_read_timeout(None)?;

@@ -15,7 +15,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{MappedDevice, MappingState};
-use replicator::io::clock;
 use replicator::types::{ResourceId, Role, VolumeId};
 
 use crate::daemon::os::nbd_device::{self, Device, stable_path};
@@ -25,12 +24,8 @@ use crate::daemon::state::board::{Board, BoardState, Presence, Publisher, subjec
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::mapping::{Service, Step, Volume, next_step};
 use twinblk_host::config::OnNoQuorum;
+use twinblk_host::wait::{Timeout, Wait};
 
-/// How long the shard may take for one step.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client or an opener that is about to leave is waited for. udev opens a device after each write to it.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long requests wait for a new connection: almost as long as a 32-bit kernel can count.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20 * 24 * 3600);
 /// The same with `on-no-quorum = "io-error"`: long enough for a restart.
@@ -230,7 +225,7 @@ impl Mapper {
 
     fn await_claim(&self, (resource, volume): (&str, VolumeId), wanted: bool) -> io::Result<()> {
         let id = ResourceId::of_name(resource);
-        let shown = self.board.wait(REPLY_TIMEOUT, |board| {
+        let shown = self.board.wait(Timeout::Thread, |board| {
             let is_claimed = matches!(state_of(board, id, volume), Volume::Claimed { .. });
             (is_claimed == wanted).then_some(())
         });
@@ -285,15 +280,8 @@ impl Mapper {
         may_pass: impl Fn(&MapError) -> bool,
         attempt: impl Fn() -> Result<T, MapError>,
     ) -> Result<T, MapError> {
-        let until = clock::now().plus(LEAVE_TIMEOUT);
-        loop {
-            match attempt() {
-                Err(error) if may_pass(&error) && clock::now() < until => {
-                    self.board.wait(RETRY_INTERVAL, |_| None::<()>);
-                }
-                result => return result,
-            }
-        }
+        // udev opens a device after each write to it.
+        Wait::new(Timeout::Brief).retry(may_pass, attempt)
     }
 
     fn run_dir(&self) -> &Path {

@@ -6,7 +6,6 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use nix::fcntl::OFlag;
 
@@ -14,12 +13,12 @@ use crate::daemon::os::nbd_device::Device;
 use crate::daemon::os::subprocess;
 use twinblk_host::disk_users;
 use twinblk_host::program::{Output, Program, ProgramError};
+use twinblk_host::wait::Timeout;
 
 /// First argument of a daemon process that only opens the next one exclusively, and syncs the further ones.
 pub(crate) const PROBE: &str = "--probe-device";
 
 const BUSY: u8 = 16;
-const CHILD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What `main` does in a process started with [`PROBE`].
 pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
@@ -75,10 +74,10 @@ pub(super) fn load_driver() {
 
 fn open_exclusively(device: &Device, to_sync: &[PathBuf]) -> Result<Output, ProgramError> {
     let probe = Program::new("/proc/self/exe").arg(PROBE);
-    probe.arg(device.node()).args(to_sync).run(CHILD_TIMEOUT)
+    probe.arg(device.node()).args(to_sync).run(Timeout::Thread)
 }
 
 fn try_run(program: &str, argument: &str) {
     let program = Program::from(subprocess::command(program));
-    program.arg(argument).run(CHILD_TIMEOUT).ok();
+    program.arg(argument).run(Timeout::Thread).ok();
 }

@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 use replicator::admin::{ErrorReport, Operation, OperationKind};
 use replicator::io::clock;
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::background::Tasks;
 use super::running::{Runner, RunningTask, is_backup, running_tasks};
@@ -25,13 +26,6 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 
-/// How long an interrupted task may clean up: a backup removes its snapshot.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a process gets to exit after it was killed, or after it was interrupted while it was stalled.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How long no backup is scheduled after a shutdown has begun. systemd forces a reboot by then.
@@ -124,9 +118,9 @@ fn end(
     };
     let cleanup = match cause {
         _ if !interrupt(tasks) => Duration::ZERO,
-        _ if tasks.iter().all(has_stalled_process) => EXIT_TIMEOUT,
-        Cause::ClusterStop(left) => CLEANUP_TIMEOUT.min(left / 4),
-        _ => CLEANUP_TIMEOUT,
+        _ if tasks.iter().all(has_stalled_process) => Timeout::Brief.get() / 2,
+        Cause::ClusterStop(left) => Timeout::Disk.get().min(left / 4),
+        _ => Timeout::Disk.get(),
     };
     let stubborn = await_end(settings, board, tasks, cleanup, voice);
     let killed = Vec::from_iter(stubborn.iter().flat_map(processes));
@@ -134,7 +128,7 @@ fn end(
         kill(Pid::from_raw(*pid), Signal::SIGKILL).ok();
     }
     let mut result = Ok(());
-    for running in await_end(settings, board, tasks, EXIT_TIMEOUT, voice) {
+    for running in await_end(settings, board, tasks, Timeout::Brief.get() / 2, voice) {
         match running.pid() {
             Some(pid) if is_dead(pid) && processes(&running).into_iter().all(is_dead) => {
                 voice.tell(text::left_in_kernel(&running.task));
@@ -197,23 +191,19 @@ fn await_end(
     timeout: Duration,
     voice: &mut Voice<'_>,
 ) -> Vec<RunningTask> {
-    let deadline = clock::now().plus(timeout);
+    let mut wait = Wait::new(timeout);
     loop {
         let mut left = running_tasks(settings, board);
         left.retain(|it| tasks.iter().any(|own| own.task.id == it.task.id));
         // A process that hangs in its exit cleans nothing up.
-        let is_futile =
-            timeout > EXIT_TIMEOUT && left.iter().all(|it| it.pid().is_some_and(is_dead));
-        let Some(first) = left
-            .first()
-            .filter(|_| clock::now() < deadline && !is_futile)
-        else {
+        let is_futile = timeout > Timeout::Brief.get() / 2
+            && left.iter().all(|it| it.pid().is_some_and(is_dead));
+        let Some(first) = left.first().filter(|_| !is_futile && wait.pause().is_ok()) else {
             return left;
         };
         voice.remind_after(REMINDER_INTERVAL, || {
             format!("waiting until {} has ended", text::name(&first.task))
         });
-        board.wait(POLL_INTERVAL, |_| None::<()>);
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::types::ResourceId;
+use twinblk_host::wait::Wait;
 
 use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::passage::Passage;
@@ -38,13 +39,15 @@ impl Claims {
 
     /// Takes the exclusive claim. Returns `false` if another command still has it after `timeout`.
     pub(crate) fn take(&self, id: ResourceId, timeout: Duration) -> bool {
-        let waited = self
-            .released
-            .wait_timeout_while(self.lock(), timeout, |all| {
+        let taken = Wait::new(timeout).on(|time| {
+            let waited = self.released.wait_timeout_while(self.lock(), time, |all| {
                 all.get(&id).is_some_and(|held| held.exclusive)
             });
-        let (all, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        !self.change(all, id, |held| std::mem::replace(&mut held.exclusive, true))
+            let (all, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            (!self.change(all, id, |held| std::mem::replace(&mut held.exclusive, true)))
+                .then_some(())
+        });
+        taken.is_known()
     }
 
     pub(crate) fn release(&self, id: ResourceId) {

@@ -23,8 +23,9 @@ use replicator::admin::{
     ErrorReport, Operation, OperationChange, OperationKind, OperationState, Request, Response,
     SnapshotStep, Verb,
 };
+use twinblk_host::wait::Timeout;
 
-use super::admission::{Announcement, Mode, WAIT, admit};
+use super::admission::{Announcement, Mode, admit};
 use super::running::REQUEST;
 use super::store::{self, Hold};
 use super::{Operations, Serve, reconcile, text};
@@ -97,7 +98,7 @@ fn admit_request<'a>(
     let timeout = request
         .timeout_ms
         .map(Duration::from_millis)
-        .filter(|timeout| *timeout < WAIT);
+        .filter(|timeout| *timeout < Timeout::Thread.get());
     if is_move {
         return admit(context, &task, Mode::AnnounceOnly, timeout, answers)
             .map(|announcement| Some(Permit::Announced(announcement)));

@@ -6,17 +6,13 @@ use replicator::admin::{
     ErrorId, ErrorReport, Operation, OperationChange, OperationList, OperationRequest,
     OperationState, Reply, UndoAction,
 };
-use replicator::io::clock;
 use replicator::types::{ResourceId, Role};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::admission::{Mode, admit};
 use super::{Operations, background, lock, reconcile, store, text};
 use crate::daemon::net::request::{Answers, Asker};
 use twinblk_control::policy::operations::exclusion::{is_freezing, is_midway, preemptor};
-
-/// How long a process that was just killed may take to release its lock.
-const DEATH_TIMEOUT: Duration = Duration::from_millis(500);
-const DEATH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) fn answer(
     it: Operations<'_>,
@@ -203,7 +199,7 @@ fn abandon(it: Operations<'_>, id: &str, dry_run: bool) -> Result<(), ErrorRepor
 /// Brings the record `id` up to date. Only its own host sees that its process has died, and a process that was killed
 /// keeps its lock for a moment.
 fn await_death(it: Operations<'_>, id: &str) {
-    let deadline = clock::now().plus(DEATH_TIMEOUT);
+    let mut wait = Wait::new(Timeout::Brief.get() / 4);
     loop {
         store::reap(it.settings, it.board);
         let records = store::records(it.board);
@@ -213,9 +209,8 @@ fn await_death(it: Operations<'_>, id: &str) {
             Some(_) => drop(reconcile::pull(it)),
             None => return,
         }
-        if clock::now() >= deadline {
+        if wait.pause().is_err() {
             return;
         }
-        it.board.wait(DEATH_POLL_INTERVAL, |_| None::<()>);
     }
 }

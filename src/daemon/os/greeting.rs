@@ -8,6 +8,8 @@ use std::process::Child;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use twinblk_host::wait::Wait;
+
 use super::threads::spawn_named;
 
 const READER_STACK_LEN: usize = 64 * 1024;
@@ -40,7 +42,7 @@ pub(crate) fn await_greeting(
         sender.send(text).ok();
     };
     spawn_named("greeting", READER_STACK_LEN, read).map_err(NotReady::NoThread)?;
-    let text = line.recv_timeout(timeout);
+    let text = Wait::new(timeout).recv(&line).result();
     match text.map_err(|_| NotReady::TimedOut(timeout))?.trim_end() {
         text if text == ready => Ok(()),
         "" => Err(NotReady::Ended),

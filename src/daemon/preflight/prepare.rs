@@ -2,11 +2,11 @@
 //! what is wrong, why, and what to do next.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
-use std::{io, thread};
 
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::stat::{Mode, SFlag, mknod};
@@ -23,11 +23,7 @@ use crate::daemon::report::errors::directory_refusal;
 use twinblk_host::config::{Config, LogConfig, parse_log_level};
 use twinblk_host::system_error;
 use twinblk_host::voter_store::{OpenStoreError, RESOURCES_MAX, StoreIdentity, VoterStore};
-
-/// How long to retry an address that a killed predecessor may still hold. Its end took up to 0.4 s on a busy
-/// machine, and `control.sock` is promised within 5 s.
-const BIND_PATIENCE: Duration = Duration::from_secs(2);
-const BIND_RETRY_AFTER: Duration = Duration::from_millis(20);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// A voter store with more names than this causes a warning, while there is still time to reuse old names.
 const NAMES_MANY: usize = RESOURCES_MAX / 8 * 7;
@@ -41,10 +37,10 @@ pub(crate) fn bind(address: SocketAddr, how: How) -> Result<(TcpListener, UdpSoc
     let refuse =
         |protocol: &'static str| move |error: io::Error| bind_refusal(address, protocol, &error);
     let listener =
-        patiently(BIND_PATIENCE, || binding::tcp(address, how)).map_err(refuse("TCP"))?;
+        patiently(Timeout::Brief.get(), || binding::tcp(address, how)).map_err(refuse("TCP"))?;
     listener.set_nonblocking(true).map_err(refuse("TCP"))?;
     let datagrams =
-        patiently(BIND_PATIENCE, || binding::udp(address, how)).map_err(refuse("UDP"))?;
+        patiently(Timeout::Brief.get(), || binding::udp(address, how)).map_err(refuse("UDP"))?;
     Ok((listener, datagrams))
 }
 
@@ -73,17 +69,12 @@ pub(crate) fn log_refusal(error: impl std::fmt::Display) -> ErrorReport {
 /// removed its io_uring.
 pub(super) fn patiently<T>(
     patience: Duration,
-    mut bind: impl FnMut() -> io::Result<T>,
+    bind: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let deadline = clock::now().plus(patience);
-    loop {
-        match bind() {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && clock::now() < deadline => {
-                thread::park_timeout(BIND_RETRY_AFTER);
-            }
-            result => return result,
-        }
-    }
+    Wait::new(patience).retry(
+        |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse,
+        bind,
+    )
 }
 
 pub(super) fn bind_refusal(address: SocketAddr, protocol: &str, error: &io::Error) -> ErrorReport {

@@ -19,6 +19,7 @@ use twinblk_control::controller::{
     Automation, Done, Fate, Input, NodeSnapshot, Order, OrderId, OrderRefusal, VotersSnapshot, Why,
 };
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 /// How many inputs may wait for the controller. It empties its mailbox many times a second: if this many wait, its
 /// thread is stuck, and this process must not go on.
@@ -67,8 +68,8 @@ pub(crate) enum Answer {
     RestartConfirmed(bool),
 }
 
-/// How long to wait for an answer of the beacon thread, which turns many times a second.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Most orders end sooner, and their clients need not hear what they wait for.
+const WORTH_REPORTING: Duration = Duration::from_millis(500);
 
 /// An order that the controller has and that has not ended.
 #[derive(Clone, Copy, Debug)]
@@ -162,7 +163,10 @@ impl QuorumHandle {
         let (sender, receiver) = sync_channel(1);
         let request = ControllerRequest::Ask(question, sender);
         self.requests.push(request).ok()?;
-        receiver.recv_timeout(REPLY_TIMEOUT).ok()
+        // The beacon thread turns many times a second, and a peer that asks waits for `Timeout::Peer`.
+        Wait::new(Timeout::Peer.get() * 3 / 4)
+            .recv(&receiver)
+            .known()
     }
 
     /// Gives an order to the controller and waits for its end. `None` if it did not end within `timeout` and half a
@@ -206,44 +210,26 @@ impl QuorumHandle {
         OrderUnderWay { order, deadline }
     }
 
-    /// Waits for the end of an order, and calls `goes_on` every half second meanwhile.
+    /// Waits for the end of an order, and calls `goes_on` meanwhile.
     pub(crate) fn end_order(
         &self,
         under_way: OrderUnderWay,
         mut goes_on: impl FnMut() -> bool,
     ) -> Option<Result<Done, OrderRefusal>> {
-        const GRACE: Duration = Duration::from_millis(500);
-        const LOOK: Duration = Duration::from_millis(500);
         let OrderUnderWay { order, deadline } = under_way;
-        loop {
-            let left = deadline.plus(GRACE).since(clock::now());
-            let outcome = self.take_outcome(order, left.min(LOOK));
-            if outcome.is_some() || left.is_zero() || !goes_on() {
-                return outcome;
-            }
-        }
+        // The controller answers at the deadline, too.
+        let end = deadline.plus(Timeout::Brief.get() / 4);
+        let report_from = Deadline::after(WORTH_REPORTING);
+        let wait =
+            Wait::new(end.since(clock::now())).unless(|| report_from.is_over() && !goes_on());
+        wait.watch(&self.outcomes, &self.has_outcome, |all| all.take(order))
+            .known()
     }
 
     /// Hands the controller's reply to the thread that waits for it.
     pub(crate) fn reply(&self, order: OrderId, result: Result<Done, OrderRefusal>) {
         self.outcomes().push(order, result);
         self.has_outcome.notify_all();
-    }
-
-    fn take_outcome(
-        &self,
-        order: OrderId,
-        timeout: Duration,
-    ) -> Option<Result<Done, OrderRefusal>> {
-        let mut outcome = None;
-        let waited = self
-            .has_outcome
-            .wait_timeout_while(self.outcomes(), timeout, |all| {
-                outcome = all.take(order);
-                outcome.is_none()
-            });
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
-        outcome
     }
 
     fn outcomes(&self) -> MutexGuard<'_, Outcomes> {

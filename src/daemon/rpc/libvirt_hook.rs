@@ -6,12 +6,12 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
     Call, Code, Command, ErrorReport, LibvirtAction, LibvirtOperation, Response, exit,
 };
+use twinblk_host::wait::{Wait, fixed};
 
 use super::control_socket::CONTROL_SOCKET;
 use crate::daemon::commands::guest::libvirt_hook::{action_of, refusal_without_daemon};
@@ -22,9 +22,6 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 pub(crate) const HOOK: &str = "--libvirt-hook";
 
 const SCRIPT: &str = include_str!("../../../tools/packaging/libvirt/twinblk");
-
-/// Time for the daemon, which does not wait for libvirt.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Most bytes of a definition or an answer.
 const INPUT_LEN_MAX: u64 = 16 << 20;
@@ -70,7 +67,7 @@ fn ask(run_dir: &Path, action: &LibvirtAction) -> Option<Response> {
     let (sender, answer) = sync_channel(1);
     let run = move || sender.send(exchange(&socket, &call)).ok();
     spawn_named("ask", STACK_LEN, run).ok()?;
-    answer.recv_timeout(REPLY_TIMEOUT).ok()?.ok()
+    Wait::new(fixed::LIBVIRT_HOOK).recv(&answer).known()?.ok()
 }
 
 fn exchange(socket: &Path, call: &Call) -> io::Result<Response> {

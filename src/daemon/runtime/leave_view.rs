@@ -5,10 +5,8 @@
 //! that `[guest]` names would be killed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use replicator::engine::AdminRequest;
-use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, View, VoterSet};
 
 use crate::daemon::commands::resource::up_down::running_resources;
@@ -17,10 +15,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_host::config::ResourceConfig;
-
-/// How long to wait for the views of all resources together: a few round trips and fsyncs each. If a Primary cannot
-/// go on alone, the wait ends after this time or after twice the suspicion timeout, whichever is longer.
-const PATIENCE: Duration = Duration::from_secs(2);
+use twinblk_host::wait::{Deadline, Timeout, sleep};
 
 /// How many beacon intervals to wait before checking again that a view leaves this node out. A view that counts on
 /// it again may have been under way when the session ended; leaving it out again needs this node's vote, too.
@@ -66,7 +61,7 @@ pub(crate) fn part_from_primaries(
     comes_back: bool,
 ) {
     let timing = timing(settings.config().quorum.timing);
-    let deadline = clock::now().plus(PATIENCE.max(timing.suspicion * 2));
+    let deadline = Deadline::after(Timeout::Brief.get().max(timing.suspicion * 2));
     let tie_of = |resource: &Arc<ResourceConfig>| {
         board.read(|board| tie(board, resource.id(), settings.node()))
     };
@@ -83,11 +78,10 @@ pub(crate) fn part_from_primaries(
     }
     if returns {
         let settled = timing.beacon * SETTLED_BEACONS;
-        board.wait(settled, |_| None::<()>);
+        sleep(settled);
     }
     for resource in &parting {
-        let left = deadline.since(clock::now());
-        let parted = board.wait(left, |board| {
+        let parted = board.wait(deadline, |board| {
             (tie(board, resource.id(), settings.node()) != Tie::Counted).then_some(())
         });
         if parted.is_none() {

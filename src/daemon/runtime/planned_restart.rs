@@ -2,21 +2,12 @@
 //! than a lease. [`twinblk_control::controller::restart`] has the rules.
 
 use std::path::Path;
-use std::time::Duration;
-
-use replicator::io::clock;
 
 use crate::daemon::os::listeners::is_reexecuted;
-use crate::daemon::os::polling::poll_until;
 use crate::daemon::quorum::handle::{Answer, ControllerRequest, Question, QuorumHandle};
 use crate::daemon::quorum::restart_record;
 use twinblk_control::controller::{Controller, restart};
-
-/// How long the peer may take to confirm: one fsync on a busy disk. A peer of an older version never does. Clients are
-/// served meanwhile.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-
-const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// Tells a new controller about the restarts that it starts in: its own, and its peer's.
 pub(crate) fn recall(controller: &mut Controller, state_dir: &Path) {
@@ -32,17 +23,17 @@ pub(crate) fn recall(controller: &mut Controller, state_dir: &Path) {
 pub(crate) fn announce(quorum: &QuorumHandle, peer: &str) {
     // If the mailbox is full, the controller is stuck, and no question is answered either.
     (quorum.requests().push(ControllerRequest::AnnounceRestart)).ok();
-    let deadline = clock::now().plus(CONFIRM_TIMEOUT);
+    // A peer of an older version never confirms. Clients are served meanwhile.
+    let mut wait = Wait::new(Timeout::Peer).fast();
     while !matches!(
         quorum.ask(Question::RestartConfirmed),
         Some(Answer::RestartConfirmed(true))
     ) {
-        if clock::now() >= deadline {
+        if wait.pause().is_err() {
             return tracing::warn!(
                 "reexec: {peer} has not confirmed the restart; guests are frozen meanwhile, and services are stopped \
                  if it outlasts the lease"
             );
         }
-        poll_until(&mut [], Some(clock::now().plus(CONFIRM_POLL_INTERVAL)));
     }
 }

@@ -9,6 +9,7 @@ use super::board::{Board, BoardState};
 use twinblk_control::guests::ProcessId;
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::qemu_disks::RECONNECT_TIMEOUT;
+use twinblk_host::wait::scaled;
 
 /// The volumes to which a guest's process has no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,7 +83,7 @@ pub(crate) fn is_resuming(board: &BoardState, resource: ResourceId) -> bool {
 /// Waits until the guest's QEMU can use its disks, which also matters if the guest is paused or asleep. `false`: it
 /// still cannot.
 pub(crate) fn await_connections(board: &Board, resource: ResourceId) -> bool {
-    let connected = board.wait(RECONNECT_TIMEOUT, |board| {
+    let connected = board.wait(scaled(RECONNECT_TIMEOUT), |board| {
         let is_disconnected = is_resuming(board, resource) || is_disconnected(board, resource);
         (!is_disconnected || board.stopping).then_some(!is_disconnected)
     });

@@ -8,7 +8,6 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use replicator::admin::HistoryEntry;
 use replicator::types::ResourceId;
@@ -17,15 +16,13 @@ use super::history_file::{HistoryFile, Line};
 use crate::daemon::os::threads::spawn_named;
 use twinblk_control::controller::RESOURCES_MAX;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::{Timeout, Wait};
 
 /// Decisions kept of each resource: months of a quiet one, and all of a bad day.
 const ENTRIES_MAX: usize = 256;
 
 /// Most decisions that wait for the disk.
 const LINES_MAX: usize = 1024;
-
-/// How long an orderly stop waits until the last decisions are written.
-const LAST_LINES_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Stack of the writing thread.
 const STACK_LEN: usize = 128 * 1024;
@@ -116,12 +113,12 @@ impl History {
         (ring.iter().skip(skipped).cloned().collect(), more)
     }
 
-    /// Waits until everything is written, at most [`LAST_LINES_PATIENCE`], and ends the writing thread.
+    /// Waits until everything is written, at most [`Timeout::Brief`], and ends the writing thread.
     pub(crate) fn flush(&self) {
         let Some(disk) = &self.disk else { return };
         let (sender, ended) = sync_channel(1);
         if disk.try_send(Request::Stop(sender)).is_ok() {
-            ended.recv_timeout(LAST_LINES_PATIENCE).ok();
+            Wait::new(Timeout::Brief).recv(&ended).known();
         }
     }
 

@@ -2,7 +2,6 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use replicator::protocol::{
     PREAMBLE_REPLY_LEN, PreambleReply, PreambleStatus, Purpose, SecurePreamble, VersionRange,
@@ -21,9 +20,7 @@ use super::message::{
 use super::peers::{PeerTlsError, check_admission, join_client};
 use super::stream::SecureStream;
 use super::token::{NAME_LEN_MAX, Token};
-
-/// How long the issuer may be silent.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::wait::Timeout;
 
 /// Longest configuration that is accepted, as for any file of it.
 const CONFIGURATION_LEN_MAX: usize = 4 << 20;
@@ -82,7 +79,7 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
     let cluster = ResourceId::of_name(joiner.cluster).0;
     send_preamble(&socket, cluster, [joiner.id, joiner.issuer])?;
     let connection = Connection::Client(join_client(token)?);
-    let mut stream = SecureStream::new(connection, socket, || ANSWER_TIMEOUT)
+    let mut stream = SecureStream::new(connection, socket, || Timeout::Thread.get())
         .map_err(|error| JoinError::Untrusted(error.to_string()))?;
     let request = JoinRequest {
         token: token.id,
@@ -91,7 +88,9 @@ pub fn join(token: &Token, joiner: Joiner<'_>) -> Result<NodeKeys, JoinError> {
         public_key: key.public(),
     };
     stream.write_message(&request.encode()).map_err(lost)?;
-    let answer = stream.read_message(|| ANSWER_TIMEOUT).map_err(lost)?;
+    let answer = stream
+        .read_message(|| Timeout::Thread.get())
+        .map_err(lost)?;
     let answer = parse_answer(&answer);
     let admission = answer.ok_or_else(|| {
         JoinError::Untrusted("its answer is not understood: it has another version".to_owned())
@@ -110,7 +109,7 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
     let socket = connect(&token.addresses)?;
     send_preamble(&socket, ANY_CLUSTER, [NodeId::B, NodeId::A])?;
     let connection = Connection::Client(join_client(token)?);
-    let mut stream = SecureStream::new(connection, socket, || ANSWER_TIMEOUT)
+    let mut stream = SecureStream::new(connection, socket, || Timeout::Thread.get())
         .map_err(|error| JoinError::Untrusted(error.to_string()))?;
     let request = JoinRequest {
         token: token.id,
@@ -122,14 +121,14 @@ pub fn fetch_configuration(token: &Token, node: &str) -> Result<String, JoinErro
     let nonsense = || JoinError::Untrusted("its answer is not understood".to_owned());
     let request = [ASKS_CONFIGURATION, &request.encode()].concat();
     stream.write_message(&request).map_err(cut)?;
-    let refusal = stream.read_message(|| ANSWER_TIMEOUT).map_err(cut)?;
+    let refusal = stream.read_message(|| Timeout::Thread.get()).map_err(cut)?;
     if !refusal.is_empty() {
         let refusal = parse_answer(&refusal).and_then(Result::err);
         return Err(refusal.map_or_else(nonsense, JoinError::from));
     }
     let mut text = Vec::new();
     while text.len() <= CONFIGURATION_LEN_MAX {
-        let part = stream.read_message(|| ANSWER_TIMEOUT).map_err(cut)?;
+        let part = stream.read_message(|| Timeout::Thread.get()).map_err(cut)?;
         if part.is_empty() {
             return String::from_utf8(text).map_err(|_| nonsense());
         }
@@ -168,12 +167,13 @@ fn keys_of(
 fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, JoinError> {
     let mut reasons = Vec::new();
     for address in addresses {
-        let connected = TcpStream::connect_timeout(address, ANSWER_TIMEOUT).and_then(|socket| {
-            socket.set_nodelay(true)?;
-            socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-            socket.set_write_timeout(Some(ANSWER_TIMEOUT))?;
-            Ok(socket)
-        });
+        let connected =
+            TcpStream::connect_timeout(address, Timeout::Thread.get()).and_then(|socket| {
+                socket.set_nodelay(true)?;
+                socket.set_read_timeout(Some(Timeout::Thread.get()))?;
+                socket.set_write_timeout(Some(Timeout::Thread.get()))?;
+                Ok(socket)
+            });
         match connected {
             Ok(socket) => return Ok(socket),
             Err(error) => reasons.push(format!("{address}: {error}")),

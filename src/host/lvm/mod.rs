@@ -18,9 +18,6 @@ pub(crate) use self::volume::SnapshotSpace;
 pub use self::volume::{Found, Volume, is_name, split_path};
 use crate::program::{NO_TIMEOUT, Output, Program};
 
-/// A query waits for the lock of its volume group, which a change may hold for a while.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
-
 /// The volume groups of this machine.
 pub fn groups() -> Result<Vec<String>, LvmError> {
     let rows = query("vgs", "vg_name", &[])?;

@@ -6,7 +6,8 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use super::{LvmError, QUERY_TIMEOUT, run};
+use super::{LvmError, run};
+use crate::wait::Timeout;
 
 /// The columns of a [`Listing`].
 const LISTING_COLUMNS: &str = "lv_name,lv_attr,lv_tags,lv_size,lv_merging,lv_merge_failed,lv_snapshot_invalid,\
@@ -139,7 +140,11 @@ pub(super) fn query(
         "-o",
         columns,
     ];
-    let report = run(program, &[&format, selection].concat(), QUERY_TIMEOUT)?;
+    let report = run(
+        program,
+        &[&format, selection].concat(),
+        Timeout::Storage.get(),
+    )?;
     parse(&report, program.trim_end_matches('s'), columns).ok_or(LvmError::BadReport { program })
 }
 

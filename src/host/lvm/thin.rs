@@ -12,8 +12,9 @@ use std::process::Command;
 use nix::sys::stat::{major, makedev, minor};
 use rustix::fs::{FlockOperation, flock};
 
-use super::{LvmError, QUERY_TIMEOUT, Volume, run, thin_dump, with_environment};
+use super::{LvmError, Volume, run, thin_dump, with_environment};
 use crate::program::{NO_TIMEOUT, Output, Program, ProgramError};
+use crate::wait::Timeout;
 
 /// Runs a command while the snapshot is reserved. This shell releases it whatever happens to its caller; if both die, a
 /// tag on the pool tells the next one whose it is. A pool outside LVM has no name, and gets no tag.
@@ -118,7 +119,7 @@ impl ThinVolume {
     #[must_use]
     pub fn of(path: &Path) -> Option<Self> {
         let row = Volume::of(path)?.row("lv_attr,lv_dm_path").ok()?;
-        let dmsetup = |words: &[&str]| run("dmsetup", words, QUERY_TIMEOUT).ok();
+        let dmsetup = |words: &[&str]| run("dmsetup", words, Timeout::Storage.get()).ok();
         let table = dmsetup(&["table", row.lv_dm_path.rsplit('/').next()?])?;
         let ["0", _, "thin", pool, id] = table.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
@@ -164,7 +165,7 @@ impl ThinVolume {
 
     /// Writes the output of `thin_delta` from `base`, which is in the same pool, to this volume into `report`.
     pub fn write_delta(&self, base: &Self, report: &File) -> Result<(), LvmError> {
-        let version = run("thin_delta", &["--version"], QUERY_TIMEOUT);
+        let version = run("thin_delta", &["--version"], Timeout::Storage.get());
         if !is_reliable(&version.map_err(|_| LvmError::NoThinDelta)?) {
             return Err(LvmError::UnreliableThinDelta);
         }

@@ -25,13 +25,15 @@ pub enum Timeout {
     Disk,
     /// libvirt, QEMU or another program answers a question.
     Query,
+    /// Controller or engine carry out a command: a vote, and a few durable writes.
+    Commit,
     /// The nodes reach a state, such as a connection, a role or a new view.
     Cluster,
     /// libvirt, QEMU or systemd changes something.
     Change,
-    /// LVM, ZFS or a guest's agent, which wait for queued I/O. Also the longest stall of a copy.
+    /// LVM, ZFS or a guest's agent, which wait for queued I/O.
     Storage,
-    /// A guest starts.
+    /// A guest starts. Also the longest stall of a copy.
     Guest,
 }
 
@@ -44,6 +46,7 @@ impl Timeout {
             Self::Peer => 4,
             Self::Thread => 5,
             Self::Disk | Self::Query => 10,
+            Self::Commit => 15,
             Self::Cluster => 30,
             Self::Change => 60,
             Self::Storage => 120,

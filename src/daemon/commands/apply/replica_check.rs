@@ -5,7 +5,6 @@ use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 
 use replicator::admin::{Code, ErrorReport};
 use replicator::engine::KnownReplicas;
@@ -18,10 +17,8 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::replica_fit::{self, Disk, Facts, Metadata, Misfit, Replica};
 use twinblk_host::config::{ResourceConfig, VolumeConfig, layout_text, size_text};
 use twinblk_host::disk_owner::{Content, content_of, neighbours, owner_among, superblock_in};
+use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{disk_identity, disk_users, system_error};
-
-/// How long the devices of one resource may take to answer.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Refuses definitions with which a replica of this node would not attach. Only changed ones cost any I/O.
 pub(super) fn check<'a>(
@@ -57,7 +54,7 @@ pub(super) fn check<'a>(
         .map_err(|error| {
             system_error::without_device("no thread can be started".to_owned(), &error)
         })?;
-        match verdict.recv_timeout(SURVEY_TIMEOUT) {
+        match Wait::new(Timeout::Disk).recv(&verdict).result() {
             Ok(verdict) => verdict.map_err(|it| refusal(settings, new, &it))?,
             // The file may be the one that replaces the disk that hangs.
             Err(_) if is_attached == Some(false) => {}

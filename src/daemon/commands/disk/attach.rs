@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::AdminRequest;
-use replicator::io::clock;
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
 
 use crate::daemon::commands::checks::check_running;
@@ -14,7 +13,7 @@ use crate::daemon::commands::role::assumed_clean::check_compared;
 use crate::daemon::commands::role::catch_up::let_peer_catch_up;
 use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::commands::volume::resize::all_volumes;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::names_of;
@@ -24,9 +23,7 @@ use crate::daemon::state::replicas;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Input;
 use twinblk_host::config::ResourceConfig;
-
-/// How long `detach` waits for a peer that cannot serve now, but may in a moment.
-const PEER_PATIENCE: Duration = Duration::from_secs(4);
+use twinblk_host::wait::{Deadline, Timeout};
 
 pub(crate) fn attach(
     settings: &Settings,
@@ -36,7 +33,7 @@ pub(crate) fn attach(
     resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
-    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = claim_running(settings, board, claims, resource, timeout)?;
     let attached = |disk| {
         !matches!(
@@ -231,7 +228,7 @@ pub(crate) fn detach(
     resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
-    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = claim_running(settings, board, claims, resource, timeout)?;
     let name = &resource.name;
     let retried = shards.attachments.end_retries(resource.id());
@@ -245,7 +242,7 @@ pub(crate) fn detach(
     let serves = board.engine(resource, |it| it.role == Role::Primary);
     let serves_from_peer = serves_from_peer(settings, board, resource);
     let works = serves && !failed && !serves_from_peer;
-    let deadline = clock::now().plus(timeout);
+    let deadline = Deadline::after(timeout);
     if works {
         leave_guests_to_peer(settings, board, quorum, shards, resource, timeout)?;
     } else if serves
@@ -263,7 +260,7 @@ pub(crate) fn detach(
     }
     check_no_guests_live_here(settings, board, resource, "attached", "detach")?;
     shards.admin(resource, AdminRequest::Detach);
-    let left = deadline.since(clock::now()).max(timeout / 4);
+    let left = deadline.left().max(timeout / 4);
     if board.wait_engine(resource, left, |it| it.disk == DiskState::Diskless) {
         let guests = match works {
             true => format!(
@@ -294,7 +291,7 @@ fn leave_guests_to_peer(
     resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    let deadline = clock::now().plus(timeout);
+    let deadline = Deadline::after(timeout);
     let (name, id, node) = (&resource.name, resource.id(), settings.name());
     let what = format!("{name} stays attached on {node}");
     let again = format!("twinadm detach {name}");
@@ -318,7 +315,7 @@ fn leave_guests_to_peer(
     // It must be as ready as for a `move`.
     quorum.tell(Input::PeerNeeded(id));
     let mut blocker = None;
-    board.wait(PEER_PATIENCE.min(timeout / 2), |board| {
+    board.wait(Timeout::Peer.get().min(timeout / 2), |board| {
         blocker = board.controller_state(id).and_then(|it| it.move_blocker);
         blocker.is_none_or(|it| !it.may_pass()).then_some(())
     });
@@ -331,11 +328,10 @@ fn leave_guests_to_peer(
             .next(format!("twinadm wait-sync {name}"))
             .next(format!("then: {again}")));
     }
-    let left = || deadline.since(clock::now());
-    let _hurried = let_peer_catch_up(settings, board, shards, resource, &again, left())?;
+    let _hurried = let_peer_catch_up(settings, board, shards, resource, &again, deadline.left())?;
     shards.admin(resource, AdminRequest::Leave);
     let peer = settings.peer();
-    let decided = board.wait(left(), |board| {
+    let decided = board.wait(deadline.left(), |board| {
         let view = board.controller_state(id)?.view?;
         let engine = &board.shard_state(id)?.engine;
         let is_left = view.in_sync == InSync::only(peer) && engine.view >= view.number;

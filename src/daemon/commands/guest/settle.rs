@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use replicator::io::clock;
-
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_disks::await_connections;
 use twinblk_control::guests::condition::{Action, END_TIMEOUT, Treatment, treatment};
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::{Wait, scaled};
 
 /// Returns when `action` can go on, or has waited in vain. Nothing that follows needs the wait for its safety.
 pub(crate) fn settle(
@@ -28,10 +27,14 @@ pub(crate) fn settle(
         (board.stopping || condition.is_none_or(|it| treatment(it, action) != Treatment::AwaitOff))
             .then_some(())
     };
-    let (until, mut silence) = (clock::now().plus(END_TIMEOUT), Duration::ZERO);
-    while board.wait(silence, is_settled).is_none() && clock::now() < until && !voice.is_unheard() {
-        voice.tell(format!("waiting until {} has shut down", guest.domain));
+    let mut silence = Duration::ZERO;
+    let wait = Wait::new(scaled(END_TIMEOUT)).unless(|| {
+        voice.remind_after(silence, || {
+            format!("waiting until {} has shut down", guest.domain)
+        });
         silence = SPEAKS_EVERY;
-    }
+        voice.is_unheard()
+    });
+    board.wait(wait, is_settled);
     await_connections(board, id);
 }

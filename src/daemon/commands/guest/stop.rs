@@ -18,9 +18,12 @@ use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::exit::Kill;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{DemoteStep, ResourceConfig};
+use twinblk_host::wait::Timeout;
 
 /// Added to the time that `on-demote` allows: to give up a hung hypervisor, and to let the kernel end the process.
-pub(crate) const STOP_GRACE: Duration = Duration::from_secs(65);
+pub(crate) fn stop_grace() -> Duration {
+    Timeout::Change + Timeout::Thread
+}
 
 /// Time for the kernel to free a GiB of a guest's memory: three times what it takes without huge pages.
 const EXIT_TIME_PER_GIB: Duration = Duration::from_secs(1);
@@ -152,7 +155,7 @@ fn await_stop(board: &Board, request: &StopRequest<'_>, voice: &mut Voice<'_>) -
     let (id, domain) = (request.resource.id(), request.domain);
     let begun = clock::now();
     let asked_until = begun.plus(request.given);
-    let until = asked_until.plus(STOP_GRACE);
+    let until = asked_until.plus(stop_grace());
     loop {
         let exit_time = board.read(|board| time_to_exit(board, id));
         let left = until
@@ -279,7 +282,7 @@ fn stop_end(guest: &GuestBoard, wish: u64) -> Option<StopEnd> {
 /// How long the resource's guest may take to stop. After that, its hypervisor or its process hangs.
 pub(crate) fn time_to_stop(resource: &ResourceConfig) -> Duration {
     let steps = resource.guest.as_ref().map(|it| &it.on_demote[..]);
-    time_to_shut_down(steps.unwrap_or_default()).saturating_add(STOP_GRACE)
+    time_to_shut_down(steps.unwrap_or_default()).saturating_add(stop_grace())
 }
 
 /// How long the guest's process may still exist, if the guest has powered off or was killed.

@@ -37,10 +37,7 @@ use twinblk_host::config::{
     self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
 };
 use twinblk_host::disk_users;
-
-/// How long `adjust` waits until the guests whose tables it has removed are released. One that is being started,
-/// stopped or migrated is released afterwards.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+use twinblk_host::wait::Timeout;
 
 /// The part of the configuration that is adjusted.
 pub(crate) enum Selection {
@@ -343,7 +340,7 @@ fn put_plan_in_force(
     let without_guest = list.iter().filter(|it| it.guest.is_none());
     let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
     put_in_force(settings, board, quorum, shards, list);
-    board.wait(RELEASE_TIMEOUT, |board| {
+    board.wait(Timeout::Thread, |board| {
         let mut known = without_guest
             .iter()
             .filter_map(|id| board.resources.get(id));

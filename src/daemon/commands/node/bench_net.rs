@@ -9,7 +9,7 @@
 //! [`STREAMS`] messages in memory on each.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use std::{io, thread};
 
@@ -19,6 +19,7 @@ use replicator::admin::{
 };
 use replicator::io::clock;
 use replicator::types::{Histogram, NodeId};
+use twinblk_host::wait::{FOREVER, Timeout, Unknown, Wait};
 
 use super::bench_stream::{Load, Span, answer, measure};
 use crate::daemon::net::accept::ConnectionPermit;
@@ -65,12 +66,6 @@ const ANSWERED_MAX: usize = 2 * STREAMS;
 /// Shortest and longest duration of a measurement, whatever was asked for.
 const TIME_MIN: Duration = Duration::from_secs(1);
 const TIME_MAX: Duration = Duration::from_secs(60);
-
-/// The other side counts as gone after this time without a byte.
-const SILENCE_MAX: Duration = Duration::from_secs(5);
-
-/// How often to check that the client that asked is still there.
-const CLIENT_LOOK: Duration = Duration::from_millis(200);
 
 /// `TC_PRIO_BULK` (linux/pkt_sched.h): a kernel queue with priorities sends beacons and replicated writes first.
 const PRIORITY: i32 = 2;
@@ -216,12 +211,14 @@ fn open_way(
         clear,
     };
     let mut wire = peers.call_by(target, path, &Request::from(verb), asker)?;
-    let greeted = wire.first_answer(SILENCE_MAX).and_then(|greeting| {
-        prepare(&wire)?;
-        setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
-        forget_at_the_end(wire.socket())?;
-        Ok(greeting)
-    });
+    let greeted = wire
+        .first_answer(Timeout::Thread.get())
+        .and_then(|greeting| {
+            prepare(&wire)?;
+            setsockopt(wire.socket(), sockopt::Priority, &PRIORITY)?;
+            forget_at_the_end(wire.socket())?;
+            Ok(greeting)
+        });
     match greeted {
         Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
         Ok(Response::Progress { .. }) => Ok(wire),
@@ -275,17 +272,16 @@ fn run(
         }
         drop(done);
         loop {
-            match results.recv_timeout(CLIENT_LOOK) {
+            let wait =
+                Wait::new(FOREVER).unless(|| !stop.load(Ordering::Relaxed) && answers.is_gone());
+            match wait.recv(&results).result() {
                 Ok(Ok(more)) => latencies.merge(&more),
                 Ok(Err(error)) => {
                     stop.store(true, Ordering::Relaxed);
                     failed.get_or_insert(error);
                 }
-                Err(RecvTimeoutError::Timeout) if answers.is_gone() => {
-                    stop.store(true, Ordering::Relaxed);
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => break,
+                Err(Unknown::Cancelled) => stop.store(true, Ordering::Relaxed),
+                Err(_) => break,
             }
         }
     });
@@ -331,7 +327,7 @@ pub(crate) fn answer_net(
         return Ok(());
     };
     prepare(wire)?;
-    let deadline = clock::now().plus(TIME_MAX + SILENCE_MAX);
+    let deadline = clock::now().plus(TIME_MAX + Timeout::Thread);
     if clear {
         answer(&mut wire.socket(), len, deadline)
     } else {
@@ -341,8 +337,9 @@ pub(crate) fn answer_net(
 
 /// Sets timeouts, so that a side that hangs or is cut off ends the measurement on the other one, too.
 fn prepare(wire: &Wire) -> io::Result<()> {
-    wire.socket().set_read_timeout(Some(SILENCE_MAX))?;
-    wire.socket().set_write_timeout(Some(SILENCE_MAX))
+    wire.socket()
+        .set_read_timeout(Some(Timeout::Thread.get()))?;
+    wire.socket().set_write_timeout(Some(Timeout::Thread.get()))
 }
 
 #[allow(clippy::cast_precision_loss, reason = "microseconds for people")]

@@ -1,7 +1,6 @@
 //! Orders about a node: `node resume`, `maintenance`, `confirm-fenced`. `node drain` is in `drain.rs`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
@@ -10,7 +9,7 @@ use replicator::types::{ConnectionState, NodeId, Role};
 use crate::daemon::commands::checks::order_result;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
 use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{directory_refusal, names_of};
 use crate::daemon::state::automation::AutomationFile;
@@ -19,9 +18,7 @@ use crate::daemon::state::fences::Fences;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Automation, Blocker, Order};
 use twinblk_host::config::ResourceConfig;
-
-/// How long a Primary may take to go on without a dead peer, if a majority of the voters is left.
-const LEASE_PATIENCE: Duration = Duration::from_secs(1);
+use twinblk_host::wait::Timeout;
 
 pub(crate) fn change_automation(
     settings: &Settings,
@@ -147,13 +144,13 @@ pub(crate) fn confirm_fenced(
     }
     let mut shortened = 0_usize;
     for resource in &resources {
-        let outcome = quorum.order(resource, Order::Fenced, ORDER_TIMEOUT, || true);
+        let outcome = quorum.order(resource, Order::Fenced, Timeout::Commit.get(), || true);
         match order_result(
             settings,
             board,
             resource,
             Order::Fenced,
-            ORDER_TIMEOUT,
+            Timeout::Commit.get(),
             outcome,
         ) {
             Ok(ended) => shortened += usize::from(!ended.already),
@@ -200,7 +197,7 @@ fn check_none_waits(
         );
         let serves = board.engine(resource, |it| it.role == Role::Primary);
         let report = match serves {
-            true if has_lease(board, resource, LEASE_PATIENCE) => continue,
+            true if has_lease(board, resource, Timeout::Brief.get()) => continue,
             true => without_lease(settings, what),
             false => {
                 let Some(blocker) = lacks_votes_to_take_over(settings, board, resource) else {

@@ -8,6 +8,7 @@ use replicator::admin::{ErrorId, ErrorReport, Measurement, PathProbe, Reply, Res
 use replicator::io::clock;
 use replicator::types::NodeId;
 use twinblk_host::config::TimingProfile;
+use twinblk_host::wait::{Answer, Timeout, Unknown, Wait};
 
 use super::bench_net::bench_path;
 use crate::daemon::commands::checks::holds_no_data;
@@ -25,9 +26,6 @@ const VOTES: usize = 9;
 
 /// A real vote waits for the write under way, so a slow store is written only until this time has passed.
 const VOTES_TIME: Duration = Duration::from_secs(6);
-
-/// More than twice what the slowest timing allows.
-const VOTE_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(crate) fn measure(
     settings: &Settings,
@@ -93,8 +91,11 @@ fn time_votes(settings: &Settings, quorum: &QuorumHandle) -> Result<VoteTimes, E
         if quorum.store().push(StoreRequest::Rehearse(answer)).is_err() {
             return Err(failed("its disk hangs".to_owned()));
         }
-        if let Ok(Err(error)) = written.recv_timeout(VOTE_TIMEOUT) {
-            return Err(failed(error.to_string()));
+        match Wait::new(Timeout::Disk).recv(&written) {
+            // A timeout is a measurement, too: no timing allows that much.
+            Answer::Known(Ok(())) | Answer::Unknown(Unknown::TimedOut(_)) => {}
+            Answer::Known(Err(error)) => return Err(failed(error.to_string())),
+            Answer::Unknown(cause) => return Err(failed(cause.to_string())),
         }
         seconds.push(clock::now().since(begun).as_secs_f64());
     }

@@ -10,7 +10,7 @@ use replicator::types::{NodeId, ResourceId};
 
 use crate::daemon::commands::checks::order_result;
 use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::Voice;
@@ -18,9 +18,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Order;
 use twinblk_host::config::ResourceConfig;
-
-/// How long to wait for a voter that is not heard before the order is refused.
-const SILENT_PATIENCE: Duration = Duration::from_secs(5);
+use twinblk_host::wait::Timeout;
 
 /// How many resources are ordered at the same time: fewer than the outcomes that are kept for orders.
 const AT_ONCE: usize = 64;
@@ -123,7 +121,7 @@ fn vote_order<'a>(
         name,
         voter,
         gone,
-        timeout: timeout.unwrap_or(ORDER_TIMEOUT),
+        timeout: timeout.unwrap_or(Timeout::Cluster.get()),
     })
 }
 
@@ -132,7 +130,7 @@ fn vote_order<'a>(
 /// who forgot to start it should soon know.
 fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
     let (begun, voter) = (clock::now(), command.voter);
-    let patience = SILENT_PATIENCE.min(command.timeout);
+    let patience = Timeout::Peer.get().min(command.timeout);
     let answered = board.wait(patience, |board| {
         let ago = board.node.as_ref()?.voters[voter.index()].last_seen?;
         (board.node_at? >= begun.plus(ago)).then_some(())

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use replicator::admin::{Code, ErrorReport};
-use replicator::io::clock;
 
 use super::Power;
 use super::exchange::exchange;
@@ -17,10 +16,7 @@ use crate::daemon::state::power::{FILE, clear_intent, set_intent};
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::policy::run_intents::Receipt;
 use twinblk_host::config::ResourceConfig;
-
-/// How long to wait until the peer has acknowledged a start, or has left the view.
-const ACKNOWLEDGE_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// Ends the stop of a workload, if it has one. On error the stop is still in effect.
 pub(super) fn end_stop(
@@ -36,18 +32,17 @@ pub(super) fn end_stop(
     }
     settings.workloads().send(id, WorkloadRequest::HoldOff);
     clear_intent(settings, board, name);
-    let deadline = clock::now().plus(timeout.unwrap_or(ACKNOWLEDGE_TIMEOUT));
+    let mut wait = Wait::new(timeout.unwrap_or(Timeout::Commit.get())).slow();
     let is_safe = |board: &BoardState| {
         (!board.power.has_unheard_start(name) || !may_peer_take_over(settings, board, id))
             .then_some(())
     };
     // An older peer knows no stops.
     while let Err(error @ (PeerError::Away | PeerError::NoAnswer(_))) = exchange(power) {
-        let left = deadline.since(clock::now());
-        if board.wait(left.min(RETRY_INTERVAL), is_safe).is_some() {
+        if board.read(is_safe).is_some() {
             break;
         }
-        if left.is_zero() {
+        if wait.pause().is_err() {
             set_intent(settings, board, name, true, |_| true);
             let why = format!(
                 "{peer} has not confirmed the start, and would leave it off after a failover ({error})"

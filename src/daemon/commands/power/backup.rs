@@ -2,12 +2,12 @@
 
 use replicator::admin::{Code, ErrorReport, Operation, OperationKind};
 
-use crate::daemon::commands::ORDER_TIMEOUT;
 use crate::daemon::operations::cancel::{Cause, cancel};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
 
 /// The process that has reserved the resource.
 fn holder(board: &BoardState, resource: &ResourceConfig) -> Option<i32> {
@@ -54,7 +54,7 @@ pub(super) fn end_reserving_backup(
         "ending the backup that keeps {name} unused; a scheduled one is repeated"
     ));
     cancel(settings, board, &backup.id, Cause::Start, voice)?;
-    let ended = board.wait(ORDER_TIMEOUT, |board| {
+    let ended = board.wait(Timeout::Commit, |board| {
         (holder(board, resource) != backup.pid).then_some(true)
     });
     ended.ok_or_else(|| {

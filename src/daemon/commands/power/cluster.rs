@@ -10,15 +10,16 @@ use replicator::types::{GuestPhase, InSync};
 
 use super::Power;
 use super::exchange::{exchange, pull};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
 
 /// How long after the deadline the reports of both hosts are waited for.
-const REPORT_GRACE: Duration = Duration::from_secs(1);
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// Refuses during a cluster stop.
 pub(crate) fn check_not_stopped(
@@ -107,7 +108,7 @@ pub(crate) fn await_stop(
     };
     loop {
         let (deadline, names) = board.read(|board| (board.power.stop.deadline(), running(board)));
-        let left = deadline.plus(REPORT_GRACE).since(clock::now());
+        let left = deadline.plus(REPORT_DELAY).since(clock::now());
         // In one read: a second command may begin the stop anew at any moment.
         let result = board.read(|board| {
             (left.is_zero() || is_over(board))
@@ -243,7 +244,7 @@ pub(super) fn start(it: Power<'_>, dry_run: bool, record: impl FnOnce(&str)) -> 
         is_peer_seen(it.settings, board)
             && board.power.stop.phase_of(&board.power.peer.stop) == Some(StopPhase::Running)
     });
-    it.board.wait(ORDER_TIMEOUT, |board| {
+    it.board.wait(Timeout::Commit, |board| {
         (!board.power.is_stopped()).then_some(())
     });
     let (node, peer) = (it.settings.name(), it.settings.peer_name());

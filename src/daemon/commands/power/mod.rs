@@ -23,6 +23,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
 
 /// The handles that these commands need.
 #[derive(Clone, Copy)]
@@ -31,9 +32,6 @@ pub(crate) struct Power<'a> {
     pub(crate) board: &'a Board,
     pub(crate) peers: &'a PeerClient,
 }
-
-/// How long a command waits to learn where its resource is. A daemon that has just started has not heard its peer yet.
-const LOCATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Readdresses a call about a workload to the host that has it.
 pub(crate) fn route(
@@ -55,7 +53,7 @@ pub(crate) fn route(
         if !board.read(is_known) {
             let (peer, name) = (settings.peer_name(), &resource.name);
             voice.tell(format!("waiting for {peer} to say whether it has {name}"));
-            board.wait(LOCATION_TIMEOUT, |board| is_known(board).then_some(()));
+            board.wait(Timeout::Peer, |board| is_known(board).then_some(()));
         }
         let is_there = board.read(|board| is_on_peer(settings, board, &resource));
         call.node = is_there.then(|| settings.peer_name().to_owned());

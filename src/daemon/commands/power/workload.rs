@@ -17,10 +17,10 @@ use super::exchange::{exchange, pull};
 use super::{Power, agreement, is_located, is_on_peer};
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{
-    STOP_GRACE, ask_guest, has_guest, time_to_exit, time_to_shut_down, time_to_stop,
+    ask_guest, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
 };
 use crate::daemon::commands::role::change_role::clients_leave;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::operations::reconcile::PeerError;
 use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::operations::{check_unpinned, incomplete};
@@ -37,15 +37,7 @@ use twinblk_control::guests::condition::{Action, Condition, Treatment, treatment
 use twinblk_control::guests::exit::Kill;
 use twinblk_control::policy::workloads::START_TIME_MAX;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
-
-/// Longer than `after` delays a start.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// For a start right after a move or a boot.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// So that the client's connection slot becomes free some day.
-const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+use twinblk_host::wait::{Timeout, fixed, scaled};
 
 /// One command about one guest or service.
 pub(super) struct Workload<'a> {
@@ -85,7 +77,7 @@ impl<'a> Workload<'a> {
             )
             .next("to manage a guest, on its host: twinadm guest protect DOMAIN")
         })?;
-        let timeout = timeout.map(|it| it.min(TIMEOUT_MAX));
+        let timeout = timeout.map(|it| it.min(fixed::REQUEST_MAX));
         Ok(Self {
             power,
             resource,
@@ -192,7 +184,7 @@ impl<'a> Workload<'a> {
             .settings
             .workloads()
             .send(id, WorkloadRequest::Probe);
-        self.power.board.wait(ORDER_TIMEOUT, |board| {
+        self.power.board.wait(Timeout::Commit, |board| {
             // libvirt does not answer while it waits for a process to end.
             let is_exiting = board.known(id).guest.condition == Some(Condition::Exiting);
             (is_exiting || !board.power.starts.contains(&id)).then_some(())
@@ -209,7 +201,7 @@ impl<'a> Workload<'a> {
         ) = (self.power, self.resource.id());
         if self.force && board.read(|board| board.power.commands.get(&id) == Some(&true)) {
             let request = ask_guest(settings, board, self.resource, Stop::Forced);
-            request.is_off_within(ORDER_TIMEOUT);
+            request.is_off_within(Timeout::Commit.get());
             self.kill.set(request.kill());
         }
         let has_turn = settings.workloads().begin_turn(id, SPEAKS_EVERY);
@@ -291,7 +283,7 @@ impl<'a> Workload<'a> {
         let (name, shown) = (&self.resource.name, self.shown());
         check_not_stopped(board, || self.not_done())?;
         if board
-            .wait(PROMOTION_TIMEOUT, |board| {
+            .wait(Timeout::Thread, |board| {
                 serves(board, self.resource).then_some(())
             })
             .is_none()
@@ -334,7 +326,7 @@ impl<'a> Workload<'a> {
             self.resource,
             Order::Secondary,
             false,
-            ORDER_TIMEOUT,
+            Timeout::Commit.get(),
         )
         .map_err(|report| {
             self.refusal(
@@ -387,7 +379,7 @@ impl<'a> Workload<'a> {
         // A guest that has powered off has obeyed, however long its process needs to end.
         let deadline = || match board.read(|board| time_to_exit(board, id)) {
             Some(time) if self.force => asked_until.plus(time),
-            Some(time) => asked_until.plus(time).plus(STOP_GRACE),
+            Some(time) => asked_until.plus(time).plus(stop_grace()),
             None => asked_until,
         };
         settings.workloads().send(id, WorkloadRequest::HoldOff);
@@ -445,9 +437,9 @@ impl<'a> Workload<'a> {
             // Freeing or preallocating a large memory takes minutes.
             let is_busy = self.shown().is_made || self.condition() == Some(Condition::Exiting);
             let usual = if is_busy {
-                START_TIME_MAX
+                scaled(START_TIME_MAX)
             } else {
-                START_TIMEOUT
+                Timeout::Guest.get()
             };
             let left = began
                 .plus(self.timeout.unwrap_or(usual))

@@ -8,12 +8,13 @@ use replicator::types::ConnectionState;
 
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::disk::attach::{check_disk_is_here, check_no_guests_live_here};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::report::status;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
 
 pub(crate) fn set_connected(
     settings: &Settings,
@@ -46,7 +47,7 @@ pub(crate) fn set_connected(
             AdminRequest::Disconnect
         },
     );
-    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     if board.wait_engine(resource, timeout, |it| is_so(it.connection)) {
         return done(true, format!("{name} is {word} {peer}"));
     }

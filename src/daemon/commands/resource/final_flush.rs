@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use replicator::io::clock;
 use replicator::types::{ResourceId, Role};
+use twinblk_host::wait::Deadline;
 
 use crate::daemon::state::board::{Board, BoardState};
 
@@ -17,11 +17,10 @@ pub(crate) fn await_flushes(
     resources: &[ResourceId],
     patience: Duration,
 ) -> Vec<ResourceId> {
-    let deadline = clock::now().plus(patience);
+    let deadline = Deadline::after(patience);
     let mut unflushed = resources.to_vec();
     unflushed.retain(|resource| {
-        let left = deadline.since(clock::now());
-        let flushed = board.wait(left, |state| is_flushed(state, *resource).then_some(()));
+        let flushed = board.wait(deadline, |state| is_flushed(state, *resource).then_some(()));
         flushed.is_none()
     });
     unflushed
@@ -36,6 +35,8 @@ fn is_flushed(state: &BoardState, resource: ResourceId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use replicator::io::clock;
+
     use super::*;
     use crate::daemon::report::status::tests::serving;
 

@@ -8,7 +8,6 @@ use std::io;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Job, RemoveStep, Response};
-use replicator::io::clock;
 use replicator::types::{NodeId, ResourceId, Role};
 
 use super::idle_clients::{forget_idle_clients, idle_clients};
@@ -18,7 +17,7 @@ use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::commands::snapshot::generations;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, backup, done};
+use crate::daemon::commands::{Outcome, backup, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::{self, worker};
@@ -32,10 +31,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 use twinblk_control::controller::Order;
 use twinblk_host::config::{ResourceConfig, name_fault};
-
-/// How long to wait for news of a committed view: the next beacon of the other node repeats it.
-const NEWS_PATIENCE: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// This node's part of `remove`.
 pub(crate) struct RemovePart<'a> {
@@ -57,7 +53,7 @@ impl RemovePart<'_> {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        if let Err(report) = check_ended(self.settings, self.board, self.quorum, name) {
+        if let Err(report) = check_ended(self.settings, self.quorum, name) {
             return answers.send(&Response::Error(report));
         }
         let by = asker_words(self.settings, asker);
@@ -104,7 +100,7 @@ pub(crate) fn end_resource(
     timeout: Option<Duration>,
     asker: &dyn Answers,
 ) -> Outcome {
-    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let id = ResourceId::of_name(name);
     let resource = match find_resource(settings, name) {
         Ok(resource) => Some(resource),
@@ -180,22 +176,17 @@ fn check_unused(
 }
 
 /// Refuses unless this node's voter knows that the resource has ended. Waits for that news for a while.
-fn check_ended(
-    settings: &Settings,
-    board: &Board,
-    quorum: &QuorumHandle,
-    name: &str,
-) -> Result<(), ErrorReport> {
+fn check_ended(settings: &Settings, quorum: &QuorumHandle, name: &str) -> Result<(), ErrorReport> {
     let id = ResourceId::of_name(name);
-    let until = clock::now().plus(NEWS_PATIENCE);
+    // The next beacon of the other node repeats a committed view.
+    let mut wait = Wait::new(Timeout::Peer);
     while settings.node().is_data() {
         if !remembers(settings, quorum, id)? {
             return Ok(());
         }
-        if clock::now() >= until {
+        if wait.pause().is_err() {
             break;
         }
-        board.wait(LOOK_EVERY, |_| None::<()>);
     }
     let what = format!("{name} is not removed from {}", settings.name());
     let why = match settings.node() {

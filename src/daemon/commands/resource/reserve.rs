@@ -6,7 +6,6 @@
 
 use std::io;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::types::Role;
@@ -18,12 +17,7 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
-
-/// How long the event loop may take to answer.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(3);
-
-/// How often to check that the process is still there.
-const CLIENT_LOOK: Duration = Duration::from_millis(100);
+use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 /// A reservation. Dropping it undoes what was changed for it.
 struct Reserved<'a> {
@@ -85,9 +79,7 @@ pub(crate) fn reserve(
     };
     let message = format!("{name} is reserved for process {}", reserved.pid);
     answers.send(&Response::Progress { message })?;
-    while !answers.is_gone() {
-        board.wait(CLIENT_LOOK, |_| None::<()>);
-    }
+    Wait::new(FOREVER).until(|| answers.is_gone());
     Ok(())
 }
 
@@ -142,7 +134,8 @@ fn begin_reservation<'a>(
         pid,
         answer,
     });
-    if answered.recv_timeout(ANSWER_PATIENCE) != Ok(true) {
+    let answer = Wait::new(Timeout::Thread).recv(&answered).result();
+    if !answer.map_err(|cause| cause.report(format!("{name} is not reserved")))? {
         let why = "NBD clients are attached, or another process has reserved it".to_owned();
         return Err(refused(ErrorId::ClientsAttached, why)
             .next(format!("stop them: twinadm status {name} counts them")));

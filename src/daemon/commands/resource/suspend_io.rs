@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, Snapshot, Suspension};
-use replicator::io::clock;
 use replicator::types::{DiskState, ResourceId, Role};
 
 use crate::daemon::commands::checks::{asker_words, check_running};
 use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
@@ -20,10 +19,7 @@ use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::preconditions;
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::AGENT_TIMEOUT;
-
-/// Time for a snapshot to freeze the guest, take its copies, and thaw the guest.
-const SNAPSHOT_TIMEOUT: Duration = AGENT_TIMEOUT.saturating_mul(3);
+use twinblk_host::wait::{Deadline, Timeout};
 
 /// Keeps orders of the other kind from beginning. An order holds it until its end.
 pub(crate) struct Passing<'a> {
@@ -61,7 +57,11 @@ pub(crate) fn suspend_io(
         return done(false, format!("writes to {name} are suspended already"));
     }
     shards.admin(resource, AdminRequest::SuspendIo);
-    board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_settled);
+    board.wait_engine(
+        resource,
+        timeout.unwrap_or(Timeout::Cluster.get()),
+        is_settled,
+    );
     // Decided in one step: another order may just have been told that writes are suspended.
     let given_up = claims.passage(resource.id(), |passage| {
         if !board.engine(resource, is_settled) {
@@ -97,7 +97,7 @@ pub(crate) fn suspend_io(
 /// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
 pub(crate) fn withdraw_suspension(board: &Board, shards: &Shards, resource: &ResourceConfig) {
     shards.admin(resource, AdminRequest::ResumeIo);
-    board.wait(ORDER_TIMEOUT, |board| {
+    board.wait(Timeout::Commit, |board| {
         let shard = board.shard_state(resource.id());
         shard
             .is_none_or(|it| it.engine.suspension.is_none())
@@ -148,7 +148,7 @@ pub(crate) fn resume_io(
     // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
     let is_proven = |it: &Snapshot| it.resumes > before;
     let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
-    let has_ended = board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), ends);
+    let has_ended = board.wait_engine(resource, timeout.unwrap_or(Timeout::Cluster.get()), ends);
     if board.engine(resource, is_proven) {
         return done(true, format!("writes to {name} continue"));
     }
@@ -239,10 +239,11 @@ pub(crate) fn pass_after_snapshot<'a>(
         known.is_some_and(|it| it.snapshots.is_taking)
     };
     let check = || check_not_suspended(settings, board, claims, resource, false);
-    let deadline = clock::now().plus(SNAPSHOT_TIMEOUT);
+    // A snapshot freezes the guest, takes its copies, and thaws the guest.
+    let deadline = Deadline::after(3 * Timeout::Storage.get());
     loop {
         match check() {
-            Err(_) if board.read(is_taking) && clock::now() < deadline => {}
+            Err(_) if board.read(is_taking) && !deadline.is_over() => {}
             // The snapshot may have ended just now.
             result => return result.or_else(|_| check()),
         }

@@ -42,58 +42,26 @@ use twinblk_host::config::{
     OnNoQuorum, ResourceConfig, ResyncConfig, ResyncSnapshot, VolumeConfig,
 };
 use twinblk_host::disk_owner::neighbours;
-
-/// How long bringing a resource up may take: the metadata of a large volume has to be read.
-const UP_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long taking a resource down may take: disk operations in flight must end first.
-const DOWN_TIMEOUT: Duration = Duration::from_secs(30);
+use twinblk_host::wait::{Timeout, Wait, fixed};
 
 /// First pause before retrying to attach a resource that was up before the restart. It doubles up to
 /// `RETRY_PAUSE_MAX`.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(15);
 
-/// How long opening a busy device is retried: the process that held it may still be exiting (R14).
-const BUSY_PATIENCE: Duration = Duration::from_secs(5);
-
-/// Pause between two attempts to open a busy device.
-const BUSY_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long all replicas together may take to flush when they are taken away. After that they are taken away
-/// unflushed: what they hold is marked in their metadata.
-const DETACH_PATIENCE: Duration = Duration::from_secs(10);
-
-/// How long an orderly stop then waits for operations still under way, for all resources together. One that hangs
-/// longer may hang for ever: the process ends, and the operation keeps the device locked until it is over.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(5);
-
-/// How long an orderly stop waits for the last flush on both replicas, for all resources together. By then a
-/// hanging peer has been given up, and what was acknowledged survives a kill anyway.
-const QUIESCE_PATIENCE: Duration = Duration::from_secs(5);
-
-/// How long an orderly stop waits for the peer to take over: a flush, two round trips, two fsyncs.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
-
-/// How much longer it waits if the peer must be added first, or asks its hook `pre-promote`. Without an arbitrator the peer
-/// cannot take over once this node is gone.
-const SLOW_HAND_OVER_PATIENCE: Duration = Duration::from_secs(12);
-
 fn hand_over_patience(board: &BoardState, resource: ResourceId) -> Duration {
     let is_held_off = board
         .controller_state(resource)
         .is_some_and(|it| it.hold_off.is_some());
     match is_held_off || board.hooks.may_ask() {
-        true => HAND_OVER_PATIENCE + SLOW_HAND_OVER_PATIENCE,
-        false => HAND_OVER_PATIENCE,
+        // The peer must be added first, or asks its hook. Without an arbitrator it cannot take over later.
+        true => fixed::PRE_PROMOTE_HOOK + Timeout::Peer,
+        false => Timeout::Brief.get(),
     }
 }
 
 /// Longest path of a Unix socket in bytes, without the terminating zero (unix(7)).
 const SOCKET_PATH_MAX: usize = 107;
-
-/// How long `up` waits for the view that ends a hold, which needs a majority.
-const LIFTED_PATIENCE: Duration = Duration::from_secs(4);
 
 /// The exclusive right to bring one resource up or down.
 pub(crate) struct Claim<'a> {
@@ -169,7 +137,7 @@ impl Down<'_> {
         answers: &mut dyn Answers,
     ) -> Outcome {
         let mut voice = Voice::new(answers);
-        let timeout = timeout.unwrap_or(DOWN_TIMEOUT);
+        let timeout = timeout.unwrap_or(Timeout::Cluster.get());
         let _claim = Claim::take(self.settings, self.claims, resource, timeout)?;
         let _passing =
             check_not_suspended(self.settings, self.board, self.claims, resource, force)?;
@@ -255,7 +223,7 @@ impl Up<'_> {
             quorum,
             shards,
         } = *self;
-        let timeout = timeout.unwrap_or(UP_TIMEOUT);
+        let timeout = timeout.unwrap_or(Timeout::Change.get());
         let claim = Claim::take(settings, claims, resource, timeout)?;
         let changed;
         wait_left(settings, board, resource, timeout)?;
@@ -265,7 +233,7 @@ impl Up<'_> {
             if let Err(report) = attach_disk(settings, board, shards, resource, timeout) {
                 // Otherwise the daemon goes on trying, as it did before this order.
                 if !is_retried(board, resource.id()) {
-                    remove(settings, board, shards, resource, DOWN_TIMEOUT)?;
+                    remove(settings, board, shards, resource, Timeout::Cluster.get())?;
                 }
                 return Err(report);
             }
@@ -276,7 +244,7 @@ impl Up<'_> {
         let outcome = quorum.order(resource, Order::Up, timeout, || !asker.is_gone());
         if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
             // The voter store has no room for this resource: remove what was just added.
-            remove(settings, board, shards, resource, DOWN_TIMEOUT)?;
+            remove(settings, board, shards, resource, Timeout::Cluster.get())?;
         }
         // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
         // recorded as up. Or it would be refused, because the controller carries out one order at a time.
@@ -332,9 +300,9 @@ pub(crate) fn held_by(board: &Board, resource: &ResourceConfig) -> Option<NodeId
     })
 }
 
-/// Whether the voters record, within `LIFTED_PATIENCE`, that the hold is over.
+/// Whether the voters record, within `Timeout::Peer`, that the hold is over.
 fn is_lifted(board: &Board, resource: &ResourceConfig) -> bool {
-    let lifted = board.wait(LIFTED_PATIENCE, |board| {
+    let lifted = board.wait(Timeout::Peer, |board| {
         let view = board.known(resource.id()).controller.as_ref()?.view?;
         (!view.held).then_some(())
     });
@@ -395,7 +363,7 @@ fn add_and_attach(
     resource: &ResourceConfig,
 ) -> Result<(), ErrorReport> {
     add(settings, board, shards, resource)?;
-    attach_disk(settings, board, shards, resource, UP_TIMEOUT)
+    attach_disk(settings, board, shards, resource, Timeout::Change.get())
 }
 
 /// Whether the newest attempt failed for a reason that may pass, and not for what the metadata says.
@@ -453,7 +421,7 @@ fn attach_again(
                 add_and_attach(settings, board, shards, resource).is_ok()
             }
             Some(DiskState::Diskless) => {
-                attach_disk(settings, board, shards, resource, UP_TIMEOUT).is_ok()
+                attach_disk(settings, board, shards, resource, Timeout::Change.get()).is_ok()
             }
             Some(DiskState::Attaching | DiskState::Detaching) | None => false,
             Some(_) => true,
@@ -507,7 +475,7 @@ fn add(
     );
     let waits = ResyncOrder::Wait(resyncs_take_turns(settings));
     shards.admin(resource, AdminRequest::Resync(waits));
-    let added = board.wait(DOWN_TIMEOUT, |board| {
+    let added = board.wait(Timeout::Cluster, |board| {
         let known = board.known(id);
         match &known.add_failed {
             Some(error) => Some(Err(error.clone())),
@@ -601,19 +569,15 @@ pub(crate) fn attach_disk(
     resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    let busy_until = clock::now().plus(BUSY_PATIENCE);
+    // The process that held a busy device may still be exiting (R14).
+    let mut busy = Wait::new(Timeout::Thread).slow();
     loop {
         match attach_once(settings, board, shards, resource, timeout)? {
             Ok(()) => {
                 former_paths::note_attached(settings, resource);
                 return Ok(());
             }
-            Err(AttachFailure::Open(error))
-                if error.is_transient() && clock::now() < busy_until =>
-            {
-                // Sleeps for the whole pause.
-                board.wait(BUSY_PAUSE, |_| None::<()>);
-            }
+            Err(AttachFailure::Open(error)) if error.is_transient() && busy.pause().is_ok() => {}
             Err(failure) => {
                 let report =
                     errors::attach_report(&failure, resource, settings.node(), settings.name());
@@ -684,7 +648,7 @@ fn remove(
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
     let begun = clock::now();
-    let detached_by = begun.plus(DETACH_PATIENCE.min(timeout));
+    let detached_by = begun.plus(Timeout::Disk.get().min(timeout));
     begin_to_leave(shards, resource, false);
     end_leaving(
         settings,
@@ -812,7 +776,7 @@ pub(crate) fn hand_over_all(settings: &Settings, board: &Board, quorum: &QuorumH
                 let peer = settings.peer_name();
                 tracing::info!(resource = resource.name, "handed over to {peer}");
                 // Hooks go by the role on the board.
-                board.wait_engine(&resource, HAND_OVER_PATIENCE, |it| it.role != Role::Primary);
+                board.wait_engine(&resource, Timeout::Brief, |it| it.role != Role::Primary);
             }
             Some(Ok(_)) => {}
             _ => tracing::info!(resource = resource.name, "not handed over in time"),
@@ -828,7 +792,8 @@ pub(crate) fn quiesce_all(settings: &Settings, board: &Board, shards: &Shards) {
         shards.admin(resource, AdminRequest::Quiesce(QuiesceId::LAST));
     }
     let ids: Vec<_> = running.iter().map(|resource| resource.id()).collect();
-    let unflushed = await_flushes(board, &ids, QUIESCE_PATIENCE);
+    // By then a peer that hangs is dropped, and acknowledged writes survive a kill anyway.
+    let unflushed = await_flushes(board, &ids, Timeout::Thread.get());
     for resource in running.iter().filter(|it| unflushed.contains(&it.id())) {
         tracing::warn!(
             resource = resource.name,
@@ -845,8 +810,9 @@ pub(crate) fn remove_all(settings: &Settings, board: &Board, shards: &Shards, co
     for resource in &running {
         begin_to_leave(shards, resource, comes_back);
     }
-    let detached_by = clock::now().plus(DETACH_PATIENCE);
-    let gone_by = detached_by.plus(LEAVE_PATIENCE);
+    // A replica that is not flushed by then has its marks in the metadata. I/O that hangs keeps its device locked.
+    let detached_by = clock::now().plus(Timeout::Disk.get());
+    let gone_by = detached_by.plus(Timeout::Thread.get());
     for resource in running {
         if let Err(report) = end_leaving(settings, board, shards, &resource, detached_by, gone_by) {
             tracing::warn!(resource = resource.name, "{} ({})", report.what, report.why);

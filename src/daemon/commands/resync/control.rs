@@ -8,13 +8,14 @@ use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
 
 use crate::daemon::commands::checks::{check_running, find_resource};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, size_text};
+use twinblk_host::wait::Timeout;
 
 pub(crate) fn pause_resync(
     settings: &Settings,
@@ -143,7 +144,7 @@ fn order_resync(
     is_so: impl Fn(&replicator::engine::Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
     shards.admin(resource, AdminRequest::Resync(order));
-    if board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_so) {
+    if board.wait_engine(resource, timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
         return Ok(());
     }
     let what = format!("no answer about the resyncs of {}", resource.name);

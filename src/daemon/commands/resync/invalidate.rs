@@ -12,7 +12,7 @@ use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceId, Role, View};
 
 use crate::daemon::commands::checks::{check_peer, check_running, find_resource, require};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
@@ -20,12 +20,7 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::PeerClaim;
 use twinblk_control::policy::preconditions;
 use twinblk_host::config::{ResourceConfig, size_text};
-
-/// How long to wait for a record that had begun when the order was taken back.
-const RECORD_PATIENCE: Duration = Duration::from_secs(5);
-
-/// How long an order waits for what the peer says about the resource, if the peer has only just appeared.
-const WORD_PATIENCE: Duration = Duration::from_secs(2);
+use twinblk_host::wait::Timeout;
 
 /// Lets only one client at a time wait for this order, so that a client that takes the order back takes back its own.
 struct Sole<'a> {
@@ -94,7 +89,7 @@ pub(crate) fn invalidate(
     let before = known.engine.invalidations;
     let given_up = |it: &Snapshot| it.invalidations > before;
     shards.admin(resource, AdminRequest::Invalidate);
-    let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     if !board.wait_engine(resource, timeout, given_up) {
         shards.admin(resource, AdminRequest::KeepData);
         check_kept(settings, board, resource, from, given_up)?;
@@ -117,7 +112,7 @@ fn check_kept(
     given_up: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
     let (name, node) = (&resource.name, settings.name());
-    let over = board.wait_engine(resource, RECORD_PATIENCE, |it| !it.invalidate_pending);
+    let over = board.wait_engine(resource, Timeout::Thread, |it| !it.invalidate_pending);
     if board.engine(resource, given_up) {
         return Ok(());
     }
@@ -140,7 +135,7 @@ fn check_kept(
 /// resource.
 fn known(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Known> {
     let told = |known: &Known| known.peer.is_some() || !known.peer_seen;
-    let patient = board.wait(WORD_PATIENCE, |board| {
+    let patient = board.wait(Timeout::Brief, |board| {
         known_to(settings, board, resource).filter(told)
     });
     patient.or_else(|| board.read(|board| known_to(settings, board, resource)))

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use replicator::admin::{Code, ErrorId, ErrorReport, Response};
 use replicator::engine::HeldReason;
-use replicator::io::clock;
 use replicator::types::Role;
 
 use super::assumed_clean::check_said_equal;
@@ -19,7 +18,7 @@ use crate::daemon::commands::resource::idle_clients::{
 };
 use crate::daemon::commands::resource::suspend_io::check_not_suspended;
 use crate::daemon::commands::volume::map::check_not_mapped;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, PRIMARY_TIMEOUT, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -32,16 +31,7 @@ use twinblk_control::controller::Order;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
-
-/// How long `primary` waits for its first lease beyond the suspicion timeout: by then the peer has connected, or
-/// the view leaves it out.
-const FIRST_LEASE_GRACE: Duration = Duration::from_secs(1);
-
-/// How long `secondary` and `down` wait for NBD clients to leave by themselves.
-const CLIENTS_LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How often to check whether a process without a connection has ended.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 /// The command `primary`.
 pub(crate) struct Promote<'a> {
@@ -63,8 +53,8 @@ impl Promote<'_> {
         check_running(self.settings, self.board, resource)?;
         check_not_stopped(self.board, || format!("{} is not promoted", resource.name))?;
         check_said_equal(self.settings, self.board, resource)?;
-        let timeout = timeout.unwrap_or(PRIMARY_TIMEOUT);
-        let deadline = clock::now().plus(timeout);
+        let timeout = timeout.unwrap_or(Timeout::Cluster.get());
+        let deadline = Deadline::after(timeout);
         let mut told = String::new();
         if skips_hook {
             waive_hook(self.board, self.quorum, resource);
@@ -85,8 +75,9 @@ impl Promote<'_> {
         let ended = order_result(self.settings, self.board, resource, order, timeout, outcome)?;
         // The view is committed. The engine is informed, and serves within a few turns of its loop.
         let patience = deadline
-            .since(clock::now())
-            .clamp(FIRST_LEASE_GRACE, ORDER_TIMEOUT);
+            .left()
+            .max(Timeout::Brief.get())
+            .min(Timeout::Commit.get());
         let serves = self
             .board
             .wait_engine(resource, patience, |engine| engine.role == Role::Primary);
@@ -129,7 +120,7 @@ fn wait_first_lease(
     timeout: Duration,
 ) {
     let suspicion = timing(settings.config().quorum.timing).suspicion;
-    let patience = (suspicion + FIRST_LEASE_GRACE).min(timeout);
+    let patience = (suspicion + Timeout::Brief).min(timeout);
     let waits = |held| matches!(held, Some(HeldReason::Lease | HeldReason::Peer));
     board.wait_engine(resource, patience, |engine| !waits(engine.held));
 }
@@ -191,7 +182,7 @@ impl Demote<'_> {
         let _passing = check_not_suspended(settings, board, claims, resource, force)?;
         check_majority(settings, board, resource, Order::Secondary)?;
         // Dropped at the end of this function: if the order failed, the guest then starts again.
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        let timeout = timeout.unwrap_or(Timeout::Cluster.get());
         tools_leave(settings, board, resource, Order::Secondary, force, timeout)?;
         let stopped = stop_guest(settings, board, resource, Stop::ordered(force), &mut voice)?;
         clients_leave(settings, board, resource, Order::Secondary, force, timeout)?;
@@ -207,7 +198,7 @@ impl Demote<'_> {
             timeout,
             outcome,
         )?;
-        board.wait_engine(resource, ORDER_TIMEOUT, |engine| {
+        board.wait_engine(resource, Timeout::Commit, |engine| {
             engine.role != Role::Primary
         });
         let (name, node) = (&resource.name, settings.name());
@@ -254,13 +245,14 @@ pub(crate) fn clients_leave(
         return Ok(());
     }
     check_not_mapped(settings, board, resource)?;
-    let until = clock::now().plus(CLIENTS_LEAVE_TIMEOUT.min(timeout));
+    let until = Deadline::after(Timeout::Thread.get().min(timeout));
+    let mut wait = Wait::new(until);
     let (mut clients, mut role) = (Vec::new(), Role::Primary);
     let (mut counts, mut guest) = (false, None);
     let has_mounts = service_of(resource).is_some_and(|it| !it.mounts.is_empty());
     let mut has_service = false;
     let idle = loop {
-        let left = board.wait(until.since(clock::now()), |board| {
+        let left = board.wait(until, |board| {
             let known = board.resources.get(&resource.id());
             let shard = board.shard_state(resource.id());
             let shard = shard.filter(|it| order == Order::Down || it.engine.role == Role::Primary);
@@ -293,10 +285,9 @@ pub(crate) fn clients_leave(
         if idle.is_empty() {
             return Ok(());
         }
-        if clock::now() >= until {
+        if wait.pause().is_err() {
             break idle;
         }
-        board.wait(LOOK_EVERY, |_| None::<()>);
     };
     let stays = match role {
         Role::Primary => "stays Primary",

@@ -1,7 +1,5 @@
 //! Checks that an order can be recorded at all, before a guest is stopped for it.
 
-use std::time::Duration;
-
 use replicator::admin::ErrorReport;
 use replicator::types::VoterSet;
 
@@ -10,9 +8,7 @@ use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Blocker, Order, OrderRefusal};
 use twinblk_host::config::ResourceConfig;
-
-/// How long to wait for a majority to be reachable again before an order that needs one is refused.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(4);
+use twinblk_host::wait::Timeout;
 
 /// Number of reachable voters that have a vote: the same count by which the controller decides the order.
 pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize {
@@ -31,7 +27,7 @@ pub(crate) fn check_majority(
     if resource.guest.is_none() {
         return Ok(());
     }
-    let may_begin = board.wait(MAJORITY_PATIENCE, |board| {
+    let may_begin = board.wait(Timeout::Peer, |board| {
         let controller = board.controller_state(resource.id());
         let serves = controller.is_some_and(|it| it.activated);
         let seen = votes_seen(board, resource);
@@ -46,7 +42,7 @@ pub(crate) fn check_majority(
     let seen = board.read(|board| votes_seen(board, resource));
     let refusal = OrderRefusal::Blocked {
         blockers: vec![Blocker::NoQuorum { seen }],
-        waited: MAJORITY_PATIENCE,
+        waited: Timeout::Peer.get(),
     };
     Err(errors::refusal_report(
         &refusal,

@@ -7,9 +7,9 @@ use replicator::admin::{PlacementStatus, Response, Verb};
 use replicator::io::clock;
 use replicator::types::{Failback, Failover};
 
+use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::asker_words;
 use crate::daemon::commands::node::adjust::configured_now;
-use crate::daemon::commands::{LONGEST_ORDER, Outcome};
 use crate::daemon::net::request::Asker;
 use crate::daemon::report::errors::{directory_refusal, names_of};
 use crate::daemon::report::placement;
@@ -23,6 +23,7 @@ use twinblk_control::controller::placement::reach::{Seen, lost};
 use twinblk_control::guests::Trial;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
+use twinblk_host::wait::Timeout;
 
 /// Records the choice of an order by hand against the preference, before it is carried out: it holds from now
 /// on, whatever happens to this process. `None` for any other order.
@@ -78,11 +79,11 @@ pub(crate) fn end_choice(
 ) {
     let name = &choice.resource;
     let patience = match outcome {
-        Ok(_) => SETTLE,
+        Ok(_) => Timeout::Thread.get(),
         Err(_) => timeout
             .unwrap_or_default()
-            .max(LONGEST_ORDER)
-            .saturating_add(SETTLE),
+            .max(Timeout::Cluster.get())
+            .saturating_add(Timeout::Thread.get()),
     };
     placement_file.end(name, clock::now().plus(patience));
     let Some(resource) = settings.resources().named(name) else {
@@ -208,9 +209,6 @@ pub(crate) fn place_of(
         unix_seconds: clock::unix_millis() / 1000,
     }))
 }
-
-/// How long an order by hand may take to appear on the board after it was answered.
-const SETTLE: Duration = Duration::from_secs(5);
 
 /// An order by hand against a preference, while it is carried out.
 pub(crate) struct Choice {

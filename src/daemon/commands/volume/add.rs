@@ -7,13 +7,13 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, Request, Response, RoomReport, Verb};
 use replicator::engine::AdminRequest;
-use replicator::io::{Disk, OpenError, clock};
+use replicator::io::{Disk, OpenError};
 use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
 use twinblk_control::policy::evidence::Fact;
 
@@ -40,12 +40,7 @@ use twinblk_host::disk_owner::{Facts, Ownership, is_blank, neighbours, owner_amo
 use twinblk_host::disk_users;
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
-
-/// How long opening a busy device is retried: the process that held it may still be exiting (R14).
-const BUSY_PATIENCE: Duration = Duration::from_secs(5);
-const BUSY_PAUSE: Duration = Duration::from_millis(100);
-/// How long to wait for the event loop, which answers in its next turn.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+use twinblk_host::wait::{Timeout, Unknown, Wait};
 
 /// The command `volume add`.
 pub(crate) struct AddVolume<'a> {
@@ -181,7 +176,7 @@ pub(crate) fn open_further(
     check_ends(board, old, new)?;
     let is_further = |it: &&VolumeConfig| old.volumes.iter().all(|known| known.id != it.id);
     (new.volumes.iter().filter(is_further))
-        .map(|volume| open_volume(settings, board, new, volume))
+        .map(|volume| open_volume(settings, new, volume))
         .collect()
 }
 
@@ -269,21 +264,13 @@ pub(super) fn check_ends(
 
 fn open_volume(
     settings: &Settings,
-    board: &Board,
     resource: &ResourceConfig,
     volume: &VolumeConfig,
 ) -> Result<Disk, ErrorReport> {
     let path = &volume.replica(settings.node()).disk;
     check_nobodys(settings, resource, path)?;
-    let busy_until = clock::now().plus(BUSY_PATIENCE);
-    let opened = loop {
-        match Disk::open(path) {
-            Err(error) if error.is_transient() && clock::now() < busy_until => {
-                board.wait(BUSY_PAUSE, |_| None::<()>);
-            }
-            opened => break opened,
-        }
-    };
+    // The process that held a busy device may still be exiting (R14).
+    let opened = Wait::new(Timeout::Thread).retry(OpenError::is_transient, || Disk::open(path));
     let checked = opened.and_then(|disk| match volume.size {
         Some(needed) if disk.len() < needed => Err(OpenError::TooShort {
             path: path.clone(),
@@ -313,9 +300,9 @@ pub(crate) fn take_volumes(
         begun: Arc::clone(&begun),
         answer,
     });
-    let taken = match answered.recv_timeout(ANSWER_PATIENCE) {
+    let taken = match Wait::new(Timeout::Thread).recv(&answered).result() {
         // Too late to give up: the event loop has begun, and the configuration in force must match its volumes.
-        Err(RecvTimeoutError::Timeout) if begun.swap(true, Ordering::AcqRel) => {
+        Err(Unknown::TimedOut(_)) if begun.swap(true, Ordering::AcqRel) => {
             answered.recv().unwrap_or(false)
         }
         answer => answer.unwrap_or(false),

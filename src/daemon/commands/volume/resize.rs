@@ -15,13 +15,14 @@ use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DiskState};
 use super::add;
 use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource};
 use crate::daemon::commands::role::first_primary::{self, give_way};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::{Kept, PeerClient};
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 /// How often the client gets a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -403,7 +404,7 @@ fn lengthen_meta(shards: &Shards, resource: &ResourceConfig, len: ByteLen) -> bo
         resource: resource.id(),
         answer,
     });
-    let Ok(Some(disk)) = lent.recv_timeout(ORDER_TIMEOUT) else {
+    let Ok(Some(disk)) = Wait::new(Timeout::Commit).recv(&lent).result() else {
         return false;
     };
     disk.lengthen(len)
@@ -423,7 +424,7 @@ fn measure(
         resource: id,
         meta: None,
     });
-    let measured = board.wait(ORDER_TIMEOUT, |board| {
+    let measured = board.wait(Timeout::Commit, |board| {
         let engine = board.shard_state(id).map(|it| &it.engine);
         let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
         let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
@@ -483,11 +484,11 @@ pub(crate) fn await_growth(
     answers: &mut dyn Answers,
 ) -> Result<GrowReport, ErrorReport> {
     let (id, name) = (growing.resource.id(), &growing.name);
-    let deadline = clock::now().plus(timeout.unwrap_or(ORDER_TIMEOUT));
+    let deadline = Deadline::after(timeout.unwrap_or(Timeout::Cluster.get()));
     let mut told = None;
     let mut first = None;
     loop {
-        let left = deadline.since(clock::now());
+        let left = deadline.left();
         let mut newest = None;
         let ended = board.wait(left.min(TELL_EVERY), |board| {
             let shard = board.shard_state(id)?;

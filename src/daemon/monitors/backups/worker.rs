@@ -15,12 +15,10 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
 use twinblk_host::program::Running;
+use twinblk_host::wait::Timeout;
 
 /// Guests get the processors first.
 const NICE: i32 = 10;
-
-/// How long a worker may take to answer after its operation has ended.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WorkerState {
@@ -93,7 +91,7 @@ impl BackupWorker {
     /// Its result. Kills it if it has not ended.
     pub(super) fn finish(mut self) -> Result<(), ErrorReport> {
         let is_cancelled = self.records().iter().any(|it| it.is_cancelled);
-        let answer = match self.process.ends_within(ANSWER_TIMEOUT) {
+        let answer = match self.process.ends_within(Timeout::Brief.get()) {
             true => worker::answer_of(self.process),
             false => {
                 self.process.finish(Duration::ZERO).ok();

@@ -14,13 +14,14 @@ mod triggers;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{ResourceStatus, Status};
 use replicator::io::clock;
 use serde::Serialize;
+use twinblk_host::wait::{Wait, fixed};
 
 use self::fence::Fencer;
 use self::triggers::{Call, Observer};
@@ -37,24 +38,12 @@ use crate::daemon::state::hook_state::Installed;
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::controller::Input;
 
-/// How long a hook may run. Those behind it in the queue wait meanwhile.
-const PATIENCE: Duration = Duration::from_secs(30);
-
 /// Most calls that wait in a queue; further ones are dropped, which is logged. A hundred resources that change their
 /// place at once need two each.
 const CALLS_MAX: usize = 1024;
 
-/// How long an orderly stop waits for hooks: a service manager gives it 90 s for everything.
-const STOP_PATIENCE: Duration = Duration::from_secs(15);
-
-/// Like [`STOP_PATIENCE`], if guests run here: the leases that they need run out meanwhile.
-const STOP_PATIENCE_WITH_GUESTS: Duration = Duration::from_millis(500);
-
 /// Longest pause between two looks at the status, and at whether there are any hooks.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-
-/// How often [`HooksThread::settle`] checks whether the hooks about roles have run.
-const SETTLES_EVERY: Duration = Duration::from_millis(50);
 
 /// How far the threads are.
 #[derive(Default)]
@@ -214,20 +203,16 @@ impl HooksThread {
         self.barrier.set(true);
     }
 
-    /// Waits until the hooks for the present roles have run, at most [`STOP_PATIENCE`]. There is time for that: this
+    /// Waits until the hooks for the present roles have run, at most [`fixed::STOP_HOOKS`]. There is time for that: this
     /// node still answers its peer, and no guest depends on a lease that runs out meanwhile.
     pub(crate) fn settle(&self) {
         let newest = self.board.read(|board| board.generation);
-        let end = clock::now().plus(STOP_PATIENCE);
         let progress = &self.progress;
         let is_told = || {
             progress.seen.load(Ordering::Acquire) >= newest
                 && progress.roles.load(Ordering::Acquire) == 0
         };
-        while !is_told() && clock::now() < end {
-            // Changes of the board are no reason to look earlier.
-            self.board.wait(SETTLES_EVERY, |_| None::<()>);
-        }
+        Wait::new(fixed::STOP_HOOKS).until(is_told);
     }
 
     /// Has the last hooks called, for instance because nothing is served here any more, and waits for them.
@@ -236,10 +221,10 @@ impl HooksThread {
         self.ending.store(true, Ordering::Release);
         self.board.announce();
         let patience = match with_guests {
-            true => STOP_PATIENCE_WITH_GUESTS,
-            false => STOP_PATIENCE,
+            true => fixed::EXIT_STEP,
+            false => fixed::STOP_HOOKS,
         };
-        if self.ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout) {
+        if Wait::new(patience).recv(&self.ended).is_timeout() {
             tracing::warn!("hooks are still running; the daemon does not wait for them");
         }
     }
@@ -353,7 +338,7 @@ impl Runner {
                     subprocess::command(&path),
                     &variables,
                     &told(errand),
-                    PATIENCE,
+                    fixed::HOOK,
                 )
                 .map_err(|why| defect::find(&path).map_or(why.to_string(), run::cannot_run))
             }

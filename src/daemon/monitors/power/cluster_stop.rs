@@ -29,17 +29,9 @@ use twinblk_control::controller::Order;
 use twinblk_control::guests::Stop;
 use twinblk_control::policy::cluster_stop::ClusterStop;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
 
 const INTERVAL: Duration = Duration::from_millis(200);
-
-/// One attempt to flush and step down.
-const PARK_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long the connection of a workload may outlast its process.
-const CLIENT_GRACE: Duration = Duration::from_secs(2);
-
-/// How long the last Primaries get to serve again before failover is on.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct ClusterStopMonitor {
     settings: Arc<Settings>,
@@ -112,7 +104,8 @@ impl ClusterStopMonitor {
         for resource in self.served() {
             let list = match self.obstacle(&resource, stop) {
                 Some(Obstacle::Clients)
-                    if resource.guest.is_none() || now.since(self.busy_at) >= CLIENT_GRACE =>
+                    if resource.guest.is_none()
+                        || now.since(self.busy_at) >= Timeout::Brief.get() =>
                 {
                     &mut leftovers.in_use
                 }
@@ -182,7 +175,7 @@ impl ClusterStopMonitor {
         let begin = |resource: &Arc<ResourceConfig>| {
             self.send_guest_state(resource, stop);
             self.quorum
-                .begin_order(resource, Order::HandOver, PARK_TIMEOUT)
+                .begin_order(resource, Order::HandOver, Timeout::Thread.get())
         };
         let orders: Vec<_> = ready.iter().map(begin).collect();
         for (resource, order) in ready.iter().zip(orders) {
@@ -212,7 +205,7 @@ impl ClusterStopMonitor {
     fn resume(&self) {
         tracing::info!("the cluster starts again");
         self.quorum.set_parked(false);
-        self.board.wait(RESUME_TIMEOUT, |board| {
+        self.board.wait(Timeout::Disk, |board| {
             let mut all = board
                 .resources
                 .values()

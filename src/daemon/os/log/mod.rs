@@ -15,7 +15,6 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use tracing::Level;
@@ -32,13 +31,10 @@ use super::mailbox::Mailbox;
 use super::polling::poll_until;
 use super::threads::spawn_named;
 use twinblk_host::config::LogTarget;
+use twinblk_host::wait::{Wait, fixed};
 
 /// How many lines may wait: some seconds of a very talkative daemon. More are counted and dropped.
 const LINES_MAX: usize = 4096;
-
-/// How long the end of the process waits for the last lines to be written: a stuck reader of stderr must not keep
-/// it alive.
-const LAST_LINES_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Stack of the writing thread.
 const STACK_LEN: usize = 128 * 1024;
@@ -269,7 +265,7 @@ impl Drop for Log {
         self.stopping.store(true, Ordering::Release);
         self.queue.lines.wake();
         // The thread has ended or was too slow: either way the process ends now.
-        self.ended.recv_timeout(LAST_LINES_PATIENCE).ok();
+        Wait::new(fixed::EXIT_STEP).recv(&self.ended).known();
     }
 }
 

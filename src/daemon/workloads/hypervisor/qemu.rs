@@ -21,7 +21,6 @@ use replicator::types::Instant;
 use serde_json::{Value, json};
 
 use super::qmp::Monitor;
-use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::subprocess;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
@@ -32,22 +31,10 @@ use twinblk_control::guests::condition::DomainStatus;
 use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason};
 use twinblk_control::policy::workloads::START_TIME_MAX;
 use twinblk_host::config::QemuConfig;
-
-/// Time for an answer: QEMU answers at once, unless it is frozen or hangs.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Time to start a guest. A QEMU that is still busy then gets up to [`START_TIME_MAX`]: it answers nobody while it
-/// preallocates its memory.
-const CREATE_PATIENCE: Duration = Duration::from_secs(60);
+use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
 /// A QEMU that has used no CPU time for this long is not busy.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-
-/// Pause before a QEMU that does not listen yet is looked for again.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
-
-/// A QEMU that closes its socket while it starts is about to end, and has said why.
-const END_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How a guest is ended, and how many milliseconds each signal has. At SIGTERM, QEMU first flushes its disks.
 const ENDINGS: [(Signal, u16); 2] = [(Signal::SIGTERM, 10_000), (Signal::SIGKILL, 5_000)];
@@ -81,7 +68,7 @@ pub(crate) struct Qemu {
 impl Backend for Qemu {
     fn status(&self) -> Result<DomainStatus, Fault> {
         self.bound_log();
-        let Some(mut monitor) = self.connect(ANSWER_PATIENCE)? else {
+        let Some(mut monitor) = self.connect(Timeout::Query.get())? else {
             self.asked.set(None);
             return match self.config.program.exists() {
                 true => Ok(DomainState::Off(self.ended.get()).into()),
@@ -129,7 +116,7 @@ impl Backend for Qemu {
         if self.process()?.is_some() {
             return Err(Fault::Said("its QEMU runs already".to_owned()));
         }
-        if self.connect(ANSWER_PATIENCE)?.is_some() {
+        if self.connect(Timeout::Query.get())?.is_some() {
             return Err(Fault::Said(format!("another QEMU listens at {monitor}")));
         }
         // A request to its predecessor does not concern it.
@@ -139,7 +126,7 @@ impl Backend for Qemu {
             .start()
             .map_err(|error| Fault::Said(format!("{program} cannot be run: {error}")))?;
         let made = self
-            .wait_for_start(&mut child, CREATE_PATIENCE, IDLE_AFTER)
+            .wait_for_start(&mut child, Timeout::Change.get(), IDLE_AFTER)
             .and_then(|mut monitor| self.check_new(&mut monitor));
         if made.is_err() {
             self.clean_up(&mut child);
@@ -224,7 +211,7 @@ impl Qemu {
     }
 
     fn order(&self, command: &str) -> Result<Value, Fault> {
-        let monitor = self.connect(ANSWER_PATIENCE)?;
+        let monitor = self.connect(Timeout::Query.get())?;
         let mut monitor = monitor.ok_or_else(|| Fault::Said("its QEMU has ended".to_owned()))?;
         let answer = monitor.ask(command, &json!({}));
         answer.map_err(|error| self.fault(&error))
@@ -288,6 +275,7 @@ impl Qemu {
     }
 
     /// Like [`Self::wait_for_qemu`], but waits beyond `timeout` until the guest's QEMU has been idle for `idle_after`.
+    /// It answers nobody while it preallocates its memory.
     fn wait_for_start(
         &self,
         child: &mut Child,
@@ -309,26 +297,27 @@ impl Qemu {
         };
         let mut last = ticks();
         while clock::now().since(began) < START_TIME_MAX {
-            poll_until(&mut [], Some(clock::now().plus(idle_after)));
+            sleep(idle_after);
             if std::mem::replace(&mut last, ticks()) == last {
                 break;
             }
         }
-        self.wait_for_qemu(child, timeout.min(ANSWER_PATIENCE))
+        self.wait_for_qemu(child, timeout.min(Timeout::Query.get()))
     }
 
     /// Waits until a QEMU answers, which `child` becomes or starts.
     fn wait_for_qemu(&self, child: &mut Child, timeout: Duration) -> Result<Monitor, Fault> {
-        let deadline = clock::now().plus(timeout);
+        let deadline = Deadline::after(timeout);
+        let mut wait = Wait::new(deadline);
         loop {
-            let now = clock::now();
-            let fault = match self.connect(deadline.since(now)) {
+            let fault = match self.connect(deadline.left()) {
                 Ok(Some(monitor)) => return Ok(monitor),
                 Ok(None) => None,
                 Err(fault) => Some(fault),
             };
+            // A QEMU that closes its socket while it starts is about to end, and has said why.
             if fault.is_some() {
-                subprocess::ends_within(child, END_PATIENCE);
+                subprocess::ends_within(child, Timeout::Brief.get());
             }
             // A program that ends well has left QEMU in the background.
             if matches!(child.try_wait(), Ok(Some(status)) if !status.success()) {
@@ -337,12 +326,11 @@ impl Qemu {
             if let Some(fault) = fault {
                 return Err(fault);
             }
-            if now >= deadline {
+            if wait.pause().is_err() {
                 let monitor = self.config.monitor.display();
                 return Err(Fault::Said(format!("no QEMU listens at {monitor}")));
             }
             self.bound_log();
-            poll_until(&mut [], Some(now.plus(LOOK_AGAIN)));
         }
     }
 
@@ -352,10 +340,10 @@ impl Qemu {
         // Nobody has waited for this process yet, so its id cannot belong to another one.
         if let (Ok(None), Ok(pid)) = (child.try_wait(), i32::try_from(child.id())) {
             killpg(Pid::from_raw(pid), Signal::SIGKILL).ok();
-            subprocess::ends_within(child, END_PATIENCE);
+            subprocess::ends_within(child, Timeout::Brief.get());
         }
         // Nobody listened there before the start, so this is its QEMU, even if it lacks what `connect` needs.
-        let monitor = Monitor::open(&self.config.monitor, ANSWER_PATIENCE);
+        let monitor = Monitor::open(&self.config.monitor, Timeout::Query.get());
         monitor.and_then(|mut it| it.ask("quit", &json!({}))).ok();
         self.destroy().ok();
         self.ended.set(Ended::Never);
@@ -571,7 +559,11 @@ mod tests {
         let said = program.stdout.take().unwrap();
         BufReader::new(said).read_line(&mut String::new()).unwrap();
 
-        let answer = guest.wait_for_start(&mut program, LOOK_AGAIN, Duration::from_millis(800));
+        let answer = guest.wait_for_start(
+            &mut program,
+            Duration::from_millis(50),
+            Duration::from_millis(800),
+        );
 
         let has_waited = allocated.exists();
         program.kill().unwrap();

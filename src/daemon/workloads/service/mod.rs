@@ -29,11 +29,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use nix::poll::PollTimeout;
 use nix::sys::signal::Signal;
-use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 use replicator::types::VolumeId;
 
@@ -49,16 +47,10 @@ use crate::daemon::os::threads::{STACK_LEN, WAITER_STACK_LEN, spawn_named};
 use twinblk_control::guests::condition::DomainStatus;
 use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason, ProcessId};
 use twinblk_host::config::ServiceDefinition;
+use twinblk_host::wait::{Deadline, Timeout};
 
-/// How long systemd may take to give the keeper a scope.
-const SPAWN_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How long one order to resume waits for the start, and how often it checks. The order is repeated.
-const START_WAIT: Duration = Duration::from_secs(2);
+/// How often an order to resume checks the start.
 const START_POLL_MILLIS: u8 = 50;
-
-/// How long a stop may take that no command waits for, and to which `on-demote` does not apply.
-const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a keeper may take to end after SIGKILL.
 const KILL_WAIT_MILLIS: u16 = 5_000;
@@ -89,7 +81,7 @@ impl Backend for Service {
                     let failure = record.failure_by(&ServiceError::DeviceLost { volume });
                     self.failure.replace(Some(failure));
                 }
-                (None, Some(failure)) if failure.age() >= STOP_TIMEOUT => {}
+                (None, Some(failure)) if failure.age() >= Timeout::Change.get() => {}
                 (None, None) if record.phase == Phase::Running => {
                     return Ok(DomainState::Running.into());
                 }
@@ -160,8 +152,8 @@ impl Backend for Service {
         let Some(keeper) = self.signal(keeper::START)? else {
             return Ok(());
         };
-        let deadline = clock::now().plus(START_WAIT);
-        while !keeper.wait(START_POLL_MILLIS.into()) && clock::now() < deadline {
+        let deadline = Deadline::after(Timeout::Brief);
+        while !keeper.wait(START_POLL_MILLIS.into()) && !deadline.is_over() {
             if self
                 .file
                 .read()?
@@ -251,7 +243,7 @@ impl Service {
         let noted = self.file.write(&record);
         // It reads the record when its input ends, and stays only if that names it.
         drop(child.stdin.take());
-        if let Err(error) = await_greeting(&mut child, keeper::READY, SPAWN_TIMEOUT) {
+        if let Err(error) = await_greeting(&mut child, keeper::READY, Timeout::Change.get()) {
             child.kill().ok();
             child.wait().ok();
             return noted.and(Err(ServiceError::KeeperNotReady(error)));
@@ -300,7 +292,7 @@ pub(super) fn retire(file: RecordFile, mapper: Arc<Mapper>) {
         if let Some((_, keeper)) = file.keeper() {
             keeper.signal(keeper::STOP).ok();
             keeper.signal(Signal::SIGCONT).ok();
-            let timeout = PollTimeout::try_from(STOP_TIMEOUT).unwrap_or(PollTimeout::MAX);
+            let timeout = PollTimeout::try_from(Timeout::Change.get()).unwrap_or(PollTimeout::MAX);
             while !keeper.wait(timeout) {
                 fence::halt(&file, &keeper).ok();
             }

@@ -8,7 +8,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::io::clock;
 use replicator::types::VolumeId;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
@@ -16,14 +15,11 @@ use super::error::ServiceError;
 use super::program::{self, run};
 use super::record::Record;
 use crate::daemon::os::nbd_device;
-use crate::daemon::os::polling::poll_until;
 use twinblk_control::policy::readiness::service::{Finding, Lack, MountFacts, MountFault};
 use twinblk_host::config::Mount;
 use twinblk_host::mounts::{self, FstabEntry, MOUNT_TABLE, MountEntry};
 use twinblk_host::program::{NO_TIMEOUT, is_installed};
-
-/// Time for what does no I/O on a volume.
-const TIMEOUT: Duration = Duration::from_secs(10);
+use twinblk_host::wait::{Timeout, sleep};
 
 /// How often a busy filesystem is tried again before its users lose it, and the pause between the tries.
 const UNMOUNT_TRIES: u32 = 10;
@@ -77,10 +73,11 @@ pub(super) fn lacks(mounts: &[Mount]) -> Vec<Lack> {
     if mounts.is_empty() {
         return lacks;
     }
-    let has_module = |name: &str| match run("modprobe", &["--dry-run"], &[name], TIMEOUT) {
-        Ok(output) => output.status.code() == Some(0),
-        Err(error) => matches!(error, ServiceError::TimedOut { .. }),
-    };
+    let has_module =
+        |name: &str| match run("modprobe", &["--dry-run"], &[name], Timeout::Query.get()) {
+            Ok(output) => output.status.code() == Some(0),
+            Err(error) => matches!(error, ServiceError::TimedOut { .. }),
+        };
     if !Path::new("/sys/module/nbd").exists() && !has_module("nbd") {
         lacks.push(Lack::NbdDriver);
     }
@@ -187,7 +184,7 @@ pub(super) fn unmount(mount: &Mount, device: &Path) -> Result<(), ServiceError> 
         tries += 1;
         match unmounted {
             Err(_) if tries < UNMOUNT_TRIES => {
-                poll_until(&mut [], Some(clock::now().plus(UNMOUNT_PAUSE)));
+                sleep(UNMOUNT_PAUSE);
             }
             unmounted => return synced.and(unmounted).map(drop),
         }
@@ -212,7 +209,12 @@ pub(super) fn detach(run_dir: &Path, record: &Record) -> Result<(), ServiceError
     for _ in 0..UNMOUNT_TRIES as usize * record.devices.len() {
         let Some(mounted) = own()? else { break };
         let options = ["--lazy", "--no-canonicalize", "--internal-only"];
-        run("umount", &options, &[mounted.mount_point], TIMEOUT)?;
+        run(
+            "umount",
+            &options,
+            &[mounted.mount_point],
+            Timeout::Query.get(),
+        )?;
     }
     own()?.map_or(Ok(()), |it| check_free(&it.mount_point))
 }

@@ -12,24 +12,11 @@ use replicator::io::clock;
 use super::error::ServiceError;
 use super::program;
 use super::record::StartedUnit;
-use crate::daemon::os::polling::poll_until;
 use crate::daemon::workloads::cgroup;
 use crate::daemon::workloads::hypervisor::qemu::SYSTEMD;
 use twinblk_control::policy::readiness::service::{Load, UnitFacts};
 use twinblk_host::program::NO_TIMEOUT;
-
-/// Time for an answer of systemd, which gives none while it reloads.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(25);
-
-/// The same while units are frozen: systemd may block when it starts an `ExecStop=` in a frozen cgroup.
-const FROZEN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long one check waits for units that were killed, and how often it kills them again.
-const DEATH_TIMEOUT: Duration = Duration::from_secs(10);
-const DEATH_POLL: Duration = Duration::from_millis(100);
-
-/// How long the stop commands of a unit without processes may take after a fence.
-const STOP_COMMANDS_TIMEOUT: Duration = Duration::from_secs(30);
+use twinblk_host::wait::{Timeout, Wait, fixed};
 
 const PROPERTIES: &str = "--property=LoadState,UnitFileState,ActiveState,SubState,Job,NRestarts,ControlGroup,\
     Id,FragmentPath,User,DynamicUser,RootDirectory,RootImage,BindsTo,PartOf,StopWhenUnneeded";
@@ -150,7 +137,7 @@ pub(super) fn show(units: &[String]) -> Result<Vec<UnitState>, ServiceError> {
     if units.is_empty() {
         return Ok(Vec::new());
     }
-    let said = systemctl(&["show", PROPERTIES], units, REPLY_TIMEOUT)?;
+    let said = systemctl(&["show", PROPERTIES], units, Timeout::Change.get())?;
     Ok(states_in(&said, units))
 }
 
@@ -200,8 +187,8 @@ pub(super) fn in_scope(resource: &str, program: &str) -> Option<Command> {
 /// Queues the start of a unit.
 pub(super) fn start(unit: &str) -> Result<(), ServiceError> {
     // Resets its start limit and its count of restarts. It fails for a unit that systemd has not loaded.
-    systemctl(&["reset-failed"], &[unit], REPLY_TIMEOUT).ok();
-    systemctl(&["start", "--no-block"], &[unit], REPLY_TIMEOUT).map(drop)
+    systemctl(&["reset-failed"], &[unit], Timeout::Change.get()).ok();
+    systemctl(&["start", "--no-block"], &[unit], Timeout::Change.get()).map(drop)
 }
 
 /// Stops a unit, and waits for as long as its own timeout allows.
@@ -222,7 +209,7 @@ pub(super) fn kill(units: &[StartedUnit]) {
     }
     let names: Vec<_> = units.iter().map(|it| &it.name).collect();
     let stop = |timeout| systemctl(&["stop", "--no-block"], &names, timeout);
-    let queued = stop(FROZEN_TIMEOUT);
+    let queued = stop(fixed::UNITS_FROZEN);
     // Linux before 5.14 lacks this file, and a unit that was only starting has no known cgroup.
     let is_killed = |it: &StartedUnit| {
         let file = it.cgroup.as_ref().map(|dir| dir.join("cgroup.kill"));
@@ -234,18 +221,24 @@ pub(super) fn kill(units: &[StartedUnit]) {
         .collect();
     for unit in others {
         // It fails for a unit without processes; `wait_until_dead` has the last word.
-        systemctl(&["kill", "--signal=KILL"], &[&unit.name], FROZEN_TIMEOUT).ok();
+        systemctl(
+            &["kill", "--signal=KILL"],
+            &[&unit.name],
+            fixed::UNITS_FROZEN,
+        )
+        .ok();
     }
     write_all(units, "cgroup.freeze", "0").ok();
     if queued.is_err() {
-        stop(REPLY_TIMEOUT).ok();
+        stop(Timeout::Change.get()).ok();
     }
 }
 
 /// Waits until systemd has stopped units that were killed. What it starts for that, such as `ExecStop=`, is killed, too;
-/// for a unit that has exited, only after [`STOP_COMMANDS_TIMEOUT`].
+/// for a unit that has exited, only after [`Timeout::Cluster`].
 pub(super) fn wait_until_dead(units: &[StartedUnit]) -> Result<(), ServiceError> {
-    if units.iter().any(|it| it.has_exited) && kill_until_dead(units, STOP_COMMANDS_TIMEOUT).is_ok()
+    if units.iter().any(|it| it.has_exited)
+        && kill_until_dead(units, Timeout::Cluster.get()).is_ok()
     {
         return Ok(());
     }
@@ -253,18 +246,16 @@ pub(super) fn wait_until_dead(units: &[StartedUnit]) -> Result<(), ServiceError>
         has_exited: false,
         ..it.clone()
     });
-    kill_until_dead(&Vec::from_iter(all), DEATH_TIMEOUT)
+    kill_until_dead(&Vec::from_iter(all), Timeout::Query.get())
 }
 
 fn kill_until_dead(units: &[StartedUnit], timeout: Duration) -> Result<(), ServiceError> {
     let names: Vec<_> = units.iter().map(|it| it.name.clone()).collect();
-    let deadline = clock::now().plus(timeout);
+    let mut wait = Wait::new(timeout);
     while let Some(alive) = show(&names)?.into_iter().find(|it| !it.is_dead()) {
-        if clock::now() >= deadline {
-            return Err(ServiceError::UnitStays(alive.name));
-        }
         kill(units);
-        poll_until(&mut [], Some(clock::now().plus(DEATH_POLL)));
+        wait.pause()
+            .map_err(|_| ServiceError::UnitStays(alive.name))?;
     }
     Ok(())
 }
