@@ -4,10 +4,10 @@ use std::io::IsTerminal;
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ConnectionState, DiskState};
+use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli;
 use crate::client::orders::selected;
-use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure, Output};
 use replicator::admin::text::resource_line;
 use replicator::admin::text::resync_line;
@@ -31,7 +31,7 @@ pub(crate) fn wait(
     arguments: &cli::Selected,
     goal: Goal,
 ) -> Result<u8, Failure> {
-    let deadline = Deadline::after(context.timeout);
+    let mut wait = Wait::new(context.timeout.unwrap_or(FOREVER));
     let mut progress = ProgressLine::new(context);
     let mut told = None;
     loop {
@@ -47,7 +47,7 @@ pub(crate) fn wait(
             progress.end();
             return Ok(exit::OK);
         };
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             progress.end();
             return Err(timed_out(resource, goal).into());
         }
@@ -62,7 +62,6 @@ pub(crate) fn wait(
             told = Some(command);
         }
         progress.show(resource);
-        pause(POLL);
     }
 }
 

@@ -4,10 +4,10 @@ use replicator::admin::{
     ErrorId, ErrorReport, LastVerify, PeerVolumeStatus, ResourceStatus, VERIFY_DONE, Verb, exit,
 };
 use replicator::types::{ReplicationState, Role};
+use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli;
 use crate::client::orders::{self, first_failure, snapshot};
-use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure};
 use replicator::admin::text::size;
 
@@ -36,7 +36,7 @@ pub(crate) fn verify(context: &Context, arguments: &cli::Verify) -> Result<u8, F
 }
 
 fn wait(context: &Context, name: &str) -> Result<(), ErrorReport> {
-    let deadline = Deadline::after(context.timeout);
+    let mut wait = Wait::new(context.timeout.unwrap_or(FOREVER));
     let mut context = context.clone();
     loop {
         let status = snapshot(&context, Some(name))?;
@@ -51,12 +51,11 @@ fn wait(context: &Context, name: &str) -> Result<(), ErrorReport> {
         } else if let Some(ended) = ended(resource) {
             return conclude(&context, name, &ended);
         }
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             let what = format!("{name} is still being compared");
             let why = "the time of --timeout is over; the verify continues";
             return Err(ErrorReport::new(ErrorId::TimedOut, what, why));
         }
-        pause(POLL);
     }
 }
 

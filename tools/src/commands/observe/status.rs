@@ -7,10 +7,11 @@ use replicator::admin::{
     CompressionStatus, DurabilityStatus, ErrorReport, Operation, ResourceStatus, StatusReport,
     exit, rfc3339_seconds,
 };
+use twinblk_host::wait::sleep;
 
 use crate::cli::{self, StatusSchema};
 use crate::client::orders::{selected, selected_report};
-use crate::context::clock::{pause, unix_millis};
+use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::render::drbd9::drbd9;
 use crate::render::health::{health, nagios};
@@ -144,7 +145,7 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
             (None, true) => redraw(context, arguments, &answer)?,
             (schema, _) => last.put_changes(context, &answer, schema, arguments.problems)?,
         }
-        pause(interval);
+        sleep(interval);
         answer = selected_report(context, selector);
     }
 }

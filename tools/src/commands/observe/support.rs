@@ -8,11 +8,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb, exit, rfc3339_seconds};
 use serde_json::json;
 use twinblk_host::program::{Program, ProgramError};
+use twinblk_host::wait::Timeout;
 
 use crate::cli;
 use crate::client::ask;
@@ -20,9 +20,6 @@ use crate::client::local::node_name;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::render::scrub::scrub;
-
-/// Longest time for one piece.
-const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Longest piece in bytes. Of a longer one only the end is kept, which matters most in a log.
 const PIECE_LEN_MAX: usize = 32 << 20;
@@ -198,7 +195,7 @@ fn answer(context: &Context, file: String, arguments: &[String]) -> Piece {
 fn piece_of(command: Command, name: String, line: &str) -> Piece {
     let mut bytes = match Program::from(command)
         .keep_tail(PIECE_LEN_MAX)
-        .run(PATIENCE)
+        .run(Timeout::Query + Timeout::Disk)
     {
         Ok(output) => [output.stdout, output.stderr].concat(),
         Err(ProgramError::TimedOut { timeout, output }) => {

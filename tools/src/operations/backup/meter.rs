@@ -3,11 +3,12 @@
 use std::time::{Duration, Instant};
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
+use twinblk_host::wait::Wait;
 
 use super::error::Result;
 use super::verifier::Advance;
 use crate::context::Context;
-use crate::context::clock::{POLL, now, pause};
+use crate::context::clock::{POLL, now};
 use crate::context::interrupt;
 use crate::context::liveness::Waiting;
 use crate::context::progress::CopyProgress;
@@ -46,9 +47,7 @@ impl<'a> Meter<'a> {
             // A stall earns no burst.
             *due = (*due + cost).max(now());
             let _waiting = (cost >= LONG_PAUSE).then(|| Waiting::begin("its rate limit"));
-            while now() < *due && !interrupt::is_pressed() {
-                pause(due.saturating_duration_since(now()).min(POLL));
-            }
+            Wait::new(due.saturating_duration_since(now())).until(interrupt::is_pressed);
         }
         if interrupt::is_pressed() {
             let why = "the earlier backups are unchanged";

@@ -11,28 +11,22 @@ use replicator::admin::{
 };
 use replicator::types::{ConnectionState, Role};
 use serde_json::json;
+use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
 use super::adjust::apply_files;
 use super::reexec::{self, Restarted, served_by};
 use crate::client::orders::{put_plan, snapshot};
-use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::{self, Intent};
 
-/// How long trouble from before the first restart may take to end.
-const READY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time for the resync after a restart, if `--timeout` was not given.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often the user hears what is awaited.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a restarted host is watched: its self-check takes 2 s to begin.
 const WATCH_TIME: Duration = Duration::from_secs(3);
 
 /// The same while the other host is still to come. A ping needs 6 s to count as lost.
 const WATCH_TIME_FIRST: Duration = Duration::from_secs(8);
-
-/// Time for the other nodes to notice that the problems of a restart have ended, if `--timeout` was not given.
-const PROBLEM_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Warnings about a host's setup, which no program causes. If one appears with another version, that version checks
 /// more, and to stop for it would only leave the cluster with two versions.
@@ -158,15 +152,13 @@ pub(crate) fn restart(
             let daemon = reexec::restart(&on(context, node)).map_err(stopped)?;
             is_upgrade |= daemon.has_other_version();
             restarted.push(daemon);
-            let checked = Deadline::after(Some(watch_time(&before, &order[nr..])));
-            settle(context, &before, SETTLE_TIMEOUT, trouble).map_err(stopped)?;
-            while !checked.is_over() {
-                pause(POLL);
-            }
+            let checked = Deadline::after(watch_time(&before, &order[nr..]));
+            settle(context, &before, Timeout::Storage.get(), trouble).map_err(stopped)?;
+            sleep(checked.left());
             let any = |before: &[Status], now: &[Status]| {
                 trouble(before, now).or_else(|| new_problem(before, now, is_upgrade))
             };
-            settle(context, &before, PROBLEM_TIMEOUT, any).map_err(stopped)?;
+            settle(context, &before, Timeout::Query + Timeout::Query, any).map_err(stopped)?;
         }
         if is_upgrade
             && let Ok(now) = statuses(context, &before)
@@ -238,7 +230,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         };
         check_rollable(&changes)?;
     }
-    settle(context, &nodes, READY_TIMEOUT, trouble).map_err(refused)?;
+    settle(context, &nodes, Timeout::Disk.get(), trouble).map_err(refused)?;
     Ok(nodes)
 }
 
@@ -289,8 +281,8 @@ fn settle(
     timeout: Duration,
     find: impl Fn(&[Status], &[Status]) -> Option<Trouble>,
 ) -> Result<(), ErrorReport> {
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(timeout)));
-    let mut notice = Deadline::after(Some(READY_TIMEOUT / 2));
+    let mut wait = Wait::new(context.timeout.unwrap_or(timeout));
+    let mut notice = Deadline::after(NOTICE_INTERVAL / 2);
     loop {
         let now = statuses(context, before);
         let report = match now.map(|now| find(before, &now)) {
@@ -299,14 +291,13 @@ fn settle(
             Ok(Some(trouble)) => trouble.report(),
             Err(report) => report,
         };
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             return Err(report);
         }
         if notice.is_over() {
             context.tell(&format!("waiting: {}", report.what));
-            notice = Deadline::after(Some(READY_TIMEOUT));
+            notice = Deadline::after(NOTICE_INTERVAL);
         }
-        pause(POLL);
     }
 }
 

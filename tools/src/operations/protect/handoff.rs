@@ -3,22 +3,17 @@
 //! With its old definition the peer would boot the old disks after a failover. So the guest stays paused if this fails.
 
 use std::ffi::OsString;
-use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorReport, Job, exit};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::domain::Domain;
 use super::plan::is_on;
 use super::refusal::Refusal;
 use super::survey::Hosts;
 use crate::client::orders::{put_plan, snapshot};
-use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
-
-/// Time for a restart of the peer's libvirt, or for a dead peer to leave the view.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
 pub(super) struct Handoff<'a> {
@@ -112,12 +107,9 @@ pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Re
         resource,
         domain,
     };
-    let deadline = Deadline::after(Some(RETRY_TIMEOUT));
-    loop {
-        match handoff.allow_resume() {
-            Ok(()) => return Ok(exit::OK),
-            Err(report) if deadline.is_over() => return Err(report.into()),
-            Err(_) => pause(RETRY_INTERVAL),
-        }
-    }
+    // The peer's libvirt may be restarting, or a dead peer may be about to leave the view.
+    Wait::new(Timeout::Thread)
+        .slow()
+        .retry(|_| true, || handoff.allow_resume())?;
+    Ok(exit::OK)
 }

@@ -3,17 +3,15 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use serde_json::{Value, json};
 use twinblk_control::guests::definition::{Source, disk_of};
 use twinblk_host::program::{NO_TIMEOUT, Program, ProgramError};
+use twinblk_host::wait::Timeout;
 
 use super::domain::Domain;
 use crate::context::interrupt::spawn_interruptible;
-
-const MEASURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A disk that can be opened by its path and format alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +53,7 @@ impl Image {
             &self.path,
         ]);
         let said = program
-            .run(MEASURE_TIMEOUT)
+            .run(Timeout::Storage)
             .map_err(|it| self.not_run(&it))?;
         let report: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
         report[key]

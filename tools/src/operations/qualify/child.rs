@@ -1,7 +1,6 @@
 //! Runs a verb as a child process, and reads its JSON.
 
 use std::fs::File;
-use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -10,13 +9,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use twinblk_host::program::Program;
+use twinblk_host::wait::Timeout;
 
 use crate::context::clock::POLL;
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::background::own_command;
-
-/// How long an interrupted child may clean up.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a verb has ended.
 #[derive(Clone, Debug)]
@@ -58,11 +55,11 @@ pub(super) fn run(
             if let Ok(pid) = i32::try_from(child.id()) {
                 kill(Pid::from_raw(pid), Signal::SIGINT).ok();
             }
-            child.finish(EXIT_TIMEOUT).ok();
+            child.finish(Timeout::Disk.get()).ok();
             return Err(failure);
         }
     }
-    let ended = child.finish(EXIT_TIMEOUT);
+    let ended = child.finish(Timeout::Disk.get());
     let output = ended.map_err(|error| failed(error.to_string()))?;
     let code = output.status.code().and_then(|it| u8::try_from(it).ok());
     Ok(Printed {

@@ -15,13 +15,13 @@ use replicator::admin::{
     exit,
 };
 use replicator::types::Role;
+use twinblk_host::wait::Wait;
 
 use super::hosts::Hosts;
 use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
 use crate::cli::Pool;
 use crate::client::orders::give_one;
-use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure, liveness};
 use crate::operations::provision::{NewResource, ask_part, ensure_thin_resource, known};
 use crate::operations::snapshot;
@@ -29,8 +29,6 @@ use crate::operations::task::{self, Intent, Task};
 
 /// In the record: the pool of each host, once both have found their paths free.
 const POOLS: &str = "pools";
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The scratch resource in these pools of this host and of the other one.
 pub(super) fn scratch_resource(hosts: &Hosts, pools: &[String; 2]) -> NewResource {
@@ -70,14 +68,8 @@ pub(super) fn create(hosts: &Hosts, task: &Task, pools: &[String; 2]) -> Result<
 
 /// Removes everything, and tries again for `patience`: a host may be cut off, or the guest on its way.
 pub(super) fn remove(hosts: &Hosts, task: &Task, patience: Duration) -> Result<(), Failure> {
-    let deadline = Deadline::after(Some(patience));
-    while let Err(failure) = try_to_remove(hosts, task) {
-        if deadline.is_over() {
-            return Err(failure);
-        }
-        liveness::heartbeat();
-        pause(RETRY_INTERVAL);
-    }
+    let wait = Wait::new(patience).slow().reporting(liveness::heartbeat);
+    wait.retry(|_| true, || try_to_remove(hosts, task))?;
     task.clear_data(POOLS)?;
     Ok(task.set_undo(&[])?)
 }

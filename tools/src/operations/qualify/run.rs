@@ -7,6 +7,7 @@ use replicator::admin::text::{duration, resource_line};
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, StatusReport, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
 use serde::de::{DeserializeOwned, IgnoredAny};
+use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 use super::child;
 use super::hosts::Hosts;
@@ -16,14 +17,9 @@ use super::probe::{Probe, misunderstood};
 use super::schedule::{Schedule, step_timeout};
 use super::scratch;
 use crate::client::local::no_such_resource;
-use crate::context::clock::{Deadline, POLL, now, pause};
+use crate::context::clock::now;
 use crate::context::{Context, Failure, interrupt, liveness};
 use crate::operations::task::Task;
-
-/// The daemon ends a probe after this time.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(150);
-
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Run<'a> {
     pub(super) context: &'a Context,
@@ -128,15 +124,19 @@ impl<'a> Run<'a> {
 
     /// Sleeps, until Ctrl-C at most.
     pub(super) fn pause(&self, time: Duration) -> Result<(), Failure> {
-        let began = now();
-        loop {
-            self.check_in()?;
-            let left = time.saturating_sub(now() - began);
-            if left.is_zero() {
-                return Ok(());
-            }
-            pause(left.min(POLL));
-        }
+        self.poll(time, || None::<()>).map(drop)
+    }
+
+    /// Calls `check` until it has a result, or `timeout` is over. Fails after Ctrl-C.
+    pub(super) fn poll<T>(
+        &self,
+        timeout: Duration,
+        check: impl FnMut() -> Option<T>,
+    ) -> Result<Option<T>, Failure> {
+        let answer = Wait::new(timeout)
+            .unless(|| self.check_in().is_err())
+            .poll(check);
+        self.check_in().map(|()| answer.known())
     }
 
     /// How long this stage may still take.
@@ -185,7 +185,7 @@ impl<'a> Run<'a> {
     ) -> Result<child::Printed, Failure> {
         self.check_in()?;
         let timeout = step_timeout(self.time_left(), self.longest_start());
-        let deadline = Deadline::after(Some(timeout));
+        let deadline = Deadline::after(timeout);
         let check_in = || match deadline.is_over() {
             true => {
                 let what = format!("twinadm {} has not ended", words.join(" "));
@@ -204,7 +204,9 @@ impl<'a> Run<'a> {
         probe: Probe,
     ) -> Result<T, Failure> {
         self.check_in()?;
-        (self.hosts).ask_while(node, probe, PROBE_TIMEOUT, || self.check_in())
+        (self.hosts).ask_while(node, probe, Timeout::Storage + Timeout::Cluster, || {
+            self.check_in()
+        })
     }
 
     pub(super) fn status(&self, node: &str) -> Result<StatusReport, Failure> {
@@ -213,7 +215,7 @@ impl<'a> Run<'a> {
 
     /// Waits until the scratch resource is in sync, and served by this host.
     pub(super) fn settle(&self) -> Result<(), Failure> {
-        let (name, deadline) = (self.resource(), Deadline::after(Some(SETTLE_TIMEOUT)));
+        let (name, mut wait) = (self.resource(), Wait::new(Timeout::Change));
         loop {
             let mut all = self.status(&self.node)?.status.resources.into_iter();
             let found = all.find(|it| it.name == name);
@@ -222,7 +224,7 @@ impl<'a> Run<'a> {
             if is_mirrored && scratch.role == Some(Role::Primary) {
                 return Ok(());
             }
-            if deadline.is_over() {
+            if wait.pause().is_err() {
                 let what = format!("{name} is not in sync and served by {}", self.node);
                 let report = ErrorReport::new(ErrorId::TimedOut, what, resource_line(&scratch));
                 return Err(report.next("twinadm doctor").into());
@@ -231,7 +233,7 @@ impl<'a> Run<'a> {
                 let words = ["move", name, self.node.as_str(), "--restart"];
                 self.twinadm::<IgnoredAny>(&self.node, &words)?;
             }
-            self.pause(POLL)?;
+            self.check_in()?;
         }
     }
 

@@ -1,9 +1,11 @@
-//! Divides the ten minutes of a run among its stages. Pure.
+//! Divides the ten minutes of a run among its stages. `cluster.timeout-scale` multiplies all of these times.
 //!
 //! A stage may use all the time that the later ones do not need, so a quick stage leaves more to a slow one. A stage
 //! that runs alone is given more time when it needs it, because that is how a user makes up for skipped checks.
 
 use std::time::Duration;
+
+use twinblk_host::wait::{Timeout, scaled};
 
 use super::outcome::StageName;
 
@@ -13,24 +15,21 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(600);
 /// A person pulls the plug, and the host boots.
 const POWER_CUT_TIME_MAX: Duration = Duration::from_secs(3600);
 
-/// How long a step may go on after the time of its stage.
-const OVERTIME_MAX: Duration = Duration::from_secs(30);
-
 /// How long a step is given before it counts as failed. A step may include a start of the guest, so it gets at least
 /// twice the longest start so far.
 pub(super) fn step_timeout(time_left: Duration, longest_start: Duration) -> Duration {
-    (time_left + OVERTIME_MAX).max(2 * longest_start)
+    (time_left + Timeout::Cluster).max(2 * longest_start)
 }
 
 /// The time that is set aside for a stage.
-pub(super) const fn budget(stage: StageName) -> Duration {
-    Duration::from_secs(match stage {
+pub(super) fn budget(stage: StageName) -> Duration {
+    scaled(Duration::from_secs(match stage {
         StageName::Readiness => 60,
         StageName::Speed => 100,
         StageName::Guest | StageName::Failures => 200,
         StageName::PowerCut => 300,
         StageName::Cleanup => 40,
-    })
+    }))
 }
 
 /// The stages of a run, in order.
@@ -46,8 +45,8 @@ impl Schedule {
     /// How long after the start of the run `stage` must end.
     pub(super) fn deadline(&self, stage: StageName) -> Duration {
         match self.0.contains(&StageName::PowerCut) {
-            true => POWER_CUT_TIME_MAX,
-            false => RUN_TIME_MAX.saturating_sub(self.after(stage)),
+            true => scaled(POWER_CUT_TIME_MAX),
+            false => scaled(RUN_TIME_MAX).saturating_sub(self.after(stage)),
         }
     }
 

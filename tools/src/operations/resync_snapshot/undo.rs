@@ -6,13 +6,13 @@
 //! would undo what guests have written since.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
 use twinblk_host::config::Config;
 use twinblk_host::lvm::Volume;
 use twinblk_host::snapshot::resync::{SUFFIX, merge, volumes_of};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::disks;
 use super::plan::{Step, plan};
@@ -20,15 +20,11 @@ use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::client::orders::{give, snapshot};
-use crate::context::clock;
 use crate::context::progress::CopyProgress;
 use crate::context::{Context, Failure};
 use crate::operations::replica::create_md::check_no_writer;
 use crate::operations::replica::metadata::{Undo, goes_back};
 use crate::operations::task::{self, Executed, Intent, Task};
-
-/// Time between two checks of the merges.
-const MERGE_POLL: Duration = Duration::from_secs(1);
 
 /// Restores the replica.
 ///
@@ -196,9 +192,12 @@ impl<'a> Replica<'a> {
             self.name
         ));
         let mut progress = CopyProgress::new(self.context);
+        let mut wait = Wait::new(Timeout::Guest).slow();
         while let Some(left) = remaining()? {
             progress.show(total.saturating_sub(left.max(1)), total);
-            clock::pause(MERGE_POLL);
+            wait.progress(left);
+            wait.pause()
+                .map_err(|cause| cause.report("LVM has not merged the snapshot yet"))?;
         }
         progress.show(total, total);
         Ok(())

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, LastVerify, SnapshotInfo, VERIFY_DONE, Verb};
 use twinblk_host::image::{CHUNK_LEN, chunk_len, digest};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
 use super::source::{open_copy, unreadable};
@@ -14,7 +15,6 @@ use super::{Listing, Nodes, command, show};
 use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
 use crate::client::orders;
 use crate::context::Context;
-use crate::context::clock::{POLL, pause};
 use crate::context::progress::CopyProgress;
 
 /// The result of comparing both copies of a snapshot.
@@ -109,6 +109,7 @@ pub(super) fn repair_replicas(
         ..context.clone()
     };
     let mut progress = CopyProgress::new(context);
+    let mut wait = Wait::new(Timeout::Guest);
     let ended = loop {
         let resources = orders::snapshot(&primary, Some(resource))?
             .resources
@@ -119,10 +120,14 @@ pub(super) fn repair_replicas(
             .flat_map(|it| it.volumes)
             .next();
         match first.as_ref().and_then(|it| it.verify.as_ref()) {
-            Some(it) => progress.show(it.progress.done_bytes, it.progress.total_bytes),
+            Some(verify) => {
+                progress.show(verify.progress.done_bytes, verify.progress.total_bytes);
+                wait.progress(verify.progress.done_bytes);
+            }
             None => break first.and_then(|it| it.last_verify),
         }
-        pause(POLL);
+        wait.pause()
+            .map_err(|cause| cause.report(format!("{resource} is not verified yet")))?;
     };
     let is_clean =
         |it: LastVerify| it.why.as_deref() == Some(VERIFY_DONE) && it.unrepaired_bytes() == 0;

@@ -28,13 +28,13 @@ use replicator::admin::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use twinblk_host::wait::Deadline;
 
 pub(crate) use self::intent::Intent;
 pub(crate) use self::preamble::with_preamble;
 use self::record::Record;
 pub(crate) use self::record::{of_both_hosts, request, unfinished};
 use crate::client::orders::put_plan;
-use crate::context::clock::Deadline;
 use crate::context::{Context, Failure, interrupt, progress};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -170,7 +170,7 @@ impl Task {
             data: previous.map(|it| it.data.clone()).unwrap_or_default(),
             incomplete: incomplete.into_iter().collect(),
             has_taken_over: false,
-            next_progress: Deadline::after(Some(Duration::ZERO)),
+            next_progress: Deadline::after(Duration::ZERO),
             is_copy_complete: false,
         };
         let shared = Arc::new(Shared {
@@ -365,7 +365,7 @@ fn note_progress(progress: OperationProgress) {
         let was_complete = std::mem::replace(&mut state.is_copy_complete, is_complete);
         if state.next_progress.is_over() || is_complete && !was_complete {
             task.shared.record.note_progress(progress);
-            state.next_progress = Deadline::after(Some(PROGRESS_INTERVAL));
+            state.next_progress = Deadline::after(PROGRESS_INTERVAL);
         }
     }
 }

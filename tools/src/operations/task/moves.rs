@@ -5,23 +5,14 @@
 //! and is repeated if a move overtakes it.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use replicator::admin::{Code, ErrorId, ErrorReport, OperationList, exit};
 use replicator::types::{ConnectionState, Role};
+use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 use super::record::of_both_hosts;
 use crate::client::orders;
-use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure, interrupt};
-
-/// How long to wait without `--timeout`. A guest of 512 GiB needs over an hour for each pass on a gigabit link.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
-
-/// How long the hosts may take to connect in their new roles.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A resource may move, come back because its guest does not start, and move again.
 const ATTEMPTS_MAX: usize = 4;
@@ -118,7 +109,8 @@ fn await_rest(
     resource: &str,
     mut earlier: Option<Placement>,
 ) -> Result<Option<Placement>, ErrorReport> {
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(MOVE_TIMEOUT)));
+    // A move fails by itself when its progress stops.
+    let mut wait = Wait::new(context.timeout.unwrap_or(FOREVER)).slow();
     let mut awaited = BTreeSet::new();
     while let Some(now) = Placement::read(context, resource) {
         let Some(name) = now.moving.first() else {
@@ -129,14 +121,13 @@ fn await_rest(
             }
             return Ok(Some(now));
         };
-        if deadline.is_over() || interrupt::is_pressed() {
+        if wait.pause().is_err() || interrupt::is_pressed() {
             return Err(still_moving(name));
         }
         if awaited.insert(name.clone()) {
             context.tell(&format!("waiting for the move of {name}"));
         }
         earlier.get_or_insert(now);
-        pause(POLL_INTERVAL);
     }
     Ok(None)
 }
@@ -150,10 +141,7 @@ fn await_connection(context: &Context, resource: &str) {
         let has_primary = own.role == Some(Role::Primary) || peer.role == Role::Primary;
         Some(has_primary && peer.connection == ConnectionState::Connected)
     };
-    let deadline = Deadline::after(Some(SETTLE_TIMEOUT));
-    while is_settled() == Some(false) && !deadline.is_over() {
-        pause(POLL_INTERVAL);
-    }
+    Wait::new(Timeout::Thread).until(|| is_settled() != Some(false));
 }
 
 fn still_moving(resource: &str) -> ErrorReport {

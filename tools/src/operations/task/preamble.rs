@@ -5,11 +5,12 @@
 //! records it, until its operation begins or the verb ends.
 
 use std::sync::Mutex;
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use replicator::admin::OperationChange;
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::record::Record;
 use super::{Intent, background, locked};
@@ -17,9 +18,6 @@ use crate::context::Context;
 
 /// A verb that has begun its operation by then, as nearly all do, leaves no trace of this.
 const DELAY: Duration = Duration::from_secs(10);
-
-/// The operation itself waits for conflicting ones.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The thread ends when the sender is dropped.
 static RECORDER: Mutex<Option<(Sender<()>, JoinHandle<()>)>> = Mutex::new(None);
@@ -32,12 +30,13 @@ pub(crate) fn with_preamble<T>(context: &Context, intent: Intent, verb: impl FnO
     let context = Context {
         node: None,
         quiet: true,
-        timeout: Some(ADMISSION_TIMEOUT),
+        // The operation itself waits for conflicting ones.
+        timeout: Some(Timeout::Brief.get()),
         ..context.clone()
     };
     let (sender, ended) = channel();
     let record = move || {
-        while ended.recv_timeout(DELAY) == Err(RecvTimeoutError::Timeout) {
+        while Wait::new(DELAY).recv(&ended).is_timeout() {
             if let Ok((record, _)) = Record::begin(&context, &intent.operation) {
                 ended.recv().ok();
                 if record.update(vec![OperationChange::Discard]).is_err() {

@@ -3,12 +3,12 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::Path;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use rustix::process::{FlockType, Signal, fcntl_getlk, kill_process};
 use serde_json::json;
 use twinblk_host::program::{Output, Program, ProgramError};
+use twinblk_host::wait::Timeout;
 
 use super::instance::{Instance, unusable};
 use super::survey::Backup;
@@ -17,9 +17,6 @@ use crate::operations::backup::directory::{Part, VolumeRecord};
 use crate::operations::backup::error::Result;
 use crate::operations::backup::meter::Meter;
 use crate::operations::backup::qcow2::CLUSTER;
-
-/// Enough to open the longest chain on a slow mount.
-const QEMU_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) fn create_overlay(instance: &Instance<'_>, volume: &VolumeRecord) -> Result<()> {
     let path = instance.disk(true, volume.volume);
@@ -104,7 +101,7 @@ fn create_private(path: &Path) -> Result<File> {
 }
 
 fn run(tool: &str, arguments: impl FnOnce(Program) -> Program) -> Result<()> {
-    let output = arguments(Program::new(tool)).run(QEMU_TIMEOUT);
+    let output = arguments(Program::new(tool)).run(Timeout::Guest);
     output.and_then(Output::success).map(drop).map_err(|error| {
         let report = ErrorReport::new(
             ErrorId::LibvirtFailed,

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use replicator::types::Role;
+use twinblk_host::wait::Timeout;
 
 use super::cut::{Cut, Plan, Scope};
-use super::{RESYNC_TIMEOUT, audit, is_mirroring, scratch_on, wait_for_scratch};
+use super::{audit, is_mirroring, scratch_on, wait_for_scratch};
 use crate::client::drill::shortest_drill;
 use crate::context::Failure;
 use crate::operations::qualify::guest::Guest;
@@ -18,17 +19,8 @@ pub(super) const ID: &str = "failover";
 /// What a check takes besides the start of the guest: the cut, the resync and the audit.
 const TIME_BESIDES_START: Duration = Duration::from_secs(30);
 
-/// From the end of the cut until the guest must write, on hosts that start it quickly.
-const START_TIMEOUT: Duration = Duration::from_secs(90);
-
-/// The same when the time of the stage is running out.
-const START_TIMEOUT_MIN: Duration = Duration::from_secs(30);
-
 /// Leaves the voters time for their disks even with `fast` timing.
 const CUT_MIN: Duration = Duration::from_secs(5);
-
-/// How long the killed process may take to vanish from the status, once the cut is over.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What has followed the cut.
 #[derive(Clone, Debug, PartialEq)]
@@ -81,10 +73,10 @@ pub(super) fn check(
     run.pause(cut.until_end())?;
     if matches!(finding, Finding::Writes { .. }) {
         run.step(&format!("waiting for {host} to rejoin"));
-        wait_for_scratch(run, survivor, RESYNC_TIMEOUT, is_mirroring)?;
+        wait_for_scratch(run, survivor, Timeout::Change.get(), is_mirroring)?;
         let has_process =
             || scratch_on(run, host).is_some_and(|it| it.guest.is_some_and(|it| it.pid.is_some()));
-        let has_ended = wait_for_scratch(run, host, EXIT_TIMEOUT, |it| {
+        let has_ended = wait_for_scratch(run, host, Timeout::Query.get(), |it| {
             it.guest.as_ref().is_none_or(|guest| guest.pid.is_none())
         })?;
         // A host that does not answer fails the audit instead.
@@ -98,12 +90,12 @@ pub(super) fn check(
 
 /// The time that a check needs on hosts that have taken up to `longest_start` to start the guest.
 pub(super) fn time_needed(longest_start: Duration) -> Duration {
-    TIME_BESIDES_START + longest_start.max(START_TIMEOUT_MIN)
+    TIME_BESIDES_START + longest_start.max(Timeout::Cluster.get())
 }
 
 /// How long to wait for the guest after the cut: at least twice its longest start, however little time is left.
 fn start_timeout(time_left: Duration, longest_start: Duration) -> Duration {
-    let usual = time_left.clamp(START_TIMEOUT_MIN, START_TIMEOUT);
+    let usual = time_left.clamp(Timeout::Cluster.get(), Timeout::Change + Timeout::Cluster);
     usual.max(2 * longest_start)
 }
 
@@ -140,7 +132,9 @@ fn watch(
     };
     run.pause(cut.until_end())?;
     // The old Primary gets its lease back when the cut ends, so a takeover that has not begun never comes.
-    if !wait_for_scratch(run, survivor, CUT_MIN, |it| it.role == Some(Role::Primary))? {
+    if !wait_for_scratch(run, survivor, Timeout::Thread.get(), |it| {
+        it.role == Some(Role::Primary)
+    })? {
         return Ok(Finding::NotTakenOver);
     }
     if is_blind && writes_within(Duration::ZERO)? {

@@ -21,6 +21,7 @@ use std::time::Duration;
 use replicator::admin::ResourceStatus;
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
+use twinblk_host::wait::Timeout;
 
 pub(super) use self::cut::announcement;
 use super::guest::{self, Guest};
@@ -28,11 +29,7 @@ use super::outcome::Check;
 use super::probe::to_value;
 use super::run::{Run, describe, failed};
 use crate::client::standing::status_of;
-use crate::context::clock::{Deadline, POLL};
 use crate::context::{Context, Failure};
-
-/// How long the scratch resource may take to be in sync again.
-const RESYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the other host does for this stage.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -136,14 +133,14 @@ fn attempt(
 /// Waits until `host` serves with its peer in sync. Moves the guest there, unless a failover has done so.
 fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
     let resource = run.resource();
-    if serves(run, host) && wait_for_scratch(run, host, RESYNC_TIMEOUT, is_mirroring)? {
+    if serves(run, host) && wait_for_scratch(run, host, Timeout::Change.get(), is_mirroring)? {
         return Ok(());
     }
     run.settle()?;
     if host != run.node {
         run.step(&format!("moving the guest to {host}"));
         run.twinadm::<serde_json::Value>(&run.node, &["move", resource, host, "--restart"])?;
-        wait_for_scratch(run, host, RESYNC_TIMEOUT, is_mirroring)?;
+        wait_for_scratch(run, host, Timeout::Change.get(), is_mirroring)?;
     }
     Ok(())
 }
@@ -168,14 +165,8 @@ fn wait_for_scratch(
     timeout: Duration,
     is_wanted: impl Fn(&ResourceStatus) -> bool,
 ) -> Result<bool, Failure> {
-    let deadline = Deadline::after(Some(timeout));
-    while !scratch_on(run, host).is_some_and(|it| is_wanted(&it)) {
-        if deadline.is_over() {
-            return Ok(false);
-        }
-        run.pause(POLL)?;
-    }
-    Ok(true)
+    let found = run.poll(timeout, || scratch_on(run, host).filter(&is_wanted))?;
+    Ok(found.is_some())
 }
 
 /// Records whether both replicas have every acknowledged record, after the cut of `node` has ended.

@@ -1,19 +1,14 @@
 //! Looks for the guest's acknowledged records on the disks of both hosts.
 
-use std::time::Duration;
-
 use replicator::admin::text::resource_line;
 use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::records::{Ledger, Loss};
 use super::{Probe, ask, scratch_status};
 use crate::context::Failure;
-use crate::context::clock::{Deadline, POLL};
 use crate::operations::qualify::outcome::Check;
 use crate::operations::qualify::run::{Run, is_mirrored};
-
-/// Time for a host to reconnect, and to catch up on some megabytes.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The result of a comparison.
 #[derive(Debug)]
@@ -69,17 +64,17 @@ impl Audit {
 }
 
 fn await_sync(run: &Run<'_>) -> Result<(), Failure> {
-    let deadline = Deadline::after(Some(SYNC_TIMEOUT));
+    let mut wait = Wait::new(Timeout::Change).slow();
     loop {
         let status = scratch_status(run, &run.node)?;
         if is_mirrored(&status) {
             return Ok(());
         }
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             let what = "the replicas do not get in sync";
             return Err(ErrorReport::new(ErrorId::TimedOut, what, resource_line(&status)).into());
         }
-        run.pause(2 * POLL)?;
+        run.check_in()?;
     }
 }
 

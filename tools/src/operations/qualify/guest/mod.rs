@@ -31,6 +31,7 @@ use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use twinblk_host::config::Tls;
 use twinblk_host::system_error;
+use twinblk_host::wait::{Deadline, Timeout};
 
 pub(super) use self::audit::Audit;
 use self::host::WAIT_MAX;
@@ -42,15 +43,9 @@ use super::probe;
 use super::run::{Run, describe};
 use crate::client::local;
 use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
-use crate::context::clock::{Deadline, POLL, now};
+use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure};
 use crate::operations::guest::socket_of;
-
-/// Time from the start of QEMU to the first record, which is mostly that of an emulated BIOS.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The `--timeout` of a verb, enough for hosts that are emulated themselves.
-const VERB_TIMEOUT: &str = "--timeout=90s";
 
 /// The first start of this run that has failed, with its host. The daemon forgets that once the guest is stopped.
 static FAILED_START: OnceLock<String> = OnceLock::new();
@@ -94,7 +89,7 @@ impl Guest {
     /// acknowledged before, or `None` if no other one follows.
     pub(super) fn writes_on(&self, run: &Run<'_>, node: &str) -> Result<Option<u64>, Failure> {
         let before = self.acknowledged(run)?;
-        let next = self.wait_for_records(run, node, before, WRITE_TIMEOUT)?;
+        let next = self.wait_for_records(run, node, before, Timeout::Change.get())?;
         Ok(next.map(|_| before))
     }
 
@@ -122,7 +117,11 @@ fn ask<T: DeserializeOwned>(run: &Run<'_>, node: &str, probe: Probe) -> Result<T
 
 /// Runs a verb on this host.
 fn order(run: &Run<'_>, words: &[&str]) -> Result<(), Failure> {
-    let words = [words, &[VERB_TIMEOUT]].concat();
+    let timeout = format!(
+        "--timeout={}s",
+        (Timeout::Change + Timeout::Cluster).as_secs()
+    );
+    let words = [words, &[timeout.as_str()]].concat();
     run.twinadm::<IgnoredAny>(&run.node, &words).map(drop)
 }
 
@@ -223,7 +222,7 @@ fn park(run: &Run<'_>, node: &str) -> Result<(), Failure> {
 
 /// Waits until the guest writes another record on `node`.
 fn next_record(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
-    if let Some(record) = await_record(run, node, None, WRITE_TIMEOUT)? {
+    if let Some(record) = await_record(run, node, None, Timeout::Change.get())? {
         return Ok(record);
     }
     let guest = scratch_status(run, node)?.guest;
@@ -231,7 +230,7 @@ fn next_record(run: &Run<'_>, node: &str) -> Result<Record, Failure> {
         Some(why) => format!("its state is {}: {why}", guest.state),
         None => format!("its state is {}", guest.state),
     });
-    let seconds = WRITE_TIMEOUT.as_secs();
+    let seconds = Timeout::Change.get().as_secs();
     let what = format!("the guest has written nothing on {node} for {seconds} s");
     Err(ErrorReport::new(ErrorId::TimedOut, what, why).into())
 }
@@ -242,7 +241,7 @@ fn await_record(
     after: Option<u64>,
     timeout: Duration,
 ) -> Result<Option<Record>, Failure> {
-    let deadline = Deadline::after(Some(timeout));
+    let deadline = Deadline::after(timeout);
     // Each probe of the other host costs a process.
     let wait = timeout.min(if node == run.node { POLL } else { WAIT_MAX });
     loop {

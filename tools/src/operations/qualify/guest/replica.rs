@@ -11,11 +11,12 @@ use nix::fcntl::OFlag;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::image::{CHUNK_LEN, RawImage};
 use twinblk_host::system_error;
+use twinblk_host::wait::sleep;
 
 use super::records::{BLOCK_LEN, BLOCKS, Record};
 use crate::client::orders::snapshot;
 use crate::context::Context;
-use crate::context::clock::{now, pause};
+use crate::context::clock::now;
 
 /// The resolution of a measured pause.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -72,7 +73,7 @@ impl Replica {
                     (next, arrived) = (next + 1, now());
                 } else {
                     longest = longest.max(waited);
-                    pause(WATCH_INTERVAL);
+                    sleep(WATCH_INTERVAL);
                 }
             }
             Ok(longest)

@@ -14,6 +14,7 @@ use std::time::Duration;
 use nbd_frontend::ClientCommand;
 use replicator::admin::{BallotReport, ErrorId, ErrorReport, Verb};
 use replicator::types::SplitMix64;
+use twinblk_host::wait::{Deadline, Timeout, sleep};
 
 use super::super::run::Run;
 use super::records::{self, FLUSHED_WRITES, RECORD_LEN, ROUND_WRITES, Records, SLOTS};
@@ -21,16 +22,13 @@ use super::{command, quorum};
 use crate::client::local::data_node;
 use crate::client::nbd::Nbd;
 use crate::context::Failure;
-use crate::context::clock::{Deadline, pause, unix_millis};
+use crate::context::clock::unix_millis;
 
 /// How long records are written between two votes.
 const VOTE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Well below the shortest suspicion time.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Outlasts the peer's removal from the view.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Load<'a> {
     run: &'a Run<'a>,
@@ -95,7 +93,7 @@ impl<'a> Load<'a> {
     pub(super) fn write_records(&mut self) -> Result<(), Failure> {
         let Self { run, host, .. } = *self;
         let (writer, confirmed, has_host) = (&self.writer, &mut self.confirmed, &mut self.has_host);
-        let (stop, deadline) = (AtomicBool::new(false), Deadline::after(Some(VOTE_INTERVAL)));
+        let (stop, deadline) = (AtomicBool::new(false), Deadline::after(VOTE_INTERVAL));
         thread::scope(|scope| {
             let writing = scope.spawn(|| writer.write_until(&stop));
             let mut confirm = || -> Result<(), Failure> {
@@ -113,7 +111,7 @@ impl<'a> Load<'a> {
                     }
                     run.check_in()?;
                     stop.store(deadline.is_over(), SeqCst);
-                    pause(CONFIRM_INTERVAL);
+                    sleep(CONFIRM_INTERVAL);
                 }
             };
             let result = confirm();
@@ -156,7 +154,7 @@ impl Writer {
     /// Writes every place of a record. A filesystem flushes after a write that allocates, and so would never use FUA.
     fn allocate(&self) -> io::Result<()> {
         const RECORDS_AT_ONCE: usize = 256;
-        let mut nbd = Nbd::connect(&self.socket, &self.export, REPLY_TIMEOUT)?;
+        let mut nbd = Nbd::connect(&self.socket, &self.export, Timeout::Cluster.get())?;
         let filler = vec![0xff; RECORDS_AT_ONCE * RECORD_LEN];
         for first in (0..SLOTS).step_by(RECORDS_AT_ONCE) {
             nbd.write_at(records::offset(first), &filler)?;
@@ -166,7 +164,7 @@ impl Writer {
 
     /// A disk may honour only one of FLUSH and FUA, so they take turns.
     fn write_until(&self, stop: &AtomicBool) -> io::Result<()> {
-        let mut nbd = Nbd::connect(&self.socket, &self.export, REPLY_TIMEOUT)?;
+        let mut nbd = Nbd::connect(&self.socket, &self.export, Timeout::Cluster.get())?;
         loop {
             for _ in 0..FLUSHED_WRITES {
                 self.submit(&mut nbd, false)?;

@@ -8,26 +8,20 @@
 //! A replica that the view has dropped cannot take over, so it cannot become the only current copy. If the peer fails
 //! before the new metadata exist, the old replica is put back even so, since it may be the only one left.
 
-use std::time::Duration;
-
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb};
 use replicator::types::Role;
 use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::{Old, check_given_up, check_taken, is_current};
 use crate::cli::selector::Selector;
 use crate::client::orders::{give_one, snapshot};
-use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::apply::apply_resource;
 use crate::operations::provision::at;
 use crate::operations::provision::relocation::{apply_paths, file_with_paths};
 use crate::operations::replica::create_md::{self, Forget, Holds};
-
-/// How long the Primary may take to drop the old replica. After that, the peer's own report has to do.
-const DROP_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) struct Switch<'a> {
     /// For this node's daemon.
@@ -72,13 +66,11 @@ impl Switch<'_> {
             status.role == Some(Role::Primary)
                 && status.in_sync.iter().any(|node| node == self.here)
         };
-        let deadline = Deadline::after(Some(DROP_TIMEOUT));
-        while !deadline.is_over()
-            && snapshot(&primary, Some(&self.listed.name))
+        // After this time, the peer's own report has to do.
+        Wait::new(Timeout::Thread).until(|| {
+            !snapshot(&primary, Some(&self.listed.name))
                 .is_ok_and(|status| status.resources.iter().any(counts_on_it))
-        {
-            pause(POLL_INTERVAL);
-        }
+        });
     }
 
     fn take_paths(&self) -> Result<Forget, ErrorReport> {

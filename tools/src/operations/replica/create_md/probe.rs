@@ -4,7 +4,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -18,6 +17,7 @@ use replicator::types::{ByteLen, DeviceIdentity};
 use twinblk_host::config::MetaPlace;
 use twinblk_host::disk_identity;
 use twinblk_host::meta_area::MetaArea;
+use twinblk_host::wait::sleep;
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts};
 use super::is_device;
@@ -330,7 +330,7 @@ pub(super) fn lock(mut file: File, path: &Path) -> Result<Flock<File>, ErrorRepo
             Err((_, errno)) => return Err(failed(path, &errno.into())),
         };
         retries -= 1;
-        thread::park_timeout(UDEV_RETRY_INTERVAL);
+        sleep(UDEV_RETRY_INTERVAL);
     }
 }
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::stat::{major, minor};
 
-use crate::context::clock::{self, Deadline};
+use crate::context::clock;
+use twinblk_host::wait::{Deadline, Timeout};
 
 /// Bytes zeroed first: few, in case the device really writes them.
 const FIRST_STEP: u64 = 64 << 20;
@@ -22,16 +23,12 @@ const FIRST_STEP: u64 = 64 << 20;
 const STEP: u64 = 1 << 30;
 
 /// Longest time for one step: a slower device writes the zeroes, and guests on the same disks wait for it.
-const STEP_PATIENCE: Duration = Duration::from_secs(1);
-
-/// Longest time for a volume. A copy over the network takes longer only for large volumes, and guests are served
-/// meanwhile.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Discards all blocks of a block device, whatever it holds, and returns whether every byte certainly reads as zero
 /// from now on. Returns `false` for anything that is not a block device.
 pub(super) fn make_zero(locked: &File) -> bool {
-    let zeroed = zero_all(locked, Deadline::after(Some(PATIENCE)));
+    let zeroed = zero_all(locked, Deadline::after(Timeout::Change));
     // A disk that could not be zeroed is copied like any other.
     zeroed.unwrap_or(false)
 }
@@ -52,7 +49,7 @@ fn zero_all(locked: &File, deadline: Deadline) -> io::Result<bool> {
         punch(&device, at, step.min(len - at))?;
         at += step;
         // Time matters only while something is left to do.
-        if at < len && (deadline.is_over() || begun.elapsed() > STEP_PATIENCE) {
+        if at < len && (deadline.is_over() || begun.elapsed() > STEP_TIME_MAX) {
             return Ok(false);
         }
         step = STEP;

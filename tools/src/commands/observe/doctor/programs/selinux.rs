@@ -4,18 +4,15 @@ use std::fs::{self, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt};
 use replicator::admin::text::quoted;
 use twinblk_host::program::Program;
+use twinblk_host::wait::Timeout;
 
 use super::Denial;
 
 const SELINUXFS: &str = "/sys/fs/selinux";
-
-/// How long `stat` may take.
-const STAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flag in a decision for a domain whose denials are only logged.
 const PERMISSIVE: u32 = 1;
@@ -35,7 +32,7 @@ struct Contexts<'a> {
 /// Why a process with the context `qemu` may not connect to `socket`; `None` if it may, or if that is not known.
 pub(super) fn denial(qemu: &str, socket: &Path, run_dir: &Path) -> Option<Denial> {
     let stat = Program::new("stat").args(["--format=%C", "--"]).arg(socket);
-    let socket_file = stat.run(STAT_TIMEOUT).ok()?.success().ok()?;
+    let socket_file = stat.run(Timeout::Query).ok()?.success().ok()?;
     let control = UnixStream::connect(run_dir.join("control.sock")).ok()?;
     let pid = getsockopt(&control, sockopt::PeerCredentials).ok()?.pid();
     let daemon = fs::read_to_string(format!("/proc/{pid}/attr/current")).ok()?;
