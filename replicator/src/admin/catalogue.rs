@@ -839,6 +839,8 @@ catalogue! {
     StateUnsaved = "W0370", exit::DEGRADED, [
         "on that host, free space on the filesystem of the state directory, or repair it; the daemon keeps trying",
     ];
+    /// A file in the state directory of a host is damaged or unreadable, so its records are unknown.
+    StateUnreadable = "W0372", exit::DEGRADED, ["check the disk of the state directory; twinadm status gives the remedy"];
     /// The peer has not confirmed that a guest or service was started or stopped, so a failover could undo that.
     IntentUnconfirmed = "W0371", exit::DEGRADED, [
         "check the peer's state directory, and the connection to it; the daemon keeps trying",

@@ -21,8 +21,9 @@ use self::log::{BackupLog, Entry, default_schedule};
 use super::checks::{find_resource, holds_no_data};
 use super::{Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::state_files::unreadable;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, Schedule};
 use twinblk_host::system_error;
@@ -32,6 +33,17 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn dir(settings: &Settings) -> PathBuf {
     settings.state_dir().join("backups")
+}
+
+fn events_file(settings: &Settings, resource: &str) -> StateFile<BackupLog> {
+    Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Fail)
+        .at(settings.state_dir(), &format!("backups/{resource}.events"))
+}
+
+fn time_file(settings: &Settings, resource: &str) -> StateFile<u64> {
+    let format = Format::new(|time| format!("{time}\n"), |text| text.trim().parse().ok());
+    Kind::new(format, OnDamage::Replace, OnFull::Fail)
+        .at(settings.state_dir(), &format!("backups/{resource}.time"))
 }
 
 /// Carries out [`Command::BackupEvent`].
@@ -81,13 +93,12 @@ pub(crate) fn forget(settings: &Settings, resource: &str) {
 
 /// In seconds since 1970-01-01 UTC.
 pub(crate) fn last_backup(settings: &Settings, resource: &str) -> Option<u64> {
-    let file = dir(settings).join(format!("{resource}.time"));
-    state_file::read(&file).ok()?.trim().parse().ok()
+    time_file(settings, resource).read().ok()?
 }
 
 /// The backup that `schedule` asks for now. Due times count from the first call for a resource.
 pub(crate) fn pending(settings: &Settings, resource: &str, schedule: Schedule) -> Option<Pending> {
-    let (log, now) = (read(settings, resource), clock::unix_millis());
+    let (log, now) = (read(settings, resource).ok()?, clock::unix_millis());
     if log.fulfilled_until().is_none() {
         // The next call tries again, and the peer sends its own event.
         update(settings, resource, |log| {
@@ -123,10 +134,14 @@ pub(crate) fn announce(
 pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
     let (now, tables) = (clock::unix_millis() / 1000, settings.extensions());
     let problem = |name: &String| {
-        let (log, plan) = (
-            read(settings, name),
-            tables.backup_of(Some(name)).plan(name),
-        );
+        let file = events_file(settings, name);
+        let log = match file.read() {
+            Ok(log) => log.unwrap_or_else(|| log_of_time(settings, name)),
+            Err(error) => {
+                return Some(unreadable(settings.name(), &file.path(), &error).about(name));
+            }
+        };
+        let plan = tables.backup_of(Some(name)).plan(name);
         let is_scheduled = plan.is_some() || log.is_scheduled();
         plan.and_then(|(schedule, plan)| log.table_problem(schedule, &plan, now))
             .or_else(|| log.problem(name, last_backup(settings, name), now))
@@ -144,11 +159,14 @@ fn recorded(settings: &Settings) -> BTreeSet<String> {
         .collect()
 }
 
-fn read(settings: &Settings, resource: &str) -> BackupLog {
-    let text = state_file::read(&dir(settings).join(format!("{resource}.events")));
-    if let Some(log) = text.ok().and_then(|it| serde_json::from_str(&it).ok()) {
-        return log;
-    }
+/// A damaged log must not end the backups, so it begins again with the last good one.
+fn read(settings: &Settings, resource: &str) -> io::Result<BackupLog> {
+    let of_time = || log_of_time(settings, resource);
+    let log = events_file(settings, resource).read_or(of_time)?;
+    Ok(log.unwrap_or_else(of_time))
+}
+
+fn log_of_time(settings: &Settings, resource: &str) -> BackupLog {
     let timer = Path::new(ENABLED_TIMERS).join(format!("twinblk-backup@{resource}.timer"));
     let of_time = |time| BackupLog::of_time(resource, time, timer.is_symlink());
     last_backup(settings, resource)
@@ -164,28 +182,24 @@ fn update(
 ) -> Result<bool, ErrorReport> {
     static LOCK: Mutex<()> = Mutex::new(());
     let _alone = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    let (dir, old) = (dir(settings), read(settings, resource));
+    let dir = dir(settings);
+    let failed = |error| system_error::report(format!("cannot write to {}", dir.display()), &error);
+    let old = read(settings, resource).map_err(failed)?;
     let mut log = old.clone();
     change(&mut log);
     if log == old {
         return Ok(false);
     }
-    let write = || -> io::Result<()> {
-        fs::create_dir_all(&dir)?;
-        state_file::replace(
-            &dir,
-            &format!("{resource}.events"),
-            &serde_json::to_string(&log)?,
-        )?;
-        let name = format!("{resource}.time");
-        match log.last_success() {
-            time if time == last_backup(settings, resource) => Ok(()),
-            Some(time) => state_file::replace(&dir, &name, &format!("{time}\n")),
-            None => fs::remove_file(dir.join(name)),
-        }
-    };
-    let failed = |error| system_error::report(format!("cannot write to {}", dir.display()), &error);
-    write().map(|()| true).map_err(failed)
+    events_file(settings, resource)
+        .write(&log)
+        .map_err(failed)?;
+    let time = log.last_success();
+    if time != last_backup(settings, resource) {
+        time_file(settings, resource)
+            .set(time.as_ref())
+            .map_err(failed)?;
+    }
+    Ok(true)
 }
 
 /// Sends the peer the events that it may have missed.
@@ -198,7 +212,9 @@ impl BackupSender {
     /// Returns whether the peer could not be reached.
     pub(crate) fn send(&mut self, settings: &Settings, peers: &PeerClient) -> bool {
         for resource in recorded(settings) {
-            let log = read(settings, &resource);
+            let Ok(log) = read(settings, &resource) else {
+                continue;
+            };
             if self.delivered.get(&resource) == Some(&log) {
                 continue;
             }

@@ -27,7 +27,8 @@ use self::message::Message;
 use self::receiver::{DeliveryError, Receiver};
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::request::Asker;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 use crate::daemon::os::threads::{STACK_LEN, are_gone, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
@@ -53,10 +54,17 @@ static DELIVERIES: LazyLock<Arc<AtomicUsize>> = LazyLock::new(Arc::default);
 /// By the name of their receiver.
 type Outboxes = BTreeMap<String, Outbox<Message>>;
 
-#[derive(Default, Serialize, Deserialize)]
-struct Stored<L, O> {
-    ledger: L,
-    outboxes: O,
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Record {
+    ledger: Ledger,
+    outboxes: Outboxes,
+}
+
+/// Only the stored fields count, not those of an attempt that is under way.
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        serde_json::to_string(self).ok() == serde_json::to_string(other).ok()
+    }
 }
 
 struct State {
@@ -66,14 +74,6 @@ struct State {
 }
 
 impl State {
-    fn text(&self) -> String {
-        let stored = Stored {
-            ledger: self.incidents.ledger(),
-            outboxes: &self.outboxes,
-        };
-        serde_json::to_string(&stored).unwrap_or_default()
-    }
-
     fn digest(&self) -> NotifyDigest {
         let queued = self.outboxes.values().flat_map(Outbox::queued_topics);
         self.incidents.digest(&BTreeSet::from_iter(queued.cloned()))
@@ -86,8 +86,7 @@ pub(crate) struct Notifier {
     publisher: Publisher<subject::Notifications>,
     peers: Arc<PeerClient>,
     state: Mutex<State>,
-    /// The text of the file, locked while that is written.
-    saved: Mutex<String>,
+    saved: Stored<Record>,
     /// By [`NodeId`]: the intent that it has acknowledged. Locked during a call, so that no older one overtakes.
     announced: [Guarded<Option<NodeIntent>>; 3],
 }
@@ -99,14 +98,10 @@ impl Notifier {
         publisher: Publisher<subject::Notifications>,
         peers: &Arc<PeerClient>,
     ) -> Arc<Self> {
-        let stored = state_file::read(&settings.state_dir().join(STATE_FILE))
-            .and_then(|text| Ok(serde_json::from_str::<Stored<Ledger, Outboxes>>(&text)?));
-        let stored = stored.unwrap_or_else(|error| {
-            if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, "the record of notifications is unreadable; problems are reported again");
-            }
-            Stored::default()
-        });
+        let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
+        // Without the record, all present problems are reported again.
+        let saved = Stored::open(kind.at(settings.state_dir(), STATE_FILE), Record::default);
+        let stored = saved.get().clone();
         let state = State {
             incidents: Incidents::new(settings.node(), stored.ledger, clock::now()),
             outboxes: stored.outboxes,
@@ -117,7 +112,7 @@ impl Notifier {
             board: board.clone(),
             publisher,
             peers: Arc::clone(peers),
-            saved: Mutex::new(state.text()),
+            saved,
             state: Mutex::new(state),
             announced: Default::default(),
         })
@@ -332,13 +327,11 @@ impl Notifier {
     }
 
     fn save(&self) -> io::Result<()> {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
-        let text = self.state().text();
-        if text != *saved {
-            state_file::replace(self.settings.state_dir(), STATE_FILE, &text)?;
-            *saved = text;
-        }
-        Ok(())
+        self.saved.update(|record| {
+            let state = self.state();
+            record.ledger.clone_from(state.incidents.ledger());
+            record.outboxes.clone_from(&state.outboxes);
+        })
     }
 
     /// Shows in the status which receivers have failed, or would.

@@ -15,12 +15,14 @@ use replicator::admin::{
 use replicator::io::clock;
 
 use super::text;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::operations::lifecycle;
 
 const FILE: &str = "operations.json";
+
+const KIND: Kind<Vec<Operation>> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
 
 /// The subject of a record that stands in for those of an unreadable file.
 pub(super) const LOST_RECORDS: &str = "lost records";
@@ -32,15 +34,8 @@ pub(crate) fn load(settings: &Settings, board: &Board) -> io::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(locks)?;
-    let path = settings.state_dir().join(FILE);
-    let mut records = match state_file::read(&path).and_then(|it| Ok(serde_json::from_str(&it)?)) {
-        Ok(records) => records,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => {
-            tracing::error!(%error, "{} cannot be read, so each resource is checked before it is served", path.display());
-            suspect_all(settings)
-        }
-    };
+    let file = KIND.at(settings.state_dir(), FILE);
+    let mut records = file.load(|| suspect_all(settings)).unwrap_or_default();
     lifecycle::interrupt(&mut records, |it| is_dead(settings, it));
     publish(settings, board, records);
     Ok(())
@@ -147,8 +142,7 @@ fn save(settings: &Settings, board: &Board, new: &mut Vec<Operation>) -> Result<
     if is_same && board.read(|board| board.operations.store_error.is_none()) {
         return Ok(());
     }
-    let write = || state_file::replace(settings.state_dir(), FILE, &serde_json::to_string(new)?);
-    let saved = write();
+    let saved = KIND.at(settings.state_dir(), FILE).write(new);
     settings.power().note_saved(FILE, &saved);
     let error = saved
         .err()

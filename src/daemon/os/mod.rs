@@ -15,6 +15,7 @@ pub(crate) mod program_pages;
 pub(crate) mod sd_notify;
 pub(crate) mod socket_group;
 pub(crate) mod state_file;
+pub(crate) mod stored;
 pub(crate) mod subprocess;
 pub(crate) mod thin_holes;
 pub(crate) mod threads;

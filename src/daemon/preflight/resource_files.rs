@@ -9,11 +9,13 @@ use replicator::admin::{ErrorId, ErrorReport, UnusedFile, text::quoted};
 use replicator::io::clock;
 use serde::{Deserialize, Serialize};
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_host::config::{self, Diagnostic, Earlier, FileKind, RefusedFile, SourceFile, Usable};
 
 /// Name of the record in the state directory.
 const NAME: &str = "resource-files";
+
+const KIND: Kind<Record> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Fail);
 
 /// The files of `resources.d` that were last in use.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +26,10 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// The record in `state_dir`; an empty one if there is none that can be read.
+    /// The record in `state_dir`; one that cannot be read stands in for no file.
     pub(crate) fn read(state_dir: &Path) -> Self {
-        let text = state_file::read(&state_dir.join(NAME)).unwrap_or_default();
-        serde_json::from_str(&text).unwrap_or_default()
+        let record = KIND.at(state_dir, NAME).read();
+        record.ok().flatten().unwrap_or_default()
     }
 
     /// Whether a daemon has written it since this host booted.
@@ -78,11 +80,11 @@ impl Record {
         if *self == Self::read(state_dir) {
             return;
         }
-        let text = serde_json::to_string(self).map_err(std::io::Error::from);
-        if let Err(error) = text.and_then(|text| state_file::replace(state_dir, NAME, &text)) {
+        let file = KIND.at(state_dir, NAME);
+        if let Err(error) = file.write(self) {
             tracing::warn!(%error, "the resource files in use cannot be recorded in {}", state_dir.display());
             // A stale record would bring back definitions that were replaced since.
-            std::fs::remove_file(state_dir.join(NAME)).ok();
+            file.remove().ok();
         }
     }
 }

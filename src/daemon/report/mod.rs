@@ -12,5 +12,6 @@ pub(crate) mod placement;
 pub(crate) mod progress;
 pub(crate) mod readiness;
 pub(crate) mod refusals;
+pub(crate) mod state_files;
 pub(crate) mod status;
 pub(crate) mod transitions;

@@ -115,12 +115,12 @@ impl Handles {
             Program::Daemon => (
                 History::open(state_dir),
                 AutomationFile::open(state_dir),
-                PlacementFile::open(state_dir),
+                PlacementFile::open(state_dir, &config.resources),
             ),
             Program::Arbitrator => (
                 History::in_memory(),
-                AutomationFile::in_memory(),
-                PlacementFile::in_memory(),
+                AutomationFile::default(),
+                PlacementFile::default(),
             ),
         };
         let placement_file = Arc::new(placement_file);

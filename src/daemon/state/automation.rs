@@ -10,11 +10,11 @@
 //! says so.
 
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::path::Path;
 
-use crate::daemon::os::state_file;
+use super::operations::Guarded;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 use twinblk_control::controller::Automation;
 
 /// The file, under the state directory.
@@ -27,72 +27,67 @@ const STANDBY: &str = "standby";
 const MAINTENANCE: &str = "maintenance";
 const FROZEN: &str = "frozen";
 
+/// A host whose root disk has filled up is one that its operator wants to drain.
+const KIND: Kind<Automation> = Kind::new(
+    Format::new(text, parse),
+    OnDamage::SetAside,
+    OnFull::UseSpare,
+);
+
 /// The state and its file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct AutomationFile {
-    /// Directory of the file; `None`: the state is kept in memory only.
-    dir: Option<PathBuf>,
-    now: Mutex<Automation>,
-    /// A standby that ends with this process. Changed only while `now` is locked.
-    transient_standby: AtomicBool,
-    /// The same for maintenance.
-    transient_maintenance: AtomicBool,
+    stored: Stored<Automation>,
+    /// The standby and maintenance that end with this process. Locked during each change, so that changes are reported
+    /// in the order in which they were made.
+    transient: Guarded<Automation>,
 }
 
 impl AutomationFile {
     /// Reads the file in `dir`; a missing one means that nothing is switched off.
     pub(crate) fn open(dir: &Path) -> Self {
-        let path = dir.join(NAME);
-        // A host whose root disk has filled up is one that its operator wants to drain.
-        state_file::reserve_spare(&path, HEAD.len()).ok();
-        let now = match state_file::read(&path) {
-            Ok(text) => parse(&text).unwrap_or_else(|| distrust(&path, "it is damaged")),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Automation::default(),
-            Err(error) => distrust(&path, &error.to_string()),
+        let assume = || Automation {
+            maintenance: true,
+            ..Automation::default()
         };
         Self {
-            dir: Some(dir.to_owned()),
-            now: Mutex::new(now),
-            transient_standby: AtomicBool::new(false),
-            transient_maintenance: AtomicBool::new(false),
-        }
-    }
-
-    /// A state that is not written to any file.
-    pub(crate) fn in_memory() -> Self {
-        Self {
-            dir: None,
-            now: Mutex::default(),
-            transient_standby: AtomicBool::new(false),
-            transient_maintenance: AtomicBool::new(false),
+            stored: Stored::open(KIND.at(dir, NAME), assume),
+            transient: Guarded::default(),
         }
     }
 
     pub(crate) fn now(&self) -> Automation {
-        self.in_effect(*self.now.lock().unwrap_or_else(PoisonError::into_inner))
+        self.in_effect(&self.transient.lock())
     }
 
-    fn in_effect(&self, mut stored: Automation) -> Automation {
-        stored.standby |= self.transient_standby.load(Ordering::Relaxed);
-        stored.maintenance |= self.transient_maintenance.load(Ordering::Relaxed);
-        stored
+    fn in_effect(&self, transient: &Automation) -> Automation {
+        let mut both = *self.stored.get();
+        both.standby |= transient.standby;
+        both.maintenance |= transient.maintenance;
+        both
     }
 
     /// Like [`Self::change`], for a standby that is not written to the file.
     pub(crate) fn set_transient_standby(&self, on: bool, told: impl FnOnce(Automation)) -> bool {
-        self.set_transient(&self.transient_standby, on, told)
+        self.set_transient(|transient| transient.standby = on, told)
     }
 
     /// The same for maintenance.
     pub(crate) fn set_transient_maintenance(&self, on: bool, told: impl FnOnce(Automation)) {
-        self.set_transient(&self.transient_maintenance, on, told);
+        self.set_transient(|transient| transient.maintenance = on, told);
     }
 
-    fn set_transient(&self, flag: &AtomicBool, on: bool, told: impl FnOnce(Automation)) -> bool {
-        let stored = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        let changed = flag.swap(on, Ordering::Relaxed) != on;
+    fn set_transient(
+        &self,
+        change: impl FnOnce(&mut Automation),
+        told: impl FnOnce(Automation),
+    ) -> bool {
+        let mut transient = self.transient.lock();
+        let before = *transient;
+        change(&mut transient);
+        let changed = *transient != before;
         if changed {
-            told(self.in_effect(*stored));
+            told(self.in_effect(&transient));
         }
         changed
     }
@@ -106,34 +101,19 @@ impl AutomationFile {
         change: impl FnOnce(&mut Automation),
         told: impl FnOnce(Automation),
     ) -> io::Result<bool> {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut next = *now;
+        let transient = self.transient.lock();
+        let mut next = *self.stored.get();
         change(&mut next);
-        if next == *now {
+        if next == *self.stored.get() {
             return Ok(false);
         }
-        if let Some(dir) = &self.dir {
-            state_file::replace_with_spare(dir, NAME, &text(next))?;
-        }
-        *now = next;
-        // The lock is still held, so that two changes are reported in the order in which they were made.
-        told(self.in_effect(next));
+        self.stored.update(|stored| *stored = next)?;
+        told(self.in_effect(&transient));
         Ok(true)
     }
 }
 
-fn distrust(path: &Path, why: &str) -> Automation {
-    tracing::error!(
-        "{}: {why}: maintenance is on until `twinadm maintenance off`",
-        path.display()
-    );
-    Automation {
-        maintenance: true,
-        ..Automation::default()
-    }
-}
-
-fn text(automation: Automation) -> String {
+fn text(automation: &Automation) -> String {
     let mut text = format!("{HEAD}\n");
     for (word, on) in [
         (STANDBY, automation.standby),
@@ -198,7 +178,7 @@ mod tests {
     #[test]
     fn every_state_reads_as_it_was_written_and_nothing_else_reads() {
         for wanted in all() {
-            let whole = text(wanted);
+            let whole = text(&wanted);
             assert_eq!(parse(&whole), Some(wanted));
             // Cut off anywhere, it is either recognised as damaged or ends after a whole line.
             for len in 0..whole.len() {

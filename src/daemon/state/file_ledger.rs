@@ -14,10 +14,13 @@ use replicator::admin::{ErrorReport, FileState, Operation, OperationKind, Operat
 use replicator::types::NodeId;
 use ring::digest::SHA256;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 
 /// Name of the record in the state directory.
 const NAME: &str = "applied-files";
+
+const KIND: Kind<[FileStates; 3]> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
 
 /// Most versions that are remembered of one file. A forgotten one causes a conflict at worst.
 const BASES_MAX: usize = 32;
@@ -90,7 +93,7 @@ pub(crate) fn note_agreed(file: &mut FileState, text: Option<&str>) {
 pub(crate) struct FileLedger {
     state_dir: PathBuf,
     /// By the [`NodeId`] of the other node.
-    nodes: Mutex<[FileStates; 3]>,
+    nodes: Stored<[FileStates; 3]>,
     /// How the last delivery to each node failed.
     refusals: Mutex<[Option<ErrorReport>; 3]>,
     sending: Mutex<()>,
@@ -100,10 +103,9 @@ pub(crate) struct FileLedger {
 impl FileLedger {
     /// Reads the record. Without one, files that differ are in conflict.
     pub(crate) fn open(state_dir: &Path) -> Self {
-        let text = state_file::read(&state_dir.join(NAME)).unwrap_or_default();
         Self {
             state_dir: state_dir.to_owned(),
-            nodes: Mutex::new(serde_json::from_str(&text).unwrap_or_default()),
+            nodes: Stored::open(KIND.at(state_dir, NAME), Default::default),
             refusals: Mutex::default(),
             sending: Mutex::default(),
             has_changed: AtomicBool::new(false),
@@ -111,13 +113,12 @@ impl FileLedger {
     }
 
     pub(crate) fn of(&self, other: NodeId) -> FileStates {
-        let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        nodes[other.index()].clone()
+        self.nodes.get()[other.index()].clone()
     }
 
     /// Names of the applied files that `other` is not known to have.
     fn owed(&self, other: NodeId) -> Vec<String> {
-        let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let nodes = self.nodes.get();
         let owed = nodes[other.index()]
             .iter()
             .filter(|(_, it)| it.offer.is_some());
@@ -160,17 +161,17 @@ impl FileLedger {
 
     /// Changes the record. If that cannot be made durable, it still counts in this process.
     pub(crate) fn update(&self, change: impl FnOnce(&mut [FileStates; 3])) -> io::Result<()> {
-        let mut nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = nodes.clone();
-        change(&mut nodes);
-        for files in nodes.iter_mut() {
-            files.retain(|_, it| *it != FileState::default());
-        }
-        if *nodes == before {
-            return Ok(());
-        }
-        self.has_changed.store(true, Ordering::Release);
-        state_file::replace(&self.state_dir, NAME, &serde_json::to_string(&*nodes)?)
+        let mut has_changed = false;
+        let saved = self.nodes.update(|nodes| {
+            let before = nodes.clone();
+            change(nodes);
+            for files in nodes.iter_mut() {
+                files.retain(|_, it| *it != FileState::default());
+            }
+            has_changed = *nodes != before;
+        });
+        self.has_changed.fetch_or(has_changed, Ordering::Release);
+        saved
     }
 
     /// Whether the record has changed since [`Self::note_compared`].

@@ -5,27 +5,33 @@
 //! How long that is depends on the `[quorum] timing` that both nodes had before the restart, which may have been a
 //! longer one than the files have now.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use twinblk_control::controller::Timing;
 use twinblk_host::config::TimingProfile;
 
 /// The file, under the state directory.
 const NAME: &str = "timing";
 
-const WORDS: [(&str, TimingProfile); 3] = [
-    ("fast", TimingProfile::Fast),
-    ("default", TimingProfile::Default),
-    ("relaxed", TimingProfile::Relaxed),
-];
+const KIND: Kind<TimingProfile> = Kind::new(
+    Format::new(|profile| format!("{}\n", profile.word()), parse),
+    OnDamage::Replace,
+    OnFull::Fail,
+);
+
+fn parse(text: &str) -> Option<TimingProfile> {
+    use TimingProfile::{Default, Fast, Relaxed};
+    [Fast, Default, Relaxed]
+        .into_iter()
+        .find(|profile| profile.word() == text.trim_end())
+}
 
 /// The recorded timing profile and its file.
 #[derive(Debug)]
 pub(crate) struct Answered {
-    dir: PathBuf,
+    file: StateFile<TimingProfile>,
     own: TimingProfile,
     /// The profile in the file; `None` if there is no file yet.
     kept: Option<TimingProfile>,
@@ -34,19 +40,9 @@ pub(crate) struct Answered {
 impl Answered {
     /// Reads the file in `dir`; a damaged one counts as `Relaxed`. `own`: the timing that is configured now.
     pub(crate) fn open(dir: &Path, own: TimingProfile) -> Self {
-        let kept = match state_file::read(&dir.join(NAME)) {
-            Ok(text) => {
-                let known = WORDS.iter().find(|(word, _)| text.trim_end() == *word);
-                Some(known.map_or(TimingProfile::Relaxed, |it| it.1))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(_) => Some(TimingProfile::Relaxed),
-        };
-        Self {
-            dir: dir.to_owned(),
-            own,
-            kept,
-        }
+        let file = KIND.at(dir, NAME);
+        let kept = file.read().unwrap_or(Some(TimingProfile::Relaxed));
+        Self { file, own, kept }
     }
 
     /// The longest timing under which this node may have answered.
@@ -66,9 +62,7 @@ impl Answered {
         if self.kept == Some(now) || self.kept > Some(now) && !is_over {
             return;
         }
-        let word = WORDS.iter().find(|(_, profile)| *profile == now);
-        let text = word.map_or_else(String::new, |it| format!("{}\n", it.0));
-        match state_file::replace(&self.dir, NAME, &text) {
+        match self.file.write(&now) {
             Ok(()) => self.kept = Some(now),
             // The next call tries again.
             Err(error) => tracing::debug!(%error, "the timing is not written down"),

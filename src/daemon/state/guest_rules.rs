@@ -1,13 +1,10 @@
 //! What the board knows about `after` and `apart-from`, and why a guest has left this host.
 
-use std::path::PathBuf;
-use std::{fs, io};
-
 use replicator::types::ResourceId;
 
 use super::board::BoardState;
 use super::settings::Settings;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use twinblk_control::policy::workloads::Separation;
 use twinblk_host::config::ResourceConfig;
 
@@ -31,29 +28,34 @@ pub(crate) struct RulesBoard {
     pub(crate) departure: Option<Departure>,
 }
 
-const WORDS: [(Departure, &str); 2] = [
-    (Departure::Shutdown, "shutdown\n"),
-    (Departure::ByHand, "by-hand\n"),
-];
-
-/// One file for each resource, which older versions ignore.
-fn directory(settings: &Settings) -> PathBuf {
-    settings.state_dir().join("departures")
+fn text(departure: &Departure) -> String {
+    match departure {
+        Departure::Shutdown => "shutdown\n".to_owned(),
+        Departure::ByHand => "by-hand\n".to_owned(),
+    }
 }
 
-fn file_name(resource: &str) -> String {
-    format!("{resource}.reason")
+fn parse(written: &str) -> Option<Departure> {
+    [Departure::Shutdown, Departure::ByHand]
+        .into_iter()
+        .find(|departure| text(departure) == written)
+}
+
+/// One file for each resource, which older versions ignore.
+fn file(settings: &Settings, resource: &str) -> StateFile<Departure> {
+    let name = format!("departures/{resource}.reason");
+    Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Fail)
+        .at(settings.state_dir(), &name)
 }
 
 /// So that it does not apply to a new resource of the same name.
 pub(crate) fn forget_departure(settings: &Settings, resource: &str) {
-    fs::remove_file(directory(settings).join(file_name(resource))).ok();
+    file(settings, resource).remove().ok();
 }
 
+/// An unknown reason counts as an operator's choice, which causes no move.
 pub(super) fn load_departure(settings: &Settings, resource: &str) -> Option<Departure> {
-    let text = state_file::read(&directory(settings).join(file_name(resource))).ok()?;
-    let (departure, _) = WORDS.iter().find(|(_, word)| *word == text)?;
-    Some(*departure)
+    file(settings, resource).load(|| Departure::ByHand)
 }
 
 pub(super) fn store_departure(
@@ -61,16 +63,7 @@ pub(super) fn store_departure(
     resource: &ResourceConfig,
     departure: Option<Departure>,
 ) {
-    let (directory, name) = (directory(settings), file_name(&resource.name));
-    let written = match WORDS.iter().find(|(it, _)| Some(*it) == departure) {
-        Some((_, word)) => fs::create_dir_all(&directory)
-            .and_then(|()| state_file::replace(&directory, &name, word)),
-        None => fs::remove_file(directory.join(name)),
-    };
-    if let Some(error) = written
-        .err()
-        .filter(|it| it.kind() != io::ErrorKind::NotFound)
-    {
+    if let Err(error) = file(settings, &resource.name).set(departure.as_ref()) {
         tracing::warn!(%error, resource = resource.name, "why its guest has left is kept in memory only");
     }
 }

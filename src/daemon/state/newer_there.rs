@@ -13,11 +13,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::path::Path;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 
 /// Name of the file in the state directory.
 pub(crate) const NAME: &str = "newer-there";
@@ -25,88 +24,50 @@ pub(crate) const NAME: &str = "newer-there";
 /// First line of the file.
 const HEAD: &str = "twinblk-newer-there 1";
 
-/// The file and its content.
+/// Stands in for each place of an unreadable file.
+const UNKNOWN_PLACE: &str =
+    "the other host if it has an external snapshot there; the record of that is lost";
+
+const KIND: Kind<BTreeMap<String, String>> =
+    Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Retry);
+
+/// Where the newest data are, by resource.
 #[derive(Debug, Default)]
-pub(crate) struct NewerThere {
-    /// The state directory; `None`: everything is kept in memory only.
-    dir: Option<PathBuf>,
-    /// Held while the file is written, so that readers do not wait for the disk.
-    writing: Mutex<()>,
-    /// The last write failed, for example because the disk is full. The next note, even an old one, repeats it.
-    unwritten: AtomicBool,
-    /// Where the newest data are, by resource.
-    known: Mutex<BTreeMap<String, String>>,
-}
+pub(crate) struct NewerThere(Stored<BTreeMap<String, String>>);
 
 impl NewerThere {
-    /// Reads the file. A missing one counts as empty.
-    pub(crate) fn open(dir: &Path) -> Self {
-        let path = dir.join(NAME);
-        let read = match state_file::read(&path) {
-            Ok(text) => parse(&text).ok_or_else(|| "it is damaged".to_owned()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
-            Err(error) => Err(error.to_string()),
-        };
-        let known = read.unwrap_or_else(|why| {
-            tracing::error!(
-                "{}: {why}: until the other host is heard, a guest may be started here although its newest data are \
-                 only there",
-                path.display()
-            );
-            BTreeMap::new()
-        });
-        Self {
-            dir: Some(dir.to_owned()),
-            known: Mutex::new(known),
-            ..Self::default()
-        }
+    /// Reads the file. An unreadable one may have named any of the resources in `with_guest`.
+    pub(crate) fn open<'a>(dir: &Path, with_guest: impl IntoIterator<Item = &'a str>) -> Self {
+        let unknown = |name: &str| (name.to_owned(), UNKNOWN_PLACE.to_owned());
+        let assume = || with_guest.into_iter().map(unknown).collect();
+        Self(Stored::open(KIND.at(dir, NAME), assume))
     }
 
     /// Where the newest data of the resource's guest are, if that is not the volume.
     pub(crate) fn place(&self, resource: &str) -> Option<String> {
-        self.lock().get(resource).cloned()
+        self.0.get().get(resource).cloned()
     }
 
     /// Whether nothing is noted, neither in memory nor in the file.
     pub(crate) fn is_empty(&self) -> bool {
-        self.lock().is_empty() && !self.unwritten.load(Ordering::Relaxed)
+        self.0.get().is_empty() && !self.0.is_unsaved()
     }
 
     /// Notes where the newest data of the resource's guest are; `None`: in the volume. Returns whether that is news.
     pub(crate) fn note(&self, resource: &str, place: Option<String>) -> bool {
-        let is_news = self.place(resource) != place;
-        if !is_news && !self.unwritten.load(Ordering::Relaxed) {
+        if self.place(resource) == place {
+            self.0.save().ok();
             return false;
         }
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        match place {
-            Some(place) => self.lock().insert(resource.to_owned(), place),
-            None => self.lock().remove(resource),
-        };
-        if let Some(error) = self.write().err().filter(|_| is_news) {
+        if let Err(error) = self.0.set(resource, place) {
             tracing::error!(%error, resource, "where its guest has its newest data is kept in memory only");
         }
-        is_news
+        true
     }
 
     /// Writes the file again if the last write failed.
     pub(crate) fn write_again(&self) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        match self.unwritten.load(Ordering::Relaxed) {
-            true => self.write(),
-            false => Ok(()),
-        }
-    }
-
-    /// The caller holds `writing`.
-    fn write(&self) -> io::Result<()> {
-        let Some(dir) = &self.dir else {
-            return Ok(());
-        };
-        let text = text(&self.lock());
-        let written = state_file::replace(dir, NAME, &text);
-        self.unwritten.store(written.is_err(), Ordering::Relaxed);
-        written
+        self.0.save()
     }
 
     /// Notes that the resource's guest runs here. If its newest data are on the other host, twinblk has not started it:
@@ -114,17 +75,12 @@ impl NewerThere {
     pub(crate) fn note_started(&self, resource: &str) {
         let place = self.place(resource);
         self.note(resource, None);
-        if let Some(place) = place {
+        if let Some(place) = place.filter(|place| place != UNKNOWN_PLACE) {
             tracing::warn!(
                 resource,
                 "somebody started its guest here without its newest data, which are only on {place}"
             );
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        // Values are replaced as a whole, so they are consistent even if another thread panicked.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -161,7 +117,7 @@ mod tests {
     #[test]
     fn what_was_heard_outlasts_both_hosts_until_it_is_over() {
         let dir = TestDir::new("newer-there");
-        let open = || NewerThere::open(&dir);
+        let open = || NewerThere::open(&dir, ["vm-web"]);
         assert_eq!(open().place("vm-web"), None);
         assert!(open().note("vm-web", Some(PLACE.to_owned())));
         assert!(!open().note("vm-web", Some(PLACE.to_owned())));
@@ -173,6 +129,9 @@ mod tests {
         // Half a line could name another resource.
         fs::write(dir.join(NAME), format!("{HEAD}\nvm-w")).unwrap();
         assert_eq!(open().place("vm-w"), None);
+        assert_eq!(open().place("vm-web").as_deref(), Some(UNKNOWN_PLACE));
+        open().note_started("vm-web");
+        assert!(open().is_empty());
     }
 
     /// Story: the root disk was full when a merge ended, so only the memory knew that. After the next restart a guest
@@ -181,11 +140,11 @@ mod tests {
     fn a_note_that_could_not_be_written_is_written_later() {
         let dir = TestDir::new("newer-there-late");
         let state = dir.join("state");
-        let notes = NewerThere::open(&state);
+        let notes = NewerThere::open(&state, []);
         assert!(notes.note("vm-web", Some(PLACE.to_owned())));
         fs::create_dir(&state).unwrap();
         assert!(!notes.note("vm-web", Some(PLACE.to_owned())), "no news");
-        let kept = NewerThere::open(&state).place("vm-web");
+        let kept = NewerThere::open(&state, []).place("vm-web");
         assert_eq!(kept.as_deref(), Some(PLACE));
 
         let obstacle = state.join(format!("{NAME}.new"));
@@ -195,6 +154,6 @@ mod tests {
         fs::remove_dir(&obstacle).unwrap();
         notes.note("vm-web", None);
         assert!(notes.is_empty());
-        assert_eq!(NewerThere::open(&state).place("vm-web"), None);
+        assert_eq!(NewerThere::open(&state, []).place("vm-web"), None);
     }
 }

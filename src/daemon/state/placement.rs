@@ -21,16 +21,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::path::Path;
+use std::sync::Arc;
 
 use replicator::io::clock;
 use replicator::types::Instant;
 
 use super::newer_there::{self, NewerThere};
-use crate::daemon::os::state_file;
+use super::operations::Guarded;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 use twinblk_control::controller::placement::FAILBACKS_MAX;
 use twinblk_control::guests::Trial;
+use twinblk_host::config::{ResourceConfig, service_of};
 
 /// Name of the file in the state directory.
 const NAME: &str = "placement";
@@ -68,29 +71,29 @@ struct Known {
     went: BTreeMap<String, Vec<u64>>,
     /// What is remembered of guests, by resource. Guests without anything to remember are left out.
     trials: BTreeMap<String, Trial>,
-    /// Id of the host's boot in which this daemon runs.
+    /// Id of the host's boot in which guests failed to start.
     boot: Option<String>,
 }
+
+const KIND: Kind<Known> = Kind::new(
+    Format::new(text, |text| parse(text).map(Known::in_this_boot)),
+    OnDamage::Preserve,
+    OnFull::Retry,
+);
 
 /// The file and its content.
 #[derive(Debug, Default)]
 pub(crate) struct PlacementFile {
-    /// The state directory; `None`: everything is kept in memory only.
-    dir: Option<PathBuf>,
-    /// Held while the file is written, so that readers do not wait for the disk.
-    writing: Mutex<()>,
-    state: Mutex<State>,
+    known: Stored<Known>,
+    state: Guarded<State>,
     /// In a file of its own, which older versions ignore.
     newer_there: Arc<NewerThere>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    known: Known,
     /// The file exists but cannot be read, so anything may have been chosen.
     distrusted: bool,
-    /// The last write failed, for example because the disk is full.
-    unwritten: bool,
     /// Resources that `up` has named since, for which that no longer counts.
     freed: BTreeSet<String>,
     /// Resources with an order that may still take effect, and until when. Meanwhile their present place says
@@ -100,39 +103,25 @@ struct State {
 
 impl PlacementFile {
     /// Reads the file. A missing one counts as empty.
-    pub(crate) fn open(dir: &Path) -> Self {
-        let path = dir.join(NAME);
-        let read = match state_file::read(&path) {
-            Ok(text) => parse(&text).ok_or_else(|| "it is damaged".to_owned()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Known::default()),
-            Err(error) => Err(error.to_string()),
-        };
-        if let Err(why) = &read {
+    pub(crate) fn open(dir: &Path, resources: &[ResourceConfig]) -> Self {
+        let mut state = State::default();
+        let known = Stored::open(KIND.at(dir, NAME), || {
             tracing::error!(
-                "{}: {why}: the file is not changed, and no resource goes back to its preferred node automatically \
-                 until `twinadm up` names it; to end this for all, move the file away and restart the daemon",
-                path.display()
+                "no resource goes back to its preferred node automatically until `twinadm up` names it; to end this \
+                 for all, move the file `{NAME}` away and restart the daemon"
             );
-        }
-        let distrusted = read.is_err();
-        let mut known = read.unwrap_or_default();
-        known.begin_life(clock::boot_id().ok().map(|it| format!("{it:032x}")));
-        let state = State {
-            distrusted,
-            known,
-            ..State::default()
-        };
+            state.distrusted = true;
+            Known::default()
+        });
+        let with_guest = resources
+            .iter()
+            .filter(|resource| resource.guest.is_some() && service_of(resource).is_none())
+            .map(|resource| resource.name.as_str());
         Self {
-            dir: Some(dir.to_owned()),
-            writing: Mutex::default(),
-            state: Mutex::new(state),
-            newer_there: Arc::new(NewerThere::open(dir)),
+            known,
+            state: Guarded::new(state),
+            newer_there: Arc::new(NewerThere::open(dir, with_guest)),
         }
-    }
-
-    /// Creates one that is kept in memory only.
-    pub(crate) fn in_memory() -> Self {
-        Self::default()
     }
 
     /// Which guests have their newest data only on the other host.
@@ -142,18 +131,18 @@ impl PlacementFile {
 
     /// The order by hand that holds for `resource`, if one does.
     pub(crate) fn mark(&self, resource: &str) -> Option<Mark> {
-        let state = self.lock();
+        let state = self.state.lock();
         let distrust = state.distrusts(resource).then(|| Mark {
             chosen: Chosen::Unknown,
             unix_seconds: 0,
             by: "an unknown user: the record of the command is lost".to_owned(),
         });
-        state.known.marks.get(resource).cloned().or(distrust)
+        self.known.get().marks.get(resource).cloned().or(distrust)
     }
 
     /// Whether an order by hand for `resource` may still take effect.
     pub(crate) fn is_under_way(&self, resource: &str, now: Instant) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let mut all = state.under_way.iter();
         all.any(|(name, until)| name == resource && now < *until)
     }
@@ -161,10 +150,13 @@ impl PlacementFile {
     /// Records an order by hand that is about to be carried out. It holds from now on, durably if that is possible:
     /// a full disk must not prevent moving a resource.
     pub(crate) fn begin(&self, resource: &str, mark: Mark) {
-        self.lock()
+        self.state
+            .lock()
             .under_way
             .push((resource.to_owned(), Instant::NEVER));
-        let kept = self.change(|known| drop(known.marks.insert(resource.to_owned(), mark)));
+        let kept = self
+            .known
+            .update(|known| drop(known.marks.insert(resource.to_owned(), mark)));
         if let Err(error) = kept {
             tracing::error!(%error, resource, "an operator's choice of node is kept in memory only");
         }
@@ -173,7 +165,7 @@ impl PlacementFile {
     /// Records that the order was answered, and may take effect until `until`. The mark stays, whatever the answer
     /// was: if the order had no effect, the mark ends as soon as the resource is seen on its preferred node.
     pub(crate) fn end(&self, resource: &str, until: Instant) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut all = state.under_way.iter_mut();
         if let Some((_, end)) = all.find(|(name, end)| name == resource && *end == Instant::NEVER) {
             *end = until;
@@ -182,26 +174,29 @@ impl PlacementFile {
 
     /// Forgets orders that can no longer take effect.
     pub(crate) fn forget_ended(&self, now: Instant) {
-        self.lock().under_way.retain(|(_, until)| now < *until);
+        self.state
+            .lock()
+            .under_way
+            .retain(|(_, until)| now < *until);
     }
 
     /// Ends any order by hand that holds for `resource`, at the request of an operator. Returns whether there was
     /// one.
     pub(crate) fn clear(&self, resource: &str) -> io::Result<bool> {
-        let distrusted = self.lock().distrusts(resource);
+        let distrusted = self.state.lock().distrusts(resource);
         let held = self.end_mark(resource)?;
         if distrusted {
-            self.lock().freed.insert(resource.to_owned());
+            self.state.lock().freed.insert(resource.to_owned());
         }
         Ok(held || distrusted)
     }
 
     /// Ends the recorded order by hand for `resource`. Returns whether there was one.
     pub(crate) fn end_mark(&self, resource: &str) -> io::Result<bool> {
-        let held = self.lock().known.marks.contains_key(resource);
+        let held = self.known.get().marks.contains_key(resource);
         if held {
             let without = |known: &mut Known| drop(known.marks.remove(resource));
-            self.change(without)?;
+            self.known.update(without)?;
         }
         Ok(held)
     }
@@ -209,7 +204,7 @@ impl PlacementFile {
     /// Forgets a resource that was removed, so that another one of its name starts without its records.
     pub(crate) fn forget(&self, resource: &str) -> io::Result<()> {
         self.newer_there.note(resource, None);
-        self.change(|known| {
+        self.known.update(|known| {
             known.marks.remove(resource);
             known.went.remove(resource);
             known.trials.remove(resource);
@@ -253,8 +248,8 @@ impl PlacementFile {
 
     /// When moves back began, in seconds since 1970-01-01 UTC, as far as that was kept.
     pub(crate) fn went(&self, resource: &str) -> Vec<u64> {
-        self.lock()
-            .known
+        self.known
+            .get()
             .went
             .get(resource)
             .cloned()
@@ -263,13 +258,16 @@ impl PlacementFile {
 
     /// What is remembered of the resource's guest.
     pub(crate) fn trial(&self, resource: &str) -> Trial {
-        let known = self.lock().known.trials.get(resource).cloned();
+        let known = self.known.get().trials.get(resource).cloned();
         known.unwrap_or_default()
     }
 
     /// Replaces what is remembered of the resource's guest.
     pub(crate) fn note_trial(&self, resource: &str, trial: &Trial) {
         self.change_if_possible(resource, |known| {
+            if trial.failed.is_some() {
+                known.boot = this_boot();
+            }
             match *trial == Trial::default() {
                 true => known.trials.remove(resource),
                 false => known.trials.insert(resource.to_owned(), trial.clone()),
@@ -282,12 +280,7 @@ impl PlacementFile {
     /// # Errors
     /// If that fails, too: the newest changes are then kept in memory only.
     pub(crate) fn write_again(&self) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_due = self.lock().unwritten;
-        match is_due {
-            true => self.write(),
-            false => Ok(()),
-        }
+        self.known.save()
     }
 
     /// Like [`Self::write_again`], also for [`Self::newer_there`]. Returns the name of each file with its result.
@@ -299,53 +292,25 @@ impl PlacementFile {
     }
 
     fn change_if_possible(&self, resource: &str, change: impl FnOnce(&mut Known)) {
-        if let Err(error) = self.change(change) {
+        if let Err(error) = self.known.update(change) {
             tracing::warn!(%error, resource, "the result of starting the guest is kept in memory only");
         }
-    }
-
-    /// Applies a change in memory, and writes the file if something changed, unless the present file cannot be
-    /// read.
-    fn change(&self, change: impl FnOnce(&mut Known)) -> io::Result<()> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = {
-            let mut state = self.lock();
-            let before = state.known.clone();
-            change(&mut state.known);
-            state.known != before && !state.distrusted
-        };
-        match is_news {
-            true => self.write(),
-            false => Ok(()),
-        }
-    }
-
-    /// Writes the file. The caller holds `writing`.
-    fn write(&self) -> io::Result<()> {
-        let Some(dir) = &self.dir else {
-            return Ok(());
-        };
-        let text = text(&self.lock().known);
-        let written = state_file::replace(dir, NAME, &text);
-        self.lock().unwritten = written.is_err();
-        written
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // Values are replaced as a whole, so they are consistent even if another thread panicked.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Known {
-    /// Notes the present boot of the host. Guests that could not be started in an earlier boot may start now.
-    fn begin_life(&mut self, boot: Option<String>) {
-        if self.boot != boot {
+    /// Guests that could not be started in an earlier boot may start now.
+    fn in_this_boot(mut self) -> Self {
+        if self.boot != this_boot() {
             self.trials.values_mut().for_each(|it| it.failed = None);
             self.trials.retain(|_, it| *it != Trial::default());
         }
-        self.boot = boot;
+        self
     }
+}
+
+fn this_boot() -> Option<String> {
+    clock::boot_id().ok().map(|id| format!("{id:032x}"))
 }
 
 impl State {
@@ -465,7 +430,7 @@ mod tests {
     #[test]
     fn what_was_chosen_holds_after_a_restart_and_until_it_is_cleared() {
         let dir = TestDir::new("placement-kept");
-        let file = PlacementFile::open(&dir);
+        let file = PlacementFile::open(&dir, &[]);
         assert_eq!(file.mark("vm-web"), None);
         file.begin("vm-web", mark(Chosen::Away));
         assert!(file.is_under_way("vm-web", Instant(7)));
@@ -473,18 +438,18 @@ mod tests {
         assert!(file.is_under_way("vm-web", Instant(8)));
         assert!(!file.is_under_way("vm-web", Instant(9)));
         file.note_went("vm-db", 7);
-        let again = PlacementFile::open(&dir);
+        let again = PlacementFile::open(&dir, &[]);
         assert_eq!(again.mark("vm-web"), Some(mark(Chosen::Away)));
         assert!(!again.is_under_way("vm-web", Instant(0)));
         assert_eq!(again.went("vm-db"), [7]);
         assert!(again.clear("vm-web").unwrap());
         assert!(!again.clear("vm-web").unwrap());
-        assert_eq!(PlacementFile::open(&dir).mark("vm-web"), None);
+        assert_eq!(PlacementFile::open(&dir, &[]).mark("vm-web"), None);
     }
 
     #[test]
     fn of_two_orders_the_end_of_one_says_nothing_about_the_other() {
-        let file = PlacementFile::in_memory();
+        let file = PlacementFile::default();
         file.begin("vm-web", mark(Chosen::Here));
         file.begin("vm-web", mark(Chosen::Here));
         file.end("vm-web", Instant(5));
@@ -497,7 +462,7 @@ mod tests {
 
     #[test]
     fn a_mark_holds_in_memory_where_it_cannot_be_kept() {
-        let file = PlacementFile::open(Path::new("/nonexistent/state"));
+        let file = PlacementFile::open(Path::new("/nonexistent/state"), &[]);
         file.begin("vm-web", mark(Chosen::Away));
         assert_eq!(file.mark("vm-web"), Some(mark(Chosen::Away)));
     }
@@ -505,29 +470,29 @@ mod tests {
     #[test]
     fn what_a_full_disk_did_not_take_is_written_once_there_is_room() {
         let dir = TestDir::new("placement-full");
-        let file = PlacementFile::open(&dir);
+        let file = PlacementFile::open(&dir, &[]);
         // Stands for a full disk: the new text cannot be written.
         let obstacle = dir.join(format!("{NAME}.new"));
         fs::create_dir(&obstacle).unwrap();
         file.begin("vm-web", mark(Chosen::Away));
         assert!(file.write_again().is_err());
-        assert_eq!(PlacementFile::open(&dir).mark("vm-web"), None);
+        assert_eq!(PlacementFile::open(&dir, &[]).mark("vm-web"), None);
         fs::remove_dir(&obstacle).unwrap();
         file.write_again().unwrap();
-        let kept = PlacementFile::open(&dir).mark("vm-web");
+        let kept = PlacementFile::open(&dir, &[]).mark("vm-web");
         assert_eq!(kept, Some(mark(Chosen::Away)));
     }
 
     #[test]
     fn a_clock_that_was_ahead_is_mended_in_the_file_too() {
         let dir = TestDir::new("placement-clock");
-        let file = PlacementFile::open(&dir);
+        let file = PlacementFile::open(&dir, &[]);
         file.note_went("vm-web", 7);
         file.note_went("vm-web", 9_000);
         file.note_clock("vm-web", 100);
-        assert_eq!(PlacementFile::open(&dir).went("vm-web"), [7, 100]);
+        assert_eq!(PlacementFile::open(&dir, &[]).went("vm-web"), [7, 100]);
         file.forget_newest("vm-web");
-        assert_eq!(PlacementFile::open(&dir).went("vm-web"), [7]);
+        assert_eq!(PlacementFile::open(&dir, &[]).went("vm-web"), [7]);
     }
 
     #[test]
@@ -570,7 +535,7 @@ mod tests {
         for content in ["twinblk-placement 1\nawa", "twinblk-placement 2\n", ""] {
             let dir = TestDir::new("placement-damaged");
             fs::write(dir.join(NAME), content).unwrap();
-            let file = PlacementFile::open(&dir);
+            let file = PlacementFile::open(&dir, &[]);
             let chosen = |name| file.mark(name).map(|mark| mark.chosen);
             // What the placement thread does on its own.
             for name in ["vm-web", "vm-db"] {
@@ -589,7 +554,7 @@ mod tests {
             assert!(file.end_mark("vm-db").unwrap());
             assert_eq!(chosen("vm-db"), Some(Chosen::Unknown));
             assert_eq!(fs::read_to_string(dir.join(NAME)).unwrap(), content);
-            assert!(PlacementFile::open(&dir).mark("vm-web").is_some());
+            assert!(PlacementFile::open(&dir, &[]).mark("vm-web").is_some());
         }
     }
 
@@ -601,8 +566,8 @@ mod tests {
             failed: Some("error: no br7\nerror: more".to_owned()),
             ran: false,
         };
-        PlacementFile::open(&dir).note_trial("vm-web", &trial);
-        let file = PlacementFile::open(&dir);
+        PlacementFile::open(&dir, &[]).note_trial("vm-web", &trial);
+        let file = PlacementFile::open(&dir, &[]);
         assert_eq!(
             file.trial("vm-web").failed.unwrap(),
             "error: no br7 error: more"
@@ -614,13 +579,13 @@ mod tests {
         // The host was booted since.
         let old = format!("{HEAD}\ncame vm-web\nfailed vm-web no br7\nboot 7\n");
         fs::write(dir.join(NAME), old).unwrap();
-        let trial = PlacementFile::open(&dir).trial("vm-web");
+        let trial = PlacementFile::open(&dir, &[]).trial("vm-web");
         assert_eq!((trial.came, trial.failed), (true, None));
     }
 
     #[test]
     fn went_is_bounded() {
-        let file = PlacementFile::in_memory();
+        let file = PlacementFile::default();
         for second in 0..10 {
             file.note_went("vm-web", second);
         }

@@ -12,13 +12,15 @@ use replicator::types::{Instant, ResourceId};
 use super::board::{Board, BoardState, Publisher, Step, subject};
 use super::operations::Guarded;
 use super::settings::Settings;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
 use twinblk_control::guests::Hold;
 use twinblk_control::policy::cluster_stop::ClusterStop;
 use twinblk_control::policy::run_intents::{Intents, RunIntents};
 
 /// In the state directory. Older versions ignore it.
 pub(crate) const FILE: &str = "run-intents.json";
+
+const KIND: Kind<Intents> = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::UseSpare);
 
 #[derive(Debug, Default)]
 pub(crate) struct PowerBoard {
@@ -186,22 +188,12 @@ fn change_stop(step: &mut Step<'_, subject::Power>, change: impl FnOnce(&mut Clu
 }
 
 /// Reads the file. To be called before any workload can start.
+///
+/// The peer restores the intents of an unreadable file. Assumed stops would reach the peer, and prevent its failovers.
 pub(crate) fn recall_intents(settings: &Settings) {
-    let path = settings.state_dir().join(FILE);
-    let read = state_file::read(&path).and_then(|text| {
-        // Older versions keep no spare.
-        state_file::reserve_spare(&path, text.len()).ok();
-        Ok(serde_json::from_str(&text)?)
-    });
-    match read {
-        Ok(intents) => settings
-            .power()
-            .publisher
-            .publish(|step| *step.intents() = RunIntents::from_file(intents)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => {
-            tracing::error!(%error, path = %path.display(), "stopped guests may start here until the peer names them");
-        }
+    if let Some(intents) = KIND.at(settings.state_dir(), FILE).load(Intents::new) {
+        let publisher = &settings.power().publisher;
+        publisher.publish(|step| *step.intents() = RunIntents::from_file(intents));
     }
 }
 
@@ -269,8 +261,8 @@ fn change_intents(
 }
 
 fn store(settings: &Settings, intents: &mut RunIntents) -> io::Result<()> {
-    let text = serde_json::to_string(intents.current())?;
-    state_file::replace_with_spare(settings.state_dir(), FILE, &text)?;
+    KIND.at(settings.state_dir(), FILE)
+        .write(intents.current())?;
     intents.note_stored();
     Ok(())
 }

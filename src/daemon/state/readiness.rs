@@ -1,12 +1,10 @@
 //! What this node knows about its readiness for a guest or service, and its record of a failed live migration.
 
-use std::fs;
-
 use replicator::admin::{Code, Problem, ReadinessReport};
 
 use super::board::{Board, BoardState, Presence};
 use super::settings::Settings;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 /// The problems of all resources that are up here, and those of which only the peer knows.
 pub(crate) fn problems(board: &BoardState) -> Vec<&Problem> {
@@ -47,31 +45,32 @@ pub(crate) fn migration_blockers(board: &Board, resource: &str) -> Vec<Problem> 
 }
 
 /// Why libvirt refused the last live migration of a resource's guest: a file in the state directory.
-pub(crate) struct FailedMigration<'a> {
-    settings: &'a Settings,
-    name: String,
-}
+pub(crate) struct FailedMigration(StateFile<String>);
 
-impl<'a> FailedMigration<'a> {
-    pub(crate) fn of(settings: &'a Settings, resource: &str) -> Self {
-        Self {
-            settings,
-            name: format!("failed-migration.{resource}"),
-        }
+impl FailedMigration {
+    pub(crate) fn of(settings: &Settings, resource: &str) -> Self {
+        let kind = Kind::new(Format::TEXT, OnDamage::Replace, OnFull::Fail);
+        Self(kind.at(
+            settings.state_dir(),
+            &format!("failed-migration.{resource}"),
+        ))
     }
 
     pub(crate) fn record(&self, why: &str) {
-        if let Err(error) = state_file::replace(self.settings.state_dir(), &self.name, why) {
+        if let Err(error) = self.0.write(&why.to_owned()) {
             tracing::warn!(%error, "a failed migration is not recorded");
         }
     }
 
     pub(crate) fn why(&self) -> Option<String> {
-        state_file::read(&self.settings.state_dir().join(&self.name)).ok()
+        let unknown = |error| format!("the record of the reason cannot be read: {error}");
+        self.0
+            .read()
+            .unwrap_or_else(|error| self.0.path().exists().then(|| unknown(error)))
     }
 
     /// Returns whether there was a record.
     pub(crate) fn forget(&self) -> bool {
-        fs::remove_file(self.settings.state_dir().join(&self.name)).is_ok()
+        self.0.path().exists() && self.0.remove().is_ok()
     }
 }

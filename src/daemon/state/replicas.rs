@@ -1,5 +1,6 @@
 //! What the snapshots say about the two replicas of a resource.
 
+use replicator::admin::LastVerify;
 use replicator::engine::{Snapshot, VerifyEnd};
 use replicator::types::{Instant, ReplicationState, Role};
 
@@ -47,7 +48,15 @@ pub(crate) fn learnt_at(engine: &Snapshot) -> Option<Instant> {
     compared.map(|(at, _)| at).max(copied)
 }
 
-/// Whether both copies differ, as far as is known, and nobody has repaired that.
+/// In place of `VERIFY_DONE`: the record of earlier verifies was unreadable, so the copies may differ.
+pub(crate) const VERIFY_LOST: &str = "result lost";
+
+/// Whether `verify` only stands in for an unknown result.
+pub(crate) fn is_lost(verify: &LastVerify) -> bool {
+    verify.why.as_deref() == Some(VERIFY_LOST)
+}
+
+/// Whether both copies differ, as far as is known, and nobody has repaired that. A [lost](is_lost) result counts, too.
 pub(crate) fn differs(known: &ResourceBoard) -> bool {
     let engine = known.shard.as_ref().map(|it| &it.engine);
     let newest = engine.filter(|it| learnt_at(it) > known.peer_found_at);

@@ -11,12 +11,12 @@
 //! of no use. It has a time only if the replica was consistent then.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use replicator::types::ViewNumber;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 
 /// Name of the file in the state directory.
 const NAME: &str = "resync-snapshots";
@@ -44,42 +44,12 @@ impl Kept {
 }
 
 /// The file and its records, by resource.
-#[derive(Debug)]
-pub(crate) struct KeptFile {
-    dir: PathBuf,
-    pub(crate) all: BTreeMap<String, Kept>,
-}
+pub(crate) type KeptFile = Stored<BTreeMap<String, Kept>>;
 
-impl KeptFile {
-    pub(crate) fn open(dir: &Path) -> Self {
-        let all = match state_file::read(&dir.join(NAME)) {
-            Ok(text) => parse(&text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Some(BTreeMap::new()),
-            Err(_) => None,
-        };
-        if all.is_none() {
-            tracing::warn!(
-                "{}: the file cannot be read, so it is not known which snapshots of replicas LVM keeps",
-                dir.join(NAME).display()
-            );
-        }
-        Self {
-            dir: dir.to_owned(),
-            all: all.unwrap_or_default(),
-        }
-    }
-
-    /// Changes the record of a resource, durably or not at all.
-    pub(crate) fn note(&mut self, resource: &str, kept: Option<Kept>) -> io::Result<()> {
-        let mut all = self.all.clone();
-        match kept {
-            Some(kept) => all.insert(resource.to_owned(), kept),
-            None => all.remove(resource),
-        };
-        state_file::replace(&self.dir, NAME, &text(&all))?;
-        self.all = all;
-        Ok(())
-    }
+/// A snapshot whose record is unknown is neither offered as a way back nor removed.
+pub(crate) fn open_kept(dir: &Path) -> KeptFile {
+    let kind = Kind::new(Format::new(text, parse), OnDamage::SetAside, OnFull::Fail);
+    Stored::open(kind.at(dir, NAME), BTreeMap::new)
 }
 
 fn text(all: &BTreeMap<String, Kept>) -> String {

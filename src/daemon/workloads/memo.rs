@@ -17,19 +17,18 @@
 //! `asked` is a time of the clock that counts since the host booted, in nanoseconds. Other lines are ignored: a newer
 //! version may have written them.
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::io;
+use std::path::Path;
 
 use replicator::io::clock;
 use replicator::types::Instant;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, StateFile};
 use twinblk_control::guests::{ExitMemo, Memo};
 
 /// The file of one guest, and its content.
 pub(super) struct MemoFile {
-    dir: PathBuf,
-    name: String,
+    file: StateFile<String>,
     /// First lines of the file: which guest it is about, and in which boot of the host.
     head: String,
     known: Memo,
@@ -40,13 +39,12 @@ impl MemoFile {
     /// Reads the file that the previous daemon process left for `domain`, the guest of `resource`. It is in `dir`, the
     /// directory of the guardians' sockets. If there is none, nothing is known.
     pub(super) fn open(dir: &Path, resource: &str, domain: &str) -> Self {
-        let name = format!("{resource}.memo");
+        let file = Kind::volatile(Format::TEXT).at(dir, &format!("{resource}.memo"));
         // Without a boot id the daemon would not have started.
         let head = head(domain, clock::boot_id().unwrap_or_default());
-        let text = fs::read_to_string(dir.join(&name)).unwrap_or_default();
+        let text = file.load(String::new).unwrap_or_default();
         Self {
-            dir: dir.to_owned(),
-            name,
+            file,
             known: parse(&text, &head),
             exits: parse_exits(&text, &head).unwrap_or_default(),
             head,
@@ -72,25 +70,19 @@ impl MemoFile {
         if let Err(error) = self.write() {
             tracing::warn!(
                 %error,
-                file = self.name,
+                file = %self.file.path().display(),
                 "if the daemon restarts now, it may start a guest that somebody switched off, or leave a new one paused"
             );
         }
     }
 
     fn write(&self) -> io::Result<()> {
-        let file = self.dir.join(&self.name);
         if self.known == Memo::default() && self.exits == ExitMemo::default() {
-            return match fs::remove_file(file) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            };
+            return self.file.remove();
         }
-        // The first guardian may not have been started yet.
-        fs::create_dir_all(&self.dir)?;
         let exits = serde_json::to_string(&self.exits)?;
         let text = format!("{}exits {exits}\n", text(&self.head, &self.known));
-        state_file::replace_volatile(&file, &text)
+        self.file.write(&text)
     }
 }
 
@@ -173,7 +165,7 @@ mod tests {
         assert_eq!(open("web").exits(), exits);
         assert_eq!(open("web-q35").exits(), ExitMemo::default());
         open("web").note(Memo::default(), ExitMemo::default());
-        assert_eq!(fs::read_dir(&guardians).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(&guardians).unwrap().count(), 0);
     }
 
     #[test]

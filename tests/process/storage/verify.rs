@@ -5,7 +5,8 @@ use std::os::unix::fs::FileExt;
 use serde_json::Value;
 use test_common::files::open_for_writing;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, pair};
+use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
+use crate::support::programs::wait_until;
 
 const MIB: u64 = 1 << 20;
 
@@ -114,6 +115,28 @@ fn what_was_found_is_remembered_and_no_repair_keeps_the_other_copy_unasked() {
         });
     }
     cluster.kill_and_compare_disks();
+}
+
+#[test]
+fn a_lost_record_of_differences_permits_no_repair_and_ends_with_a_verify() {
+    let mut cluster = Cluster::serving(&Setup::default());
+    cluster.kill(B);
+    std::fs::write(cluster.state_dir(B).join("differences"), [0; 200]).unwrap();
+    cluster.rejoin(B);
+    cluster.wait_both_up_to_date(A);
+    let says = |words: &str| cluster.adm(B, &["status", "--json"]).stdout.contains(words);
+    wait_until("it is reported", PATIENCE, || {
+        says("lost its record") && says("unreadable.differences")
+    });
+    let refused = cluster.adm(A, &["verify", RES, "--repair"]).exits(4);
+    assert_contains!(refused, "may know of differences");
+
+    std::fs::remove_file(cluster.state_dir(B).join("unreadable.differences")).unwrap();
+    // A verify counts only if it ends in a later second than the loss.
+    wait_until("the advice has helped", PATIENCE, || {
+        cluster.adm(A, &["verify", RES, "--wait"]).ok();
+        !says("W0372")
+    });
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub struct Failure {
 }
 
 /// An undelivered message. Stored, it is the message with further fields, which older versions ignore.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Entry<M> {
     #[serde(flatten)]
     message: M,
@@ -76,7 +76,7 @@ struct Entry<M> {
 }
 
 /// What has happened to one message in the current round.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Round {
     tried: Vec<Option<NodeId>>,
     is_rejected: bool,
@@ -85,7 +85,7 @@ struct Round {
 }
 
 /// Undelivered messages of type `M`, and the state of their retries.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outbox<M> {
     queue: VecDeque<Entry<M>>,
     /// Failed rounds since the last new message, up to [`DOUBLINGS_MAX`].

@@ -11,15 +11,12 @@ use replicator::meta::ReplicaState;
 use replicator::types::DiskState;
 use serde::{Deserialize, Serialize};
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::superblock_in;
-use twinblk_host::files;
-
-const DIRECTORY: &str = "replica-paths";
 
 /// Number, `disk` and `meta` of each volume.
 type Paths = Vec<(u16, PathBuf, Option<PathBuf>)>;
@@ -30,13 +27,9 @@ struct Record {
     previous: Paths,
 }
 
-fn file(settings: &Settings, name: &str) -> PathBuf {
-    settings.state_dir().join(DIRECTORY).join(name)
-}
-
-fn read(settings: &Settings, name: &str) -> Record {
-    let text = state_file::read(&file(settings, name)).unwrap_or_default();
-    serde_json::from_str(&text).unwrap_or_default()
+fn file(settings: &Settings, name: &str) -> StateFile<Record> {
+    Kind::private(Format::JSON, OnDamage::Replace)
+        .at(settings.state_dir(), &format!("replica-paths/{name}"))
 }
 
 fn paths_of(settings: &Settings, resource: &ResourceConfig) -> Paths {
@@ -51,23 +44,21 @@ fn paths_of(settings: &Settings, resource: &ResourceConfig) -> Paths {
 
 /// A failure is only logged: a full disk must not prevent an attach.
 pub(crate) fn note_attached(settings: &Settings, resource: &ResourceConfig) {
-    let (last, previous) = (
-        paths_of(settings, resource),
-        read(settings, &resource.name).last,
-    );
-    if last == previous {
-        return;
-    }
-    let written = files::create_dir_all(&settings.state_dir().join(DIRECTORY), 0o700)
-        .and_then(|()| Ok(serde_json::to_string(&Record { last, previous })?))
-        .and_then(|text| files::replace(&file(settings, &resource.name), &text));
+    let (file, last) = (file(settings, &resource.name), paths_of(settings, resource));
+    let written = file.read_or(Record::default).and_then(|record| {
+        let previous = record.unwrap_or_default().last;
+        match last == previous {
+            true => Ok(()),
+            false => file.write(&Record { last, previous }),
+        }
+    });
     if let Err(error) = written {
         tracing::warn!(%error, resource = resource.name, "the paths of its disks are not recorded");
     }
 }
 
 pub(crate) fn forget(settings: &Settings, name: &str) {
-    files::remove(&file(settings, name)).ok();
+    file(settings, name).remove().ok();
 }
 
 /// One for each resource whose only reachable copy is at its former paths. May block on such a disk.
@@ -89,7 +80,7 @@ fn problem(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Opt
     if has_source || board.engine(resource, |engine| engine.disk == DiskState::UpToDate) {
         return None;
     }
-    let record = read(settings, &resource.name);
+    let record = file(settings, &resource.name).read().ok()??;
     // The view names a new replica only once that has all data.
     let has_successor = known.last != known.named;
     let mut former = resource.clone();

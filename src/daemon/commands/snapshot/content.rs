@@ -40,7 +40,7 @@ pub(crate) fn answer(it: Subject<'_>, query: ContentQuery) -> Result<ContentRepo
         ContentQuery::Generations(Some(theirs)) => {
             report.generations = generations::merge(it, &theirs)?
         }
-        ContentQuery::Generations(None) => report.generations = generations::current(it),
+        ContentQuery::Generations(None) => report.generations = generations::current(it)?,
         ContentQuery::CheckUnused => reserve::check_unused(it)?,
         ContentQuery::UnixMillis => report.unix_millis = clock::unix_millis(),
         ContentQuery::SnapshotNumber => report.snapshot_number = it.records().last_number()?,

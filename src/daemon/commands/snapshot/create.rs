@@ -109,7 +109,7 @@ impl Creation<'_> {
             state: SnapshotState::Incomplete,
             volumes: volumes.collect(),
         };
-        let last_removal = generations::current(it).newest();
+        let last_removal = generations::current(it)?.newest();
         self.prepare(&info, &before)?;
         info.has_guest_state = self.keep_guest_state(&before, voice);
 

@@ -18,7 +18,7 @@ pub(crate) fn note_removal(it: Subject<'_>, volume: u16) -> Result<(), ErrorRepo
         .snapshots()?
         .into_iter()
         .map(|it| it.unix_millis);
-    let mut generations = current(it);
+    let mut generations = current(it)?;
     generations.note_removal(volume, times.fold(clock::unix_millis(), u64::max));
     merge(it, &generations)?;
     // A monitor repeats this when the peer returns.
@@ -27,24 +27,23 @@ pub(crate) fn note_removal(it: Subject<'_>, volume: u16) -> Result<(), ErrorRepo
 }
 
 /// What this node knows, and its peer if that answers.
-pub(super) fn current(it: Subject<'_>) -> Generations {
+pub(super) fn current(it: Subject<'_>) -> Result<Generations, ErrorReport> {
     let merged = it.is_connected().then(|| exchange(it).ok());
     merged
         .flatten()
-        .unwrap_or_else(|| it.records().generations())
+        .map_or_else(|| it.records().generations(), Ok)
 }
 
 pub(crate) fn exchange(it: Subject<'_>) -> Result<Generations, ErrorReport> {
-    let query = ContentQuery::Generations(Some(it.records().generations()));
+    let query = ContentQuery::Generations(Some(it.records().generations_to_merge()?));
     merge(it, &it.query_peer(query, PEER_TIMEOUT)?.generations)
 }
 
 pub(super) fn merge(it: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {
     let (_lock, records) = (records::lock(), it.records());
-    let old = records.generations();
-    let mut new = old.clone();
+    let mut new = records.generations_to_merge()?;
     new.merge(other);
-    if new != old {
+    if !records.generations().is_ok_and(|old| old == new) {
         records.set_generations(Some(&new))?;
         it.note_records_changed();
     }

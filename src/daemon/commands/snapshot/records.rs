@@ -7,10 +7,9 @@
 //! | `NAME.guest` | the guest's state in that snapshot |
 //! | `generations` | the [`Generations`] of its volumes, once one was removed |
 
-use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{fs, io};
 
 use replicator::admin::{
     Consistency, ErrorId, ErrorReport, Generations, GuestStateReport, Replacement, SnapshotInfo,
@@ -19,7 +18,7 @@ use replicator::admin::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
 use crate::daemon::state::settings::Settings;
 
 const GENERATIONS: &str = "generations";
@@ -33,13 +32,19 @@ pub(super) fn lock() -> MutexGuard<'static, ()> {
 }
 
 pub(crate) struct Records {
+    state_dir: PathBuf,
+    resource: String,
     dir: PathBuf,
 }
 
 impl Records {
     pub(crate) fn new(settings: &Settings, resource: &str) -> Self {
         let dir = settings.state_dir().join("snapshots").join(resource);
-        Self { dir }
+        Self {
+            state_dir: settings.state_dir().to_owned(),
+            resource: resource.to_owned(),
+            dir,
+        }
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -48,9 +53,12 @@ impl Records {
 
     /// Oldest first.
     pub(crate) fn snapshots(&self) -> Result<Vec<SnapshotInfo>, ErrorReport> {
-        let entries = unless_missing(fs::read_dir(&self.dir)).map_err(failed(&self.dir))?;
+        let entries = match fs::read_dir(&self.dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(failed(&self.dir))?,
+        };
         let mut all = Vec::new();
-        for entry in entries.into_iter().flatten() {
+        for entry in entries {
             let file = entry.map_err(failed(&self.dir))?.file_name();
             if let Some(name) = file.to_str().and_then(|it| it.strip_suffix(".snapshot")) {
                 all.extend(self.snapshot(name)?);
@@ -70,11 +78,7 @@ impl Records {
 
     /// A damaged record reads as an invalid snapshot without volumes, so that it affects no other.
     pub(super) fn snapshot(&self, name: &str) -> Result<Option<SnapshotInfo>, ErrorReport> {
-        let path = self.dir.join(format!("{name}.snapshot"));
-        let text = match state_file::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => Some(String::new()),
-            text => unless_missing(text).map_err(failed(&path))?,
-        };
+        let file = self.file(&format!("{name}.snapshot"));
         let damaged = || SnapshotInfo {
             name: name.to_owned(),
             id: String::new(),
@@ -85,12 +89,8 @@ impl Records {
             volumes: Vec::new(),
         };
         let is_whole = |it: &SnapshotInfo| it.name == name && !it.volumes.is_empty();
-        Ok(text.map(|it| {
-            serde_json::from_str(&it)
-                .ok()
-                .filter(is_whole)
-                .unwrap_or_else(damaged)
-        }))
+        let info = file.read_or(damaged).map_err(failed(&file.path()))?;
+        Ok(info.map(|info| if is_whole(&info) { info } else { damaged() }))
     }
 
     pub(super) fn set_snapshot(&self, info: &SnapshotInfo) -> Result<(), ErrorReport> {
@@ -114,9 +114,21 @@ impl Records {
         self.write(&format!("{name}.guest"), state)
     }
 
-    /// A damaged file is replaced by what the peer knows.
-    pub(crate) fn generations(&self) -> Generations {
-        self.read(GENERATIONS).ok().flatten().unwrap_or_default()
+    pub(crate) fn generations(&self) -> Result<Generations, ErrorReport> {
+        let path = self.dir.join(GENERATIONS);
+        let next = format!(
+            "connect the peer, which has a copy, or remove {}",
+            path.display()
+        );
+        let known = self.read(GENERATIONS).map_err(|report| report.next(next))?;
+        Ok(known.unwrap_or_default())
+    }
+
+    /// For an exchange with the peer, whose knowledge replaces a damaged file.
+    pub(super) fn generations_to_merge(&self) -> Result<Generations, ErrorReport> {
+        let file = self.file(GENERATIONS);
+        let known = file.read_or(Generations::default);
+        Ok(known.map_err(failed(&file.path()))?.unwrap_or_default())
     }
 
     pub(super) fn set_generations(&self, it: Option<&Generations>) -> Result<(), ErrorReport> {
@@ -131,37 +143,29 @@ impl Records {
         self.write(REPLACEMENT, None::<&()>)
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ErrorReport> {
-        let path = self.dir.join(name);
-        let value = state_file::read(&path).and_then(|it| Ok(serde_json::from_str(&it)?));
-        unless_missing(value).map_err(failed(&path))
+    fn read<T: Serialize + DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ErrorReport> {
+        let file = self.file(name);
+        file.read().map_err(failed(&file.path()))
     }
 
     /// Replaces or removes a file, durably.
-    fn write(&self, name: &str, value: Option<&impl Serialize>) -> Result<(), ErrorReport> {
-        let path = self.dir.join(name);
-        let write = || match value {
-            Some(value) => {
-                self.create_dir()?;
-                state_file::replace(&self.dir, name, &serde_json::to_string(value)?)
-            }
-            None => match unless_missing(fs::remove_file(&path))? {
-                Some(()) => File::open(&self.dir)?.sync_all(),
-                None => Ok(()),
-            },
+    fn write<T: Serialize + DeserializeOwned>(
+        &self,
+        name: &str,
+        value: Option<&T>,
+    ) -> Result<(), ErrorReport> {
+        let file = self.file(name);
+        file.set(value).map_err(failed(&file.path()))
+    }
+
+    fn file<T: Serialize + DeserializeOwned>(&self, name: &str) -> StateFile<T> {
+        // Damage to the other files shows in the snapshot that they belong to.
+        let on_damage = match name {
+            GENERATIONS => OnDamage::SetAside,
+            _ => OnDamage::Replace,
         };
-        write().map_err(failed(&path))
-    }
-
-    fn create_dir(&self) -> io::Result<()> {
-        twinblk_host::files::create_dir_all(&self.dir, 0o700)
-    }
-}
-
-fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
+        let name = format!("snapshots/{}/{name}", self.resource);
+        Kind::private(Format::JSON, on_damage).at(&self.state_dir, &name)
     }
 }
 

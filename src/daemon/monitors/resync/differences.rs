@@ -3,15 +3,17 @@
 //! copy.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{LastVerify, Status, VERIFY_DONE};
+use replicator::admin::{LastVerify, Status, VERIFY_DONE, rfc3339_seconds};
 use replicator::engine::Snapshot;
+use replicator::io::clock;
 use replicator::types::{ConnectionState, Instant, ReplicationState, ResourceId, Role};
 
-use crate::daemon::os::state_file;
-use crate::daemon::state::replicas::learnt_at;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
+use crate::daemon::state::replicas::{VERIFY_LOST, is_lost, learnt_at};
+use crate::daemon::state::settings::Settings;
 
 /// Name of the file in the state directory: JSON, by the name of the resource.
 const NAME: &str = "differences";
@@ -25,8 +27,7 @@ const ASK_AGAIN: Duration = Duration::from_secs(5);
 /// The known differences, and when to ask the other node about them.
 #[derive(Debug)]
 pub(super) struct Found {
-    dir: PathBuf,
-    known: BTreeMap<String, LastVerify>,
+    known: Stored<BTreeMap<String, LastVerify>>,
     /// When to ask the other node whether the known differences of a resource are repaired.
     ask_at: BTreeMap<ResourceId, Instant>,
     /// This node's newest time as Primary, by resource.
@@ -43,32 +44,33 @@ struct Served {
 }
 
 impl Found {
-    /// Reads the differences that were found in earlier runs.
-    pub(super) fn open(dir: &Path) -> Self {
-        let text = crate::daemon::os::state_file::read(&dir.join(NAME)).unwrap_or_default();
-        let known = match text.is_empty() {
-            true => BTreeMap::new(),
-            false => serde_json::from_str(&text).unwrap_or_else(|error| {
-                tracing::warn!(%error, "the results of earlier verifies are lost, so the replicas should be compared \
-                                        again");
-                BTreeMap::new()
-            }),
+    /// Reads the differences that were found in earlier runs. If that fails, any resource may have some.
+    pub(super) fn open(settings: &Settings) -> Self {
+        let lost = LastVerify {
+            ended: Some(rfc3339_seconds(clock::unix_millis())),
+            why: Some(VERIFY_LOST.to_owned()),
+            ..LastVerify::default()
         };
+        let all = settings.resources().all().into_iter();
+        let assume = || {
+            all.map(|resource| (resource.name.clone(), lost.clone()))
+                .collect()
+        };
+        let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         Self {
-            dir: dir.to_owned(),
-            known,
+            known: Stored::open(kind.at(settings.state_dir(), NAME), assume),
             ask_at: BTreeMap::new(),
             served: BTreeMap::new(),
         }
     }
 
-    pub(super) fn of(&self, name: &str) -> Option<&LastVerify> {
-        self.known.get(name)
+    pub(super) fn of(&self, name: &str) -> Option<LastVerify> {
+        self.known.get().get(name).cloned()
     }
 
     /// Names of the resources with known differences.
     pub(super) fn names(&self) -> Vec<String> {
-        self.known.keys().cloned().collect()
+        self.known.get().keys().cloned().collect()
     }
 
     /// Whether to ask the other node, which is Primary now, if both copies have become equal. Asks at the end of
@@ -80,7 +82,7 @@ impl Found {
         now: Instant,
     ) -> bool {
         let other_serves = engine.peer_role == Role::Primary;
-        if !(self.known.contains_key(name) && other_serves) {
+        if !(self.known.get().contains_key(name) && other_serves) {
             self.ask_at.remove(&id);
             return false;
         }
@@ -114,8 +116,9 @@ impl Found {
             self.served.insert(id, begins(now));
             return false;
         }
+        let has_result = self.of(name).is_some_and(|found| !is_lost(&found));
         let served = self.served.entry(id).or_insert(begins(Instant::ZERO));
-        let knows = self.known.contains_key(name) || learnt_at(engine) > Some(served.since);
+        let knows = has_result || learnt_at(engine) > Some(served.since);
         let is_due = served.ask_at.is_some_and(|at| now >= at);
         let asks = is_due && !knows && engine.connection == ConnectionState::Connected;
         if asks {
@@ -133,17 +136,15 @@ impl Found {
 
     /// Records the differences known now; `None`: the copies are equal.
     pub(super) fn note(&mut self, name: &str, found: Option<LastVerify>) {
-        if self.known.get(name) == found.as_ref() {
-            return;
+        if self.of(name) != found {
+            // `save` reports a failure.
+            self.known.set(name, found).ok();
         }
-        match found {
-            Some(found) => self.known.insert(name.to_owned(), found),
-            None => self.known.remove(name),
-        };
-        let text = serde_json::to_string(&self.known).expect("maps of plain values are JSON");
-        if let Err(error) = state_file::replace(&self.dir, NAME, &text) {
-            tracing::warn!(%error, "the result of the verify of {name} will be lost at the next restart");
-        }
+    }
+
+    /// Repeats a write that has failed, which is a problem until it succeeds.
+    pub(super) fn save(&self, settings: &Settings) {
+        settings.power().note_saved(NAME, &self.known.save());
     }
 }
 
@@ -173,4 +174,41 @@ pub(super) fn is_settled(status: &Status, name: &str, found: Option<&LastVerify>
         let is_later = found.is_none_or(|found| it.ended > found.ended);
         is_later && it.why.as_deref() == Some(VERIFY_DONE) && it.unrepaired_bytes() == 0
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use replicator::admin::Code;
+
+    use super::*;
+    use crate::daemon::tests::pair;
+
+    #[test]
+    fn an_unreadable_record_leaves_each_resource_in_doubt_until_it_is_compared() {
+        let (a, _b) = pair();
+        fs::write(a.state_file(NAME), "").unwrap();
+        Found::open(&a.settings()).note("web", None);
+
+        let restarted = Found::open(&a.settings());
+        assert_eq!(restarted.of("web"), None);
+        assert!(is_lost(&restarted.of("data").unwrap()));
+        assert!(a.state_file("unreadable.differences").exists());
+    }
+
+    #[test]
+    fn differences_that_a_full_disk_did_not_take_are_a_problem_until_they_are_written() {
+        let (a, _b) = pair();
+        let mut found = Found::open(&a.settings());
+        a.set_writable(NAME, false);
+        found.note("web", Some(LastVerify::default()));
+        found.save(&a.settings());
+        assert!(a.warns_of(Code::StateUnsaved));
+
+        a.set_writable(NAME, true);
+        found.save(&a.settings());
+        assert!(!a.warns_of(Code::StateUnsaved));
+        assert!(Found::open(&a.settings()).of("web").is_some());
+    }
 }

@@ -77,7 +77,7 @@ impl ResyncMonitor {
             turns: Turns::default(),
             rounds: Rounds::default(),
             proofs: Proofs::default(),
-            found: Found::open(settings.state_dir()),
+            found: Found::open(settings),
             answered: Answered::open(settings.state_dir(), settings.config().quorum.timing),
             begin: clock::now(),
             targets: 0,
@@ -134,10 +134,10 @@ impl Monitor for ResyncMonitor {
 /// Puts the differences found in earlier runs on the board, before the first pass: the other node may be
 /// Primary now, and asks only once.
 pub(crate) fn recall(settings: &Settings, publisher: &Publisher<subject::Differences>) {
-    let found = Found::open(settings.state_dir());
+    let found = Found::open(settings);
     publisher.publish(|step| {
         for name in found.names() {
-            *step.found(ResourceId::of_name(&name)) = found.of(&name).cloned();
+            *step.found(ResourceId::of_name(&name)) = found.of(&name);
         }
     });
 }
@@ -236,6 +236,7 @@ fn look_at_findings(
     for resource in settings.resources().all() {
         look_at_finding(board, publisher, &resource, found, ask);
     }
+    found.save(settings);
 }
 
 /// Forgets what was found on removed resources: it does not concern the next ones of their names.
@@ -270,7 +271,7 @@ fn look_at_finding<'s>(
     };
     let now = clock::now();
     if found.may_be_settled((id, name), &engine, now)
-        && ask().is_some_and(|said| is_settled(said, name, found.of(name)))
+        && ask().is_some_and(|said| is_settled(said, name, found.of(name).as_ref()))
     {
         found.note(name, None);
         publisher.publish(|step| {
@@ -301,15 +302,14 @@ fn look_at_finding<'s>(
                 let last = newest_verify(&engine, now);
                 // The date of one and the same verify moves by a millisecond with each check.
                 let is_it = |it: &LastVerify| last.as_ref().is_some_and(|last| is_same(it, last));
-                if !found.of(name).is_some_and(is_it) {
+                if !found.of(name).as_ref().is_some_and(is_it) {
                     found.note(name, last);
                 }
             }
         }
     }
     let fresh = found.of(name);
-    if board.read(|board| board.resources.get(&id).and_then(|it| it.found.as_ref()) != fresh) {
-        let fresh = fresh.cloned();
+    if board.read(|board| board.resources.get(&id).and_then(|it| it.found.clone()) != fresh) {
         publisher.publish(|step| *step.found(id) = fresh);
     }
 }

@@ -28,7 +28,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::state::snapshots::{Kept, KeptFile, Question};
+use crate::daemon::state::snapshots::{Kept, KeptFile, Question, open_kept};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Running;
 
@@ -90,7 +90,7 @@ impl SnapshotMonitor {
             board: board.clone(),
             publisher,
             shards: Arc::clone(shards),
-            file: KeptFile::open(settings.state_dir()),
+            file: open_kept(settings.state_dir()),
             late: None,
             hangs: false,
         };
@@ -147,7 +147,7 @@ impl SnapshotMonitor {
             why: Some("the snapshot was not finished".to_owned()),
         };
         // This replaces an older record. If this process dies, the next run knows what LVM may have left behind.
-        let noted = self.file.note(&resource.name, Some(begun));
+        let noted = self.file.set(&resource.name, Some(begun));
         noted.map_err(|error| format!("the snapshot cannot be recorded: {error}"))?;
         let bytes = BlockCount(question.blocks).bytes().0;
         self.errand(resource, Step::Take { bytes }).map(drop)
@@ -155,7 +155,8 @@ impl SnapshotMonitor {
 
     /// Removes snapshots that are not needed any more, and notes those that are of no use.
     fn look(&mut self) {
-        for (name, kept) in self.file.all.clone() {
+        let all = self.file.get().clone();
+        for (name, kept) in all {
             let Some(resource) = self.settings.resources().named(&name) else {
                 continue;
             };
@@ -228,7 +229,7 @@ impl SnapshotMonitor {
     }
 
     fn note(&mut self, name: &str, kept: Option<Kept>) {
-        if let Err(error) = self.file.note(name, kept) {
+        if let Err(error) = self.file.set(name, kept) {
             tracing::warn!(
                 resource = name,
                 "the state of its snapshot cannot be recorded: {error}"
@@ -241,7 +242,7 @@ impl SnapshotMonitor {
     fn show(&self) {
         self.publisher.publish(|step| {
             for resource in self.settings.resources().all() {
-                *step.snapshot(resource.id()) = self.file.all.get(&resource.name).cloned();
+                *step.snapshot(resource.id()) = self.file.get().get(&resource.name).cloned();
             }
         });
     }

@@ -95,7 +95,10 @@ impl Monitor for SnapshotPeer {
                 peers: &self.peers,
                 resource: &resource,
             };
-            let has_removals = it.records().generations().newest() > 0;
+            let has_removals = !it
+                .records()
+                .generations()
+                .is_ok_and(|known| known.newest() == 0);
             let has_lock = is_peer_older(it.board)
                 && operations::incomplete(it.board, &resource.name).is_some();
             let is_connected = it.is_connected();

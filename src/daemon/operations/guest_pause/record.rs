@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::POLL_INTERVAL;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::process_stat::ProcessStat;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, StateFile};
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 
@@ -65,28 +65,30 @@ impl Pauses {
     pub(crate) fn all(&self) -> Vec<Pause> {
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
         files
-            .filter_map(|file| self.get(file.file_name().to_str()?.parse().ok()?))
+            .filter_map(|file| self.get(file.file_name().to_str()?.parse().ok()?).ok()?)
             .collect()
     }
 
-    fn get(&self, pid: i32) -> Option<Pause> {
-        let pause: Pause = serde_json::from_str(&state_file::read(&self.file(pid)).ok()?).ok()?;
+    fn get(&self, pid: i32) -> io::Result<Option<Pause>> {
+        let Some(pause) = self.file(pid).read()? else {
+            return Ok(None);
+        };
         let has_ended = match ProcessStat::of(pid) {
             Ok(stat) => stat.start != pause.start || stat.is_ending,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
         if has_ended {
-            fs::remove_file(self.file(pid)).ok();
+            self.file(pid).remove().ok();
         }
-        (!has_ended).then_some(pause)
+        Ok((!has_ended).then_some(pause))
     }
 
     /// A guest that is still paused from an earlier restart keeps its claim to be resumed.
     pub(super) fn add(&self, pause: &Pause) -> io::Result<()> {
-        if !pause.was_running && self.get(pause.pid).is_some() {
+        if !pause.was_running && self.get(pause.pid)?.is_some() {
             return Ok(());
         }
-        state_file::replace_volatile(&self.file(pause.pid), &serde_json::to_string(pause)?)
+        self.file(pause.pid).write(pause)
     }
 
     /// Waits for resumes that are under way, and prevents others until the file is closed.
@@ -112,13 +114,13 @@ impl Pauses {
         if lock.is_none() || !may_run() {
             return Ok(false);
         }
-        let Some(pause) = self.get(pid) else {
+        let Ok(Some(pause)) = self.get(pid) else {
             return Ok(false);
         };
         if pause.was_running {
             pause.control.resume()?;
         }
-        Ok(fs::remove_file(self.file(pid)).is_ok())
+        Ok(self.file(pid).remove().is_ok())
     }
 
     /// Announces an interruption of the forwarded guests of `resource`, until the file is closed.
@@ -148,8 +150,8 @@ impl Pauses {
         self.0.join(format!("{resource}.hold"))
     }
 
-    fn file(&self, pid: i32) -> PathBuf {
-        self.0.join(pid.to_string())
+    fn file(&self, pid: i32) -> StateFile<Pause> {
+        Kind::volatile(Format::JSON).at(&self.0, &pid.to_string())
     }
 }
 

@@ -15,6 +15,7 @@ use replicator::protocol::frame::PROTOCOL_VERSION;
 use replicator::types::{CompressionState, ConnectionState, DiskState, ReplicationState, Role};
 
 use super::About;
+use crate::daemon::state::replicas::is_lost;
 
 /// Encodes all numbers of `report`.
 pub(super) fn encode(
@@ -536,7 +537,7 @@ impl Families {
                 verify.progress.done_ratio,
             );
         }
-        if let Some(verify) = &volume.last_verify {
+        if let Some(verify) = verify.filter(|verify| !is_lost(verify)) {
             self.put(
                 "twinblk_verify_out_of_sync_bytes",
                 &labels,

@@ -3,9 +3,9 @@
 //! Invariant: a step is in the record before it is taken. While a keeper runs, nobody else writes it.
 //! A later version of twinblk must be able to read it: new fields need defaults.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{fs, io};
 
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
@@ -13,7 +13,7 @@ use replicator::types::Instant;
 use serde::{Deserialize, Serialize};
 
 use super::error::ServiceError;
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, StateFile};
 use crate::daemon::workloads::process::hold;
 use twinblk_control::guests::ProcessId;
 use twinblk_host::config::ServiceDefinition;
@@ -145,23 +145,20 @@ impl RecordFile {
     }
 
     pub(super) fn read(&self) -> Result<Option<Record>, ServiceError> {
-        match state_file::read(&self.0) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            text => text.and_then(|text| Ok(serde_json::from_str(&text)?)),
-        }
-        .map_err(|error| self.error(error))
+        self.file().read().map_err(|error| self.error(error))
     }
 
     pub(super) fn write(&self, record: &Record) -> Result<(), ServiceError> {
-        let write = || {
-            self.0.parent().map_or(Ok(()), fs::create_dir_all)?;
-            state_file::replace_volatile(&self.0, &serde_json::to_string(record)?)
-        };
-        write().map_err(|error| self.error(error))
+        self.file().write(record).map_err(|error| self.error(error))
     }
 
     pub(super) fn remove(&self) -> Result<(), ServiceError> {
-        fs::remove_file(&self.0).map_err(|error| self.error(error))
+        self.file().remove().map_err(|error| self.error(error))
+    }
+
+    fn file(&self) -> StateFile<Record> {
+        let name = self.0.file_name().unwrap_or_default().to_string_lossy();
+        Kind::volatile(Format::JSON).at(self.0.parent().unwrap_or(&self.0), &name)
     }
 
     fn error(&self, error: io::Error) -> ServiceError {

@@ -4,15 +4,14 @@
 //! with the id of this boot lies in the state directory. If it is found at another boot, "auto" arms no watchdog until
 //! a person has checked. A power cut leaves the note, too: nothing tells the two apart for certain.
 
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use replicator::admin::text::quoted;
 
 use replicator::io::clock;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 
 /// The note's file, in the state directory.
 const NAME: &str = "watchdog-armed";
@@ -20,7 +19,7 @@ const NAME: &str = "watchdog-armed";
 /// The note of one boot.
 #[derive(Debug)]
 pub(super) struct Marker {
-    dir: PathBuf,
+    file: StateFile<String>,
     text: String,
 }
 
@@ -32,45 +31,42 @@ impl Marker {
 
     fn of_boot(state_dir: &Path, boot: u128) -> Self {
         Self {
-            dir: state_dir.to_owned(),
+            file: Kind::new(Format::TEXT, OnDamage::Replace, OnFull::Fail).at(state_dir, NAME),
             text: format!("{boot:032x}\n"),
         }
     }
 
     /// Looks for a note of another boot. `Err` says why no watchdog may be armed by default.
     pub(super) fn check(&self) -> Result<(), String> {
-        let path = self.dir.join(NAME);
-        let found = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            // A note that cannot be read does not count as one of this boot.
-            found => Some(found.unwrap_or_default()),
-        };
+        // A note that cannot be read does not count as one of this boot.
+        let found = self.file.read().unwrap_or(Some(String::new()));
         match ended_armed(found.as_deref(), &self.text) {
             false => Ok(()),
             true => Err(format!(
                 "this host went down while a watchdog was armed, which may have reset it. Once the cause is known: \
                  rm {}, then twinadm reexec",
-                quoted(&path.to_string_lossy())
+                quoted(&self.file.path().to_string_lossy())
             )),
         }
     }
 
     /// Writes the note, durably, before a watchdog runs.
     pub(super) fn set(&self) -> io::Result<()> {
-        let found = fs::read_to_string(self.dir.join(NAME));
-        if found.is_ok_and(|found| found == self.text) {
-            return Ok(());
+        match self.is_set() {
+            true => Ok(()),
+            false => self.file.write(&self.text),
         }
-        state_file::replace(&self.dir, NAME, &self.text)
     }
 
     /// Removes the note once no watchdog runs any more. One that another boot left stays.
     pub(super) fn clear(&self) {
-        let path = self.dir.join(NAME);
-        let found = fs::read_to_string(&path);
-        if found.is_ok_and(|found| found == self.text) {
-            fs::remove_file(path).ok();
+        if self.is_set() {
+            self.file.remove().ok();
         }
+    }
+
+    fn is_set(&self) -> bool {
+        matches!(self.file.read(), Ok(Some(found)) if found == self.text)
     }
 }
 

@@ -3,67 +3,59 @@
 //! Earlier versions had no way to say that an unprotected guest is intended, so it gets a note instead of a warning.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use replicator::types::ResourceId;
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
 use twinblk_control::guests::risk::Management;
 
 /// Has `Exempt::was_protected` as JSON. Its absence shows that an earlier version ran last.
 const FILE: &str = "unmanaged-at-upgrade";
 
 pub(super) struct Exempt {
-    state_dir: PathBuf,
     /// For the id of each such resource, whether it has had a protected guest since.
-    was_protected: BTreeMap<u64, bool>,
+    was_protected: Stored<Option<BTreeMap<u64, bool>>>,
     /// Those of the last update. A resource whose file is unusable at the start was not removed.
     configured: BTreeSet<ResourceId>,
-    is_saved: bool,
 }
 
 impl Exempt {
     /// `stored`: the resources that this node knew before its start. An unreadable file exempts nothing.
     pub(super) fn load(state_dir: &Path, stored: &BTreeSet<ResourceId>) -> Self {
-        let (was_protected, is_saved) = match state_file::read(&state_dir.join(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                (stored.iter().map(|id| (id.0, false)).collect(), false)
-            }
-            text => (
-                serde_json::from_str(&text.unwrap_or_default()).unwrap_or_default(),
-                true,
-            ),
-        };
+        let file = Kind::new(Format::JSON, OnDamage::Replace, OnFull::Retry).at(state_dir, FILE);
+        let was_protected = Stored::open(file, || Some(BTreeMap::new()));
+        let at_upgrade = stored.iter().map(|id| (id.0, false)).collect();
+        was_protected
+            .update(|all| _ = all.get_or_insert(at_upgrade))
+            .ok();
         Self {
-            state_dir: state_dir.to_owned(),
             was_protected,
             configured: BTreeSet::new(),
-            is_saved,
         }
     }
 
     /// Protecting a guest ends the exemption, except for further guests that share its resource.
     pub(super) fn covers(&self, resource: ResourceId, guest: Management) -> bool {
         self.was_protected
-            .get(&resource.0)
+            .get()
+            .as_ref()
+            .and_then(|all| all.get(&resource.0))
             .is_some_and(|was_protected| !was_protected || guest == Management::OtherGuest)
     }
 
     /// Records which resources were protected or removed. `is_protected` has all configured ones.
     pub(super) fn update(&mut self, is_protected: BTreeMap<ResourceId, bool>) {
-        let before = self.was_protected.clone();
-        self.was_protected.retain(|id, was_protected| {
+        let is_kept = |id: &u64, was_protected: &mut bool| {
             let now = is_protected.get(&ResourceId(*id));
             *was_protected |= now == Some(&true);
             now.is_some() || !self.configured.contains(&ResourceId(*id))
-        });
+        };
+        self.was_protected
+            .update(|all| all.get_or_insert_default().retain(is_kept))
+            .ok();
         self.configured = is_protected.into_keys().collect();
-        if !self.is_saved || self.was_protected != before {
-            let text = serde_json::to_string(&self.was_protected);
-            self.is_saved =
-                text.is_ok_and(|text| state_file::replace(&self.state_dir, FILE, &text).is_ok());
-        }
     }
 }
 

@@ -2,14 +2,17 @@
 //! may differ long after it has gone, so the problem stays until a verify has compared them.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{Code, Problem, Status, VERIFY_DONE, rfc3339_seconds};
 use replicator::io::clock;
 use replicator::types::Instant;
+use serde::{Deserialize, Serialize};
 
-use crate::daemon::os::state_file;
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull};
+use crate::daemon::os::stored::Stored;
+use crate::daemon::report::state_files::needs_verify;
+use crate::daemon::state::settings::Settings;
 
 /// Has `DirectWrites::last_seen` as JSON.
 const FILE: &str = "direct-writes";
@@ -17,21 +20,37 @@ const FILE: &str = "direct-writes";
 /// How often both hosts are asked for their last verify.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The last date at which a resource may have had such a writer.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(untagged)]
+enum Sighting {
+    Seen(String),
+    /// The file was unreadable.
+    Unknown {
+        until: String,
+    },
+}
+
 pub(super) struct DirectWrites {
-    state_dir: PathBuf,
-    /// For each resource, the date at which such a writer was last seen.
-    last_seen: BTreeMap<String, String>,
+    /// By resource.
+    last_seen: Stored<BTreeMap<String, Sighting>>,
     /// The resource that had one at the last inspection.
     open: Option<String>,
     ask_at: Instant,
 }
 
 impl DirectWrites {
-    pub(super) fn load(state_dir: &Path) -> Self {
-        let text = state_file::read(&state_dir.join(FILE)).unwrap_or_default();
+    pub(super) fn load(settings: &Settings) -> Self {
+        let until = rfc3339_seconds(clock::unix_millis());
+        let unknown = Sighting::Unknown { until };
+        let all = settings.resources().all().into_iter();
+        let assume = || {
+            all.map(|resource| (resource.name.clone(), unknown.clone()))
+                .collect()
+        };
+        let kind = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Retry);
         Self {
-            state_dir: state_dir.to_owned(),
-            last_seen: serde_json::from_str(&text).unwrap_or_default(),
+            last_seen: Stored::open(kind.at(settings.state_dir(), FILE), assume),
             open: None,
             ask_at: Instant::ZERO,
         }
@@ -40,21 +59,21 @@ impl DirectWrites {
     /// Takes the result of an inspection.
     pub(super) fn note_open(&mut self, resource: Option<String>) {
         if let Some(name) = &resource {
-            self.last_seen
-                .insert(name.clone(), rfc3339_seconds(clock::unix_millis()));
-            self.save();
+            let seen = Sighting::Seen(rfc3339_seconds(clock::unix_millis()));
+            self.last_seen.set(name, Some(seen)).ok();
         }
         self.open = resource;
     }
 
     /// Forgets the resources that were compared since. `statuses` asks both hosts, since only a Primary verifies.
     pub(super) fn settle(&mut self, statuses: impl FnOnce() -> Vec<Status>) {
-        if self.last_seen.is_empty() || clock::now() < self.ask_at {
+        if self.last_seen.get().is_empty() || clock::now() < self.ask_at {
             return;
         }
-        let (statuses, count) = (statuses(), self.last_seen.len());
+        let statuses = statuses();
         self.ask_at = clock::now().plus(ASK_INTERVAL);
-        self.last_seen.retain(|name, seen| {
+        let is_in_doubt = |name: &String, sighting: &mut Sighting| {
+            let (Sighting::Seen(seen) | Sighting::Unknown { until: seen }) = sighting;
             let resources = statuses.iter().flat_map(|status| &status.resources);
             let peers = resources
                 .filter(|resource| resource.name == *name)
@@ -66,18 +85,17 @@ impl DirectWrites {
                     verify.why.as_deref() == Some(VERIFY_DONE)
                         && verify.ended.as_ref() > Some(&*seen)
                 })
-        });
-        if self.last_seen.len() < count {
-            self.save();
-        }
+        };
+        self.last_seen.update(|all| all.retain(is_in_doubt)).ok();
     }
 
     /// The problem of `resource` after its writer has gone.
     pub(super) fn problem(&self, resource: &str, node: &str) -> Option<Problem> {
-        let seen = self
-            .last_seen
-            .get(resource)
-            .filter(|_| self.open.as_deref() != Some(resource))?;
+        let sighting = self.last_seen.get().get(resource).cloned();
+        let Sighting::Seen(seen) = sighting.filter(|_| self.open.as_deref() != Some(resource))?
+        else {
+            return Some(needs_verify(node, resource, "writes to the backing disk"));
+        };
         let what = format!(
             "{resource}: another program could write to its backing disk on {node} at {seen}"
         );
@@ -87,10 +105,27 @@ impl DirectWrites {
             .steps([format!("twinadm verify {resource}")]))
     }
 
-    fn save(&self) {
-        let text = serde_json::json!(self.last_seen).to_string();
-        if let Err(error) = state_file::replace(&self.state_dir, FILE, &text) {
-            tracing::warn!(%error, "the next restart will forget a write to a backing disk");
-        }
+    /// Repeats a write that has failed, which is a problem until it succeeds.
+    pub(super) fn save(&self, settings: &Settings) {
+        settings.power().note_saved(FILE, &self.last_seen.save());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::tests::pair;
+
+    #[test]
+    fn an_unreadable_record_asks_for_a_verify_without_claiming_a_writer() {
+        let (a, _b) = pair();
+        std::fs::write(a.state_file(FILE), "{\"data\":\"20").unwrap();
+        DirectWrites::load(&a.settings()).note_open(Some("web".to_owned()));
+
+        let mut restarted = DirectWrites::load(&a.settings());
+        restarted.settle(Vec::new);
+        let [web, data] = ["web", "data"].map(|name| restarted.problem(name, "kvm-a").unwrap());
+        assert!(web.is(Code::StorageUnsafe) && data.is(Code::StateUnreadable));
+        assert_eq!(data.next, ["twinadm verify data"]);
     }
 }

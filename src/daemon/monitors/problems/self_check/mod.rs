@@ -28,9 +28,12 @@ use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{apply, backup};
 use crate::daemon::hooks::findings::fence_hook_finding;
 use crate::daemon::monitors::scheduler::Monitor;
+use crate::daemon::os::state_file;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
+use crate::daemon::report::state_files;
 use crate::daemon::state::board::{Board, Publisher, subject};
+use crate::daemon::state::replicas::is_lost;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{TimingProfile, WatchdogMode};
 
@@ -75,7 +78,7 @@ impl SelfCheck {
             reporter: Arc::clone(reporter),
             next_start: NextStart::new(settings),
             storage: StorageCheck::default(),
-            direct_writes: DirectWrites::load(settings.state_dir()),
+            direct_writes: DirectWrites::load(settings),
             peers: Arc::clone(peers),
         }
     }
@@ -126,6 +129,7 @@ impl SelfCheck {
             self.storage
                 .check(&self.settings, &self.board, &mut self.direct_writes),
         );
+        of_node.extend(of_lost_records(&self.settings, &self.board));
         if !self.settings.node().is_data() {
             return of_node;
         }
@@ -133,6 +137,7 @@ impl SelfCheck {
             let of_peer = self.peers.peer_status(None).map(|status| *status);
             Vec::from_iter(of_peer.into_iter().chain([self.reporter.status(None)]))
         });
+        self.direct_writes.save(&self.settings);
         for resource in self.settings.resources().all() {
             of_node.extend(
                 self.direct_writes
@@ -160,6 +165,20 @@ impl SelfCheck {
         found.extend(backup::problems(&self.settings));
         found
     }
+}
+
+/// The resources whose verifies have unknown results, and the state files that were set aside.
+fn of_lost_records(settings: &Settings, board: &Board) -> Vec<Problem> {
+    let (node, mut problems) = (settings.name(), Vec::new());
+    for resource in settings.resources().all() {
+        let found = board.read(|board| board.resources.get(&resource.id())?.found.clone());
+        if found.as_ref().is_some_and(is_lost) {
+            problems.push(state_files::needs_verify(node, &resource.name, "verifies"));
+        }
+    }
+    let files = state_file::set_aside(settings.state_dir());
+    problems.extend(files.iter().map(|file| state_files::set_aside(node, file)));
+    problems
 }
 
 /// After a takeover, guests would wait for a hook that never succeeds.

@@ -123,7 +123,7 @@ impl Recorder<'_> {
 
     /// Replaces the record, after keeping a generation that ends.
     pub(super) fn write(&self, new: &Record) -> Result<(), StateError> {
-        let old = self.0.store.record().unwrap_or_default();
+        let old = self.0.store.record_to_replace()?;
         if old == *new {
             return Ok(());
         }

@@ -9,16 +9,18 @@
 //! | `*.lock` | nothing |
 
 use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::StateError;
 use super::copies::Copies;
 use super::files::{self, at};
 use super::record::Record;
-use super::{STATE_LEN_MAX, StateError};
+use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
 use twinblk_control::policy::guest_state::Parts;
 
 /// Digests of the last state that was installed here.
@@ -32,13 +34,19 @@ pub(super) struct Receipt {
 
 #[derive(Clone, Debug)]
 pub(super) struct Store {
+    state_dir: PathBuf,
+    resource: String,
     dir: PathBuf,
 }
 
 impl Store {
     pub(super) fn new(state_dir: &Path, resource: &str) -> Self {
         let dir = state_dir.join("guests").join(resource);
-        Self { dir }
+        Self {
+            state_dir: state_dir.to_owned(),
+            resource: resource.to_owned(),
+            dir,
+        }
     }
 
     /// Whether state was ever received or recorded.
@@ -68,7 +76,7 @@ impl Store {
 
     /// Without a readable receipt, all state here counts as this host's own.
     pub(super) fn receipt(&self) -> Option<Receipt> {
-        self.read("received").ok()?
+        self.file("received").read().ok()?
     }
 
     pub(super) fn set_receipt(&self, receipt: Option<&Receipt>) -> Result<(), StateError> {
@@ -76,28 +84,40 @@ impl Store {
     }
 
     pub(super) fn pending(&self) -> Result<Option<Parts>, StateError> {
-        self.read("pending")
+        let file = self.file("pending");
+        file.read().map_err(|error| {
+            let why = format!("{error}; remove it to go on with the state that libvirt has");
+            at(&file.path())(io::Error::new(error.kind(), why))
+        })
     }
 
     pub(super) fn set_pending(&self, parts: Option<&Parts>) -> Result<(), StateError> {
         self.write("pending", parts)
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
-        let content = files::read(&self.dir.join(name), 2 * STATE_LEN_MAX)?;
-        Ok(content.and_then(|it| serde_json::from_slice(&it).ok()))
+    fn file<T: Serialize + DeserializeOwned>(&self, name: &str) -> StateFile<T> {
+        let name = format!("guests/{}/{name}", self.resource);
+        Kind::private(Format::JSON, OnDamage::SetAside).at(&self.state_dir, &name)
     }
 
-    fn write(&self, name: &str, value: Option<&impl Serialize>) -> Result<(), StateError> {
-        let path = self.dir.join(name);
-        match value.map(serde_json::to_vec) {
-            Some(json) => files::replace(&path, &json.map_err(|it| at(&path)(it.into()))?),
-            None => files::remove(&path),
-        }
+    fn write<T: Serialize + DeserializeOwned>(
+        &self,
+        name: &str,
+        value: Option<&T>,
+    ) -> Result<(), StateError> {
+        let file = self.file(name);
+        file.set(value).map_err(at(&file.path()))
     }
 
     pub(super) fn record(&self) -> Option<Record> {
-        self.read("current").ok()?
+        self.file("current").read().ok()?
+    }
+
+    /// The record that is about to be replaced. A damaged one is set aside then.
+    pub(super) fn record_to_replace(&self) -> Result<Record, StateError> {
+        let file = self.file("current");
+        let record = file.read_or(Record::default).map_err(at(&file.path()))?;
+        Ok(record.unwrap_or_default())
     }
 
     pub(super) fn set_record(&self, record: Option<&Record>) -> Result<(), StateError> {
@@ -108,5 +128,23 @@ impl Store {
         Copies {
             dir: self.dir.join("replaced"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use test_common::TestDir;
+
+    use super::*;
+
+    #[test]
+    fn a_damaged_journal_is_no_finished_installation() {
+        let dir = TestDir::new("guest-store");
+        let store = Store::new(&dir, "web");
+        store.set_pending(Some(&Parts::default())).unwrap();
+        fs::write(store.dir.join("pending"), "{").unwrap();
+        assert!(store.pending().is_err());
+        store.set_pending(None).unwrap();
+        assert!(matches!(store.pending(), Ok(None)));
     }
 }

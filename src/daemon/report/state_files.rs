@@ -1,0 +1,44 @@
+//! The problems of a node that has lost records, because a file of its state directory was unreadable.
+
+use std::io;
+use std::path::Path;
+
+use replicator::admin::text::quoted;
+use replicator::admin::{Code, Problem};
+
+/// A file that is still in its place.
+pub(crate) fn unreadable(node: &str, file: &Path, error: &io::Error) -> Problem {
+    of_file(
+        node,
+        file,
+        format!("{node} cannot read {}: {error}", file.display()),
+    )
+}
+
+/// A file that the daemon has given up, and kept as `file`.
+pub(crate) fn set_aside(node: &str, file: &Path) -> Problem {
+    of_file(
+        node,
+        file,
+        format!(
+            "{node} could not read a state file, and has kept it as {}",
+            file.display()
+        ),
+    )
+}
+
+fn of_file(node: &str, file: &Path, what: String) -> Problem {
+    let file = file.to_string_lossy();
+    Problem::new(Code::StateUnreadable, what)
+        .why("its records are unknown; /usr/share/doc/twinblk/troubleshooting.md says what depends on them")
+        .steps([format!("check the disk of that file; then, on {node}: rm {}", quoted(&file))])
+}
+
+/// A resource whose replicas may differ, since `node` has lost its record of `subject`.
+pub(crate) fn needs_verify(node: &str, resource: &str, subject: &str) -> Problem {
+    let what = format!("{resource}: {node} has lost its record of {subject}");
+    Problem::new(Code::StateUnreadable, what)
+        .about(resource)
+        .why("the replicas may differ although both are UpToDate")
+        .steps([format!("twinadm verify {resource}")])
+}
