@@ -68,9 +68,8 @@ pub mod host {
     }
 
     pub mod libvirt {
-        pub use twinblk_host::libvirt::{
-            AGENT_TIMEOUT, BACKUP_PREFIX, Libvirt, LibvirtError, SYSTEM_URI,
-        };
+        pub use twinblk_host::libvirt::compat::{AGENT_TIMEOUT, Libvirt};
+        pub use twinblk_host::libvirt::{BACKUP_PREFIX, LibvirtError, SYSTEM_URI};
     }
 
     pub mod lvm {

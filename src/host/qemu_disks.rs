@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::libvirt::Libvirt;
 use twinblk_control::guests::Fault;
 
 /// Reads after which QEMU has begun to connect: one may take up a connection that has been closed since, or find the
@@ -25,29 +24,15 @@ pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 pub trait QemuMonitor {
     /// Executes a QMP command, and returns its result.
     fn execute(&self, command: &str, arguments: &Value) -> Result<Value, Fault>;
-}
 
-/// The monitor of a libvirt domain. From its first use until the domain ends, libvirt lists that as a taint.
-pub struct DomainMonitor<'a> {
-    /// The libvirt that runs the domain.
-    pub libvirt: &'a Libvirt,
-    /// Its name or UUID.
-    pub domain: &'a str,
-}
+    /// Executes a command without arguments.
+    fn command(&self, command: &str) -> Result<Value, Fault> {
+        self.execute(command, &json!({}))
+    }
 
-impl QemuMonitor for DomainMonitor<'_> {
-    fn execute(&self, command: &str, arguments: &Value) -> Result<Value, Fault> {
-        let line = json!({ "execute": command, "arguments": arguments }).to_string();
-        let reply =
-            (self.libvirt).run(&["qemu-monitor-command", "--domain", self.domain, &line])?;
-        let mut reply: Value = serde_json::from_str(&reply).unwrap_or_default();
-        reply.get_mut("return").map(Value::take).ok_or_else(|| {
-            let why = reply["error"]["desc"].as_str();
-            Fault::Said(format!(
-                "{command}: {}",
-                why.unwrap_or("it gives no answer")
-            ))
-        })
+    /// Whether the guest's processors run.
+    fn is_executing(&self) -> Result<bool, Fault> {
+        Ok(self.command("query-status")?["running"] == true)
     }
 }
 

@@ -15,11 +15,9 @@ use crate::daemon::net::{dial, duplex};
 use crate::daemon::report::outcome::{Outcome, done};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::host_check::is_reachable;
 use crate::daemon::workloads::hypervisor::sockets::{MemorySocket, SocketDir, connect_libvirt};
 use twinblk_control::guests::Arrival;
 use twinblk_host::config::{MigrationConfig, Tls};
-use twinblk_host::libvirt::Libvirt;
 
 /// How soon the end of a stream frees its slot.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,7 +57,7 @@ impl TunnelTarget<'_> {
     pub(crate) fn check(&self) -> Outcome {
         let refused = |it: Refusal| it.report(self.settings);
         self.admit().map_err(refused)?;
-        match is_reachable(self.libvirt().uri()) {
+        match self.settings.libvirt().ping().is_ok() {
             true => done(false, "libvirt answers"),
             false => Err(refused(Refusal::Libvirt(io::ErrorKind::TimedOut.into()))),
         }
@@ -130,7 +128,8 @@ impl TunnelTarget<'_> {
         }
         match (stream, MemorySocket::of(self.settings, &domain, ticket)) {
             (TunnelStream::Libvirt, memory) => {
-                let local = connect_libvirt(self.libvirt().uri()).map_err(Refusal::Libvirt)?;
+                let local =
+                    connect_libvirt(self.settings.libvirt().uri()).map_err(Refusal::Libvirt)?;
                 let dir = memory.map(|it| it.prepare()).transpose();
                 Ok((id, local, dir.map_err(Refusal::Memory)?))
             }
@@ -139,10 +138,6 @@ impl TunnelTarget<'_> {
             }
             _ => Err(Refusal::UnknownStream),
         }
-    }
-
-    fn libvirt(&self) -> Libvirt {
-        Libvirt::of(self.settings.config().node(self.settings.node()))
     }
 }
 

@@ -18,10 +18,10 @@ use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::guest_disks::Unconnected;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::GuestMonitor;
+use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, READS_TO_CONNECT, exports_without_delay, names_without_delay, nbd_nodes, read_node,
 };
@@ -90,7 +90,7 @@ fn unconnected(board: &BoardState, resource: ResourceId) -> Option<Unconnected> 
 
 /// The place and the name of each block node that lacks its connection, and has no reconnect delay.
 fn nodes_to_reconnect(
-    monitor: &GuestMonitor<'_>,
+    monitor: &Control,
     resource: &ResourceConfig,
     lacking: &Unconnected,
 ) -> Result<Vec<(usize, String)>, Fault> {
@@ -98,7 +98,15 @@ fn nodes_to_reconnect(
     let place_of =
         |export: &Export| row.place(VolumeId(export.volume_in(&resource.name, row.first().0)?));
     let mut places = lacking.places.clone();
-    if monitor.guest.qemu.is_some() {
+    if let Control::Libvirt { uri, uuid } = monitor {
+        // The definition comes first, since any use of the monitor taints the domain.
+        let exports = exports_without_delay(&Libvirt::new(uri).domain(uuid).xml(Xml::Live)?);
+        places.retain(|place| {
+            exports
+                .iter()
+                .any(|export| place_of(export) == Some(*place))
+        });
+    } else {
         let line = fs::read(format!("/proc/{}/cmdline", lacking.pid)).unwrap_or_default();
         if !names_without_delay(
             &String::from_utf8_lossy(&line),
@@ -106,16 +114,6 @@ fn nodes_to_reconnect(
         ) {
             places.clear();
         }
-    } else {
-        // The definition comes first, since any use of the monitor taints the domain.
-        let definition =
-            Libvirt::new(monitor.libvirt).ask(&["dumpxml"], &[&monitor.guest.domain])?;
-        let exports = exports_without_delay(&definition);
-        places.retain(|place| {
-            exports
-                .iter()
-                .any(|export| place_of(export) == Some(*place))
-        });
     }
     if places.is_empty() {
         return Ok(Vec::new());
@@ -195,11 +193,7 @@ impl ReconnectMonitor {
             note_harmless(lacking.places.clone());
             return Ok(true);
         };
-        let libvirt = Libvirt::of(self.settings.config().node(self.settings.node()));
-        let monitor = GuestMonitor {
-            guest,
-            libvirt: libvirt.uri(),
-        };
+        let monitor = Control::of(guest, &self.settings.libvirt());
         let nodes = nodes_to_reconnect(&monitor, resource, lacking)?;
         let others = lacking.places.iter().copied();
         note_harmless(

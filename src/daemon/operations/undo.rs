@@ -17,9 +17,10 @@ use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_disks::is_disconnected;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::{GuestAgent, GuestMonitor};
+use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 use twinblk_control::policy::operations::exclusion::is_freezing;
+use twinblk_host::qemu_disks::QemuMonitor;
 
 const SETTLED: [OperationChange; 2] = [OperationChange::Undo(Vec::new()), OperationChange::Discard];
 
@@ -119,18 +120,14 @@ fn carry_out(
     resource: &str,
     undo: &Undo,
 ) -> Result<bool, Fault> {
-    let libvirt = settings
-        .config()
-        .node(settings.node())
-        .map_or("", |it| &it.libvirt);
+    let libvirt = settings.libvirt();
     match undo.action {
         UndoAction::Thaw => {
-            let agent = GuestAgent::new(libvirt, &undo.target);
-            agent
-                .thaw()
-                .err()
-                .filter(|_| !agent.is_guest_off())
-                .map_or(Ok(true), Err)
+            let domain = libvirt.domain(&undo.target);
+            match domain.thaw() {
+                Err(error) if !domain.has_ended() => Err(error.into()),
+                _ => Ok(true),
+            }
         }
         UndoAction::Resume => {
             let pid = undo
@@ -155,7 +152,7 @@ fn carry_out(
             let is_served = is_served && !board.read(|board| is_disconnected(board, resource.id()));
             match shown.filter(|it| it.looked) {
                 Some(shown) if shown.pid == pid && is_served => {
-                    GuestMonitor { guest, libvirt }.resume().map(|()| true)
+                    Control::of(guest, &libvirt).command("cont").map(|_| true)
                 }
                 // Another process has got that id.
                 Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),

@@ -38,7 +38,7 @@ impl Comparison {
         for part in parts {
             peer.guests.extend(part?.guests);
         }
-        let own = check.libvirt.describe(&[]).ok()?.host;
+        let own = check.describe(&[]).ok()?.host;
         Some(Self { own, peer })
     }
 

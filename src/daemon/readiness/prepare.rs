@@ -16,13 +16,14 @@ use super::{Assessment, copy, libvirt_failed};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::progress::Voice;
-use crate::daemon::report::readiness::{Subject, migration, step, virsh_words};
+use crate::daemon::report::readiness::{Subject, migration, step};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::{HostCheck, fingerprint};
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::needs::{Footprint, Need, StoreKind};
 use twinblk_control::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
+use twinblk_host::libvirt::Xml;
 
 /// Time for the other host to read a definition, and to look at its files.
 pub(super) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -30,10 +31,8 @@ pub(super) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
     let (mut check, mut description) = (HostCheck::new(settings), GuestDescription::default());
     let failed = |fault| libvirt_failed(settings, &fault);
-    description.definition = check
-        .libvirt
-        .ask(&["dumpxml", "--inactive", "--", domain])
-        .map_err(failed)?;
+    let definition = settings.libvirt().domain(domain).xml(Xml::Next);
+    description.definition = definition.map_err(|error| failed(error.into()))?;
     let mut guest = guest_of(&description).map_err(failed)?;
     guest
         .defined
@@ -136,13 +135,11 @@ pub(crate) fn prepare(
                 _ => Ok(()),
             };
             done.map_err(|error| twinblk_host::system_error::without_device(&what, &error))?;
-            if let Some((verb, name)) = virsh_words(remedy) {
-                check.libvirt.ask(&[verb, "--", name]).map_err(|fault| {
-                    ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(
-                        format!("fix that on {}, then run the command again", subject.node),
-                    )
-                })?;
-            }
+            settings.libvirt().apply(remedy).map_err(|error| {
+                ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&error.into())).next(
+                    format!("fix that on {}, then run the command again", subject.node),
+                )
+            })?;
         }
     }
     let (mut findings, remedies) = survey(&mut check)?;

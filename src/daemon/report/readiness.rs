@@ -9,6 +9,7 @@ use replicator::admin::{Code, Problem};
 
 use twinblk_control::guests::definition::needs::{Need, StoreKind};
 use twinblk_control::policy::readiness::guest::{Finding, Lack, Remedy};
+use twinblk_host::libvirt::remedy_words;
 
 /// Whom a finding is about.
 pub(crate) struct Subject<'a> {
@@ -281,22 +282,10 @@ fn manual_step(
     }
 }
 
-/// The command of `virsh` that carries a remedy out, and its object.
-pub(crate) fn virsh_words(remedy: &Remedy) -> Option<(&'static str, &str)> {
-    Some(match remedy {
-        Remedy::StartNetwork(name) => ("net-start", name),
-        Remedy::AutostartNetwork(name) => ("net-autostart", name),
-        Remedy::StartPool(name) => ("pool-start", name),
-        Remedy::AutostartPool(name) => ("pool-autostart", name),
-        Remedy::RefreshPool(name) => ("pool-refresh", name),
-        Remedy::CreateDirectory(_) | Remedy::CopyFile(_) => return None,
-    })
-}
-
 fn command(remedy: &Remedy) -> Option<String> {
     match remedy {
         Remedy::CreateDirectory(path) => Some(format!("mkdir -p {}", quoted(path))),
-        _ => virsh_words(remedy).map(|(verb, name)| format!("virsh {verb} {}", quoted(name))),
+        _ => remedy_words(remedy).map(|(verb, name)| format!("virsh {verb} {}", quoted(name))),
     }
 }
 

@@ -18,6 +18,7 @@ use twinblk_control::controller::Timing;
 use twinblk_host::config::{
     Config, Extensions, ResourceConfig, ResyncConfig, TimingProfile, VerifyConfig,
 };
+use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::set_scale;
 
 pub(crate) fn timing(profile: TimingProfile) -> Timing {
@@ -143,6 +144,11 @@ impl Settings {
     /// The configuration as it was read at the start, without its resources.
     pub(crate) fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// This host's libvirt.
+    pub(crate) fn libvirt(&self) -> Libvirt {
+        Libvirt::of(self.config().node(self.node()))
     }
 
     pub(crate) fn resources(&self) -> &Resources {

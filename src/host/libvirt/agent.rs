@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{AGENT_TIMEOUT, Libvirt, LibvirtError, REPLY_TIMEOUT, condition_of};
-use twinblk_control::guests::condition::{Action, Treatment, treatment};
+use super::{Domain, LibvirtError, Result, Xml, if_defined};
+use crate::wait::{Timeout, detached, within};
+use twinblk_control::guests::condition::{Action, Condition, Treatment, treatment};
 
 const CHANNEL: &str = "org.qemu.guest_agent.0";
 
@@ -21,92 +22,68 @@ pub enum FreezeError {
     Failed(LibvirtError),
 }
 
-impl Libvirt {
+impl Domain {
     /// Whether an agent in the guest has opened its channel.
-    pub fn has_agent(&self, domain: &str) -> Result<bool, LibvirtError> {
-        let definition = self.run(&["dumpxml", domain])?;
-        Ok(
-            roxmltree::Document::parse(&definition).is_ok_and(|document| {
-                document.descendants().any(|it| {
-                    it.has_tag_name("target")
-                        && it.attribute("name") == Some(CHANNEL)
-                        && it.attribute("state") == Some("connected")
-                })
-            }),
-        )
+    pub fn has_agent(&self) -> Result<bool> {
+        let xml = self.xml(Xml::Live)?;
+        let document = roxmltree::Document::parse(&xml).or(Err(LibvirtError::Incomplete))?;
+        Ok(document.descendants().any(|node| {
+            node.has_tag_name("target")
+                && node.attribute("name") == Some(CHANNEL)
+                && node.attribute("state") == Some("connected")
+        }))
     }
 
-    /// Freezes the filesystems. After an error they may be frozen, or become so later, unless
-    /// [`LibvirtError::is_refused_by_agent`].
-    pub fn freeze(&self, domain: &str, timeout: Duration) -> Result<(), LibvirtError> {
-        self.with_timeout(timeout)
-            .run(&["domfsfreeze", domain])
-            .map(drop)
+    /// Whether `action` can count on the guest, and on an agent in it. The channel of a paused, sleeping or crashed guest
+    /// stays open.
+    pub fn can_ask_agent(&self, action: Action) -> Result<bool> {
+        Ok(treatment(self.condition()?, action) == Treatment::Proceed && self.has_agent()?)
     }
 
-    /// Thaws them. libvirt passes this on only when an earlier freeze has been answered.
-    pub fn thaw(&self, domain: &str) -> Result<(), LibvirtError> {
-        self.with_timeout(AGENT_TIMEOUT)
-            .run(&["domfsthaw", domain])
-            .map(drop)
-    }
-
-    /// The result of a command without arguments; null if there is none.
-    fn ask_agent(&self, domain: &str, command: &str) -> Value {
-        let line = json!({ "execute": command }).to_string();
-        let reply = self
-            .run(&["qemu-agent-command", domain, &line])
-            .unwrap_or_default();
-        serde_json::from_str::<Value>(&reply).unwrap_or_default()["return"].clone()
-    }
-}
-
-impl LibvirtError {
-    /// Whether the agent says that it did nothing: another program has frozen the filesystems, or the command is
-    /// disabled. This is released, and depends on the agent's wording; twinblk itself asks the agent for its state.
-    #[must_use]
-    pub fn is_refused_by_agent(&self) -> bool {
-        matches!(self, Self::Failed { message, .. } if message.contains("has been disabled"))
-    }
-}
-
-/// Whether `action` can count on the guest, and on an agent in it. The channel of a paused, sleeping or crashed guest
-/// stays open.
-pub fn can_ask_agent(
-    libvirt: &Libvirt,
-    domain: &str,
-    action: Action,
-) -> Result<bool, LibvirtError> {
-    let runs = treatment(condition_of(libvirt, domain)?, action) == Treatment::Proceed;
-    Ok(runs && libvirt.has_agent(domain)?)
-}
-
-/// Like [`Libvirt::freeze`], but finds out whether a thaw is owed after an error.
-pub fn freeze_guest(libvirt: &Libvirt, domain: &str, timeout: Duration) -> Result<(), FreezeError> {
-    let (verb, quick) = (
-        "domfsfreeze",
-        libvirt.with_timeout(timeout.min(REPLY_TIMEOUT)),
-    );
-    // Afterwards, the freeze of another program cannot be told from an own one whose reply was lost. While the
-    // filesystems are frozen, the agent does not even tell the time.
-    let is_refusing = matches!(
-        quick.run(&["domtime", domain]),
-        Err(LibvirtError::Failed { .. })
-    );
-    if is_refusing && quick.ask_agent(domain, "guest-fsfreeze-status") == "frozen" {
-        return Err(FreezeError::Refused(LibvirtError::Failed {
-            verb: verb.to_owned(),
-            message: "they are frozen already, as by another backup program".to_owned(),
-        }));
-    }
-    match libvirt.freeze(domain, timeout) {
-        Ok(()) => Ok(()),
-        Err(error @ LibvirtError::Failed { .. })
-            if lacks_thaw(&quick.ask_agent(domain, "guest-info")) =>
+    /// Freezes the filesystems. On Windows the agent waits for VSS, which needs up to [`Timeout::Storage`].
+    pub fn freeze(&self, timeout: Duration) -> Result<(), FreezeError> {
+        let ask = |command| {
+            let ask = || self.pass_through("qemu-agent-command", command, &json!({}));
+            within(timeout, ask).unwrap_or_default()
+        };
+        // Afterwards, the freeze of another program cannot be told from an own one whose reply was lost. While the
+        // filesystems are frozen, the agent does not even tell the time.
+        let time = within(timeout, || self.query("domtime", &[]));
+        if matches!(time, Err(LibvirtError::Failed { .. }))
+            && ask("guest-fsfreeze-status") == "frozen"
         {
-            Err(FreezeError::Refused(error))
+            let why = "they are frozen already, as by another backup program";
+            return Err(FreezeError::Refused(LibvirtError::refused(
+                "domfsfreeze",
+                why,
+            )));
         }
-        Err(error) => Err(FreezeError::Failed(error)),
+        self.request_freeze(timeout).map_err(|error| match error {
+            LibvirtError::Failed { .. } if lacks_thaw(&ask("guest-info")) => {
+                FreezeError::Refused(error)
+            }
+            _ => FreezeError::Failed(error),
+        })
+    }
+
+    pub(super) fn request_freeze(&self, timeout: Duration) -> Result<()> {
+        let words = self.words("domfsfreeze", &[]);
+        self.libvirt.execute(&words, None, timeout).map(drop)
+    }
+
+    /// Thaws them, even after the caller's deadline. libvirt passes this on only when an earlier freeze has been answered.
+    pub fn thaw(&self) -> Result<()> {
+        detached(|| self.change("domfsthaw", &[], Timeout::Storage))
+    }
+
+    /// Whether it is certain that the guest can never run again, so that nothing is left to thaw.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        use Condition::{Crashed, Exiting, Off};
+        matches!(
+            if_defined(self.condition()),
+            Ok(None | Some(Crashed | Exiting | Off))
+        )
     }
 }
 

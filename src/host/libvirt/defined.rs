@@ -1,87 +1,147 @@
 //! Finds the guests of this host that are defined with a disk. One that is switched off has nothing open, but still
 //! needs its disk, also while libvirt is stopped.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use twinblk_control::guests::definition::sources;
+use twinblk_control::guests::definition::{Source, pool_path, sources};
 
-use super::{Libvirt, LibvirtError, SYSTEM_URI};
+use super::{Libvirt, LibvirtError, Listed, Result, SYSTEM_URI, Xml, if_defined, words};
 use crate::config::NodeConfig;
 use crate::disk_users::{is_partition_of, is_same};
 use crate::overlay::lies_on;
 use crate::program::ProgramError;
 
-/// Where the system instance keeps the definitions.
-const STORED: &str = "/etc/libvirt/qemu";
+/// Where the system instance keeps its domains, pools and managed saves, below the root directory.
+const DOMAINS: &str = "etc/libvirt/qemu";
+const POOLS: &str = "etc/libvirt/storage";
+const SAVES: &str = "var/lib/libvirt/qemu/save";
+
+/// One definition of one domain.
+#[derive(Debug)]
+pub struct Defined {
+    /// The domain's name.
+    pub domain: String,
+    /// Which of its definitions this is.
+    pub kind: Xml,
+    /// The definition.
+    pub xml: String,
+}
 
 /// The first domain, running or not, that has `disk`; `own` is ignored.
 pub fn defined_with(
     node: Option<&NodeConfig>,
     disk: &Path,
     own: Option<&str>,
-) -> Result<Option<String>, LibvirtError> {
+) -> Result<Option<String>> {
     let libvirt = Libvirt::of(node);
-    let mut all = definitions(&libvirt)?.into_iter();
-    let found =
-        all.find(|(domain, text)| Some(domain.as_str()) != own && uses(&libvirt, text, disk));
-    Ok(found.map(|(domain, _)| domain))
+    for Defined { domain, xml, .. } in definitions(&libvirt, &[Xml::Next, Xml::Live])? {
+        if Some(domain.as_str()) != own && uses(&libvirt, &xml, disk)? {
+            return Ok(Some(domain));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether a guest with this definition uses `disk` under any name. A definition that cannot be parsed is searched as
 /// text.
-#[must_use]
-pub fn uses(libvirt: &Libvirt, definition: &str, disk: &Path) -> bool {
+pub fn uses(libvirt: &Libvirt, definition: &str, disk: &Path) -> Result<bool> {
     let Ok(sources) = sources(definition) else {
-        return definition.contains(&*disk.to_string_lossy());
+        return Ok(definition.contains(&*disk.to_string_lossy()));
     };
-    let mut paths = sources.iter().filter_map(|it| libvirt.path_of(it));
-    paths.any(|path| {
-        let overlaps = is_partition_of(&path, disk) || is_partition_of(disk, &path);
-        overlaps || is_same(&path, disk) || lies_on(&path, disk)
-    })
+    Ok(libvirt.paths_of(&sources)?.iter().any(|path| {
+        let overlaps = is_partition_of(path, disk) || is_partition_of(disk, path);
+        overlaps || is_same(path, disk) || lies_on(path, disk)
+    }))
 }
 
-/// Each domain with its definition for the next start, and each running one also with the definition that it runs with.
-/// If the system instance does not answer, its files are read. A host without `virsh` has no other instance.
-pub fn definitions(libvirt: &Libvirt) -> Result<Vec<(String, String)>, LibvirtError> {
-    match reported(libvirt) {
-        Err(error) if libvirt.uri() == SYSTEM_URI => stored(Path::new(STORED)).or(Err(error)),
+/// Like [`reported`], but if the system instance does not answer, its files are read. A host without `virsh` has no other
+/// instance.
+pub fn definitions(libvirt: &Libvirt, kinds: &[Xml]) -> Result<Vec<Defined>> {
+    match reported(libvirt, kinds) {
+        Err(error) if libvirt.uri() == SYSTEM_URI => stored(Path::new("/"), kinds).or(Err(error)),
         Err(LibvirtError::NotRun(ProgramError::NotInstalled)) => Ok(Vec::new()),
         result => result,
     }
 }
 
-fn reported(libvirt: &Libvirt) -> Result<Vec<(String, String)>, LibvirtError> {
-    let ways: [(&[&str], &[&str]); 2] = [
-        (&["list", "--all", "--name"], &["dumpxml", "--inactive"]),
-        (&["list", "--name"], &["dumpxml"]),
-    ];
+/// The definitions of these `kinds`, of all domains that have one.
+pub fn reported(libvirt: &Libvirt, kinds: &[Xml]) -> Result<Vec<Defined>> {
     let mut found = Vec::new();
-    for (list, print) in ways {
-        let names = libvirt.ask(list, &[])?;
-        for domain in names.lines().map(str::trim).filter(|name| !name.is_empty()) {
-            match libvirt.ask(print, &[domain]) {
-                // It was removed meanwhile.
-                Err(LibvirtError::NoDomain { .. }) => {}
-                definition => found.push((domain.to_owned(), definition?)),
-            }
+    for &kind in kinds {
+        let which = match kind {
+            Xml::Live => Listed::Active,
+            Xml::Next | Xml::Editable => Listed::All,
+            Xml::Saved => Listed::Saved,
+        };
+        for domain in libvirt.names(which)? {
+            // It may have been removed meanwhile.
+            let xml = if_defined(libvirt.domain(&domain).xml(kind))?;
+            found.extend(xml.map(|xml| Defined { domain, kind, xml }));
         }
     }
     Ok(found)
 }
 
-fn stored(directory: &Path) -> io::Result<Vec<(String, String)>> {
-    let mut found = Vec::new();
-    if directory.try_exists()? {
-        for entry in fs::read_dir(directory)? {
-            let entry = entry?;
-            if let Some(domain) = entry.file_name().to_string_lossy().strip_suffix(".xml") {
-                found.push((domain.to_owned(), fs::read_to_string(entry.path())?));
-            }
+/// Leaves out the live definitions, since a running guest has its disks open.
+fn stored(root: &Path, kinds: &[Xml]) -> io::Result<Vec<Defined>> {
+    let (mut found, kind) = (Vec::new(), Xml::Next);
+    if !root.join(DOMAINS).try_exists()? {
+        return Ok(found);
+    }
+    for entry in fs::read_dir(root.join(DOMAINS))? {
+        let entry = entry?;
+        let Some(domain) = entry
+            .file_name()
+            .to_string_lossy()
+            .strip_suffix(".xml")
+            .map(str::to_owned)
+        else {
+            continue;
+        };
+        let save = root.join(SAVES).join(format!("{domain}.save"));
+        if kinds.contains(&Xml::Saved) && save.try_exists()? {
+            return Err(io::Error::other("only libvirt can read a managed save"));
+        }
+        if kinds.contains(&kind) {
+            let xml = fs::read_to_string(entry.path())?;
+            found.push(Defined { domain, kind, xml });
         }
     }
     Ok(found)
+}
+
+impl Libvirt {
+    /// The device or file that `source` names, if it names one.
+    pub fn path_of(&self, source: &Source) -> Result<Option<PathBuf>> {
+        let (pool, volume) = match source {
+            Source::Path(path) => return Ok(Some(path.into())),
+            Source::Export { .. } => return Ok(None),
+            Source::Volume { pool, volume } => (pool, volume),
+        };
+        let pool_xml = match self.query(&["vol-path", "--pool", pool, "--", volume]) {
+            Ok(path) => return Ok(Some(path.trim_end_matches('\n').into())),
+            // libvirt does not know the volumes of a pool that is inactive, or was not refreshed.
+            Err(LibvirtError::Failed { .. }) => self.query(&words("pool-dumpxml", &[pool])),
+            Err(error) => Err(error),
+        };
+        let stored = || {
+            let file = (self.uri == SYSTEM_URI).then(|| format!("/{POOLS}/{pool}.xml"));
+            fs::read_to_string(file?).ok()
+        };
+        let pool_xml = match pool_xml.or_else(|error| stored().ok_or(error)) {
+            // There is no such pool.
+            Err(LibvirtError::Failed { .. }) => return Ok(None),
+            pool_xml => pool_xml?,
+        };
+        Ok(pool_path(&pool_xml).map(|directory| Path::new(&directory).join(volume)))
+    }
+
+    /// The devices and files among `sources`.
+    pub fn paths_of(&self, sources: &[Source]) -> Result<Vec<PathBuf>> {
+        let paths = sources.iter().map(|source| self.path_of(source));
+        paths.filter_map(Result::transpose).collect()
+    }
 }
 
 #[cfg(test)]
@@ -93,15 +153,18 @@ mod tests {
     #[test]
     fn a_stopped_libvirt_has_the_guests_in_its_files_and_an_unreadable_one_is_an_error() {
         let dir = TestDir::new("stored");
-        let qemu = dir.join("qemu");
-        assert_eq!(stored(&qemu).unwrap(), []);
+        let (qemu, saves) = (dir.join(DOMAINS), dir.join(SAVES));
+        let stored = |kind| stored(&dir.join(""), &[kind]);
+        assert!(stored(Xml::Next).unwrap().is_empty());
         fs::create_dir_all(qemu.join("networks")).unwrap();
         fs::write(qemu.join("mail.xml"), "<domain/>").unwrap();
-        assert_eq!(
-            stored(&qemu).unwrap(),
-            [("mail".to_owned(), "<domain/>".to_owned())]
-        );
+        let found = stored(Xml::Next).unwrap();
+        assert!(matches!(&found[..], [only] if only.domain == "mail" && only.xml == "<domain/>"));
+        assert!(stored(Xml::Saved).unwrap().is_empty());
+        fs::create_dir_all(&saves).unwrap();
+        fs::write(saves.join("mail.save"), "").unwrap();
+        stored(Xml::Saved).unwrap_err();
         fs::create_dir(qemu.join("web.xml")).unwrap();
-        stored(&qemu).unwrap_err();
+        stored(Xml::Next).unwrap_err();
     }
 }

@@ -1,12 +1,16 @@
-//! Durably changes which disks a domain has.
+//! Measures and copies the disks of a domain, and durably changes which ones it has.
 
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::process::{Child, Command, Stdio};
 
-use super::{Libvirt, LibvirtError, reply, script};
+use serde_json::json;
+
+use super::{Domain, Libvirt, LibvirtError, Result, field, reply, script, words};
 use crate::program::{NO_TIMEOUT, Program};
+use crate::wait::Timeout;
+use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::without_address;
 
 /// Runs the commands `$2` with the libvirt at `$1`, then `$3` whatever became of them. libvirt replaces a definition by a
@@ -19,62 +23,113 @@ sync /etc/libvirt/qemu 2> /dev/null
 [ -z "$3" ] || virsh --quiet --connect "$1" "$3"
 exit $status"#;
 
+/// Where a disk is added.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// To the running guest.
+    Live,
+    /// To its definition for the next start.
+    Config,
+}
+
 impl Libvirt {
     /// Defines the domain as in `definition`.
-    pub fn define(&self, definition: &str) -> Result<(), LibvirtError> {
-        let program = self.program(&["define", "/dev/stdin"]).input(definition);
-        reply("define", program.run(NO_TIMEOUT))?;
+    pub fn define(&self, definition: &str) -> Result<()> {
+        self.execute(&["define", "/dev/stdin"], Some(definition), Timeout::Change)?;
         sync_definitions();
         Ok(())
     }
 
-    /// Adds the element `disk` to the running guest (`--live`) or to its definition (`--config`). It keeps its address
-    /// unless that is taken there.
-    pub fn attach(
-        &self,
-        scope: &str,
-        uuid: &str,
-        target: &str,
-        disk: &str,
-    ) -> Result<(), LibvirtError> {
-        let attach =
-            |disk: &str| self.change(&["attach-device", scope], &[uuid, "/dev/stdin"], disk);
-        attach(disk).or_else(|error| {
-            let anywhere = without_address(disk, target).filter(|it| it != disk);
-            attach(&anywhere.ok_or(error)?)
-        })?;
+    /// Length in bytes of the pool volume at `path`, as a guest sees it.
+    pub fn volume_capacity(&self, path: &str) -> Result<u64> {
+        let reply = self.query(&words("vol-info --bytes", &[path]))?;
+        field(&reply, "Capacity:").ok_or(LibvirtError::Incomplete)
+    }
+}
+
+impl Domain {
+    /// Length of a disk in bytes, as the guest sees it.
+    pub fn capacity(&self, target: &str) -> Result<u64> {
+        field(&self.query("domblkinfo", &[target])?, "Capacity:").ok_or(LibvirtError::Incomplete)
+    }
+
+    /// Adds the element `disk`. It keeps its address unless that is taken.
+    pub fn attach(&self, scope: Scope, target: &str, disk: &str) -> Result<()> {
+        match scope {
+            Scope::Live => self.attach_with("--live", target, disk),
+            Scope::Config => self.attach_with("--config", target, disk),
+        }
+    }
+
+    pub(super) fn attach_with(&self, option: &str, target: &str, disk: &str) -> Result<()> {
+        let words = ["attach-device", option, "--", self.name(), "/dev/stdin"];
+        let attach = |disk: &str| self.libvirt.execute(&words, Some(disk), Timeout::Change);
+        match (attach(disk), without_address(disk, target)) {
+            (Err(LibvirtError::Failed { .. }), Some(anywhere)) if anywhere != disk => {
+                attach(&anywhere)?
+            }
+            (attached, _) => attached?,
+        };
         sync_definitions();
         Ok(())
+    }
+
+    /// Has QEMU take over the disks of a guest that has arrived by live migration, and leaves it paused. Only for the node
+    /// that serves them.
+    ///
+    /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0 also
+    /// if the guest is migrated again, as by the failback after a drain.
+    pub fn activate_disks(&self) -> Result<()> {
+        match self.monitor("blockdev-set-active", &json!({ "active": true })) {
+            // An older QEMU lacks that command, so the guest runs for some milliseconds.
+            Err(_) if self.condition()? == Condition::Paused => {
+                self.run_each(["resume", "suspend"]).map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Begins to mirror a disk to the element `disk`. With synchronous writes the mirror becomes ready however fast the
+    /// guest writes, and has no backlog at the pivot.
+    pub fn begin_mirror(&self, target: &str, disk: &str) -> Result<()> {
+        let verb =
+            "blockcopy --xml /dev/stdin --reuse-external --transient-job --synchronous-writes";
+        let words = self.words(verb, &[target]);
+        self.libvirt
+            .execute(&words, Some(disk), Timeout::Storage)
+            .map(drop)
+    }
+
+    /// Begins to fill the overlay of a disk from its backing chain.
+    pub fn begin_pull(&self, target: &str) -> Result<()> {
+        self.change("blockpull", &[target], Timeout::Storage)
+    }
+
+    /// Cancels the block job on a disk.
+    pub fn cancel_block_job(&self, target: &str) -> Result<()> {
+        self.change("blockjob --abort", &[target], Timeout::Storage)
     }
 
     /// Bytes done and in total of the block job on a disk; `None` if it has no job.
-    pub fn block_job(
-        &self,
-        domain: &str,
-        target: &str,
-    ) -> Result<Option<(u64, u64)>, LibvirtError> {
-        let reply = self.ask(&["blockjob", "--raw"], &[domain, target])?;
-        let number = |key| {
-            reply
-                .lines()
-                .find_map(|it| it.trim().strip_prefix(key)?.parse().ok())
-        };
-        Ok(number("cur=").zip(number("end=")))
+    pub fn block_job(&self, target: &str) -> Result<Option<(u64, u64)>> {
+        let reply = self.query("blockjob --raw", &[target])?;
+        Ok(field(&reply, "cur=").zip(field(&reply, "end=")))
     }
 
     /// Switches disks to their mirrors, which are ready. `pauses`: the guest is paused meanwhile, so that it writes to no
     /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
     /// paused if the command `before_resume` fails.
     ///
-    /// This goes on if the program is killed, and keeps `lock` open until it has ended.
+    /// This goes on if the program is killed, and keeps `lock` open until it has ended. It has no timeout, since killing it
+    /// would leave the guest paused.
     pub fn pivot(
         &self,
-        uuid: &str,
         targets: &[String],
         pauses: bool,
         lock: Option<File>,
         before_resume: &[OsString],
-    ) -> Result<(), LibvirtError> {
+    ) -> Result<()> {
+        let uuid = self.name();
         let if_pausing = |verb| Vec::from_iter(pauses.then(|| vec![verb, uuid]));
         let mut commands = if_pausing("suspend");
         commands.extend(
@@ -83,7 +138,7 @@ impl Libvirt {
                 .map(|it| vec!["blockjob", "--pivot", "--", uuid, it]),
         );
         let shell = Program::new("sh")
-            .args(["-c", PIVOT_SCRIPT, "pivot", &self.uri])
+            .args(["-c", PIVOT_SCRIPT, "pivot", self.libvirt.uri()])
             .args([commands, if_pausing("resume")].map(|it| script(&it, "; ")))
             .args(before_resume)
             .stdin(lock.map_or_else(Stdio::null, Stdio::from))
@@ -96,17 +151,17 @@ impl Libvirt {
     /// `virsh`, that cancels the copy, and the guest stays on its old disk.
     pub fn copy_and_pivot(
         &self,
-        domain: &str,
         target: &str,
         disk: &str,
         progress: Option<Stdio>,
         spawn: fn(&mut Command) -> io::Result<Child>,
-    ) -> Result<(), LibvirtError> {
+    ) -> Result<()> {
         let running = self
+            .libvirt
             .program(&["blockcopy", "--xml", "/dev/stdin", "--reuse-external"])
             .args(["--transient-job", "--wait", "--pivot"])
             .args(progress.is_some().then_some("--verbose"))
-            .args(["--", domain, target])
+            .args(["--", self.name(), target])
             .input(disk)
             .stdout(progress.unwrap_or_else(Stdio::null))
             .spawn_with(spawn);

@@ -8,9 +8,19 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 
 use crate::program::{Output, ProgramError};
+use crate::wait::SCALE_KEY;
 use twinblk_control::guests::Fault;
 
-/// Why a command for libvirt failed.
+/// How `virsh` begins the lines that report a missing connection.
+const CONNECTION_ERRORS: [&str; 5] = [
+    "error: failed to connect to the hypervisor",
+    "error: Failed to reconnect to the hypervisor",
+    "error: Reconnected to the hypervisor",
+    "error: Disconnected from ",
+    "error: no valid connection",
+];
+
+/// Why a command for libvirt failed. Only `NoDomain` and `Failed` are answers; after the others the result is unknown.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the messages explain the variants")]
@@ -25,10 +35,55 @@ pub enum LibvirtError {
     Failed { verb: String, message: String },
     #[error("the answer of virsh is incomplete")]
     Incomplete,
+    /// There was no connection, or it was lost.
+    #[error("{message}")]
+    Unreachable { verb: String, message: String },
+}
+
+impl LibvirtError {
+    pub(super) fn refused(verb: &str, message: impl Into<String>) -> Self {
+        let (verb, message) = (verb.to_owned(), message.into());
+        Self::Failed { verb, message }
+    }
+}
+
+/// `None` if libvirt has answered that it has no such domain.
+pub fn if_defined<T>(result: Result<T, LibvirtError>) -> Result<Option<T>, LibvirtError> {
+    match result {
+        Err(LibvirtError::NoDomain { .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Like [`reply`] for several commands. If libvirt restarts meanwhile, `virsh` reconnects and succeeds, although replies
+/// are missing.
+pub(super) fn batch_reply(
+    verb: &str,
+    result: Result<Output, ProgramError>,
+) -> Result<String, LibvirtError> {
+    let check = |output: Output| match connection_error(&String::from_utf8_lossy(&output.stderr))
+        .is_some()
+    {
+        true => Err(ProgramError::Failed(Box::new(output))),
+        false => Ok(output),
+    };
+    reply(verb, result.and_then(check))
+}
+
+fn connection_error(stderr: &str) -> Option<&str> {
+    let mut lines = stderr.lines();
+    lines.find(|line| {
+        CONNECTION_ERRORS
+            .iter()
+            .any(|start| line.starts_with(start))
+    })
 }
 
 /// The output of a `virsh` that has run `verb`.
-pub fn reply(verb: &str, result: Result<Output, ProgramError>) -> Result<String, LibvirtError> {
+pub(super) fn reply(
+    verb: &str,
+    result: Result<Output, ProgramError>,
+) -> Result<String, LibvirtError> {
     result.and_then(Output::success).map_err(|error| {
         let verb = verb.to_owned();
         match error {
@@ -43,14 +98,17 @@ pub fn reply(verb: &str, result: Result<Output, ProgramError>) -> Result<String,
     })
 }
 
-/// The last line names the cause.
+/// The last line names the cause, unless it only follows from a connection that was lost.
 fn refusal(verb: String, stderr: &str) -> LibvirtError {
-    let last = stderr.lines().map(str::trim).rfind(|it| !it.is_empty());
-    let last = last.unwrap_or("virsh printed no reason");
-    let message = last.trim_start_matches("error: ").to_owned();
-    match stderr.contains("failed to get domain") {
-        true => LibvirtError::NoDomain { message },
-        false => LibvirtError::Failed { verb, message },
+    let connection = connection_error(stderr);
+    let lost = connection.filter(|line| *line != CONNECTION_ERRORS[0]);
+    let last = stderr.lines().map(str::trim).rfind(|line| !line.is_empty());
+    let cause = lost.or(last).unwrap_or("virsh printed no reason");
+    let message = cause.trim_start_matches("error: ").to_owned();
+    match connection {
+        Some(_) => LibvirtError::Unreachable { verb, message },
+        None if stderr.contains("failed to get domain") => LibvirtError::NoDomain { message },
+        None => LibvirtError::Failed { verb, message },
     }
 }
 
@@ -83,9 +141,17 @@ impl From<LibvirtError> for ErrorReport {
                 "if libvirt counts the new disk as in use, since this guest has used it before, \
                  shut the guest down and start it",
             ),
-            LibvirtError::TimedOut { verb, .. } | LibvirtError::Failed { verb, .. } => {
+            LibvirtError::TimedOut { verb, .. } => {
                 Self::new(id, format!("virsh {verb} failed"), why)
+                    .next("check that libvirt answers: virsh list")
+                    .next(format!("on a slow host, raise {SCALE_KEY}"))
             }
+            LibvirtError::Unreachable { verb, .. } => {
+                Self::new(id, format!("virsh {verb} failed"), why).next(
+                    "check that libvirt runs and accepts this user, then run the command again",
+                )
+            }
+            LibvirtError::Failed { verb, .. } => Self::new(id, format!("virsh {verb} failed"), why),
             LibvirtError::Incomplete => Self::new(id, "virsh failed", why),
         }
     }
@@ -114,6 +180,24 @@ mod tests {
             Fault::Said("internal error: no disk".to_owned())
         );
         assert_eq!(ErrorReport::from(error(failed)).exit, exit::FAILED);
+    }
+
+    #[test]
+    fn a_libvirt_that_restarts_during_a_lookup_has_not_denied_the_domain() {
+        let lost = "error: Disconnected from qemu:///system due to end of file\nerror: failed to get domain 'web'\n";
+        let batch = Output {
+            status: Default::default(),
+            stdout: "qemu:///system\n".into(),
+            stderr: format!("{lost}error: Reconnected to the hypervisor\n").into(),
+            is_truncated: false,
+        };
+        for error in [
+            refusal(String::new(), lost),
+            batch_reply("uri", Ok(batch)).unwrap_err(),
+        ] {
+            assert!(matches!(error, LibvirtError::Unreachable { .. }));
+            assert!(error.to_string().starts_with("Disconnected"), "{error}");
+        }
     }
 
     #[test]

@@ -1,39 +1,41 @@
-//! The libvirt client. It runs `virsh`: the tool that administrators use, without a library to link, and a process that
-//! can be killed when libvirt hangs. After a timeout libvirt may still carry the command out.
+//! The libvirt client: [`Libvirt`] for a host, [`Domain`] for a guest. No other module knows the arguments or the output
+//! of `virsh`, which needs no library to link, and can be killed when libvirt hangs.
+//!
+//! Invariant: a missing answer is an error. For example, a libvirt that restarts during a query never yields "no such
+//! domain", "shut off" or "no managed save". After such an error libvirt may still carry a change out.
 
 mod agent;
-mod backup;
+pub mod compat;
 pub mod defined;
 mod disks;
+mod domain;
 mod error;
-mod status;
+mod host;
+mod job;
+mod needs;
+#[cfg(test)]
+mod tests;
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::str::FromStr;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
 
-pub use self::agent::{FreezeError, can_ask_agent, freeze_guest};
-pub use self::backup::BACKUP_PREFIX;
-pub use self::error::LibvirtError;
-pub use self::error::reply;
-pub use self::status::{STATUS_VERB, condition_of, disk_error_of, status_in, status_of};
+pub use self::agent::FreezeError;
+pub use self::disks::Scope;
+pub use self::domain::{Description, Domain, Start, Xml};
+pub use self::error::{LibvirtError, if_defined};
+use self::error::{batch_reply, reply};
+pub use self::host::{Listed, Versions};
+pub use self::job::{BACKUP_PREFIX, MigrationProgress, Pending};
+pub use self::needs::{qemu_uid_in, remedy_words};
 use crate::config::NodeConfig;
-use crate::program::{NO_TIMEOUT, Program};
-use twinblk_control::guests::definition::{Source, pool_path};
+use crate::program::Program;
+use crate::wait::{Deadline, Timeout};
 
 /// The libvirt of a node that is not configured.
 pub const SYSTEM_URI: &str = "qemu:///system";
-
-/// Time for a guest agent to freeze or thaw. On Windows it waits for VSS, whose writers may take a minute for each.
-pub const AGENT_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// libvirt answers queries at once, or something is wrong with it.
-pub const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Timeout for each of the many queries that check a host.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// libvirt's protocol carries no longer string.
 const REPLY_LEN_MAX: usize = 4 << 20;
@@ -44,15 +46,18 @@ const SEPARATOR: char = '\u{1e}';
 /// Most commands for one `virsh`, which gets them in one argument of at most 128 KiB.
 const BATCH_LEN_MAX: usize = 200;
 
-/// The first libvirt whose schema has `<reconnect>` for NBD. Older ones drop the element, or refuse it if they validate.
-const RECONNECT_SINCE: (u32, u32) = (9, 2);
+/// Turns the name of a program into the command that starts it.
+pub type Launcher = fn(&'static str) -> Command;
+
+type Result<T, E = LibvirtError> = std::result::Result<T, E>;
 
 /// One host's libvirt.
 #[derive(Clone, Debug)]
 pub struct Libvirt {
     uri: String,
     is_read_only: bool,
-    timeout: Duration,
+    /// Replaces the timeout classes of queries.
+    query_timeout: Option<Duration>,
 }
 
 impl Libvirt {
@@ -62,33 +67,38 @@ impl Libvirt {
         Self {
             uri: uri.to_owned(),
             is_read_only: false,
-            timeout: REPLY_TIMEOUT,
+            query_timeout: None,
         }
     }
 
     /// The libvirt of `node`, or else the system instance.
     #[must_use]
     pub fn of(node: Option<&NodeConfig>) -> Self {
-        Self::new(node.map_or(SYSTEM_URI, |it| &it.libvirt))
+        Self::new(node.map_or(SYSTEM_URI, |node| &node.libvirt))
     }
 
-    /// A read-only connection, which any user may open.
+    /// A read-only connection, which any user may open, for the many short queries that check a host.
     #[must_use]
     pub fn for_checks(node: &NodeConfig) -> Self {
         Self {
             is_read_only: true,
-            timeout: CHECK_TIMEOUT,
-            ..Self::of(Some(node))
+            ..Self::of(Some(node)).with_timeout(Timeout::Thread)
         }
     }
 
-    /// The same libvirt, with another timeout for each command.
+    /// The same libvirt with another timeout for each query, for a caller that knows it to be busy.
     #[must_use]
-    pub fn with_timeout(&self, timeout: Duration) -> Self {
+    pub fn with_timeout(&self, timeout: impl Into<Duration>) -> Self {
         Self {
-            timeout,
+            query_timeout: Some(timeout.into()),
             ..self.clone()
         }
+    }
+
+    /// The same libvirt for a caller that can do without the answer, and must itself answer within [`Timeout::Peer`].
+    #[must_use]
+    pub fn best_effort(&self) -> Self {
+        self.with_timeout(Timeout::Peer.get() * 3 / 4)
     }
 
     /// Its connection URI.
@@ -97,116 +107,103 @@ impl Libvirt {
         &self.uri
     }
 
-    /// Runs one command, and returns its output.
-    pub fn run(&self, words: &[&str]) -> Result<String, LibvirtError> {
-        let program = || self.program(words).output_limit(REPLY_LEN_MAX);
-        let run = || reply(verb_of(words), program().run(self.timeout));
+    /// Runs a query that libvirt answers at once.
+    fn query(&self, words: &[&str]) -> Result<String> {
+        self.execute(words, None, self.limit(Timeout::Query))
+    }
+
+    /// Runs a query for which libvirt may first have to start each QEMU, to learn its capabilities.
+    fn probe(&self, words: &[&str], input: Option<&str>) -> Result<String> {
+        self.execute(words, input, self.limit(Timeout::Change))
+    }
+
+    fn limit(&self, class: impl Into<Duration>) -> Duration {
+        self.query_timeout.unwrap_or_else(|| class.into())
+    }
+
+    /// Runs one command, with `input` as `/dev/stdin`.
+    fn execute(
+        &self,
+        words: &[&str],
+        input: Option<&str>,
+        timeout: impl Into<Duration>,
+    ) -> Result<String> {
+        let timeout = timeout.into();
+        let run = || {
+            let mut program = self.program(words).output_limit(REPLY_LEN_MAX);
+            if let Some(input) = input {
+                program = program.input(input);
+            }
+            reply(verb_of(words), program.run(capped(timeout)))
+        };
         match run() {
-            // virsh also reports this if libvirt ended during the lookup.
+            // virsh also reports this if libvirt ended during the lookup, and may exit before it has noticed that.
             Err(LibvirtError::NoDomain { .. }) => run(),
             result => result,
         }
     }
 
-    /// Runs a verb with its options. `operands` are never taken for options, whatever they look like.
-    pub fn ask(&self, verb: &[&str], operands: &[&str]) -> Result<String, LibvirtError> {
-        self.run(&[verb, &["--"], operands].concat())
-    }
-
-    /// Like [`Self::ask`] for a change, which gets as long as it takes, with `input` as `/dev/stdin`.
-    pub fn change(
+    /// Runs many groups of queries in few processes. The reply to one that libvirt has refused is empty.
+    fn batch<'a, const N: usize>(
         &self,
-        verb: &[&str],
-        operands: &[&str],
-        input: &str,
-    ) -> Result<(), LibvirtError> {
-        let program = self.program(verb).arg("--").args(operands).input(input);
-        reply(verb_of(verb), program.run(NO_TIMEOUT)).map(drop)
-    }
-
-    /// Runs many commands in few processes. Each reply is trimmed, and that to a failed command is empty.
-    pub fn batch(&self, commands: &[Vec<&str>]) -> Result<Vec<String>, LibvirtError> {
+        groups: impl IntoIterator<Item = [Vec<&'a str>; N]>,
+    ) -> Result<Vec<[String; N]>> {
+        let commands = Vec::from_iter(groups.into_iter().flatten());
         let mut replies = Vec::new();
         for chunk in commands.chunks(BATCH_LEN_MAX) {
             // This last command fails only without a connection.
             let all = self.run_script(&[chunk, &[vec!["uri"]]].concat())?;
-            replies.extend(all[..chunk.len()].iter().map(|it| it.trim_end().to_owned()));
+            replies.extend(
+                all[..chunk.len()]
+                    .iter()
+                    .map(|reply| reply.trim_end().to_owned()),
+            );
         }
-        Ok(replies)
+        Ok(replies.as_chunks().0.to_vec())
     }
 
-    /// Runs several verbs, each with its options, on one domain. Only a failure of the last one is an error.
-    pub fn ask_each<const N: usize>(
-        &self,
-        verbs: [&str; N],
-        domain: &str,
-    ) -> Result<[String; N], LibvirtError> {
-        let commands = verbs.map(|verb| verb.split(' ').chain(["--", domain]).collect());
-        let replies = self
-            .with_timeout(self.timeout.saturating_mul(2))
-            .run_script(&commands)?;
-        let mut replies = replies.into_iter();
-        Ok(verbs.map(|_| replies.next().unwrap_or_default()))
-    }
-
-    /// One reply for each command. `virsh` fails if the last one does.
-    fn run_script(&self, commands: &[Vec<&str>]) -> Result<Vec<String>, LibvirtError> {
-        let verb = commands.last().map_or("", |it| verb_of(it));
+    /// One reply for each command. Only a refusal of the last one is an error.
+    fn run_script(&self, commands: &[Vec<&str>]) -> Result<Vec<String>> {
+        let verb = commands.last().map_or("", |words| verb_of(words));
         let script = script(commands, &format!("; echo '{SEPARATOR}'; "));
-        let output = reply(verb, self.program(&[&script]).run(self.timeout))?;
-        let replies = output.split(SEPARATOR).map(|it| it.trim_start().to_owned());
-        let replies: Vec<_> = replies.collect();
+        let timeout = capped(self.limit(Timeout::Query + Timeout::Query));
+        let output = batch_reply(verb, self.program(&[&script]).run(timeout))?;
+        let replies = Vec::from_iter(
+            output
+                .split(SEPARATOR)
+                .map(|reply| reply.trim_start().to_owned()),
+        );
         match replies.len() == commands.len() {
             true => Ok(replies),
             false => Err(LibvirtError::Incomplete),
         }
     }
 
-    /// Whether the installed libvirt knows the reconnect delay of NBD disks; `None` without `virsh`. Needs no libvirt
-    /// daemon.
-    #[must_use]
-    pub fn supports_reconnect(&self) -> Option<bool> {
-        let output = Program::new("virsh").arg("--version").run(self.timeout);
-        let version = output.ok()?.success().ok()?;
-        let mut numbers = version.trim().split('.').map(str::parse);
-        Some((numbers.next()?.ok()?, numbers.next()?.ok()?) >= RECONNECT_SINCE)
-    }
-
-    /// The device or file that `source` names, if it names one.
-    #[must_use]
-    pub fn path_of(&self, source: &Source) -> Option<PathBuf> {
-        let (pool, volume) = match source {
-            Source::Path(path) => return Some(path.into()),
-            Source::Export { .. } => return None,
-            Source::Volume { pool, volume } => (pool, volume),
-        };
-        if let Ok(path) = self.ask(&["vol-path", "--pool", pool], &[volume]) {
-            return Some(path.trim_end_matches('\n').into());
-        }
-        // libvirt does not know the volumes of a pool that is inactive, or was not refreshed.
-        let definition = self.ask(&["pool-dumpxml"], &[pool]).ok()?;
-        Some(Path::new(&pool_path(&definition)?).join(volume))
-    }
-
     fn program(&self, words: &[&str]) -> Program {
-        virsh_command(self, Command::new, words).into()
+        self.command(Command::new, words).into()
+    }
+
+    fn command(&self, launcher: Launcher, words: &[&str]) -> Command {
+        let mut command = launcher("virsh");
+        command
+            .env("LC_ALL", "C")
+            .args(["--quiet", "--connect", &self.uri])
+            .args(self.is_read_only.then_some("--readonly"))
+            .args(words);
+        command
     }
 }
 
-/// The command line for `words`. `launcher` turns the name of a program into the command that starts it.
-pub fn virsh_command(
-    libvirt: &Libvirt,
-    launcher: fn(&'static str) -> Command,
-    words: &[&str],
-) -> Command {
-    let mut command = launcher("virsh");
-    command
-        .env("LC_ALL", "C")
-        .args(["--quiet", "--connect", &libvirt.uri]);
-    command
-        .args(libvirt.is_read_only.then_some("--readonly"))
-        .args(words);
-    command
+fn capped(timeout: Duration) -> Duration {
+    timeout.min(Deadline::inherited().left())
+}
+
+/// `verb` with its options, and then `operands`, which are never taken for options.
+fn words<'a>(verb: &'a str, operands: &[&'a str]) -> Vec<&'a str> {
+    verb.split(' ')
+        .chain(["--"])
+        .chain(operands.iter().copied())
+        .collect()
 }
 
 fn verb_of<'a>(words: &[&'a str]) -> &'a str {
@@ -215,33 +212,24 @@ fn verb_of<'a>(words: &[&'a str]) -> &'a str {
 
 /// Several commands as one argument, which `virsh` splits like a shell.
 fn script(commands: &[Vec<&str>], separator: &str) -> String {
-    let line = |words: &Vec<&str>| Vec::from_iter(words.iter().map(|it| quoted(it))).join(" ");
+    let line = |words: &Vec<&str>| Vec::from_iter(words.iter().map(|word| quoted(word))).join(" ");
     Vec::from_iter(commands.iter().map(line)).join(separator)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::program::is_installed;
+/// The first word after `key` at the start of a line.
+fn field<T: FromStr>(reply: &str, key: &str) -> Option<T> {
+    let rest = reply
+        .lines()
+        .rev()
+        .find_map(|line| line.trim_start().strip_prefix(key))?;
+    rest.split_whitespace().next()?.parse().ok()
+}
 
-    #[test]
-    fn a_batch_has_one_reply_for_each_command_whatever_its_words() {
-        if !is_installed("virsh") {
-            eprintln!("skipped: needs virsh");
-            return;
-        }
-        let libvirt = |uri| Libvirt::new(uri).with_timeout(Duration::from_secs(120));
-        let odd = r#"it's; a "na\me" #"#;
-        let three = [
-            vec!["domstate", "test"],
-            vec!["domstate", odd],
-            vec!["echo", odd],
-        ];
-        let commands = Vec::from_iter(three.iter().cycle().take(3 * BATCH_LEN_MAX).cloned());
-        let replies = libvirt("test:///default").batch(&commands).unwrap();
-        assert_eq!(replies, ["running", "", odd].repeat(BATCH_LEN_MAX));
-        assert!(libvirt("test:///no/such/file").batch(&three).is_err());
-        let unknown = libvirt("test:///default").ask_each(["dominfo", "dumpxml"], "--help");
-        assert!(matches!(unknown, Err(LibvirtError::NoDomain { .. })));
+/// A field that is on or off. If its own call to libvirt fails, `virsh` prints `unknown` or nothing, and still succeeds.
+fn flag(reply: &str, key: &str) -> Result<bool> {
+    match field::<String>(reply, key).as_deref() {
+        Some("yes" | "enable") => Ok(true),
+        Some("no" | "disable") => Ok(false),
+        _ => Err(LibvirtError::Incomplete),
     }
 }

@@ -145,10 +145,10 @@ const VIRSH: &str = r#"#!/bin/sh
 here=$(dirname "$0")
 PATH=${PATH#*:}
 echo "$4" >> "$here/verbs"
-case "$4 $5" in
+case "$4 $6" in
   "domfsfreeze web") [ ! -e "$here/fails" ] || { echo "error: a hook has failed" >&2; exit 1; } ;;
   "domfsthaw web") [ ! -e "$here/hangs" ] ;;
-  "dumpxml web") echo "<target name='org.qemu.guest_agent.0' state='connected'/>" ;;
+  "dumpxml web") virsh "$@" | sed "s|</devices>|<channel><target name='org.qemu.guest_agent.0' state='connected'/></channel>&|" ;;
   *) exec virsh "$@" ;;
 esac
 "#;

@@ -15,7 +15,7 @@ use crate::support::reflinks::Reflinks;
 const VIRSH: &str = r#"#!/bin/sh
 here=$(dirname "$0")
 PATH=${PATH#*:}
-case "$4 $5 $6" in
+case "$4 $6 $7" in
   "domtime web ") [ ! -e "$here/frozen" ] ;;
   "qemu-agent-command web "*fsfreeze-status*) [ -e "$here/frozen" ] && echo '{"return":"frozen"}' ;;
   "domfsfreeze web ")

@@ -299,7 +299,8 @@ fn guest(scratch: &Scratch, cases: &str, words: &[&str]) -> Ran {
     );
     let script = format!(
         "#!/bin/sh\nxml() {{ echo \"<domain><name>$1</name><devices>{disk}</devices></domain>\"; }}\n\
-         case \"$*\" in\n{cases}\n*dumpxml*web) xml web;;\n*dumpxml*mail) xml mail;;\nesac\n"
+         case \"$*\" in\n{cases}\n*dumpxml*web) xml web;;\n*dumpxml*mail) xml mail;;\n\
+         *dominfo*) echo 'Managed save: no';;\nesac\n"
     );
     let program = scratch.path("virsh");
     write_with_mode(&program, script, 0o755);
@@ -326,6 +327,26 @@ fn a_copy_of_a_guest_that_broke_off_is_called_incomplete() {
     let again = format!("--yes-overwrite={new}");
     assert_contains!(ran.err, "incomplete");
     assert_contains!(ran.err, &again);
+}
+
+#[test]
+fn a_libvirt_that_ends_at_the_pivot_leaves_open_which_disk_the_guest_has() {
+    let scratch = Scratch::with_resource(4 * MIB);
+    let cases = "*domstats*) echo state.state=1; echo state.reason=1;;\n*domblkinfo*) echo 'Capacity: 4194304';;\n\
+                 *blockcopy*) touch \"$0.ended\"; exit 1;;\n*dumpxml*) [ ! -e \"$0.ended\" ] && xml web;;";
+    let new = scratch.path("new.img").display().to_string();
+    let words = ["migrate-out", "web", "vda", "--to", &new];
+    let ran = guest(&scratch, cases, &words);
+    assert_contains!(ran.err, "keep both disks");
+    assert!(!ran.err.contains("--yes-overwrite"), "{ran:?}");
+}
+
+#[test]
+fn a_guest_that_may_have_saved_memory_keeps_its_disk() {
+    let scratch = Scratch::with_resource(4 * MIB);
+    let cases = "*domstats*) echo state.state=5; echo state.reason=1;;\n*dominfo*) echo 'Managed save: unknown';;";
+    let ran = guest(&scratch, cases, &["bind", "web", "vda", "--into", "vm-web"]);
+    assert_eq!(ran.id(), "E1014", "{ran:?}");
 }
 
 /// Story: web gets its old disk back, and the disk of mail is typed, which is switched off.

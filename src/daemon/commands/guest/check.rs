@@ -10,7 +10,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::libvirt_failed;
 use crate::daemon::report::readiness::state;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::host_check::{HostCheck, is_reachable, processor};
+use crate::daemon::workloads::hypervisor::host_check::{HostCheck, processor};
 use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Finding, Guest, assess};
 use twinblk_host::config::migration_address;
@@ -76,6 +76,7 @@ pub(crate) fn reaches_peer(
     };
     settings.config().node(settings.peer()).is_some_and(|peer| {
         let address = migration_address(&peer.addresses);
-        is_reachable(&migration.arguments(&peer.name, address)[0])
+        let uri = &migration.arguments(&peer.name, address)[0];
+        Libvirt::new(uri).ping().is_ok()
     })
 }

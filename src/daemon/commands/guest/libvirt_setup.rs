@@ -12,7 +12,7 @@ use super::libvirt_hook::{libvirt_domain, served};
 use crate::daemon::os::state_file;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::domains::Domains;
+use crate::daemon::workloads::hypervisor::guest_state::root_of_test;
 use twinblk_control::guests::definition::{Inventory, Source, allows_snapshots};
 use twinblk_control::policy::libvirt_hook::Served;
 
@@ -30,7 +30,9 @@ const GUESTS_FILES: [&str; 2] = ["etc/default/libvirt-guests", "etc/sysconfig/li
 pub(crate) fn libvirt_findings(settings: &Settings) -> Vec<ErrorReport> {
     let resources = settings.resources().all();
     let has_guests = resources.iter().any(|it| libvirt_domain(it).is_some());
-    let Some(root) = Domains::of(settings).root.filter(|_| has_guests) else {
+    let is_system = ["qemu:///system", "qemu+unix:///system"].contains(&settings.libvirt().uri());
+    let root = root_of_test(settings).or_else(|| is_system.then(|| "/".into()));
+    let Some(root) = root.filter(|_| has_guests) else {
         return Vec::new();
     };
     let hook = missing_hook(settings, &root.join(HOOK_FILE));

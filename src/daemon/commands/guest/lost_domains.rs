@@ -10,8 +10,8 @@ use super::libvirt_hook::{disk_sockets, has_volume, libvirt_domain, served};
 use super::state::GuestState;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::domains::Domains;
 use twinblk_control::policy::libvirt_hook::Served;
+use twinblk_host::libvirt::{Listed, Xml};
 
 /// What has become of a guest's definition.
 enum Loss<'a> {
@@ -40,10 +40,10 @@ impl LostDomains {
             let state = GuestState::new(settings, &resource.name, domain);
             state.definition_stamp().is_none()
         });
-        let libvirt = Domains::of(settings);
+        let libvirt = settings.libvirt().best_effort();
         let mut defined = match lost.is_empty() {
             true => Vec::new(),
-            false => libvirt.persistent()?,
+            false => libvirt.names(Listed::Persistent).ok()?,
         };
         lost.retain(|(_, domain)| defined.iter().all(|it| it != domain));
         if lost.is_empty() {
@@ -52,10 +52,10 @@ impl LostDomains {
         }
         self.sockets.retain(|name, _| defined.contains(name));
         defined.retain(|name| !self.sockets.contains_key(name));
-        for (name, definition) in libvirt.definitions(&defined)? {
+        for (name, [definition]) in libvirt.definitions(&defined, [Xml::Next]).ok()? {
             self.sockets.insert(name, disk_sockets(&definition));
         }
-        let transient = libvirt.transient()?;
+        let transient = libvirt.names(Listed::Transient).ok()?;
         let problems = lost.into_iter().filter_map(|(resource, domain)| {
             let mut others = self.sockets.iter();
             let user =

@@ -50,7 +50,6 @@ use twinblk_control::guests::condition::{Action, Condition, Transfer, Treatment,
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_host::config::migration_address;
 use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig};
-use twinblk_host::libvirt::{Libvirt, condition_of};
 
 /// How often a migration is checked, and a step after it that has failed is repeated.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
@@ -280,16 +279,18 @@ fn condition_now(
     if matches!(known, Condition::ShuttingDown | Condition::Exiting) {
         return Some(known);
     }
-    Some(condition_of(&own_libvirt(settings), &guest.domain).unwrap_or(known))
+    Some(
+        settings
+            .libvirt()
+            .domain(&guest.domain)
+            .condition()
+            .unwrap_or(known),
+    )
 }
 
 /// Whether the process exists, and is not exiting.
 fn is_alive(pid: i32) -> bool {
     ProcessStat::of(pid).is_ok_and(|it| !it.is_ending)
-}
-
-fn own_libvirt(settings: &Settings) -> Libvirt {
-    Libvirt::of(settings.config().node(settings.node()))
 }
 
 /// Waits while the process of a guest that was migrated here is still exiting on the other node. Until then that node
@@ -511,8 +512,7 @@ impl Departure<'_> {
         let (domain, peer) = (&self.guest.domain, self.settings.peer_name());
         let memory_bytes = memory_of(self.board, self.resource);
         let guest = SourceGuest {
-            libvirt: own_libvirt(self.settings),
-            domain,
+            domain: self.settings.libvirt().domain(domain),
             record: JobRecord::of(self.settings, domain, self.pid),
             memory_bytes,
         };

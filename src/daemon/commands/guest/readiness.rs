@@ -169,7 +169,7 @@ pub(crate) fn answer_readiness(
         }
         ReadinessStep::MigrationSource { domains } => {
             let domains: Vec<_> = domains.iter().map(String::as_str).collect();
-            let source = HostCheck::new(settings).libvirt.describe(&domains);
+            let source = HostCheck::new(settings).describe(&domains);
             let source = source.map_err(|fault| libvirt_failed(settings, &fault))?;
             Ok(Reply::MigrationSource(Box::new(source)))
         }

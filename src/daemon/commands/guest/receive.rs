@@ -24,11 +24,9 @@ use crate::daemon::shard::api::{MigrationSide, Shards};
 use crate::daemon::state::board::{Board, BoardState, GuestBoard, Presence};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadHandle;
-use crate::daemon::workloads::hypervisor::activate_disks;
 use twinblk_control::controller::Automation;
 use twinblk_control::guests::{Arrival, Stop};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::Libvirt;
 
 /// How long the answer to one release may take: this node has to serve, and libvirt to resume the guest.
 pub(crate) const RELEASE_PATIENCE: Duration = Duration::from_secs(10);
@@ -215,12 +213,11 @@ pub(crate) fn release_guest(
 /// A guest that is resumed activates its disks itself.
 fn activate_if_paused(settings: &Settings, board: &Board, resource: &ResourceConfig) {
     let received = board.read(|board| board.known(resource.id()).guest.received);
-    let libvirt = Libvirt::of(settings.config().node(settings.node()));
     if let Some(guest) = &resource.guest
         && received.is_some_and(|it| it.stays_paused)
-        && let Err(fault) = activate_disks(&libvirt, &guest.domain)
+        && let Err(error) = settings.libvirt().domain(&guest.domain).activate_disks()
     {
-        let (resource, why) = (&resource.name, guest_fault(&fault));
+        let (resource, why) = (&resource.name, guest_fault(&error.into()));
         tracing::warn!(
             resource,
             "its paused guest has inactive disks; resume it before a move or a resize: {why}"

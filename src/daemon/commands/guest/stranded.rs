@@ -9,7 +9,6 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_control::guests::risk::{Management, OnDisconnect};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::libvirt::Libvirt;
 
 /// Refuses to move `resource` while a domain of libvirt would stay behind and get I/O errors. A pause would not help,
 /// since a guest never gets back a volume that was served elsewhere.
@@ -19,7 +18,7 @@ pub(crate) fn check_stranded_guests(
     resource: &ResourceConfig,
     what: impl FnOnce() -> String,
 ) -> Result<(), ErrorReport> {
-    let libvirt = Libvirt::of(settings.config().node(settings.node()));
+    let libvirt = settings.libvirt();
     let uses = VolumeUse::all(settings, board).into_iter();
     let stranded = uses
         .filter(|used| used.resource.name == resource.name)

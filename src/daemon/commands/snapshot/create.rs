@@ -34,7 +34,7 @@ use crate::daemon::state::replicas::differs;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 use twinblk_control::guests::condition::Action;
 use twinblk_host::config::vhost_path;
-use twinblk_host::libvirt::AGENT_TIMEOUT;
+use twinblk_host::wait::Timeout;
 
 /// `timeout`: for each step that the guest waits for.
 pub(super) fn create(
@@ -53,7 +53,7 @@ pub(super) fn create(
         it,
         new,
         timeout: timeout.unwrap_or(ORDER_TIMEOUT),
-        freeze_timeout: timeout.unwrap_or(AGENT_TIMEOUT),
+        freeze_timeout: timeout.unwrap_or(Timeout::Storage.get()),
         prepared: Vec::new(),
     };
     let outcome = next_id(it).and_then(|id| {

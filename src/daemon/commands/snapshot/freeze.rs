@@ -10,8 +10,8 @@ use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::operations;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::progress::Voice;
-use crate::daemon::workloads::hypervisor::GuestAgent;
 use twinblk_control::guests::Fault;
+use twinblk_control::guests::condition::Action;
 use twinblk_host::libvirt::{FreezeError, LibvirtError};
 
 /// Runs `take` while the guest's filesystems are frozen, if a guest with an agent runs here.
@@ -31,15 +31,15 @@ pub(super) fn while_frozen(
             "check the agent in the guest, or take a crash-consistent snapshot with --no-freeze";
         ErrorReport::new(ErrorId::SnapshotFailed, what, why).next(next)
     };
-    let own = it.settings.config().node(it.settings.node());
-    let agent = GuestAgent::new(own.map_or("", |it| &it.libvirt), domain);
-    if !agent.is_connected().map_err(|it| refusal(cause(&it)))? {
+    let guest = it.settings.libvirt().domain(domain);
+    let has_agent = guest.can_ask_agent(Action::Snapshot);
+    if !has_agent.map_err(|error| refusal(cause(&error.into())))? {
         return take().map(|()| Consistency::Crash);
     }
     let thaw = Undo::new(UndoAction::Thaw, domain);
     let debt = operations::owe(it.settings, it.board, &it.resource.name, thaw)
         .map_err(|it| refusal(it.why))?;
-    let taken = match agent.freeze(timeout) {
+    let taken = match guest.freeze(timeout) {
         Ok(()) => take(),
         // A thaw could spoil the snapshot of whoever has frozen it.
         Err(FreezeError::Refused(error)) if !debt.was_owed() => {
@@ -51,7 +51,7 @@ pub(super) fn while_frozen(
             return Err(refusal(cause(&Fault::TimedOut)));
         }
         // It was shutting down by itself, or has crashed.
-        Err(_) if agent.is_guest_off() => {
+        Err(_) if guest.has_ended() => {
             debt.settle();
             return take().map(|()| Consistency::Crash);
         }
@@ -59,16 +59,16 @@ pub(super) fn while_frozen(
             Err(refusal(cause(&error.into())))
         }
     };
-    let consistency = match agent.thaw().err().filter(|_| !agent.is_guest_off()) {
+    let consistency = match guest.thaw().err().filter(|_| !guest.has_ended()) {
         None => {
             debt.settle();
             Consistency::Filesystem
         }
         // Windows thaws itself after ten seconds, and then its agent reports an error.
-        Some(fault) => {
+        Some(error) => {
             voice.tell(format!(
                 "the filesystems of {domain} may still be frozen: {}",
-                cause(&fault)
+                cause(&error.into())
             ));
             Consistency::Crash
         }

@@ -20,6 +20,7 @@ use replicator::types::{
 use super::add::adjust_there;
 use super::resize::{check_may_resize, room_here, room_there, snapshot_of};
 use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
 use crate::daemon::commands::node::adjust::{adjust, read_files};
 use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::resync::verify::until_in_sync;
@@ -35,10 +36,11 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshot_board::SnapshotWork;
-use crate::daemon::workloads::hypervisor;
 use twinblk_control::controller::Order;
-use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::names_export;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::libvirt::defined::{Defined, definitions, reported};
+use twinblk_host::libvirt::{LibvirtError, Xml};
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
@@ -519,16 +521,15 @@ fn users_of(
     let processes = shard::guests_on_record(&socket, in_row).into_iter();
     let processes = processes.map(|it| format!("{it} has it"));
     let export = format!("{name}/{}", resource.volumes[place].id.0);
-    let libvirt = settings
-        .config()
-        .node(settings.node())
-        .map(|it| it.libvirt.as_str());
-    let (known, fault) = libvirt.map_or_else(Default::default, |uri| {
-        hypervisor::guests_with(uri, &export)
-    });
-    let guest = resource.guest.as_ref();
-    let is_libvirt_guest = guest.is_some_and(|it| it.qemu.is_none() && it.service.is_none());
-    let guests = possible_guests(known, fault, is_libvirt_guest);
+    // A guest's definition may have changed since it was started or saved.
+    let (libvirt, kinds) = (settings.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
+    let defined = match reported(&libvirt, &kinds) {
+        Err(error @ LibvirtError::TimedOut { .. }) => Err(error),
+        // Unless the resource has a libvirt guest, its host may run no libvirt.
+        Err(_) if libvirt_domain(resource).is_none() => definitions(&libvirt, &kinds),
+        defined => defined,
+    };
+    let guests = guests_with(defined, &export);
     let clients = board.read(|board| {
         let clients = board
             .shard_state(resource.id())
@@ -543,18 +544,20 @@ fn users_of(
     processes.chain(guests).chain(clients).collect()
 }
 
-/// The `known` guests, and a line for those that a `fault` may hide. Unless the resource has a libvirt guest, its host
-/// may lack libvirt; but one that times out is there.
-fn possible_guests(
-    mut known: Vec<String>,
-    fault: Option<Fault>,
-    is_libvirt_guest: bool,
-) -> Vec<String> {
-    if let Some(fault) = fault.filter(|fault| is_libvirt_guest || *fault == Fault::TimedOut) {
-        let why = errors::guest_fault(&fault);
-        known.push(format!("libvirt does not say which guests have it ({why})"));
+/// Why the guests of this host keep `export` from being removed.
+fn guests_with(defined: Result<Vec<Defined>, LibvirtError>, export: &str) -> Vec<String> {
+    let describe = |Defined { domain, kind, xml }| {
+        let how = match kind {
+            Xml::Next | Xml::Editable => "is defined",
+            Xml::Live => "runs",
+            Xml::Saved => "was saved",
+        };
+        names_export(&xml, export).then(|| format!("the guest {domain} {how} with it"))
+    };
+    match defined.map_err(|error| errors::guest_fault(&error.into())) {
+        Ok(all) => all.into_iter().filter_map(describe).collect(),
+        Err(why) => vec![format!("libvirt does not say which guests have it ({why})")],
     }
-    known
 }
 
 // --- It leaves ---------------------------------------------------------------------------
@@ -705,12 +708,32 @@ mod tests {
 
     #[test]
     fn unknown_never_permits_deleting_a_volume() {
-        for is_libvirt_guest in [false, true] {
-            test_common::assert_unknown_never_permits(|[is_unused]| {
-                let known = Vec::from_iter((is_unused == Some(false)).then(|| "web".to_owned()));
-                let fault = is_unused.is_none().then_some(Fault::TimedOut);
-                possible_guests(known, fault, is_libvirt_guest).is_empty()
-            });
-        }
+        test_common::assert_unknown_never_permits(|[is_unused]| {
+            let guests =
+                is_unused.map(|is_unused| vec![defined(("web", Xml::Next, u16::from(!is_unused)))]);
+            guests_with(guests.ok_or(LibvirtError::Incomplete), "vm-db/1").is_empty()
+        });
+    }
+
+    fn defined((domain, kind, volume): (&str, Xml, u16)) -> Defined {
+        let xml = format!("<source protocol='nbd' name='vm-db/{volume}'/>");
+        let domain = domain.to_owned();
+        Defined { domain, kind, xml }
+    }
+
+    #[test]
+    fn a_guest_has_a_disk_that_its_definition_lacks() {
+        let all = [
+            ("db", Xml::Next, 1),
+            ("web", Xml::Next, 0),
+            ("web", Xml::Live, 1),
+            ("mail", Xml::Saved, 1),
+        ];
+        let users = [
+            "the guest db is defined with it",
+            "the guest web runs with it",
+            "the guest mail was saved with it",
+        ];
+        assert_eq!(guests_with(Ok(all.map(defined).into()), "vm-db/1"), users);
     }
 }

@@ -20,10 +20,12 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_disks::is_disconnected;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::hypervisor::GuestMonitor;
+use crate::daemon::workloads::hypervisor::block_resize::{resize_node, smaller_nodes};
+use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition};
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::qemu_disks::QemuMonitor;
 
 /// How long QEMU may take to connect again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,12 +50,9 @@ pub(crate) fn refresh_guest(
         })
     };
     let pid = process();
-    let node = settings.config().node(settings.node());
     // The block device of a service follows by itself.
     let guest = resource.guest.as_ref().filter(|it| it.service.is_none());
-    let (Some(guest), Some(pid), Some(node), Some(place)) =
-        (guest, pid, node, row.place(VolumeId(volume)))
-    else {
+    let (Some(guest), Some(pid), Some(place)) = (guest, pid, row.place(VolumeId(volume))) else {
         return done(false, format!("no guest with {name}/{volume} runs here"));
     };
     let total = BlockCount(snapshot_of(board, resource)?.size_blocks.unwrap_or(0));
@@ -68,13 +67,10 @@ pub(crate) fn refresh_guest(
             resource.name
         ))
     };
-    let monitor = GuestMonitor {
-        guest,
-        libvirt: &node.libvirt,
-    };
+    let monitor = Control::of(guest, &settings.libvirt());
     // A guest that shuts down by itself meanwhile has the new size at its next start.
     let has_ended = || process() != Some(pid);
-    let nodes = monitor.smaller_nodes(&exports, size).map_err(failed)?;
+    let nodes = smaller_nodes(&monitor, &exports, size).map_err(failed)?;
     if nodes.is_empty() {
         return done(
             false,
@@ -82,7 +78,7 @@ pub(crate) fn refresh_guest(
         );
     }
     // A pause that an operator has made stays.
-    let debt = match monitor.is_running().map_err(failed)? {
+    let debt = match monitor.is_executing().map_err(failed)? {
         true => Some(owe(
             settings,
             board,
@@ -93,7 +89,7 @@ pub(crate) fn refresh_guest(
     };
     let show_size = || {
         if debt.is_some() {
-            monitor.pause()?;
+            monitor.command("stop")?;
         }
         shards.send(ShardCommand::Reconnect {
             resource: resource.id(),
@@ -101,14 +97,15 @@ pub(crate) fn refresh_guest(
             pid,
         });
         // The old connection may still serve the first try.
-        (nodes.iter()).try_for_each(|node| retry(board, has_ended, || monitor.resize(node, size)))
+        (nodes.iter())
+            .try_for_each(|node| retry(board, has_ended, || resize_node(&monitor, node, size)))
     };
     let shown = show_size();
     // A guest without its connection stays paused, and a monitor takes the debt over.
     if let Some(debt) =
         debt.filter(|_| shown.is_ok() || !board.read(|board| is_disconnected(board, resource.id())))
     {
-        retry(board, has_ended, || monitor.resume()).map_err(|fault| {
+        retry(board, has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
             ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))
                 .next(format!("the daemon keeps trying: twinadm status {name}"))

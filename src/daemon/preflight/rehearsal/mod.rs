@@ -22,6 +22,7 @@ use crate::daemon::state::process_status::Need;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::wait::fixed;
 
 /// Environment variable with the [`Predecessor`] as JSON, for a rehearsal by the program that `reexec` would start.
 const PREDECESSOR: &str = "TWINBLK_PREDECESSOR";
@@ -31,9 +32,6 @@ const HELD_PORTS: &str = "TWINBLK_HELD_PORTS";
 
 /// How long to retry an address: another rehearsal may have it for a moment.
 const BIND_PATIENCE: Duration = Duration::from_millis(100);
-
-/// Leaves time for the rest within the timeout that `reexec` gives a rehearsal.
-const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a rehearsal needs to know of the daemon that runs.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,10 +188,9 @@ fn libvirt_shortfall(
     {
         return None;
     }
-    let error = Libvirt::new(uri)
-        .with_timeout(LIBVIRT_TIMEOUT)
-        .run(&["uri"])
-        .err()?;
+    // The error has to arrive before the step is given up.
+    let timeout = fixed::REHEARSAL_STEP * 9 / 10;
+    let error = Libvirt::new(uri).with_timeout(timeout).ping().err()?;
     let cause = ErrorReport::new(
         ErrorId::LibvirtFailed,
         format!("cannot connect to {uri}"),

@@ -4,10 +4,7 @@
 //! through QEMU's monitor (`qemu.rs`, `qmp.rs`). A live migration may take an hour, so the command that moves the resource
 //! waits for it, and not the guest's driver (`migration.rs`).
 
-mod activation;
-mod block_resize;
-pub(crate) mod domains;
-mod guest_agent;
+pub(crate) mod block_resize;
 pub(crate) mod guest_state;
 pub(crate) mod host_check;
 mod migration;
@@ -17,10 +14,6 @@ mod qmp;
 pub(crate) mod running_guest;
 pub(super) mod virsh;
 
-pub(crate) use activation::activate_disks;
-pub(crate) use block_resize::GuestMonitor;
-pub(crate) use guest_agent::GuestAgent;
 pub(crate) use migration::{
     Confirmed, JobRecord, LiveMigration, SourceGuest, memory_timeout, sockets,
 };
-pub(crate) use virsh::guests_with;

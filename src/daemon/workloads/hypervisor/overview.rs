@@ -14,9 +14,12 @@ use nix::sys::signal::Signal;
 use replicator::io::clock;
 use replicator::io::pidfd::PidFd;
 
-use super::virsh::Virsh;
+use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::workloads::backend::Answer;
+use twinblk_control::guests::condition::DomainStatus;
+use twinblk_control::guests::{DomainState, PauseReason};
+use twinblk_host::libvirt::Libvirt;
 
 /// Time for `virsh event` to begin to wait, which usually takes some hundredths of a second. In case it took longer,
 /// libvirt is asked a second time soon after the first one.
@@ -49,20 +52,21 @@ struct State {
 }
 
 impl Overview {
-    /// Starts the thread that asks the libvirt at `uri`. `domains` returns the names of the guests.
+    /// Starts the thread that asks `libvirt`. `domains` returns the names of the guests.
     pub(crate) fn start(
-        uri: &str,
+        libvirt: Libvirt,
         domains: impl Fn() -> Vec<String> + Send + 'static,
     ) -> io::Result<Arc<Self>> {
         let overview = Arc::new(Self::default());
-        let (own, virsh) = (Arc::clone(&overview), Virsh::of_host(uri));
+        let own = Arc::clone(&overview);
         let run = move || {
             let mut pause = PAUSE;
             while !own.stops_within(pause) {
                 let began = clock::now();
-                let events = (!domains().is_empty()).then(|| virsh.wait_for_event());
+                let events =
+                    (!domains().is_empty()).then(|| libvirt.await_lifecycle_event(tied_command));
                 if let Some(Ok(events)) = events {
-                    own.watch(events, || virsh.ask_about(&domains()));
+                    own.watch(events, || ask_about(&libvirt, &domains()));
                 }
                 pause = match clock::now().since(began) >= PAUSE_MAX {
                     true => Duration::ZERO,
@@ -135,13 +139,36 @@ impl Overview {
     }
 }
 
+/// A guest without an answer here is asked about separately.
+fn ask_about(libvirt: &Libvirt, domains: &[String]) -> Answers {
+    let at = clock::now();
+    let statuses = libvirt.statuses(domains).unwrap_or_default().into_iter();
+    let answers = statuses.filter_map(|(name, (status, xml))| {
+        let answer = Answer {
+            at,
+            status,
+            definition: xml.into(),
+        };
+        lasts(status).then_some((name, answer))
+    });
+    answers.collect()
+}
+
+/// Whether a status holds until libvirt's next event.
+fn lasts(status: DomainStatus) -> bool {
+    matches!(
+        status.state,
+        DomainState::Running | DomainState::Off(_) | DomainState::Paused(PauseReason::Other)
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use std::process::{Command, Stdio};
     use std::thread;
 
     use super::*;
-    use twinblk_control::guests::{DomainState, Ended};
+    use twinblk_control::guests::Ended;
 
     /// Ends when its input is closed, as `virsh event` does when a guest changes.
     fn events() -> Child {
@@ -157,6 +184,14 @@ mod tests {
             definition: "<domain/>".into(),
         };
         BTreeMap::from([("web".to_owned(), answer)])
+    }
+
+    #[test]
+    fn a_pause_without_a_reason_is_not_cached() {
+        let codes = [(1, 1), (5, 2), (3, 1), (3, 0)];
+        let cached =
+            codes.map(|(state, reason)| lasts(DomainStatus::of_codes(state, reason).unwrap()));
+        assert_eq!(cached, [true, true, true, false]);
     }
 
     #[test]

@@ -3,22 +3,19 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::qmp::Monitor;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::risk::{Management, OnDisconnect};
-use twinblk_host::config::ResourceConfig;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::disk_error_policy;
-use twinblk_host::libvirt::{Libvirt, REPLY_TIMEOUT, condition_of};
-use twinblk_host::qemu_disks::{DomainMonitor, QemuMonitor};
-
-/// Short, since a daemon that stops waits for it, and the command line usually has the answer, too.
-const DEFINITION_TIMEOUT: Duration = Duration::from_secs(3);
+use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_host::qemu_disks::QemuMonitor;
+use twinblk_host::wait::Timeout;
 
 /// A guest in relation to one resource whose volumes it uses.
 #[derive(Clone, Debug)]
@@ -89,20 +86,19 @@ impl RunningGuest {
 
     /// The behaviour of each of its disks on `resource`, of which it has opened `volume_count` volumes.
     pub(crate) fn disks(&self, resource: &str, volume_count: usize) -> Vec<OnDisconnect> {
-        self.defined_disks(&["dumpxml"], resource)
-            .unwrap_or_else(|| {
-                let mut disks = disk_error_policy::in_arguments(&self.arguments, resource);
-                // Without a monitor nothing could ever answer the question, or pause the guest.
-                if disks.len() < volume_count && self.control.is_some() {
-                    disks.push(OnDisconnect::Unknown);
-                }
-                disks
-            })
+        self.defined_disks(Xml::Live, resource).unwrap_or_else(|| {
+            let mut disks = disk_error_policy::in_arguments(&self.arguments, resource);
+            // Without a monitor nothing could ever answer the question, or pause the guest.
+            if disks.len() < volume_count && self.control.is_some() {
+                disks.push(OnDisconnect::Unknown);
+            }
+            disks
+        })
     }
 
     /// Whether libvirt will give its disks on `resource` the error policy `stop` at its next start.
     pub(crate) fn is_safe_after_restart(&self, resource: &str) -> bool {
-        let disks = self.defined_disks(&["dumpxml", "--inactive"], resource);
+        let disks = self.defined_disks(Xml::Next, resource);
         disks.is_some_and(|disks| disks.iter().all(|disk| *disk >= OnDisconnect::Pauses))
     }
 
@@ -110,44 +106,54 @@ impl RunningGuest {
         matches!(self.control, Some(Control::Libvirt { .. }))
     }
 
-    fn defined_disks(&self, verb: &[&str], resource: &str) -> Option<Vec<OnDisconnect>> {
+    fn defined_disks(&self, which: Xml, resource: &str) -> Option<Vec<OnDisconnect>> {
         let Some(Control::Libvirt { uri, uuid }) = &self.control else {
             return None;
         };
-        let libvirt = Libvirt::new(uri).with_timeout(DEFINITION_TIMEOUT);
-        disk_error_policy::in_definition(&libvirt.ask(verb, &[uuid]).ok()?, resource)
+        // A daemon that stops waits for this, and the command line usually has the answer, too.
+        let domain = Libvirt::new(uri).best_effort().domain(uuid);
+        disk_error_policy::in_definition(&domain.xml(which).ok()?, resource)
     }
 }
 
 impl Control {
+    /// That of a managed guest, whose name stands in for the UUID.
+    pub(crate) fn of(guest: &GuestConfig, libvirt: &Libvirt) -> Self {
+        match &guest.qemu {
+            Some(qemu) => Self::Qmp(qemu.monitor.clone()),
+            None => Self::Libvirt {
+                uri: libvirt.uri().to_owned(),
+                uuid: guest.domain.clone(),
+            },
+        }
+    }
+
     pub(crate) fn is_running(&self) -> Result<bool, Fault> {
         Ok(match self {
             Self::Libvirt { uri, uuid } => {
-                condition_of(&Libvirt::new(uri), uuid)? == Condition::Running
+                Libvirt::new(uri).domain(uuid).condition()? == Condition::Running
             }
-            Self::Qmp(_) => self.execute("query-status", &json!({}))?["running"] == true,
+            Self::Qmp(_) => self.is_executing()?,
         })
     }
 
     /// Returns once the guest has no request in flight.
     pub(crate) fn pause(&self) -> Result<(), Fault> {
-        self.change("suspend", "stop")
+        match self {
+            // libvirt knows no reason for a pause that bypasses it.
+            Self::Libvirt { uri, uuid } => Ok(Libvirt::new(uri).domain(uuid).pause()?),
+            Self::Qmp(_) => self.command("stop").map(drop),
+        }
     }
 
     /// Does nothing unless the guest is paused.
     pub(crate) fn resume(&self) -> Result<(), Fault> {
         // libvirt queues this question behind a pause that has timed out, but is still under way.
-        match self.execute("query-status", &json!({}))?["status"].as_str() {
-            Some("paused" | "io-error") => self.change("resume", "cont"),
-            _ => Ok(()),
-        }
-    }
-
-    /// libvirt has to make the change itself: it knows no reason for a pause that bypasses it.
-    fn change(&self, verb: &str, command: &str) -> Result<(), Fault> {
+        let state = self.command("query-status")?;
         match self {
-            Self::Libvirt { uri, uuid } => Ok(Libvirt::new(uri).ask(&[verb], &[uuid]).map(drop)?),
-            Self::Qmp(_) => self.execute(command, &json!({})).map(drop),
+            _ if !matches!(state["status"].as_str(), Some("paused" | "io-error")) => Ok(()),
+            Self::Libvirt { uri, uuid } => Ok(Libvirt::new(uri).domain(uuid).resume()?),
+            Self::Qmp(_) => self.command("cont").map(drop),
         }
     }
 }
@@ -155,12 +161,10 @@ impl Control {
 impl QemuMonitor for Control {
     fn execute(&self, command: &str, arguments: &Value) -> Result<Value, Fault> {
         match self {
-            Self::Libvirt { uri, uuid } => DomainMonitor {
-                libvirt: &Libvirt::new(uri),
-                domain: uuid,
+            Self::Libvirt { uri, uuid } => {
+                Libvirt::new(uri).domain(uuid).execute(command, arguments)
             }
-            .execute(command, arguments),
-            Self::Qmp(socket) => Monitor::open(socket, REPLY_TIMEOUT)
+            Self::Qmp(socket) => Monitor::open(socket, Timeout::Query.get())
                 .and_then(|mut monitor| monitor.ask(command, arguments))
                 .map_err(|error| Fault::Said(error.to_string())),
         }

@@ -120,9 +120,7 @@ pub(crate) fn start(
         let guests = guests.filter(|it| it.qemu.is_none() && it.service.is_none());
         guests.map(|guest| guest.domain.clone()).collect::<Vec<_>>()
     };
-    let own = settings.config().node(settings.node());
-    let uri = own.map(|it| it.libvirt.clone()).unwrap_or_default();
-    let overview = Overview::start(&uri, domains)?;
+    let overview = Overview::start(settings.libvirt(), domains)?;
     let mut run = Guests {
         _essential: PanicGuard::new(shutdown),
         settings: Arc::clone(settings),
@@ -136,10 +134,7 @@ pub(crate) fn start(
         timing: GuestTiming::of(timing),
         mailbox: Arc::clone(&mailbox),
         watched: BTreeMap::new(),
-        libvirt: Virsh {
-            overview: Arc::clone(&overview),
-            ..Virsh::of_host(&uri)
-        },
+        overview: Arc::clone(&overview),
         room: SharedRoom::new(guest_memory(settings)),
         warden_process: None,
         followed: None,
@@ -177,8 +172,7 @@ struct Guests {
     timing: GuestTiming,
     mailbox: Arc<Mailbox<Finished>>,
     watched: BTreeMap<ResourceId, Watched>,
-    /// This host's libvirt, without a domain.
-    libvirt: Virsh,
+    overview: Arc<Overview>,
     room: SharedRoom,
     /// The warden's process, once it was seen.
     warden_process: Option<PidFd>,
@@ -329,8 +323,8 @@ impl Guests {
                 continue;
             }
             let virsh = Virsh {
-                domain: guest.domain.clone(),
-                ..self.libvirt.clone()
+                domain: self.settings.libvirt().domain(&guest.domain),
+                overview: Arc::clone(&self.overview),
             };
             match Watched::start(self, resource, guest, virsh, since) {
                 Ok(one) => drop(self.watched.insert(id, one)),

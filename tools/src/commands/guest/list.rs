@@ -6,7 +6,7 @@ use serde_json::json;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Inventory, Source};
 use twinblk_host::config::Config;
-use twinblk_host::libvirt::{Libvirt, STATUS_VERB, status_in};
+use twinblk_host::libvirt::{Libvirt, Listed};
 
 use crate::client::local;
 use crate::context::{Context, Failure, Output};
@@ -40,12 +40,9 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
     let node = local::node_name(context, "guest list")?;
     let config = context.load_config()?.config;
     let libvirt = Libvirt::of(config.node(local::data_node(&config, &node)?));
-    let uuids = libvirt.run(&["list", "--all", "--uuid"])?;
-    let questions = (uuids.split_whitespace())
-        .flat_map(|uuid| [[&STATUS_VERB[..], &[uuid]].concat(), vec!["dumpxml", uuid]]);
-    let replies = libvirt.batch(&Vec::from_iter(questions))?;
-    let mut guests: Vec<_> = (replies.chunks_exact(2))
-        .filter_map(|it| guest(&config, &it[0], &it[1]))
+    let statuses = libvirt.statuses(&libvirt.uuids(Listed::All)?)?;
+    let mut guests: Vec<_> = (statuses.values())
+        .filter_map(|(status, xml)| guest(&config, status.condition, xml))
         .collect();
     guests.sort_by(|a, b| a.domain.cmp(&b.domain));
     match context.output {
@@ -62,9 +59,7 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
     Ok(exit::OK)
 }
 
-/// `None` for a domain that has vanished meanwhile.
-fn guest(config: &Config, status: &str, definition: &str) -> Option<Guest> {
-    let condition = status_in(status)?.condition;
+fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Guest> {
     let Inventory { name, disks, .. } = Inventory::of(definition).ok()?;
     let resource = config.resources.iter().find(|resource| {
         (resource.guest.as_ref()).is_some_and(|it| it.domain == name && it.service.is_none())

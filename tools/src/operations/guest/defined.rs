@@ -1,13 +1,13 @@
-//! Finds the guests of this host that are defined with an export, or with a snapshot of a disk.
+//! Finds the guests of this host that are defined with an export or with a snapshot of a disk, or were saved with a disk.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_control::guests::definition::{Source, sources};
 use twinblk_host::config::{Config, NodeConfig};
-use twinblk_host::libvirt::Libvirt;
-use twinblk_host::libvirt::defined::definitions;
+use twinblk_host::libvirt::defined::{Defined, definitions, uses};
+use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::overlay::lies_on;
 
 use crate::client::local;
@@ -24,12 +24,9 @@ pub(crate) fn defined_with_export(
         Ok(sources) => sources.iter().any(|it| is_export_of(it, name)),
         Err(_) => text.contains(&format!("'{name}'")) || text.contains(&socket),
     };
-    let mut others = definitions(&libvirt)?
-        .into_iter()
-        .filter(|(domain, _)| domain != own);
-    Ok(others
-        .find(|(_, text)| has_it(text))
-        .map(|(domain, _)| domain))
+    let mut all = definitions(&libvirt, &[Xml::Next, Xml::Live])?.into_iter();
+    let other = all.find(|guest| guest.domain != own && has_it(&guest.xml));
+    Ok(other.map(|guest| guest.domain))
 }
 
 /// Whether `source` is a volume of `resource`, by the name of the export or by the resource's socket.
@@ -55,29 +52,45 @@ pub(crate) fn check_no_snapshot(
     disk: &Path,
 ) -> Result<(), ErrorReport> {
     let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
-    let snapshot = definitions(&libvirt)?
-        .into_iter()
-        .find_map(|(domain, text)| {
-            let sources = sources(&text).ok()?;
-            let mut paths = sources.iter().filter_map(|it| libvirt.path_of(it));
-            let file: PathBuf = paths.find(|path| lies_on(path, disk))?;
-            Some((domain, file))
-        });
-    let Some((domain, file)) = snapshot else {
-        return Ok(());
-    };
-    let (disk, file) = (disk.display(), file.to_string_lossy());
-    let what = format!("{disk} is not the newest disk of {domain}");
-    let why = format!(
-        "since a snapshot {domain} writes to {file}, and {disk} has the data from before it"
-    );
-    Err(ErrorReport::new(ErrorId::GuestDiskUnfit, what, why)
-        .next(format!(
-            "to merge both, with {domain} shut off: qemu-img commit {}",
-            quoted(&file)
-        ))
-        .next(format!(
-            "then give it {disk} again: virsh edit {}",
-            quoted(&domain)
-        )))
+    for Defined { domain, xml, .. } in definitions(&libvirt, &[Xml::Next, Xml::Live])? {
+        let paths = libvirt.paths_of(&sources(&xml).unwrap_or_default())?;
+        let Some(file) = paths.iter().find(|path| lies_on(path, disk)) else {
+            continue;
+        };
+        let (disk, file) = (disk.display(), file.to_string_lossy());
+        let what = format!("{disk} is not the newest disk of {domain}");
+        let why = format!(
+            "since a snapshot {domain} writes to {file}, and {disk} has the data from before it"
+        );
+        return Err(ErrorReport::new(ErrorId::GuestDiskUnfit, what, why)
+            .next(format!(
+                "to merge both, with {domain} shut off: qemu-img commit {}",
+                quoted(&file)
+            ))
+            .next(format!(
+                "then give it {disk} again: virsh edit {}",
+                quoted(&domain)
+            )));
+    }
+    Ok(())
+}
+
+/// Refuses a disk that a saved guest of this host would be restored with, whatever its definition says now.
+pub(crate) fn check_not_saved(config: &Config, node: &str, disk: &Path) -> Result<(), ErrorReport> {
+    let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
+    for Defined { domain, xml, .. } in definitions(&libvirt, &[Xml::Saved])? {
+        if uses(&libvirt, &xml, disk)? {
+            let what = format!("{} is in use", disk.display());
+            let why = format!(
+                "{domain} was saved while it used this disk, and will use it again when it is started"
+            );
+            let domain = quoted(&domain);
+            return Err(ErrorReport::new(ErrorId::DeviceInUse, what, why)
+                .next(format!("virsh start {domain}, then shut it down"))
+                .next(format!(
+                    "or, to discard its memory: virsh managedsave-remove {domain}"
+                )));
+        }
+    }
+    Ok(())
 }

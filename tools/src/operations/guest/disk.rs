@@ -10,7 +10,7 @@ use twinblk_control::guests::definition::{
     Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
 };
 use twinblk_host::config::{Config, is_no_domain_name};
-use twinblk_host::libvirt::{Libvirt, condition_of};
+use twinblk_host::libvirt::{Domain, Libvirt, Xml};
 
 use super::{settle, with_storage};
 use crate::cli::GuestDisk;
@@ -19,15 +19,13 @@ use crate::client::orders::unexpected;
 use crate::context::Context;
 use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
-/// Arguments for a definition with its passwords, since it is written back.
-pub(crate) const DEFINITION: [&str; 3] = ["dumpxml", "--inactive", "--security-info"];
-
 /// A guest's disk as libvirt has it.
 pub(crate) struct Found<'a> {
     pub(crate) libvirt: Libvirt,
     pub(crate) disk: &'a GuestDisk,
     /// The disk as the domain will be started next.
     pub(crate) defined: Disk,
+    path: Option<PathBuf>,
     /// XML of the domain as it will be started next.
     definition: String,
     /// XML of the domain while it has a QEMU, even a paused, sleeping or crashed one.
@@ -52,7 +50,7 @@ impl<'a> Found<'a> {
             ));
         }
         settle(context, &libvirt, domain, Action::Protect)?;
-        let definition = libvirt.ask(&DEFINITION, &[domain])?;
+        let definition = libvirt.domain(domain).xml(Xml::Editable)?;
         if let Err(error) = check_xml(&definition) {
             let what = format!("the definition of {domain} cannot be read");
             return Err(ErrorReport::new(
@@ -67,11 +65,12 @@ impl<'a> Found<'a> {
             let report = ErrorReport::new(ErrorId::NoSuchGuest, what, why);
             return Err(report.next(format!("virsh domblklist {}", quoted(domain))));
         };
-        let running = match condition_of(&libvirt, domain)? {
+        let running = match libvirt.domain(domain).condition()? {
             Condition::Off => None,
-            _ => Some(libvirt.ask(&["dumpxml"], &[domain])?),
+            _ => Some(libvirt.domain(domain).xml(Xml::Live)?),
         };
         let found = Self {
+            path: libvirt.paths_of(defined.top.source.as_slice())?.pop(),
             libvirt,
             disk,
             defined,
@@ -115,7 +114,7 @@ impl<'a> Found<'a> {
 
     /// The device or file that the disk is stored on, if it is not on a server.
     pub(crate) fn path(&self) -> Option<PathBuf> {
-        self.libvirt.path_of(self.defined.top.source.as_ref()?)
+        self.path.clone()
     }
 
     /// Whether the disk is stored on the export `name` of the daemon at `socket`.
@@ -136,18 +135,11 @@ impl<'a> Found<'a> {
 
     /// Length of the disk in bytes, as the guest sees it.
     pub(crate) fn len(&self) -> Result<u64, ErrorReport> {
-        let words = [self.disk.domain.as_str(), self.disk.target.as_str()];
-        let said = self.libvirt.ask(&["domblkinfo"], &words)?;
-        let mut lines = said
-            .lines()
-            .filter_map(|line| line.strip_prefix("Capacity:"));
-        let len = lines.next().and_then(|text| text.trim().parse().ok());
-        len.ok_or_else(|| {
-            unfit(
-                &format!("{} has no length", self.name()),
-                "virsh does not report it",
-            )
-        })
+        Ok(self.domain().capacity(&self.disk.target)?)
+    }
+
+    fn domain(&self) -> Domain {
+        self.libvirt.domain(&self.disk.domain)
     }
 
     pub(crate) fn must_run(&self, otherwise: &str) -> Result<(), ErrorReport> {
@@ -178,15 +170,10 @@ impl<'a> Found<'a> {
     /// Refuses a guest whose memory was saved: the memory belongs to the old disk, and libvirt restores both
     /// together.
     pub(crate) fn must_start_anew(&self) -> Result<(), ErrorReport> {
-        let domain = self.disk.domain.as_str();
-        let said = self.libvirt.ask(&["dominfo"], &[domain])?;
-        let mut lines = said
-            .lines()
-            .filter_map(|line| line.strip_prefix("Managed save:"));
-        if lines.next().is_none_or(|it| it.trim() != "yes") {
+        if !self.domain().has_managed_save()? {
             return Ok(());
         }
-        let domain = quoted(domain);
+        let domain = quoted(&self.disk.domain);
         let what = format!("{} stays as it is", self.name());
         let why = "the guest's memory was saved, and it will continue from there with its old disk";
         Err(unfit(&what, why)
@@ -199,20 +186,26 @@ impl<'a> Found<'a> {
     }
 
     /// Copies the disk to `backing` while the guest writes, then lets the guest go on with the copy.
-    pub(crate) fn copy_to(&self, backing: &Backing) -> Result<(), ErrorReport> {
-        let GuestDisk { domain, target } = self.disk;
+    /// `if_incomplete` is the advice for a guest that is known to be still on its old disk.
+    pub(crate) fn copy_to(
+        &self,
+        backing: &Backing,
+        if_incomplete: String,
+    ) -> Result<(), ErrorReport> {
+        let (domain, target) = (self.domain(), &self.disk.target);
         let disk = disk_with(&self.definition, target).ok_or_else(unexpected)?;
-        let disk = self.with_copy(disk, backing)?;
-        let copied = copy_and_pivot(&self.libvirt, domain, target, &disk);
-        copied.or_else(|report| {
-            // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
-            let now = self.libvirt.ask(&["dumpxml"], &[domain]).ok();
-            let now = now.and_then(|definition| behind(&definition, target));
-            match now.is_some() && now != self.behind() {
-                true => Ok(()),
-                false => Err(report),
-            }
-        })
+        let Err(report) = copy_and_pivot(&domain, target, &self.with_copy(disk, backing)?) else {
+            return Ok(());
+        };
+        // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
+        match domain.xml(Xml::Live).map(|xml| behind(&xml, target)) {
+        Ok(now) if now.is_some() && now != self.behind() => Ok(()),
+        Ok(_) => Err(report.next(if_incomplete)),
+        Err(_) => Err(report.next(format!(
+            "keep both disks, since the guest may already use the copy; once libvirt answers: virsh domblklist {}",
+            quoted(domain.name())
+        ))),
+    }
     }
 
     /// Changes the definition so that the guest is next started with `backing`, which has the same bytes as the old
@@ -226,7 +219,7 @@ impl<'a> Found<'a> {
     pub(crate) fn define_copy(&self, backing: &Backing) -> Result<(), ErrorReport> {
         // The copy may have taken hours. libvirt has put the new disk into the definition itself, but not how to open
         // it.
-        let definition = self.libvirt.ask(&DEFINITION, &[&self.disk.domain])?;
+        let definition = self.domain().xml(Xml::Editable)?;
         Ok(self
             .libvirt
             .define(&self.with_copy(&definition, backing)?)?)
@@ -269,16 +262,9 @@ pub(crate) fn unfit(what: &str, why: &str) -> ErrorReport {
 }
 
 /// Shows the progress of the copy on a terminal, and lets Ctrl-C cancel it.
-fn copy_and_pivot(
-    libvirt: &Libvirt,
-    domain: &str,
-    target: &str,
-    disk: &str,
-) -> Result<(), ErrorReport> {
+fn copy_and_pivot(domain: &Domain, target: &str, disk: &str) -> Result<(), ErrorReport> {
     let progress = io::stderr().is_terminal().then(|| io::stderr().into());
-    match left_to_child(|| {
-        libvirt.copy_and_pivot(domain, target, disk, progress, spawn_interruptible)
-    }) {
+    match left_to_child(|| domain.copy_and_pivot(target, disk, progress, spawn_interruptible)) {
         (Err(error), true) => Err(ErrorReport {
             why: "it was interrupted".to_owned(),
             exit: exit::INTERRUPTED,

@@ -8,7 +8,6 @@ use std::path::Path;
 
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
-use twinblk_control::guests::definition::Source;
 use twinblk_host::disk_users::is_same;
 use twinblk_host::overlay::{lies_on, open_image};
 
@@ -56,13 +55,19 @@ pub(crate) fn format_of(
             format!("its <source> has <{element}>, without which the guest would see other data");
         return Err(unfit(&what, &why).next(format!("change the source by hand: {edit}")));
     }
-    let is_new = |source: &Source| {
-        let path = found.libvirt.path_of(source);
-        new.resource.is_some_and(|name| is_export_of(source, name))
+    let mut as_layer = None;
+    for layer in &disk.beneath {
+        let Some(source) = &layer.source else {
+            continue;
+        };
+        let path = found.libvirt.path_of(source)?;
+        if new.resource.is_some_and(|name| is_export_of(source, name))
             || path.is_some_and(|path| is_same(&path, new.data))
-    };
-    let mut chain = disk.beneath.iter();
-    let format = match chain.find(|it| it.source.as_ref().is_some_and(is_new)) {
+        {
+            as_layer.get_or_insert(layer);
+        }
+    }
+    let format = match as_layer {
         Some(layer) => &layer.format,
         None if found.path().is_some_and(|top| lies_on(&top, new.data)) => "raw",
         None => &disk.top.format,

@@ -1,9 +1,9 @@
 //! What operations share about libvirt guests: their disks, and the XML that names a volume.
 
+pub(crate) mod block_jobs;
 pub(crate) mod defined;
 pub(crate) mod disk;
 pub(crate) mod format;
-mod saved;
 mod settle;
 pub(crate) mod vhost_user;
 
@@ -18,9 +18,8 @@ use twinblk_host::config::Config;
 use twinblk_host::disk_users::is_device;
 use twinblk_host::libvirt::Libvirt;
 
-pub(crate) use self::defined::check_no_snapshot;
+pub(crate) use self::defined::{check_no_snapshot, check_not_saved};
 pub(crate) use self::format::image_format;
-pub(crate) use self::saved::check_not_saved;
 pub(crate) use self::settle::settle;
 use crate::client::local;
 use crate::context::Context;

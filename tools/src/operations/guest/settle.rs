@@ -11,23 +11,14 @@ use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus, Verb}
 use replicator::types::{GuestPhase, Role};
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
-use twinblk_host::libvirt::{Libvirt, condition_of};
+use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
-    DomainMonitor, Export, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
+    Export, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
 };
+use twinblk_host::wait::{Timeout, Wait, scaled};
 
 use crate::client::ask_status_within;
 use crate::context::Context;
-use crate::context::clock::{Deadline, POLL, pause};
-
-/// libvirt answers nothing about a domain while it waits for its QEMU to exit, which it does for up to 40 s.
-const EXIT_REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// From the end of a guest's process until the daemon knows how it ended, it shows the guest as starting.
-const STARTING_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Longest pause between two attempts. Each is a process.
-const POLL_MAX: Duration = Duration::from_secs(1);
 
 /// Returns when `action` can go on. The guest is neither resumed nor woken. A dry run does not wait.
 pub(crate) fn settle(
@@ -39,33 +30,32 @@ pub(crate) fn settle(
     if context.dry_run {
         return Ok(());
     }
-    let patient = libvirt.with_timeout(EXIT_REPLY_TIMEOUT);
-    let deadline = Deadline::after(context.timeout.or(Some(END_TIMEOUT)));
-    let (mut interval, mut start_deadline) = (POLL, None);
+    // libvirt answers nothing about a domain while it waits for its QEMU to exit, which it does for up to 40 s.
+    let patient = libvirt.with_timeout(Timeout::Change).domain(domain);
+    let mut wait = Wait::new(context.timeout.unwrap_or(scaled(END_TIMEOUT))).slow();
+    let (mut start_wait, mut was_told) = (None, false);
     loop {
-        let (condition, resources) = (condition_of(&patient, domain)?, resources(context));
-        let is_starting =
-            guest_in(&resources, domain).is_some_and(|guest| guest.phase() == GuestPhase::Starting);
-        let awaits_start = is_starting
-            && !start_deadline
-                .get_or_insert_with(|| Deadline::after(Some(STARTING_TIMEOUT)))
-                .is_over();
+        let (condition, resources) = (patient.condition()?, resources(context));
+        // From the end of a guest's process until the daemon knows how it ended, it shows the guest as starting.
+        if guest_in(&resources, domain).is_some_and(|guest| guest.phase() == GuestPhase::Starting) {
+            let start_wait = start_wait.get_or_insert_with(|| Wait::new(Timeout::Query).slow());
+            if start_wait.pause().is_ok() {
+                continue;
+            }
+        }
         match treatment(with_status(condition, domain, &resources), action) {
-            _ if awaits_start => {}
             Treatment::Offline => return Ok(()),
-            Treatment::AwaitOff if deadline.is_over() => {
-                let what = format!("{domain} is left as it is");
-                let report = ErrorReport::new(ErrorId::TimedOut, what, "it is still shutting down");
-                return Err(report.next("run the command again, or give it a longer --timeout"));
-            }
-            Treatment::AwaitOff if interval == POLL => {
-                context.tell(&format!("waiting until {domain} has shut down"))
-            }
             Treatment::AwaitOff => {}
             _ => return reconnect(context, libvirt, domain),
         }
-        pause(interval);
-        interval = POLL_MAX.min(interval * 2);
+        if !std::mem::replace(&mut was_told, true) {
+            context.tell(&format!("waiting until {domain} has shut down"));
+        }
+        if wait.pause().is_err() {
+            let what = format!("{domain} is left as it is");
+            let report = ErrorReport::new(ErrorId::TimedOut, what, "it is still shutting down");
+            return Err(report.next("run the command again, or give it a longer --timeout"));
+        }
     }
 }
 
@@ -120,27 +110,22 @@ fn reconnect(context: &Context, libvirt: &Libvirt, domain: &str) -> Result<(), E
         Fault::Said(why) => refusal(why),
         _ => refusal("its QEMU does not answer".to_owned()),
     };
-    let monitor = DomainMonitor { libvirt, domain };
-    let mut exports = exports_without_delay(&libvirt.ask(&["dumpxml"], &[domain])?);
-    let (deadline, mut interval) = (Deadline::after(Some(RECONNECT_TIMEOUT)), POLL);
+    let monitor = libvirt.domain(domain);
+    let mut exports = exports_without_delay(&monitor.xml(Xml::Live)?);
+    let mut wait = Wait::new(scaled(RECONNECT_TIMEOUT)).slow();
     while !exports.is_empty() {
         let resources = resources(context);
         exports.retain(|export| is_unconnected(export, &resources));
         let Some(Export { name, .. }) = exports.first() else {
             break;
         };
-        if deadline.is_over() {
-            return Err(refusal(format!(
-                "its QEMU does not connect to {name} again"
-            )));
-        }
         for node in nbd_nodes(&monitor).map_err(failed)? {
             if exports.iter().any(|export| export.name == node.export.name) {
                 read_node(&monitor, &node.name).map_err(failed)?;
             }
         }
-        pause(interval);
-        interval = POLL_MAX.min(interval * 2);
+        wait.pause()
+            .map_err(|_| refusal(format!("its QEMU does not connect to {name} again")))?;
     }
     Ok(())
 }

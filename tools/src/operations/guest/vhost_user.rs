@@ -6,10 +6,10 @@ use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use twinblk_control::guests::definition::{Backing, Inventory, VHOST_USER, escaped, shares_memory};
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::{Libvirt, Xml, if_defined};
 
 use super::defined::is_export_of;
-use super::disk::{DEFINITION, Found, unfit};
+use super::disk::{Found, unfit};
 use super::driver;
 use crate::client::orders::snapshot;
 use crate::context::Context;
@@ -127,9 +127,7 @@ pub(crate) fn check_unused(
     {
         let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|it| config.node(it)));
         // A guest that libvirt does not know needs nothing.
-        let defined = libvirt
-            .ask(&DEFINITION, &[&guest.domain])
-            .unwrap_or_default();
+        let defined = if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?.unwrap_or_default();
         let disks = Inventory::of(&defined).unwrap_or_default().disks;
         if disks
             .iter()

@@ -150,7 +150,7 @@ pub(crate) fn check_export_unused(
 
 /// Refuses a device or file that is another disk of the same guest.
 pub(crate) fn check_path_unused(found: &Found<'_>, path: &Path) -> Result<(), ErrorReport> {
-    match uses(&found.libvirt, &found.other_disks(), path) {
+    match uses(&found.libvirt, &found.other_disks(), path)? {
         true => Err(used_twice(found, &path.to_string_lossy())),
         false => Ok(()),
     }

@@ -158,7 +158,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
             "the guest continues on its old disk; the copy in {export} is incomplete: never `bind` it, but run this \
              command again"
         );
-        Ok(found.copy_to(&backing).map_err(|it| it.next(next))?)
+        Ok(found.copy_to(&backing, next)?)
     })?;
     if let Executed::DryRun(code) = executed {
         return Ok(code);
@@ -239,13 +239,14 @@ fn copy_out(
             let made = file.and_then(|it| it.set_len(len)).and_then(|()| sync_parent(&arguments.path));
             made.map_err(|error| path_failed(&arguments.path, &error))
         }
-        Step::CopyAndPivot => found.copy_to(&backing("raw")).map_err(|it| {
-            it.next(format!(
+        Step::CopyAndPivot => found.copy_to(
+            &backing("raw"),
+            format!(
                 "the guest continues on its old disk; the copy in {path} is incomplete: never `unbind` to it, but \
                  run this command again with --yes-overwrite={}",
                 quoted(&path)
-            ))
-        }),
+            ),
+        ),
         Step::Define => found.define_copy(&backing("raw")),
     }
     };

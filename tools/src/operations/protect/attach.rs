@@ -10,6 +10,7 @@ use replicator::admin::{ErrorId, ErrorReport, OperationKind};
 use twinblk_control::guests::condition::Action;
 use twinblk_control::guests::definition::{Source, WritableDisk, disk_with};
 use twinblk_host::config::GuestConfig;
+use twinblk_host::libvirt::Scope;
 
 use super::domain::Domain;
 use super::refusal::Refusal;
@@ -122,7 +123,8 @@ fn run(
                 let disk = disk(&volume, facts.socket(name).as_ref(), &target, reconnects());
                 hosts
                     .libvirt
-                    .attach("--config", facts.domain.uuid(), &target, &disk)
+                    .domain(facts.domain.uuid())
+                    .attach(Scope::Config, &target, &disk)
                     .map_err(ErrorReport::from)
             }
             Step::SendState => hosts.send_state(name, domain),
@@ -206,7 +208,7 @@ fn plug(hosts: &Hosts<'_>, domain: &Domain, target: &str) -> Result<(), ErrorRep
         return Ok(());
     };
     let disk = disk_with(&now.definition, target).ok_or_else(unexpected)?;
-    match libvirt.attach("--live", uuid, target, disk) {
+    match libvirt.domain(uuid).attach(Scope::Live, target, disk) {
         // It has shut down by itself meanwhile.
         Err(_) if matches!(lacking(), Ok(None)) => Ok(()),
         plugged => plugged.map_err(|error| {

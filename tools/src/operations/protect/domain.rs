@@ -3,10 +3,10 @@
 use std::fs;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk_control::guests::condition::{Condition, DomainStatus};
+use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Inventory, Source, WritableDisk};
 use twinblk_control::guests::{DomainState, Ended};
-use twinblk_host::libvirt::{Libvirt, LibvirtError, STATUS_VERB, status_in};
+use twinblk_host::libvirt::Libvirt;
 
 use super::image::Image;
 use super::refusal::Refusal;
@@ -34,32 +34,22 @@ pub(super) struct Domain {
 impl Domain {
     /// `name` may be its UUID.
     pub(super) fn read(libvirt: &Libvirt, name: &str) -> Result<Self, ErrorReport> {
-        let status = STATUS_VERB.join(" ");
-        let verbs = [
-            &status,
-            "dominfo",
-            "dumpxml",
-            "dumpxml --inactive --security-info",
-        ];
-        let [status, info, live_definition, definition] = libvirt.ask_each(verbs, name)?;
-        let DomainStatus {
-            condition, state, ..
-        } = status_in(&status).ok_or(LibvirtError::Incomplete)?;
-        let live = match condition {
+        let found = libvirt.domain(name).describe()?;
+        let live = match found.status.condition {
             Condition::Off => None,
-            _ => Some(inventory(libvirt, &live_definition)?),
+            _ => Some(inventory(libvirt, &found.live_xml)?),
         };
         Ok(Self {
-            condition,
-            has_shut_down: state == DomainState::Off(Ended::ByHand),
-            is_persistent: field(&info, "Persistent") == Some("yes"),
-            autostarts: field(&info, "Autostart") == Some("enable"),
-            has_saved_state: field(&info, "Managed save") == Some("yes"),
-            defined: inventory(libvirt, &definition)?,
-            definition,
+            condition: found.status.condition,
+            has_shut_down: found.status.state == DomainState::Off(Ended::ByHand),
+            is_persistent: found.is_persistent,
+            autostarts: found.autostarts,
+            has_saved_state: found.has_managed_save,
+            defined: inventory(libvirt, &found.editable_xml)?,
+            definition: found.editable_xml,
             live,
-            live_definition,
-            id: field(&info, "Id").and_then(|it| it.parse().ok()),
+            live_definition: found.live_xml,
+            id: found.id,
         })
     }
 
@@ -115,26 +105,21 @@ impl Domain {
 
     /// Length of a disk in bytes, as the guest sees it.
     pub(super) fn capacity(&self, libvirt: &Libvirt, target: &str) -> Result<u64, ErrorReport> {
-        let said = match self.disk(target) {
+        match self.disk(target) {
             // libvirt measures only the present disks of a domain that runs.
             None => {
                 let image = Image::of(self, target);
                 let edited = || Refusal::Edited(target.to_owned()).report(self.name());
-                return image.ok_or_else(edited)?.capacity();
+                image.ok_or_else(edited)?.capacity()
             }
             // libvirt does not look into pools for a domain that is off.
             Some(WritableDisk {
                 source: Some(Source::Path(path)),
                 is_pool_volume: true,
                 ..
-            }) if self.live.is_none() => libvirt.ask(&["vol-info", "--bytes"], &[path])?,
-            _ => libvirt.ask(&["domblkinfo"], &[self.uuid(), target])?,
-        };
-        let number = field(&said, "Capacity").and_then(|it| it.split(' ').next());
-        number.and_then(|it| it.parse().ok()).ok_or_else(|| {
-            let what = format!("{target} of {} has no length", self.name());
-            ErrorReport::new(ErrorId::LibvirtFailed, what, "virsh does not report it")
-        })
+            }) if self.live.is_none() => Ok(libvirt.volume_capacity(path)?),
+            _ => Ok(libvirt.domain(self.uuid()).capacity(target)?),
+        }
     }
 }
 
@@ -148,16 +133,10 @@ fn inventory(libvirt: &Libvirt, xml: &str) -> Result<Inventory, ErrorReport> {
         return Err(unreadable("libvirt has not printed it"));
     }
     for disk in inventory.disks.iter_mut().filter(|it| it.is_pool_volume) {
-        let path = disk.source.as_ref().and_then(|it| libvirt.path_of(it));
+        let path = libvirt.paths_of(disk.source.as_slice())?.pop();
         if let Some(path) = path.filter(|it| it.is_absolute()) {
             disk.source = Some(Source::Path(path.to_string_lossy().into_owned()));
         }
     }
     Ok(inventory)
-}
-
-/// The value of a line `NAME: VALUE`.
-fn field<'a>(said: &'a str, name: &str) -> Option<&'a str> {
-    let mut fields = said.lines().filter_map(|line| line.split_once(':'));
-    Some(fields.find(|(own, _)| *own == name)?.1.trim())
 }

@@ -30,7 +30,6 @@ use replicator::admin::{OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::Config;
-use twinblk_host::libvirt::condition_of;
 
 pub(crate) use self::attach::attach_volume;
 use self::domain::Domain;
@@ -165,7 +164,10 @@ fn run_release(
         hosts.here,
         quoted(name)
     ));
-    if matches!(condition_of(&hosts.libvirt, name), Ok(Condition::IoError)) {
+    if matches!(
+        hosts.libvirt.domain(name).condition(),
+        Ok(Condition::IoError)
+    ) {
         context.tell_result(&format!(
             "{name} is paused on an I/O error, and twinblk no longer resumes it: virsh resume {}",
             quoted(name)

@@ -1,19 +1,19 @@
-//! Carries out the actions of [`super::switchover`] with `virsh`.
+//! Carries out the actions of [`super::switchover`] through libvirt.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::BLOCK_LEN;
+use serde_json::json;
 use twinblk_control::guests::condition::{self, Condition};
 use twinblk_control::guests::definition::{
     Backing, Source, disk_with, with_volume_path, without_encryption,
 };
 use twinblk_host::config::sparse_marker;
 use twinblk_host::files::{create_dir_all, sync_parent};
-use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::{self, Libvirt, Scope, Start};
 
 use super::checkpoint::{Checkpoint, Direction, Hold};
 use super::domain::Domain;
@@ -24,26 +24,12 @@ use super::survey::Hosts;
 use super::switchover::{Action, Transfer, next_action};
 use crate::client::orders::unexpected;
 use crate::context::Context;
-use crate::context::clock::{POLL, pause};
 use crate::context::progress::CopyProgress;
 use crate::operations::guest::{
-    backing_of_export, backing_of_path, driver, reconnects, settle, with_storage,
+    backing_of_export, backing_of_path, block_jobs, driver, reconnects, settle, with_storage,
 };
 use crate::operations::replica::create_md::{failed, is_device};
 use crate::operations::task::Task;
-
-/// With synchronous writes a mirror becomes ready however fast the guest writes, and has no backlog at the pivot.
-const BLOCKCOPY: [&str; 6] = [
-    "blockcopy",
-    "--xml",
-    "/dev/stdin",
-    "--reuse-external",
-    "--transient-job",
-    "--synchronous-writes",
-];
-
-/// Longest pause between two questions about a copy. Each is a process.
-const POLL_MAX: Duration = Duration::from_secs(1);
 
 /// Moves the disks of one guest.
 pub(super) struct Mover<'a> {
@@ -148,7 +134,7 @@ impl<'a> Mover<'a> {
             }
             Action::Persist(target) => {
                 let disk = disk_with(&domain.live_definition, target).ok_or_else(unexpected)?;
-                Ok(self.libvirt.attach("--config", self.uuid, target, disk)?)
+                Ok(self.guest().attach(Scope::Config, target, disk)?)
             }
             Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
             Action::AwaitOff => settle(
@@ -163,9 +149,7 @@ impl<'a> Mover<'a> {
                     domain.name()
                 ));
                 self.note(Some(Hold::Started))?;
-                Ok(self
-                    .libvirt
-                    .change(&["start", "--paused"], &[self.uuid], "")?)
+                Ok(self.guest().start(Start::Paused)?)
             }
             Action::StartMirror(transfer) => self.start_mirror(domain, transfer),
             Action::Wait(targets) => self.wait(targets),
@@ -176,10 +160,10 @@ impl<'a> Mover<'a> {
                     _ if !matches!(domain.condition, Condition::Paused | Condition::IoError) => {}
                     Hold::Paused => {
                         self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
-                        self.libvirt.change(&["resume"], &[self.uuid], "")?;
+                        self.guest().resume()?;
                     }
                     Hold::Started if self.has_run()? => {}
-                    Hold::Started => self.libvirt.change(&["destroy"], &[self.uuid], "")?,
+                    Hold::Started => self.guest().destroy()?,
                 }
                 self.note(None)
             }
@@ -192,7 +176,8 @@ impl<'a> Mover<'a> {
 
     fn pivot(&mut self, domain: &Domain, targets: &[String]) -> Result<(), ErrorReport> {
         // The mirrors may have become ready without a wait.
-        let total = self.copied(targets)?.map_or(0, |it| it.1);
+        let jobs = block_jobs::copied(&self.guest(), targets)?;
+        let total = jobs.iter().flatten().map(|(_, total)| total).sum();
         self.show(total, total);
         self.progress = None;
         // The guest is not paused for a peer that takes no definition.
@@ -204,9 +189,7 @@ impl<'a> Mover<'a> {
         self.note_in_use(targets)?;
         let before_resume = self.handoff.map(Handoff::command).unwrap_or_default();
         let lock = self.task.lock_handle();
-        Ok(self
-            .libvirt
-            .pivot(self.uuid, targets, pauses, lock, &before_resume)?)
+        Ok(self.guest().pivot(targets, pauses, lock, &before_resume)?)
     }
 
     fn define<'t>(
@@ -275,10 +258,12 @@ impl<'a> Mover<'a> {
 
     /// Whether somebody has resumed the guest since it was started paused. Only QEMU knows.
     fn has_run(&self) -> Result<bool, ErrorReport> {
-        let words = [self.uuid, r#"{"execute":"query-status"}"#];
-        let said = self.libvirt.ask(&["qemu-monitor-command"], &words)?;
-        let reply: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
-        Ok(reply["return"]["status"] != "prelaunch")
+        let state = self.guest().monitor("query-status", &json!({}))?;
+        Ok(state["status"] != "prelaunch")
+    }
+
+    fn guest(&self) -> libvirt::Domain {
+        self.libvirt.domain(self.uuid)
     }
 
     fn start_mirror(&self, domain: &Domain, transfer: &Transfer) -> Result<(), ErrorReport> {
@@ -325,7 +310,7 @@ impl<'a> Mover<'a> {
             File::create(marker).map_err(|error| failed(marker.as_ref(), &error))?;
         }
         let disk = format!("<disk type='{kind}'>{driver}{source}</disk>");
-        let started = self.libvirt.change(&BLOCKCOPY, &[self.uuid, target], &disk);
+        let started = self.guest().begin_mirror(target, &disk);
         for marker in &markers {
             fs::remove_file(marker).ok();
         }
@@ -334,40 +319,18 @@ impl<'a> Mover<'a> {
 
     /// Returns when all mirrors have caught up, or one is gone.
     fn wait(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
-        let mut interval = POLL;
-        loop {
-            pause(interval);
-            interval = POLL_MAX.min(interval * 2);
-            match self.copied(targets)? {
-                Some((done, total)) if done < total => self.show(done, total),
-                _ => return Ok(()),
+        block_jobs::follow(&self.guest(), targets, |done, total| {
+            if done < total {
+                self.show(done, total);
             }
-        }
+            done < total
+        })
     }
 
     fn show(&mut self, done: u64, total: u64) {
         self.progress
             .get_or_insert_with(|| CopyProgress::new(self.context))
             .show(done, total);
-    }
-
-    /// Bytes that the mirrors have copied, and their total; `None` if one is gone.
-    fn copied(&self, targets: &[String]) -> Result<Option<(u64, u64)>, ErrorReport> {
-        let (mut done, mut total) = (0, 0);
-        for target in targets {
-            let said = self
-                .libvirt
-                .ask(&["blockjob", "--raw"], &[self.uuid, target])?;
-            let number = |name| {
-                let mut values = said.lines().filter_map(|it| it.trim().strip_prefix(name));
-                values.next()?.parse::<u64>().ok()
-            };
-            let (Some(cur), Some(end)) = (number("cur="), number("end=")) else {
-                return Ok(None);
-            };
-            (done, total) = (done + cur, total + end);
-        }
-        Ok(Some((done, total)))
     }
 }
 

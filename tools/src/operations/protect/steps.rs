@@ -212,16 +212,14 @@ impl<'a> Executor<'a> {
                 };
                 wait(context, &Selected { selector }, Goal::InSync)?;
             }
-            Step::DisableAutostart => libvirt.change(&["autostart", "--disable"], &[uuid], "")?,
+            Step::DisableAutostart => libvirt.domain(uuid).disable_autostart()?,
             Step::SendState => {
                 context.tell(&format!("{domain}: defining it on {peer}"));
                 self.hosts.send_state(&resource, &domain)?;
             }
             Step::Manage(migration) => self.manage(migration.as_ref())?,
             Step::Unmanage => self.unmanage()?,
-            Step::CancelCopy(target) => {
-                libvirt.change(&["blockjob", "--abort"], &[uuid, target], "")?
-            }
+            Step::CancelCopy(target) => libvirt.domain(uuid).cancel_block_job(target)?,
             Step::ForgetOnPeer => {
                 let step = GuestStateStep::Forget { domain };
                 self.hosts

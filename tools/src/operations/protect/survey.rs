@@ -122,14 +122,12 @@ impl<'a> Hosts<'a> {
         let mut socket_dir = socket_of(self.context, &self.config, "any")?;
         socket_dir.pop();
         let domain = Domain::read(&self.libvirt, name)?;
-        let lists = ["snapshot-list --name", "checkpoint-list --name"];
-        let [snapshots, checkpoints] = self.libvirt.ask_each(lists, name)?;
         Ok(Facts {
             domain,
             resources: resources.collect(),
             socket_dir,
-            has_snapshots: !snapshots.is_empty(),
-            has_checkpoints: !checkpoints.is_empty(),
+            has_snapshots: self.libvirt.domain(name).has_snapshots()?,
+            has_checkpoints: self.libvirt.domain(name).has_checkpoints()?,
             ..Facts::default()
         })
     }

@@ -6,7 +6,6 @@
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use replicator::admin::{Response, Verb};
 use schemars::JsonSchema;
@@ -16,15 +15,13 @@ use twinblk_host::disk_cache::place_of;
 use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::mounts;
+use twinblk_host::wait::Timeout;
 
 use crate::client::ask;
 use crate::context::Context;
 
 /// Deeper than anybody stacks disks or network interfaces.
 const DEPTH_MAX: usize = 16;
-
-/// A libvirt that has just started first examines its QEMU.
-const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// sysfs counts sectors of this size, whatever the disk's own are.
 const SECTOR_LEN: u64 = 512;
@@ -127,8 +124,10 @@ impl Hardware {
         let Some((id, node)) = id.and_then(|id| Some((id, config.node(id)?))) else {
             return;
         };
-        let libvirt = Libvirt::for_checks(node).with_timeout(LIBVIRT_TIMEOUT);
-        self.add_versions(&libvirt.run(&["version"]).unwrap_or_default());
+        // A libvirt that has just started first examines its QEMU.
+        let libvirt = Libvirt::for_checks(node).with_timeout(Timeout::Query + Timeout::Query);
+        let versions = libvirt.versions().unwrap_or_default();
+        (self.libvirt, self.qemu) = (versions.libvirt, versions.qemu);
         let interfaces = node
             .addresses
             .iter()
@@ -146,14 +145,6 @@ impl Hardware {
                 self.add_disks(&place_of(device), 0);
             }
         }
-    }
-
-    /// `reply` is that of `virsh version`.
-    fn add_versions(&mut self, reply: &str) {
-        let version =
-            |key, name: &str| Some(value_of(reply, key, ':')?.strip_prefix(name)?.to_owned());
-        self.libvirt = version("Using library", "libvirt ");
-        self.qemu = version("Running hypervisor", "QEMU ");
     }
 
     /// The number of the device `path`, or of the one that holds this file, whose filesystem is then a layer.
@@ -323,18 +314,13 @@ mod tests {
              etc/os-release: NAME=Debian|PRETTY_NAME=\"Debian 13\"
              sys/class/dmi/id/product_name: ProLiant",
         );
-        let mut found = machine(&root);
-        found.add_versions(
-            "Using library: libvirt 11.3.0\nUsing API: QEMU 11.3.0\nRunning hypervisor: QEMU 10.0.3\n",
-        );
+        let found = machine(&root);
         let expected = Hardware {
             machine: Some("ProLiant".to_owned()),
             processor: Some("EPYC 7313P".to_owned()),
             processor_count: 2,
             memory_bytes: Some(2 << 20),
             distribution: Some("Debian 13".to_owned()),
-            libvirt: Some("11.3.0".to_owned()),
-            qemu: Some("10.0.3".to_owned()),
             ..Hardware::default()
         };
         assert_eq!(found, expected);

@@ -15,7 +15,7 @@ use replicator::types::Role;
 use serde_json::json;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
-use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::{Libvirt, Xml};
 
 use self::definition::{Sockets, switched, volumes_in};
 use crate::cli::{GuestTransport, Transport};
@@ -26,7 +26,7 @@ use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::config::rolling;
-use crate::operations::guest::disk::{DEFINITION, unfit};
+use crate::operations::guest::disk::unfit;
 use crate::operations::guest::{reconnects, socket_of, vhost_user};
 use crate::operations::task::{self, Executed, Intent};
 
@@ -60,7 +60,7 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
         return Err(refusal("that is an id or UUID, and no name").into());
     }
     let libvirt = Libvirt::of(config.node(node));
-    let defined = libvirt.ask(&DEFINITION, &[domain])?;
+    let defined = libvirt.domain(domain).xml(Xml::Editable)?;
     let used: Vec<_> = config
         .resources
         .iter()
@@ -108,7 +108,7 @@ impl Switch<'_> {
         let (context, name) = (self.context, self.resource.name.as_str());
         let new_definition = || -> Result<_, ErrorReport> {
             self.check_host()?;
-            let defined = self.libvirt.ask(&DEFINITION, &[self.domain])?;
+            let defined = self.libvirt.domain(self.domain).xml(Xml::Editable)?;
             switched(&defined, self.resource, sockets).map_err(|it| it.report(self.domain))
         };
         task::run(

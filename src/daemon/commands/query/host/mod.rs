@@ -24,7 +24,6 @@ use crate::daemon::commands::guest::libvirt_setup::{libvirt_findings, unmarked_d
 use crate::daemon::hooks::findings::hook_findings;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::{Settings, timing};
-use crate::daemon::workloads::hypervisor::domains::Domains;
 use crate::daemon::workloads::memory::guest_memory;
 use twinblk_control::controller::Timing;
 use twinblk_control::guests::GuestTiming;
@@ -32,6 +31,7 @@ use twinblk_control::guests::definition::build_of;
 use twinblk_host::disk_cache::{disks_of, driver_has_cache, place_of};
 use twinblk_host::disk_users::Holders;
 use twinblk_host::interfaces::interface_with;
+use twinblk_host::libvirt::Xml;
 
 /// Where the kernel describes devices.
 const SYS: &str = "/sys";
@@ -164,9 +164,9 @@ fn next_definitions(settings: &Settings) -> BTreeMap<String, String> {
     let resources = settings.resources().all();
     let domains = resources.iter().filter_map(|it| libvirt_domain(it));
     let domains: Vec<_> = domains.map(str::to_owned).collect();
-    Domains::of(settings)
-        .definitions(&domains)
-        .unwrap_or_default()
+    let libvirt = settings.libvirt().best_effort();
+    let known = libvirt.definitions(&domains, [Xml::Next]).into_iter();
+    known.flatten().map(|(name, [xml])| (name, xml)).collect()
 }
 
 /// The guests that start here if the other node dies, as they are defined for their next start.

@@ -27,15 +27,14 @@ pub(crate) use self::files::Stamp;
 use self::record::Recorder;
 pub(crate) use self::record::{Record, state_layout, unit_of};
 use self::store::{Receipt, Store};
-use super::virsh::{ANSWER_PATIENCE, Virsh};
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::workloads::backend::Backend;
 use twinblk_control::guests::definition::{StateFiles, UnsupportedState, escaped, state_files};
 use twinblk_control::guests::{DomainState, Fault};
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::guest_generation::{CopyKind, Misfit};
 use twinblk_control::policy::guest_state::{Parts, Plan, Step, Versions};
+use twinblk_host::libvirt::{Domain, LibvirtError, Xml, if_defined};
 
 /// Most bytes of all parts together, encoded: they travel in one line of an answer. OVMF's variables need 0.7 MiB.
 const STATE_LEN_MAX: usize = 3 << 20;
@@ -82,6 +81,12 @@ pub(crate) enum StateError {
     Misfit(#[from] Misfit),
 }
 
+impl From<LibvirtError> for StateError {
+    fn from(error: LibvirtError) -> Self {
+        Self::Libvirt(error.into())
+    }
+}
+
 /// What an installation did.
 #[derive(Debug, Default)]
 pub(crate) struct Installed {
@@ -98,19 +103,15 @@ pub(crate) struct InstallLock {
 /// The state of one libvirt domain on this host. [`Parts`] have the files in base64.
 #[derive(Clone, Debug)]
 pub(crate) struct GuestState {
-    virsh: Virsh,
+    domain: Domain,
     root: PathBuf,
     store: Store,
 }
 
 impl GuestState {
     pub(crate) fn new(settings: &Settings, resource: &str, domain: &str) -> Self {
-        let own = settings.config().node(settings.node());
         Self {
-            virsh: Virsh {
-                domain: domain.to_owned(),
-                ..Virsh::of_host(own.map_or("", |it| &it.libvirt))
-            },
+            domain: settings.libvirt().domain(domain),
             root: root_of_test(settings).unwrap_or_else(|| "/".into()),
             store: Store::new(settings.state_dir(), resource),
         }
@@ -136,25 +137,21 @@ impl GuestState {
     }
 
     fn definition_file(&self) -> PathBuf {
-        self.path(&format!("{DEFINITIONS}/{}.xml", self.virsh.domain))
-    }
-
-    fn run(&self, words: &[&str]) -> Result<String, StateError> {
-        let said = self.virsh.run(words, ANSWER_PATIENCE);
-        said.map_err(StateError::Libvirt)
+        self.path(&format!("{DEFINITIONS}/{}.xml", self.domain.name()))
     }
 
     /// The definition for the next start, with its secrets; `None` if the domain is not defined.
     pub(crate) fn definition(&self) -> Result<Option<String>, StateError> {
-        let (transport, place) = self.virsh.uri.split_once("://").unwrap_or_default();
+        let (transport, place) = self
+            .domain
+            .libvirt()
+            .uri()
+            .split_once("://")
+            .unwrap_or_default();
         if !["qemu", "qemu+unix"].contains(&transport) || !place.starts_with("/system") {
             return Err(StateError::OtherLibvirt);
         }
-        let domain = &self.virsh.domain;
-        match self.run(&["dumpxml", "--inactive", "--security-info", domain]) {
-            Err(StateError::Libvirt(Fault::NoDomain)) => Ok(None),
-            said => said.map(Some),
-        }
+        Ok(if_defined(self.domain.xml(Xml::Editable))?)
     }
 
     /// Changes with the definition. `None` if libvirt has no file for it in the usual place.
@@ -220,7 +217,7 @@ impl GuestState {
     }
 
     pub(crate) fn is_half_installed(&self) -> bool {
-        matches!(self.store.pending(), Ok(Some(_)))
+        !matches!(self.store.pending(), Ok(None))
     }
 
     /// Whether `state` is what the last installation has left and recorded.
@@ -266,10 +263,9 @@ impl GuestState {
     }
 
     pub(crate) fn check_inactive(&self) -> Result<(), StateError> {
-        match self.virsh.state() {
-            Ok(DomainState::Off(_)) | Err(Fault::NoDomain) => Ok(()),
-            Ok(_) => Err(StateError::Active),
-            Err(fault) => Err(StateError::Libvirt(fault)),
+        match if_defined(self.domain.status())?.map(|status| status.state) {
+            None | Some(DomainState::Off(_)) => Ok(()),
+            Some(_) => Err(StateError::Active),
         }
     }
 
@@ -354,9 +350,9 @@ impl GuestState {
         nvram: Option<String>,
         tpm: Option<String>,
     ) -> Result<(), StateError> {
-        match self.virsh.forget() {
-            Err(Fault::NoDomain) if nvram.is_none() && tpm.is_none() => {}
-            forgotten => drop(forgotten.map_err(StateError::Libvirt)?),
+        match self.domain.discard_managed_save() {
+            Err(LibvirtError::NoDomain { .. }) if nvram.is_none() && tpm.is_none() => {}
+            forgotten => drop(forgotten?),
         }
         if nvram.is_none() && tpm.is_none() {
             return Ok(());
@@ -391,7 +387,7 @@ impl GuestState {
 
     fn files_of(&self, state: &Parts) -> Result<StateFiles, StateError> {
         let files = state_files(state.definition.as_deref().unwrap_or_default())?;
-        match files.name == self.virsh.domain {
+        match files.name == self.domain.name() {
             true => Ok(files),
             false => Err(StateError::Malformed),
         }
@@ -431,11 +427,8 @@ impl GuestState {
         let _swtpm = tpm.as_ref().map(|(path, _)| files::lock_out_swtpm(path));
         let _swtpm = _swtpm.transpose()?;
         // First, since libvirt may refuse it. Then nothing has changed, and the old state remains usable.
-        if !is_defined && let Err(error) = self.define(pending) {
-            if matches!(error, StateError::Libvirt(Fault::Said(_))) {
-                self.store.set_pending(None)?;
-            }
-            return Err(error);
+        if !is_defined {
+            self.define(pending)?;
         }
         for (part, file) in [(StatePart::Nvram, nvram), (StatePart::Tpm, tpm)] {
             if let Some((path, content)) = file {
@@ -462,18 +455,16 @@ impl GuestState {
             .or_else(|_| self.store.set_record(None))
     }
 
-    fn define(&self, state: &Parts) -> Result<(), StateError> {
-        let definition = state.definition.as_deref().unwrap_or_default();
-        let file = self.store.scratch_file();
-        files::replace(&file, definition.as_bytes())?;
-        let defined = self.run(&["define", &file.to_string_lossy()]);
-        files::remove(&file)?;
+    /// Only a refusal ends the journal. Without an answer, libvirt may have the new definition.
+    fn define(&self, pending: &Parts) -> Result<(), StateError> {
+        let definition = pending.definition.as_deref().unwrap_or_default();
+        let defined = self.domain.libvirt().define(definition);
+        if matches!(defined, Err(LibvirtError::Failed { .. })) {
+            self.store.set_pending(None)?;
+        }
         defined?;
-        // libvirt syncs the file, but not its name.
-        files::sync_parent(&self.definition_file()).ok();
         // What is left of this is harmless: a guest cannot start on a host that does not serve its disk.
-        self.run(&["autostart", "--disable", &self.virsh.domain])
-            .ok();
+        self.domain.disable_autostart().ok();
         Ok(())
     }
 
@@ -489,13 +480,12 @@ impl GuestState {
         let backup = self.copies().keep(&self.capture()?, CopyKind::Generation)?;
         self.store.set_pending(None)?;
         self.store.set_receipt(None)?;
-        // libvirt removes the TPM state by default.
-        self.run(&["undefine", "--nvram", "--managed-save", &self.virsh.domain])?;
+        self.domain.undefine()?;
         Ok(backup)
     }
 }
 
-pub(super) fn root_of_test(settings: &Settings) -> Option<PathBuf> {
+pub(crate) fn root_of_test(settings: &Settings) -> Option<PathBuf> {
     let stem = env::var(ROOT_OF_TEST).ok()?;
     Some(format!("{stem}{}", settings.node().index()).into())
 }

@@ -116,7 +116,7 @@ impl Recorder<'_> {
         let _lock = self.0.lock();
         let new = self.completed(self.0.capture_with(definition)?)?;
         if let Err(error) = self.write(&new) {
-            tracing::warn!(%error, domain = self.0.virsh.domain, "the guest's state is not recorded");
+            tracing::warn!(%error, domain = self.0.domain.name(), "the guest's state is not recorded");
         }
         Ok(new)
     }
@@ -242,7 +242,7 @@ impl Recorder<'_> {
     pub(crate) fn is_first_use(&self, part: StatePart, has_taken_over: bool) -> Fact {
         let log = format!(
             "/var/log/swtpm/libvirt/qemu/{}-swtpm.log",
-            self.0.virsh.domain
+            self.0.domain.name()
         );
         let receipt = self.0.store.receipt();
         match receipt.map(|mut receipt| receipt.received.file_mut(part).is_some()) {

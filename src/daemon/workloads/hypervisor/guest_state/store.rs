@@ -69,11 +69,6 @@ impl Store {
         Flock::lock(file, FlockArg::LockExclusive).map_err(|(_, errno)| at(&path)(errno.into()))
     }
 
-    /// A private file for what virsh has to read.
-    pub(super) fn scratch_file(&self) -> PathBuf {
-        self.dir.join("domain.xml")
-    }
-
     /// Without a readable receipt, all state here counts as this host's own.
     pub(super) fn receipt(&self) -> Option<Receipt> {
         self.file("received").read().ok()?

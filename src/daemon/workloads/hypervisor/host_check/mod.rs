@@ -2,7 +2,6 @@
 
 mod files;
 mod kernel;
-mod libvirt;
 mod profile;
 #[cfg(test)]
 mod tests;
@@ -12,17 +11,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use replicator::admin::MigrationSource;
 use replicator::io::clock;
 use replicator::types::Instant;
 
 pub(crate) use self::files::fingerprint;
 pub(crate) use self::kernel::processor;
-pub(crate) use self::libvirt::{HostLibvirt, is_reachable};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::memory::guest_memory;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::definition::needs::{Footprint, Need};
-use twinblk_control::policy::readiness::guest::{Fact, Guest, Host, Lack, Supply};
+use twinblk_control::policy::readiness::guest::{Fact, Guest, Host, Supply};
+use twinblk_host::libvirt::{Libvirt, Xml, qemu_uid_in};
 
 /// Most levels of needs that build on each other, as in a backing chain.
 const DEPTH_MAX: usize = 16;
@@ -34,7 +34,7 @@ const HOOKS: &str = "/etc/libvirt/hooks";
 
 /// This host.
 pub(crate) struct HostCheck {
-    pub(crate) libvirt: HostLibvirt,
+    libvirt: Libvirt,
     /// Each of these would cost a `virsh` of its own in every survey.
     accepted: Vec<(Need, Instant)>,
     packages: [Option<i64>; 2],
@@ -44,7 +44,7 @@ pub(crate) struct HostCheck {
 impl HostCheck {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
-            libvirt: HostLibvirt::of(settings),
+            libvirt: settings.libvirt(),
             accepted: Vec::new(),
             packages: [None; 2],
             qemu_uid: None,
@@ -53,21 +53,21 @@ impl HostCheck {
 
     /// The guests with these names; `None` for one that is not defined here.
     pub(crate) fn guests(&self, domains: &[&str]) -> Result<Vec<Option<Guest>>, Fault> {
-        let guest = |[defined, present]: [String; 2]| {
+        let definitions = self.libvirt.definitions(domains, [Xml::Next, Xml::Live])?;
+        let guest = |domain: &&str| {
+            let [defined, live] = definitions.get(*domain)?;
             Some(Guest {
                 resource: None,
-                defined: Footprint::of(&defined)
-                    .ok()
-                    .filter(|_| !defined.is_empty())?,
-                live: Footprint::of(&present).ok().filter(|it| it.is_active),
+                defined: Footprint::of(defined).ok()?,
+                live: Footprint::of(live).ok().filter(|live| live.is_active),
             })
         };
-        Ok(self
-            .libvirt
-            .definitions(domains)?
-            .into_iter()
-            .map(guest)
-            .collect())
+        Ok(domains.iter().map(guest).collect())
+    }
+
+    /// This host, and those of `domains` that it knows, as the source of a live migration.
+    pub(crate) fn describe(&self, domains: &[&str]) -> Result<MigrationSource, Fault> {
+        profile::describe(&self.libvirt, domains)
     }
 
     /// What this host has for `guests`.
@@ -91,7 +91,7 @@ impl HostCheck {
             }
             let mut found = self.libvirt.objects(&needs)?;
             if self.qemu_uid.is_none() && needs.iter().any(|it| matches!(it, Need::File { .. })) {
-                self.qemu_uid = Some(self.libvirt.qemu_uid()?);
+                self.qemu_uid = Some(qemu_uid_in(&self.libvirt.capabilities()?).unwrap_or(0));
             }
             found.extend(files::facts(&needs, self.qemu_uid.unwrap_or(0)));
             for need in needs {
@@ -123,19 +123,11 @@ impl HostCheck {
         if self.accepted.iter().any(|(it, _)| it == need) {
             return Ok(Some(Supply::Present));
         }
-        match self.libvirt.accepts(need) {
-            None => Ok(None),
-            Some(Ok(())) => {
-                self.accepted.push((need.clone(), clock::now()));
-                Ok(Some(Supply::Present))
-            }
-            Some(Err(Fault::Said(why))) => {
-                // A libvirt that has just stopped rejects nothing.
-                self.libvirt.ask(&["hostname"])?;
-                Ok(Some(Supply::Lacking(Lack::Rejected(why))))
-            }
-            Some(Err(fault)) => Err(fault),
+        let supply = self.libvirt.judge(need)?;
+        if matches!(supply, Some(Supply::Present)) {
+            self.accepted.push((need.clone(), clock::now()));
         }
+        Ok(supply)
     }
 }
 

@@ -9,6 +9,7 @@ use replicator::admin::text::{duration, size};
 use replicator::types::Instant;
 
 use twinblk_control::guests::{DomainState, PauseReason};
+use twinblk_host::libvirt::MigrationProgress as Progress;
 
 /// Time for a host to allocate or free a guest's memory: a fixed part, and one for each GiB. Without huge pages the
 /// kernel needs up to a third of the latter on an idle host.
@@ -30,17 +31,6 @@ const PASSES_MAX: u64 = 30;
 pub(crate) fn memory_timeout(memory_bytes: Option<u64>) -> Duration {
     let gib = u32::try_from(memory_bytes.unwrap_or(0) >> 30).unwrap_or(u32::MAX);
     MEMORY_TIMEOUT + MEMORY_TIMEOUT_PER_GIB * gib
-}
-
-/// How far a migration is; all in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Progress {
-    /// Sent so far. Memory that the guest changes meanwhile is sent again.
-    pub(super) sent: u64,
-    pub(super) remaining: u64,
-    pub(super) memory: u64,
-    /// In a second.
-    pub(super) rate: Option<u64>,
 }
 
 /// libvirt's answer about the progress.
@@ -94,23 +84,6 @@ pub(super) struct Watch {
     /// When libvirt last reported that the guest runs.
     ran_at: Instant,
     pause: Pause,
-}
-
-impl Progress {
-    /// Parses the output of `domjobinfo --rawstats`; `None` if nothing was sent yet.
-    pub(super) fn parse(said: &str) -> Option<Self> {
-        let number = |name: &str| {
-            let mut fields = said.lines().filter_map(|line| line.split_once(':'));
-            let (_, value) = fields.find(|(field, _)| *field == name)?;
-            value.trim().parse::<u64>().ok()
-        };
-        Some(Self {
-            sent: number("memory_processed").filter(|sent| *sent > 0)?,
-            remaining: number("memory_remaining")?,
-            memory: number("memory_total")?,
-            rate: number("memory_bps"),
-        })
-    }
 }
 
 impl Watch {
@@ -236,17 +209,6 @@ mod tests {
         let mut watch = Watch::new(START, None, false);
         watch.note(START, report(RUNS, 1, 300));
         watch
-    }
-
-    #[test]
-    fn progress_is_read_from_what_virsh_prints() {
-        let said = "Job type: 2\n\noperation: 5\ntime_elapsed: 1204\ndata_total: 1000\nmemory_total: 1000\n\
-                    memory_processed: 700\nmemory_remaining: 300\n";
-        assert_eq!(Progress::parse(said), Some(progress(700, 300)));
-        let with_rate = Progress::parse(&format!("{said}memory_bps: 50\n"));
-        assert_eq!(with_rate.unwrap().rate, Some(50));
-        assert_eq!(Progress::parse(&said.replace("700", "0")), None);
-        assert_eq!(Progress::parse("Job type: 0\n"), None);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{Group, User};
 use replicator::admin::Status;
 use twinblk_control::guests::definition::{Source, VHOST_USER, sources};
-use twinblk_host::libvirt::{Libvirt, LibvirtError};
+use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
 
 use super::judge::{Barred, Guest};
 use crate::client::local::node_name;
@@ -33,11 +33,13 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
         let Some(guest) = resource.guest.as_ref().filter(|it| !it.service) else {
             continue;
         };
-        // If libvirt does not answer about one guest, the others are not tried.
-        let Some(said) = answer(&libvirt, "dumpxml", &guest.domain) else {
-            break;
+        let domain = libvirt.domain(&guest.domain);
+        let xml = match domain.xml(Xml::Live) {
+            Ok(xml) => xml,
+            Err(LibvirtError::NoDomain { .. } | LibvirtError::Failed { .. }) => continue,
+            // Each further guest could take as long.
+            Err(_) => break,
         };
-        let Some(xml) = said else { continue };
         let Some(disks) = disk_settings(&xml, &resource.name) else {
             continue;
         };
@@ -49,33 +51,10 @@ pub(super) fn guests(context: &Context, status: &Status) -> Option<Vec<Guest>> {
                 .get_or_insert_with(|| libvirt.supports_reconnect() != Some(false)),
             pauses: disks.pauses,
             loses_vhost_user: disks.loses_vhost_user,
-            autostart: autostarts(&libvirt, &guest.domain),
+            autostart: matches!(domain.autostarts(), Ok(true)),
         });
     }
     (!guests.is_empty()).then_some(guests)
-}
-
-/// What libvirt says about a domain. The inner `None`: it has no such domain; the outer one: it does not answer in
-/// time.
-fn answer(libvirt: &Libvirt, verb: &str, domain: &str) -> Option<Option<String>> {
-    match libvirt.ask(&[verb], &[domain]) {
-        Err(LibvirtError::NotRun(_) | LibvirtError::TimedOut { .. }) => None,
-        reply => Some(reply.ok()),
-    }
-}
-
-/// Whether libvirt starts it when the host boots.
-fn autostarts(libvirt: &Libvirt, domain: &str) -> bool {
-    let said = answer(libvirt, "dominfo", domain).flatten();
-    said.is_some_and(|said| is_autostarted(&said))
-}
-
-/// Reads that from the output of `virsh dominfo`. Pure.
-fn is_autostarted(said: &str) -> bool {
-    let mut words = said
-        .lines()
-        .filter_map(|line| line.strip_prefix("Autostart:"));
-    words.next().is_some_and(|word| word.trim() == "enable")
 }
 
 /// How a guest's disks behave when their connection ends.
@@ -175,17 +154,6 @@ mod tests {
         </source></disk>\
         <disk type='network'><source protocol=\"nbd\" name=\"vm-web\"><host transport='unix' socket='/s'/>\
         <reconnect enabled='yes' delay='30'/></source></disk></devices></domain>";
-
-    #[test]
-    fn autostart_is_read_from_its_own_line() {
-        let said = |word: &str| {
-            format!(
-                "Id:             -\nName:           Autostart: enable\nAutostart:      {word}\nManaged save:   no\n"
-            )
-        };
-        assert!(is_autostarted(&said("enable")));
-        assert!(!is_autostarted(&said("disable")) && !is_autostarted(""));
-    }
 
     #[test]
     fn the_delay_is_that_of_the_resources_own_disk() {

@@ -99,7 +99,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
         return None;
     }
     let libvirt = Libvirt::for_checks(config.node(node)?);
-    let capabilities = libvirt.ask(&["capabilities"], &[]).ok()?;
+    let capabilities = libvirt.capabilities().ok()?;
     let sockets = config
         .resources
         .iter()

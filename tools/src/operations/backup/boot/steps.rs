@@ -1,13 +1,12 @@
 //! Carries out the steps of `backup boot`.
 
 use std::path::Path;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use replicator::admin::ErrorReport;
 use twinblk_host::files;
-use twinblk_host::libvirt::LibvirtError;
+use twinblk_host::libvirt::{LibvirtError, Start, if_defined};
 
 use super::disks;
 use super::instance::{create_traversable, unusable};
@@ -16,23 +15,12 @@ use super::refusal::Refusal;
 use super::survey::{Backup, Survey, domain_state};
 use crate::client::orders::unexpected;
 use crate::context::Context;
-use crate::context::clock::pause;
 use crate::context::progress::CopyProgress;
 use crate::operations::backup::chain::Chain;
 use crate::operations::backup::error::Result;
 use crate::operations::backup::meter::Meter;
 use crate::operations::backup::verifier::check_restorable;
-
-const PULL_POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Without these options libvirt refuses to undefine a domain that has such things.
-const UNDEFINE: [&str; 5] = [
-    "undefine",
-    "--keep-nvram",
-    "--managed-save",
-    "--snapshots-metadata",
-    "--checkpoints-metadata",
-];
+use crate::operations::guest::block_jobs;
 
 pub(super) fn carry_out(context: &Context, survey: &mut Survey<'_>, step: Step) -> Result<()> {
     let (libvirt, uuid) = (&survey.libvirt, survey.record.uuid.as_str());
@@ -63,12 +51,9 @@ pub(super) fn carry_out(context: &Context, survey: &mut Survey<'_>, step: Step) 
         }),
         Step::Pull => (survey.record.disks.iter())
             .try_for_each(|(target, volume)| pull(context, survey, target, *volume)),
-        Step::Destroy => Ok(libvirt.change(&["destroy"], &[uuid], "")?),
-        Step::Undefine => match libvirt.change(&UNDEFINE, &[uuid], "") {
-            // It was undefined by hand while it ran.
-            Err(LibvirtError::NoDomain { .. }) => Ok(()),
-            undefined => Ok(undefined?),
-        },
+        Step::Destroy => Ok(libvirt.domain(uuid).destroy()?),
+        // It may have been undefined by hand while it ran.
+        Step::Undefine => Ok(if_defined(libvirt.domain(uuid).undefine_scratch()).map(drop)?),
         Step::RemoveFiles => {
             stop_servers(survey);
             survey.instance.remove(&survey.record)
@@ -144,7 +129,7 @@ fn start(survey: &Survey<'_>) -> Result<()> {
             disks::serve(instance, backup, volume, survey.qemu_uid())?;
         }
     }
-    survey.libvirt.change(&["start"], &[&survey.record.uuid], "").map_err(|error| {
+    survey.libvirt.domain(&survey.record.uuid).start(Start::Running).map_err(|error| {
         // QEMU names the socket that it cannot open, and these sockets are known to exist.
         let (message, directory) = (error.to_string(), instance.path.to_string_lossy());
         let names_socket = |(_, rest): (&str, &str)| rest.contains(".sock");
@@ -175,16 +160,16 @@ fn stop_servers(survey: &Survey<'_>) {
 
 /// Has the guest's QEMU fill an overlay. The job goes on if this process ends.
 fn pull(context: &Context, survey: &Survey<'_>, target: &str, volume: u16) -> Result<()> {
-    let (instance, libvirt, uuid) = (&survey.instance, &survey.libvirt, &survey.record.uuid);
-    if libvirt.block_job(uuid, target)?.is_none() && instance.is_backed(volume) {
-        libvirt.change(&["blockpull"], &[uuid, target], "")?;
+    let (instance, domain) = (&survey.instance, survey.libvirt.domain(&survey.record.uuid));
+    if domain.block_job(target)?.is_none() && instance.is_backed(volume) {
+        domain.begin_pull(target)?;
     }
     context.tell(&format!("copying volume {volume} while the guest runs"));
     let mut progress = CopyProgress::new(context);
-    while let Some((done, total)) = libvirt.block_job(uuid, target)? {
+    block_jobs::follow(&domain, &[target.to_owned()], |done, total| {
         progress.show(done, total.max(1));
-        pause(PULL_POLL_INTERVAL);
-    }
+        true
+    })?;
     if instance.is_backed(volume) {
         return Err(Refusal::PullFailed(target.to_owned()).about(instance));
     }

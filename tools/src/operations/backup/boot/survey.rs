@@ -3,13 +3,13 @@
 use std::fs;
 use std::os::unix::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use replicator::admin::GuestStateReport;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::isolated::{Isolation, Network};
-use twinblk_control::guests::definition::{Source, security_label, sources, state_files};
-use twinblk_host::libvirt::{Libvirt, LibvirtError, condition_of};
+use twinblk_control::guests::definition::{Source, sources, state_files};
+use twinblk_host::libvirt::{Libvirt, Xml, if_defined, qemu_uid_in};
+use twinblk_host::wait::Timeout;
 
 use super::instance::{Instance, Record, unusable};
 use super::plan::{Disks, Domain, Facts, Goal};
@@ -20,9 +20,6 @@ use crate::operations::backup::directory::{Directory, Manifest, Part};
 use crate::operations::backup::error::{Result, damaged, printable};
 use crate::operations::backup::guest;
 use crate::operations::backup::restore::choose;
-
-/// A libvirt that was just installed first asks each QEMU what it can do.
-const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(120);
 
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
@@ -52,13 +49,14 @@ pub(super) struct Survey<'a> {
 impl<'a> Survey<'a> {
     pub(super) fn take(context: &Context, arguments: &'a BackupBoot) -> Result<Self> {
         let instance = Instance::open(arguments, name_of(arguments)?)?;
-        let libvirt = Libvirt::new(&arguments.connect).with_timeout(LIBVIRT_TIMEOUT);
+        // A libvirt that was just installed first asks each QEMU what it can do.
+        let libvirt = Libvirt::new(&arguments.connect).with_timeout(Timeout::Storage);
         let record = instance
             .load()?
             .filter(|it| it.is_complete || arguments.discard);
         let exists = record.is_some();
         let mut survey = Self {
-            capabilities: libvirt.run(&["capabilities"])?,
+            capabilities: libvirt.capabilities()?,
             domain: record
                 .as_ref()
                 .map_or(Ok(Domain::Undefined), |it| domain_state(&libvirt, &it.uuid))?,
@@ -116,11 +114,7 @@ impl<'a> Survey<'a> {
 
     /// The user as whom libvirt runs QEMU.
     pub(super) fn qemu_uid(&self) -> Option<u32> {
-        security_label(&self.capabilities, "dac")?
-            .split(':')
-            .next()?
-            .parse()
-            .ok()
+        qemu_uid_in(&self.capabilities)
     }
 
     fn refuse_if(&self, condition: bool, refusal: Refusal) -> Result<()> {
@@ -132,9 +126,7 @@ impl<'a> Survey<'a> {
 
     fn confirm_discard(&self, context: &Context) -> Result<()> {
         if self.domain != Domain::Undefined {
-            let definition = self
-                .libvirt
-                .ask(&["dumpxml", "--inactive"], &[&self.record.uuid])?;
+            let definition = self.libvirt.domain(&self.record.uuid).xml(Xml::Next)?;
             check_unprotected(&definition, &self.instance.path)
                 .map_err(|refusal| refusal.about(&self.instance))?;
         }
@@ -325,12 +317,11 @@ fn volume_behind(source: &Source, manifest: &Manifest, own_socket: &str) -> Opti
 }
 
 pub(super) fn domain_state(libvirt: &Libvirt, domain: &str) -> Result<Domain> {
-    match condition_of(libvirt, domain) {
-        Ok(Condition::Off) => Ok(Domain::Off),
-        Ok(_) => Ok(Domain::Active),
-        Err(LibvirtError::NoDomain { .. }) => Ok(Domain::Undefined),
-        Err(error) => Err(error.into()),
-    }
+    Ok(match if_defined(libvirt.domain(domain).condition())? {
+        Some(Condition::Off) => Domain::Off,
+        Some(_) => Domain::Active,
+        None => Domain::Undefined,
+    })
 }
 
 /// Refuses a guest that has a volume, which is any export outside its own `directory`.

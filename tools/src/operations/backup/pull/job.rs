@@ -10,23 +10,18 @@ use std::time::Duration;
 
 use replicator::admin::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
 use twinblk_control::guests::condition::Action;
-use twinblk_host::libvirt::{
-    AGENT_TIMEOUT, BACKUP_PREFIX, FreezeError, Libvirt, can_ask_agent, freeze_guest,
-};
+use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt};
 use twinblk_host::system_error;
+use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 use super::super::digests::checksum;
 use super::super::error::Result;
-use crate::context::clock::pause;
 use crate::context::{Context, Failure};
 use crate::operations::task::{self, Intent, Task};
 
-const THAW_INTERVAL: Duration = Duration::from_secs(2);
-
 /// Dropping it ends the job.
 pub(super) struct Job {
-    pub(super) libvirt: Libvirt,
-    pub(super) domain: String,
+    pub(super) domain: Domain,
     /// Begins the names of its files.
     pub(super) name: String,
     debt: Arc<Mutex<Debt>>,
@@ -86,36 +81,34 @@ impl Job {
             may_have_job: false,
         };
         let job = Self {
-            libvirt: libvirt_of(context, node),
-            domain: domain.to_owned(),
+            domain: libvirt_of(context, node).domain(domain),
             name: name_for(&directory.to_string_lossy()),
             debt: Arc::new(Mutex::new(debt)),
         };
-        job.libvirt.end_backup(domain, &job.name)?;
+        job.domain.end_backup(&job.name)?;
         job.thaw();
         Ok(job)
     }
 
     /// Does nothing for a guest without an agent that can answer.
     pub(super) fn freeze(&self, timeout: Option<Duration>) -> Result<Consistency> {
-        if !can_ask_agent(&self.libvirt, &self.domain, Action::Backup)? {
+        if !self.domain.can_ask_agent(Action::Backup)? {
             return Ok(Consistency::Crash);
         }
         let mut debt = locked(&self.debt);
         let was_frozen = std::mem::replace(&mut debt.may_be_frozen, true);
         debt.record()
             .inspect_err(|_| debt.may_be_frozen = was_frozen)?;
-        let Err(error) = freeze_guest(
-            &self.libvirt,
-            &self.domain,
-            timeout.unwrap_or(AGENT_TIMEOUT),
-        ) else {
+        let Err(error) = self
+            .domain
+            .freeze(timeout.unwrap_or(Timeout::Storage.get()))
+        else {
             return Ok(Consistency::Filesystem);
         };
         // A thaw could spoil the snapshot of whoever has frozen it.
         debt.may_be_frozen = was_frozen || matches!(error, FreezeError::Failed(_));
         let (FreezeError::Refused(error) | FreezeError::Failed(error)) = error;
-        let what = format!("the filesystems of {} cannot be frozen", self.domain);
+        let what = format!("the filesystems of {} cannot be frozen", self.domain.name());
         Err(
             ErrorReport::new(ErrorId::SnapshotFailed, what, error.to_string()).next(
                 "check the agent in the guest, or take a crash-consistent backup with --no-freeze",
@@ -126,7 +119,7 @@ impl Job {
     /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
     fn thaw(&self) -> bool {
         let mut debt = locked(&self.debt);
-        debt.may_be_frozen = debt.may_be_frozen && self.libvirt.thaw(&self.domain).is_err();
+        debt.may_be_frozen = debt.may_be_frozen && self.domain.thaw().is_err();
         !debt.may_be_frozen
     }
 
@@ -135,9 +128,7 @@ impl Job {
         let mut debt = locked(&self.debt);
         debt.may_have_job = true;
         debt.record()?;
-        Ok(self
-            .libvirt
-            .begin_backup(&self.domain, xml, debt.task.lock_handle())?)
+        Ok(self.domain.begin_backup(xml, debt.task.lock_handle())?)
     }
 
     /// Returns what is left of `consistency`.
@@ -146,17 +137,11 @@ impl Job {
             return locked(&self.debt).record().map(|()| consistency);
         }
         // The daemon takes over only when this process ends.
-        let (libvirt, domain, debt) = (
-            self.libvirt.clone(),
-            self.domain.clone(),
-            Arc::clone(&self.debt),
-        );
+        let (domain, debt) = (self.domain.clone(), Arc::clone(&self.debt));
         let retry = move || {
-            while libvirt.thaw(&domain).is_err() {
-                pause(THAW_INTERVAL);
-            }
+            let thawed = Wait::new(FOREVER).slow().poll(|| domain.thaw().ok());
             let mut debt = locked(&debt);
-            debt.may_be_frozen = false;
+            debt.may_be_frozen = !thawed.is_known();
             debt.record().ok();
         };
         thread::Builder::new()
@@ -169,7 +154,7 @@ impl Job {
 impl Drop for Job {
     fn drop(&mut self) {
         // First, since nothing watches its scratch files any more, and the agent may hang.
-        let is_ended = self.libvirt.end_backup(&self.domain, &self.name).is_ok();
+        let is_ended = self.domain.end_backup(&self.name).is_ok();
         self.thaw();
         let mut debt = locked(&self.debt);
         debt.may_have_job = !is_ended;
@@ -201,7 +186,8 @@ pub(crate) fn recover(
             inherited.partition(|it| it.action == UndoAction::Recover);
         for job in jobs {
             libvirt_of(context, &operation.node)
-                .end_backup(&job.target, &name_for(&operation.subject))?;
+                .domain(&job.target)
+                .end_backup(&name_for(&operation.subject))?;
         }
         task.set_undo(&others)?;
         // A backup that has succeeded may have left only its job.

@@ -20,6 +20,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use replicator::admin::text::quoted;
 use replicator::admin::{Consistency, ErrorReport, Response, SnapshotStep, Status, Verb};
+use twinblk_host::libvirt::Xml;
 use twinblk_host::system_error;
 
 use self::disks::Disks;
@@ -133,18 +134,15 @@ impl<'a> Pull<'a> {
     ) -> Result<Self> {
         let resource = &status.resources[0].name;
         let job = Job::new(context, task, &status.node, domain, directory)?;
-        let disks =
-            Disks::of(&job.libvirt.ask(&["dumpxml"], &[domain])?, resource).map_err(|why| {
-                refused(
-                    resource,
-                    format!("this host has no snapshot of it, and {domain} runs: {why}"),
-                )
-                .next(
-                    "shut the guest down for the backup; or keep its volumes on LVM, XFS or btrfs",
-                )
-            })?;
+        let disks = Disks::of(&job.domain.xml(Xml::Live)?, resource).map_err(|why| {
+            refused(
+                resource,
+                format!("this host has no snapshot of it, and {domain} runs: {why}"),
+            )
+            .next("shut the guest down for the backup; or keep its volumes on LVM, XFS or btrfs")
+        })?;
         // Otherwise libvirt would wait for it, with the guest frozen.
-        if job.libvirt.has_job(domain)? {
+        if job.domain.has_job()? {
             return Err(refused(
                 resource,
                 format!("libvirt is migrating, saving or backing up {domain}"),
@@ -258,11 +256,11 @@ impl<'a> Pull<'a> {
 /// Keeps room in the scratch files until the sender is dropped, or else ends the job. It has its own thread, since the
 /// backup's target may hang.
 fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<Errno>>)> {
-    let (libvirt, domain, name) = (job.libvirt.clone(), job.domain.clone(), job.name.clone());
+    let (domain, name) = (job.domain.clone(), job.name.clone());
     let (sender, is_wanted) = channel();
     let watch = move || loop {
         if let Err(errno) = scratch.extend()
-            && libvirt.end_backup(&domain, &name).is_ok()
+            && domain.end_backup(&name).is_ok()
         {
             return Some(errno);
         }
@@ -298,10 +296,7 @@ pub(super) struct Hold {
 impl Hold {
     /// Refuses unless the instant has lasted. An export outlives its job for a moment, and then shows newer data.
     pub(super) fn release(self, context: &Context, resource: &str) -> Result<()> {
-        let has_lasted = self
-            .job
-            .libvirt
-            .is_backup_running(&self.job.domain, &self.job.name);
+        let has_lasted = self.job.domain.is_backup_running(&self.job.name);
         drop(self.is_wanted);
         if let Ok(Some(errno)) = self.watcher.join() {
             return Err(no_scratch(resource, &self.scratch_dir, errno));
@@ -309,7 +304,7 @@ impl Hold {
         if !has_lasted? {
             let why = format!(
                 "{} has moved or stopped, or its backup job was aborted",
-                self.job.domain
+                self.job.domain.name()
             );
             return Err(refused(resource, why).next("run the command again, on the Primary"));
         }

@@ -8,8 +8,9 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 use serde::{Deserialize, Serialize};
 use twinblk_control::guests::definition::escaped;
-use twinblk_host::libvirt::Libvirt;
+use twinblk_host::libvirt::{Libvirt, Listed};
 use twinblk_host::system_error;
+use twinblk_host::wait::Timeout;
 
 use super::hypervisor::{ARCH, Hypervisor, Platform};
 use super::records::{Ledger, Record, in_journal};
@@ -19,16 +20,12 @@ use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
 use crate::operations::guest::{disk, reconnects, socket_of};
 use crate::operations::qualify::probe::to_value;
-use crate::operations::qualify::scratch;
 
 /// A migration needs the same UUID on both hosts. It also tells the guest from a user's domain of the same name.
 const UUID: &str = "7477696e-626c-4b71-b561-6c6966790001";
 
 /// The one directory in which both AppArmor and SELinux let virtlogd write for a guest.
 const LOG_DIR: &str = "/var/log/libvirt/qemu";
-
-/// libvirt may first have to start, and to ask QEMU what it can do.
-const LIBVIRT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Longest wait of one probe, after which its requester can notice Ctrl-C.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -83,14 +80,19 @@ pub(in crate::operations::qualify) fn clean(
     let (libvirt, journal) = (libvirt(context)?, Journal::of(resource));
     // The journal is created first and removed last. Without it, a libvirt that does not answer has no such domain.
     let has_journal = journal.0.exists();
-    let is_defined = match libvirt.run(&["list", "--all", "--uuid"]) {
-        Ok(uuids) => uuids.contains(UUID),
+    let is_defined = match libvirt.uuids(Listed::All) {
+        Ok(uuids) => uuids.iter().any(|uuid| uuid == UUID),
         Err(_) if !has_journal => false,
         Err(error) => return Err(error.into()),
     };
     if is_defined {
-        // The first of them fails if the guest is off.
-        libvirt.ask_each(["destroy", "undefine"], UUID)?;
+        let domain = libvirt.domain(UUID);
+        if let Err(error) = domain.destroy()
+            && !domain.has_ended()
+        {
+            return Err(error.into());
+        }
+        domain.undefine_scratch()?;
     }
     if is_defined || has_journal {
         for path in [journal.0.with_extension("log"), journal.0] {
@@ -108,17 +110,22 @@ pub(in crate::operations::qualify) fn clean(
 fn libvirt(context: &Context) -> Result<Libvirt, Failure> {
     let config = context.load_config()?.config;
     let node = local::data_node(&config, &local::node_name(context, "qualify")?)?;
-    Ok(Libvirt::of(config.node(node)).with_timeout(LIBVIRT_TIMEOUT))
+    // libvirt may first have to start.
+    Ok(Libvirt::of(config.node(node)).with_timeout(Timeout::Change))
 }
 
 fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
-    let mut hypervisor = Hypervisor::parse(&libvirt.run(&["capabilities"])?).ok_or_else(|| {
+    let mut hypervisor = Hypervisor::parse(&libvirt.capabilities()?).ok_or_else(|| {
         let why = "its answer names no architecture of the host";
         ErrorReport::new(ErrorId::LibvirtFailed, "virsh capabilities failed", why)
     })?;
     if hypervisor.machines.is_empty() {
         // `capabilities` leaves a broken QEMU out without a word.
-        let refusal = libvirt.run(&["domcapabilities", "--arch", ARCH]).err();
+        let platform = replicator::types::Platform {
+            arch: Some(ARCH.to_owned()),
+            ..Default::default()
+        };
+        let refusal = libvirt.domain_capabilities(&platform).err();
         hypervisor.qemu_error = refusal.map(|error| error.to_string());
     }
     Ok(hypervisor)
@@ -129,10 +136,8 @@ fn define(context: &Context, resource: &str, platform: &Platform) -> Result<(), 
     let journal = Journal::of(resource);
     let disk = disk(resource, &socket, "vda", reconnects());
     let xml = definition(resource, platform, &disk, &journal.0);
-    let file = scratch::directory(context)?.join("guest.xml");
-    fs::write(&file, xml).map_err(|error| failed("write", &file, &error))?;
     journal.empty()?;
-    libvirt(context)?.ask(&["define"], &[&file.to_string_lossy()])?;
+    libvirt(context)?.define(&xml)?;
     Ok(())
 }
 

@@ -1,0 +1,231 @@
+//! Queries about a host, and about many of its domains at once.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::process::{Child, Stdio};
+
+use replicator::admin::{MigrationSource, PresentGuest};
+
+use super::domain::{STATUS, status_in};
+use super::{Launcher, Libvirt, Result, Xml, field, words};
+use crate::program::Program;
+use crate::wait::Timeout;
+use twinblk_control::guests::condition::DomainStatus;
+use twinblk_control::guests::definition::needs::migration::{MigrationProfile, host_identity};
+
+/// The first libvirt whose schema has `<reconnect>` for NBD. Older ones drop the element, or refuse it if they validate.
+const RECONNECT_SINCE: (u32, u32) = (9, 2);
+
+/// A selection of domains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Listed {
+    /// Running or not.
+    All,
+    /// Those that have a QEMU.
+    Active,
+    /// Those that have a definition.
+    Persistent,
+    /// Those that run without one.
+    Transient,
+    /// Those that have a managed save.
+    Saved,
+}
+
+/// The versions of a host's virtualisation software, such as `9.0.0`.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Versions {
+    /// That of libvirt's client library.
+    pub libvirt: Option<String>,
+    /// That of the default QEMU.
+    pub qemu: Option<String>,
+}
+
+impl Versions {
+    fn parse(reply: &str) -> Self {
+        Self {
+            libvirt: field(reply, "Using library: libvirt "),
+            qemu: field(reply, "Running hypervisor: QEMU "),
+        }
+    }
+}
+
+impl Libvirt {
+    /// Connects, which may take a login on another host, and asks nothing.
+    pub fn ping(&self) -> Result<()> {
+        self.run_script(&[vec!["uri"]]).map(drop)
+    }
+
+    /// The XML that describes the host and its hypervisors.
+    pub fn capabilities(&self) -> Result<String> {
+        self.probe(&["capabilities"], None)
+    }
+
+    /// The versions of libvirt and QEMU.
+    pub fn versions(&self) -> Result<Versions> {
+        Ok(Versions::parse(&self.probe(&["version"], None)?))
+    }
+
+    /// Whether the installed libvirt knows the reconnect delay of NBD disks; `None` without `virsh`. Needs no libvirt
+    /// daemon.
+    #[must_use]
+    pub fn supports_reconnect(&self) -> Option<bool> {
+        let program = Program::new("virsh").arg("--version");
+        let output = program.run(self.limit(Timeout::Query)).ok()?;
+        Some(release(&output.success().ok()?)? >= RECONNECT_SINCE)
+    }
+
+    /// The names of these domains.
+    pub fn names(&self, which: Listed) -> Result<Vec<String>> {
+        self.list(which, &["--name"])
+    }
+
+    /// The UUIDs of these domains.
+    pub fn uuids(&self, which: Listed) -> Result<Vec<String>> {
+        self.list(which, &["--uuid"])
+    }
+
+    pub(super) fn list(&self, which: Listed, columns: &[&str]) -> Result<Vec<String>> {
+        let filter: &[&str] = match which {
+            Listed::All => &["--all"],
+            Listed::Active => &[],
+            Listed::Persistent => &["--all", "--persistent"],
+            Listed::Transient => &["--all", "--transient"],
+            Listed::Saved => &["--all", "--with-managed-save"],
+        };
+        let reply = self.query(&[&["list"], filter, columns].concat())?;
+        let rows = reply.lines().map(str::trim).filter(|row| !row.is_empty());
+        Ok(rows.map(str::to_owned).collect())
+    }
+
+    /// These definitions of those `domains` that exist.
+    pub fn definitions<const N: usize>(
+        &self,
+        domains: &[impl AsRef<str>],
+        which: [Xml; N],
+    ) -> Result<BTreeMap<String, [String; N]>> {
+        self.query_all(domains, which.map(Xml::verb))
+    }
+
+    /// The [recorded status](super::Domain::recorded_status) and the live definition of those `domains` that exist.
+    pub fn statuses(&self, domains: &[String]) -> Result<BTreeMap<String, (DomainStatus, String)>> {
+        let replies = self
+            .query_all(domains, [Xml::Live.verb(), STATUS])?
+            .into_iter();
+        // Without a status, it was removed between the two queries.
+        let parsed = replies
+            .filter_map(|(name, [xml, status])| Some((name, (status_in(&status).ok()?, xml))));
+        Ok(parsed.collect())
+    }
+
+    /// Runs `verbs` on each domain. Those for which the first one prints nothing are left out.
+    fn query_all<const N: usize>(
+        &self,
+        domains: &[impl AsRef<str>],
+        verbs: [&str; N],
+    ) -> Result<BTreeMap<String, [String; N]>> {
+        let names = domains.iter().map(AsRef::as_ref);
+        let replies = self.batch(
+            names
+                .clone()
+                .map(|name| verbs.map(|verb| words(verb, &[name]))),
+        )?;
+        let all = names.map(str::to_owned).zip(replies);
+        Ok(all.filter(|(_, replies)| !replies[0].is_empty()).collect())
+    }
+
+    /// libvirt's part of the facts by which another host judges the live migration of those `domains` that exist.
+    pub fn migration_source(&self, domains: &[&str]) -> Result<MigrationSource> {
+        let mut source = MigrationSource::default();
+        let host = &mut source.host;
+        let of_host = ["capabilities", "version", "hostname"].map(|verb| vec![verb]);
+        for [capabilities, version, hostname] in self.batch([of_host])? {
+            (host.uuid, host.security_models) = host_identity(&capabilities);
+            host.libvirt_version = Versions::parse(&version)
+                .libvirt
+                .as_deref()
+                .and_then(release);
+            host.migration_host = hostname;
+        }
+        let verbs = [Xml::Live.verb(), "snapshot-list --name"];
+        for (name, [definition, snapshots]) in self.query_all(domains, verbs)? {
+            let mut guest = PresentGuest::default();
+            guest.definition = definition;
+            guest.snapshots = snapshots.lines().count();
+            source.guests.insert(name, guest);
+        }
+        self.add_qemu_blockers(&mut source.guests);
+        Ok(source)
+    }
+
+    /// Asks only the guests about which there is a doubt, since libvirt marks a guest as tainted for it.
+    fn add_qemu_blockers(&self, guests: &mut BTreeMap<String, PresentGuest>) {
+        const QUERY: &str = r#"{"execute":"query-migrate"}"#;
+        let doubted = Vec::from_iter(guests.iter_mut().filter(|(_, guest)| {
+            MigrationProfile::of(&guest.definition).is_ok_and(|profile| profile.doubt.is_some())
+        }));
+        let queries = doubted
+            .iter()
+            .map(|(name, _)| [words("qemu-monitor-command", &[name, QUERY])]);
+        // A QEMU that waits for its disk does not answer. Its blockers then stay unknown.
+        let replies = self.best_effort().batch(queries).unwrap_or_default();
+        for ((_, guest), [reply]) in doubted.into_iter().zip(replies) {
+            guest.qemu_blockers = blocked_reasons(&reply);
+        }
+    }
+
+    /// Starts a process that ends as soon as any guest is started, stopped, paused or resumed, and when libvirt ends. In
+    /// case events no longer reach it, it also ends after an hour.
+    pub fn await_lifecycle_event(&self, launcher: Launcher) -> io::Result<Child> {
+        let words = ["event", "--event", "lifecycle", "--timeout", "3600"];
+        self.command(launcher, &words)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+    }
+}
+
+/// The first two numbers of a version.
+fn release(version: &str) -> Option<(u32, u32)> {
+    let mut numbers = version.trim().split('.').map(str::parse);
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+}
+
+fn blocked_reasons(reply: &str) -> Option<Vec<String>> {
+    let reply: serde_json::Value = serde_json::from_str(reply).ok()?;
+    let reasons = reply.get("return")?["blocked-reasons"].as_array();
+    let reasons = reasons
+        .into_iter()
+        .flatten()
+        .filter_map(|reason| reason.as_str());
+    Some(reasons.map(str::to_owned).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_versions_in_use_are_read() {
+        let versions = Versions::parse(
+            "Compiled against library: libvirt 9.0.0\nUsing library: libvirt 11.3.0\nUsing API: QEMU 11.3.0\n\
+             Running hypervisor: QEMU 10.0.3\n",
+        );
+        assert_eq!(release(&versions.libvirt.unwrap()), Some((11, 3)));
+        assert_eq!(versions.qemu.unwrap(), "10.0.3");
+    }
+
+    #[test]
+    fn an_answer_without_blockers_differs_from_no_answer() {
+        let blocked =
+            r#"{"return":{"blocked-reasons":["non-migratable device: nvme"]},"id":"libvirt-9"}"#;
+        assert_eq!(
+            blocked_reasons(blocked).unwrap(),
+            ["non-migratable device: nvme"]
+        );
+        assert_eq!(blocked_reasons(r#"{"return":{}}"#), Some(Vec::new()));
+        assert_eq!(blocked_reasons(r#"{"error":{}}"#), None);
+        assert_eq!(blocked_reasons(""), None);
+    }
+}
