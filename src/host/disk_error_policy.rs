@@ -4,42 +4,28 @@
 
 use std::path::Path;
 
-use roxmltree::{Document, Node};
-
 use crate::qemu_disks::names_without_delay;
+use twinblk_control::guests::definition::{Connection, ConnectionKind, connections};
 use twinblk_control::guests::risk::OnDisconnect;
 
 /// One entry for each disk of `definition` that uses a volume of `resource`; `None` if it is no XML. The target of a
 /// block job does not count, since its errors end only the job.
 #[must_use]
 pub fn in_definition(definition: &str, resource: &str) -> Option<Vec<OnDisconnect>> {
-    fn value<'a>(parent: Node<'a, '_>, element: &str, name: &str) -> Option<&'a str> {
-        parent
-            .children()
-            .find(|child| child.has_tag_name(element))?
-            .attribute(name)
-    }
-    let of_source = |source: Node<'_, '_>| {
-        let mut parents = source
-            .ancestors()
-            .take_while(|node| !node.has_tag_name("mirror"));
-        let disk = parents.find(|node| node.has_tag_name("disk"))?;
-        if let Some(path) = source.attribute("path") {
-            return is_vhost_socket(path, resource).then_some(OnDisconnect::Waits);
+    let behaviour = |connection: Connection| {
+        let socket = connection.socket.filter(|_| !connection.is_mirror)?;
+        match connection.kind {
+            ConnectionKind::VhostUser { .. } => {
+                is_vhost_socket(&socket, resource).then_some(OnDisconnect::Waits)
+            }
+            // The directory may have several names, such as /run and /var/run.
+            ConnectionKind::Nbd { delay_secs, pauses } => (Path::new(&socket).file_stem()?
+                == resource)
+                .then(|| OnDisconnect::of_nbd(delay_secs > Some(0), pauses)),
         }
-        // The directory may have several names, such as /run and /var/run.
-        let socket = Path::new(value(source, "host", "socket")?);
-        let has_delay = value(source, "reconnect", "delay").is_some_and(|delay| delay != "0");
-        let writes = value(disk, "driver", "error_policy");
-        let reads = value(disk, "driver", "rerror_policy").or(writes);
-        (socket.file_stem()? == resource)
-            .then(|| OnDisconnect::of_nbd(has_delay, [writes, reads] == [Some("stop"); 2]))
     };
-    let document = Document::parse(definition).ok()?;
-    let sources = document
-        .descendants()
-        .filter(|node| node.has_tag_name("source"));
-    Some(sources.filter_map(of_source).collect())
+    let all = connections(definition).ok()?.into_iter();
+    (!definition.is_empty()).then(|| all.filter_map(behaviour).collect())
 }
 
 /// The same for QEMU's `arguments`. A block node counts as stopping on errors only if all hard disks do.

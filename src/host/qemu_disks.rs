@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use twinblk_control::guests::Fault;
+use twinblk_control::guests::definition::{Connection, ConnectionKind, connections};
 
 /// Reads after which QEMU has begun to connect: one may take up a connection that has been closed since, or find the
 /// old one closed, and the next one starts a new one.
@@ -105,27 +106,15 @@ pub fn read_node(monitor: &impl QemuMonitor, node: &str) -> Result<(), Fault> {
 /// The exports that a libvirt domain with this live `definition` uses without a reconnect delay.
 #[must_use]
 pub fn exports_without_delay(definition: &str) -> Vec<Export> {
-    let Ok(document) = roxmltree::Document::parse(definition) else {
-        return Vec::new();
+    let export = |connection: Connection| match connection.kind {
+        ConnectionKind::Nbd { delay_secs, .. } if delay_secs <= Some(0) => Some(Export {
+            name: connection.export,
+            socket: connection.socket?,
+        }),
+        _ => None,
     };
-    let export = |source: roxmltree::Node<'_, '_>| {
-        let value = |element, name| {
-            let mut children = source.children();
-            children
-                .find(|child| child.has_tag_name(element))?
-                .attribute(name)
-        };
-        let has_delay = value("reconnect", "delay").is_some_and(|delay| delay != "0");
-        Some(Export {
-            name: source.attribute("name").unwrap_or_default().to_owned(),
-            socket: value("host", "socket").filter(|_| !has_delay)?.to_owned(),
-        })
-    };
-    let sources = document
-        .descendants()
-        .filter(|node| node.has_tag_name("source"));
-    let sources = sources.filter(|source| source.attribute("protocol") == Some("nbd"));
-    sources.filter_map(export).collect()
+    let all = connections(definition).unwrap_or_default();
+    all.into_iter().filter_map(export).collect()
 }
 
 /// Whether one of the arguments in QEMU's `command_line`, as `/proc` has it, names `socket` without a reconnect delay.

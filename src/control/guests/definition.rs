@@ -10,6 +10,7 @@
 //! or a fragment. A definition that cannot be parsed counts as having no disks, unless the function says otherwise;
 //! [`check_xml`] gives the parse error.
 
+mod connections;
 mod edit;
 mod inventory;
 pub mod isolated;
@@ -19,6 +20,7 @@ mod xml;
 
 use roxmltree::Node;
 
+pub use self::connections::{Connection, ConnectionKind, connections, is_agent_connected};
 pub use self::edit::{
     allows_snapshots, vhost_user_obstacle, with_backing, with_shared_memory, with_snapshots,
     with_volume_path, without_address, without_encryption,

@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 use super::{Domain, LibvirtError, Result, Xml, if_defined};
 use crate::wait::{Timeout, detached, within};
 use twinblk_control::guests::condition::{Action, Condition, Treatment, treatment};
-
-const CHANNEL: &str = "org.qemu.guest_agent.0";
+use twinblk_control::guests::definition::is_agent_connected;
 
 /// Why a freeze did not succeed.
 #[derive(Debug)]
@@ -25,13 +24,7 @@ pub enum FreezeError {
 impl Domain {
     /// Whether an agent in the guest has opened its channel.
     pub fn has_agent(&self) -> Result<bool> {
-        let xml = self.xml(Xml::Live)?;
-        let document = roxmltree::Document::parse(&xml).or(Err(LibvirtError::Incomplete))?;
-        Ok(document.descendants().any(|node| {
-            node.has_tag_name("target")
-                && node.attribute("name") == Some(CHANNEL)
-                && node.attribute("state") == Some("connected")
-        }))
+        is_agent_connected(&self.xml(Xml::Live)?).or(Err(LibvirtError::Incomplete))
     }
 
     /// Whether `action` can count on the guest, and on an agent in it. The channel of a paused, sleeping or crashed guest

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::unistd::{Group, User};
 use replicator::admin::Status;
-use twinblk_control::guests::definition::{Source, VHOST_USER, sources};
+use twinblk_control::guests::definition::{ConnectionKind, connections};
 use twinblk_host::libvirt::{Libvirt, LibvirtError, Xml};
 
 use super::judge::{Barred, Guest};
@@ -67,43 +67,25 @@ struct DiskSettings {
 
 /// The weakest settings among the disks that are volumes of the resource; `None` if the domain has none. Pure.
 fn disk_settings(xml: &str, resource: &str) -> Option<DiskSettings> {
-    let document = roxmltree::Document::parse(xml).ok()?;
-    let disks = document.descendants().filter(|it| it.has_tag_name("disk"));
-    let ours = disks.filter_map(|disk| {
-        let source = child(disk, "source")?;
-        if disk.attribute("type") == Some(VHOST_USER) {
-            let is_ours = |it: &Source| matches!(it, Source::Export { name, .. } if name.split('/').next() == Some(resource));
-            let reconnects = child(source, "reconnect").and_then(|it| it.attribute("enabled"));
-            // It gets no errors, and waits for ever.
-            return sources(&xml[disk.range()]).ok()?.iter().any(is_ours).then_some(DiskSettings {
-                reconnect_delay: Some(u64::MAX),
-                pauses: true,
-                loses_vhost_user: reconnects != Some("yes"),
-            });
-        }
-        let export = source.attribute("name")?.split('/').next();
-        if source.attribute("protocol") != Some("nbd") || export != Some(resource) {
-            return None;
-        }
-        let delay = child(source, "reconnect").and_then(|it| it.attribute("delay"));
-        let policy = |name| child(disk, "driver").and_then(|it| it.attribute(name));
-        // Without `rerror_policy`, `error_policy` applies to reads, too.
-        let (writes, reads) = (policy("error_policy"), policy("rerror_policy"));
-        Some(DiskSettings {
-            reconnect_delay: delay.and_then(|it| it.parse().ok()),
-            pauses: [writes, reads.or(writes)] == [Some("stop"); 2],
+    let mut ours = connections(xml).ok()?;
+    ours.retain(|disk| !disk.is_mirror && disk.export.split('/').next() == Some(resource));
+    let ours = ours.iter().map(|disk| match disk.kind {
+        ConnectionKind::Nbd { delay_secs, pauses } => DiskSettings {
+            reconnect_delay: delay_secs,
+            pauses,
             loses_vhost_user: false,
-        })
+        },
+        ConnectionKind::VhostUser { reconnects } => DiskSettings {
+            reconnect_delay: Some(u64::MAX),
+            pauses: true,
+            loses_vhost_user: !reconnects,
+        },
     });
     ours.reduce(|one, other| DiskSettings {
         reconnect_delay: one.reconnect_delay.min(other.reconnect_delay),
         pauses: one.pauses && other.pauses,
         loses_vhost_user: one.loses_vhost_user || other.loses_vhost_user,
     })
-}
-
-fn child<'a, 'x>(parent: roxmltree::Node<'a, 'x>, name: &str) -> Option<roxmltree::Node<'a, 'x>> {
-    parent.children().find(|it| it.has_tag_name(name))
 }
 
 /// NBD sockets of this host that QEMU may not open, whether a guest uses them yet or not. `None` if this host has no

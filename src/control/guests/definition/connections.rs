@@ -1,0 +1,104 @@
+//! Reads how a guest's disks are connected to their servers. That decides, for example, whether the guest waits, pauses
+//! or gets I/O errors while the daemon restarts.
+
+use roxmltree::Node;
+
+use super::xml::{child, is, read};
+use super::{Source, XmlError};
+
+/// The connection of one image to an NBD export, or to a vhost-user socket of twinblk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Connection {
+    /// Name of the export; empty for the server's default.
+    pub export: String,
+    /// Path of the server's socket; `None` for TCP.
+    pub socket: Option<String>,
+    /// Its protocol, and its behaviour without the server.
+    pub kind: ConnectionKind,
+    /// It is the target of a block job, so its errors end only the job.
+    pub is_mirror: bool,
+}
+
+/// The protocol of a [`Connection`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionKind {
+    /// Requests fail after the reconnect delay.
+    Nbd {
+        /// That delay, if the definition has one.
+        delay_secs: Option<u64>,
+        /// Failed reads and failed writes both pause the guest.
+        pauses: bool,
+    },
+    /// Requests wait for ever.
+    VhostUser {
+        /// QEMU connects again.
+        reconnects: bool,
+    },
+}
+
+/// The connections of all disks, their backing chains and their mirrors.
+///
+/// # Errors
+/// If the definition cannot be parsed.
+pub fn connections(domain: &str) -> Result<Vec<Connection>, XmlError> {
+    read(domain, |tree| {
+        tree.elements("source").filter_map(connection).collect()
+    })
+}
+
+fn connection<'a>(source: Node<'a, 'a>) -> Option<Connection> {
+    let disk = source.ancestors().find(|node| is(*node, "disk"))?;
+    let Source::Export { name, socket } = Source::of(source)? else {
+        return None;
+    };
+    let reconnect = |name| child(source, "reconnect")?.attribute(name);
+    let policy = |name| child(disk, "driver")?.attribute(name);
+    let writes = policy("error_policy");
+    let kind = match source.has_attribute("path") {
+        true => ConnectionKind::VhostUser {
+            reconnects: reconnect("enabled") == Some("yes"),
+        },
+        false => ConnectionKind::Nbd {
+            delay_secs: reconnect("delay").and_then(|delay| delay.parse().ok()),
+            pauses: [writes, policy("rerror_policy").or(writes)] == [Some("stop"); 2],
+        },
+    };
+    Some(Connection {
+        export: name,
+        socket,
+        kind,
+        is_mirror: source.ancestors().any(|node| is(node, "mirror")),
+    })
+}
+
+/// Whether QEMU's guest agent has opened its channel, according to a live definition.
+///
+/// # Errors
+/// If the definition cannot be parsed.
+pub fn is_agent_connected(domain: &str) -> Result<bool, XmlError> {
+    read(domain, |tree| {
+        tree.elements("target").any(|target| {
+            target.attribute("name") == Some("org.qemu.guest_agent.0")
+                && target.attribute("state") == Some("connected")
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metadata_of_another_program_hides_neither_disks_nor_the_agent() {
+        let disk = "<disk><source protocol='nbd' name='db'/></disk>";
+        let domain = format!(
+            "<domain><metadata><undeclared:copy>{disk}</undeclared:copy></metadata>{disk}\
+             <channel><target name='org.qemu.guest_agent.0' state='connected'/></channel></domain>"
+        );
+        assert_eq!(connections(&domain).unwrap().len(), 1);
+        assert_eq!(is_agent_connected(&domain), Ok(true));
+        let closed = domain.replace("connected", "disconnected");
+        assert_eq!(is_agent_connected(&closed), Ok(false));
+    }
+}
