@@ -1,6 +1,8 @@
 //! `guest list`: the libvirt guests of one host, and which of them are protected.
 
-use replicator::admin::exit;
+use std::time::Duration;
+
+use replicator::admin::{Verb, WorkloadStatus, exit};
 use serde::Serialize;
 use serde_json::json;
 use twinblk_control::guests::condition::Condition;
@@ -8,7 +10,7 @@ use twinblk_control::guests::definition::{Inventory, Source};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Listed};
 
-use crate::client::local;
+use crate::client::{ask_status_within, local};
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::background;
 use crate::render::tasks::table;
@@ -25,6 +27,17 @@ struct Guest {
     /// The resource that manages it.
     resource: Option<String>,
     disks: Vec<Disk>,
+    /// For a protected guest that is off here, and may be on the other host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    elsewhere: Option<Elsewhere>,
+}
+
+#[derive(Serialize)]
+struct Elsewhere {
+    /// `None` if the daemon does not report it.
+    node: Option<String>,
+    /// As in `status`.
+    state: String,
 }
 
 #[derive(Serialize)]
@@ -45,6 +58,13 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
         .filter_map(|(status, xml)| guest(&config, status.condition, xml))
         .collect();
     guests.sort_by(|a, b| a.domain.cmp(&b.domain));
+    if guests.iter().any(may_be_elsewhere) {
+        let report = ask_status_within(context, Duration::ZERO, Verb::Status { resource: None });
+        let workloads = report.map_or_else(|_| Vec::new(), |report| report.workloads);
+        for guest in guests.iter_mut().filter(|guest| may_be_elsewhere(guest)) {
+            guest.elsewhere = elsewhere(guest, &node, &workloads);
+        }
+    }
     match context.output {
         Output::Json => {
             let document = json!({ "schema": SCHEMA, "node": node, "guests": guests });
@@ -77,7 +97,22 @@ fn guest(config: &Config, condition: Condition, definition: &str) -> Option<Gues
         state: libvirt_word(condition),
         condition: condition.word(),
         disks: disks.collect(),
+        elsewhere: None,
     })
+}
+
+fn may_be_elsewhere(guest: &Guest) -> bool {
+    guest.resource.is_some() && guest.condition == Condition::Off.word()
+}
+
+fn elsewhere(guest: &Guest, here: &str, workloads: &[WorkloadStatus]) -> Option<Elsewhere> {
+    let is_own = |workload: &&WorkloadStatus| Some(&workload.resource) == guest.resource.as_ref();
+    let (node, state) = match workloads.iter().find(is_own) {
+        Some(workload) if workload.node == here => return None,
+        Some(workload) => (Some(workload.node.clone()), workload.state.clone()),
+        None => (None, "unknown".to_owned()),
+    };
+    Some(Elsewhere { node, state })
 }
 
 /// As `virsh list` shows it.
@@ -98,10 +133,45 @@ fn libvirt_word(condition: Condition) -> &'static str {
 fn row(guest: &Guest) -> [String; 4] {
     let disks = (guest.disks.iter()).map(|it| it.source.as_deref().unwrap_or(&it.target));
     let resource = guest.resource.as_deref().unwrap_or("(unprotected)");
+    let state = match &guest.elsewhere {
+        Some(Elsewhere { node, state }) => {
+            format!("{state} on {}", node.as_deref().unwrap_or("the peer"))
+        }
+        None => guest.state.to_owned(),
+    };
     [
         guest.domain.clone(),
-        guest.state.to_owned(),
+        state,
         resource.to_owned(),
         Vec::from_iter(disks).join(", "),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_is_called_shut_off_only_on_the_host_that_serves_it() {
+        let mut workload = WorkloadStatus::default();
+        [workload.resource, workload.node, workload.state] =
+            ["vm-web", "kvm-a", "running"].map(str::to_owned);
+        let mut guest = Guest {
+            domain: "web".to_owned(),
+            state: "shut off",
+            condition: Condition::Off.word(),
+            resource: Some("vm-web".to_owned()),
+            disks: Vec::new(),
+            elsewhere: None,
+        };
+        let known = &[workload][..];
+        for (here, workloads, state) in [
+            ("kvm-a", known, "shut off"),
+            ("kvm-b", known, "running on kvm-a"),
+            ("kvm-b", &[], "unknown on the peer"),
+        ] {
+            guest.elsewhere = elsewhere(&guest, here, workloads);
+            assert_eq!(row(&guest)[1], state);
+        }
+    }
 }
