@@ -73,19 +73,11 @@ impl RawImage {
             .metadata()
             .ok()
             .filter(|it| it.len() >= self.size)?;
-        let seek = |from: u64, whence| {
-            lseek(&self.file, from.cast_signed(), whence).map(i64::cast_unsigned)
-        };
         let mut next = 0;
         Some(coalesce(std::iter::from_fn(|| {
-            let start = match seek(next, Whence::SeekData) {
-                Err(Errno::ENXIO) => return None,
-                found => found.unwrap_or(next),
-            };
-            next = seek(start, Whence::SeekHole)
-                .unwrap_or(self.size)
-                .max(start + 1)
-                .min(self.size);
+            let extent = next_extent(&self.file, next).unwrap_or(Some(next..self.size))?;
+            let start = extent.start;
+            next = extent.end.max(start + 1).min(self.size);
             (start < next).then_some(start..next)
         })))
     }
@@ -126,6 +118,23 @@ pub fn coalesce(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>>
         }
     }
     all
+}
+
+/// The first offset at or after `from` that may not be in a hole.
+pub fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
+    match lseek(file, from.cast_signed(), Whence::SeekData) {
+        Ok(found) => Ok(Some(found.cast_unsigned().max(from))),
+        Err(Errno::ENXIO) => Ok(None),
+        // This device or filesystem cannot tell, so anything may be there.
+        Err(Errno::EINVAL) => Ok(Some(from)),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// From [`next_data`] to the next hole that is known.
+pub fn next_extent(file: &File, from: u64) -> io::Result<Option<Range<u64>>> {
+    let hole = |start: u64| lseek(file, start.cast_signed(), Whence::SeekHole);
+    Ok(next_data(file, from)?.map(|start| start..hole(start).map_or(u64::MAX, i64::cast_unsigned)))
 }
 
 #[cfg(test)]

@@ -27,20 +27,26 @@ pub fn open_image(path: &Path) -> Option<File> {
     (kind.is_file() || kind.is_block_device()).then(|| File::open(path).ok())?
 }
 
-/// The backing file of a qcow2 image; `None` for any other file.
-fn beneath(file: &Path) -> Option<PathBuf> {
+/// The local backing file of a qcow2 image; `None` for any other file.
+#[must_use]
+pub fn beneath(file: &Path) -> Option<PathBuf> {
     let image = open_image(file)?;
     let mut header = [0; 20];
     image.read_exact_at(&mut header, 0).ok()?;
     let offset = u64::from_be_bytes(header[8..16].try_into().ok()?);
     let len = u32::from_be_bytes(header[16..].try_into().ok()?);
-    if !header.starts_with(b"QFI\xfb") || offset == 0 || len > NAME_LEN_MAX {
+    if !header.starts_with(b"QFI\xfb") || offset == 0 || !(1..=NAME_LEN_MAX).contains(&len) {
         return None;
     }
     let mut name = vec![0; usize::try_from(len).ok()?];
     image.read_exact_at(&mut name, offset).ok()?;
     let name = String::from_utf8(name).ok()?;
-    let name = name.strip_prefix("file:").unwrap_or(&name);
+    // QEMU takes what precedes a colon for a protocol, unless it has a slash.
+    let name = match name.split_once(':') {
+        Some(("file", path)) => path,
+        Some((protocol, _)) if !protocol.contains('/') => return None,
+        _ => &name,
+    };
     Some(file.parent()?.join(name))
 }
 

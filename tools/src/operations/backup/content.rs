@@ -7,10 +7,9 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use nix::unistd::{Whence, lseek};
 use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_host::image;
 use twinblk_host::system_error;
 
 use super::copy::Content;
@@ -44,16 +43,7 @@ impl Disk {
     }
 
     fn next_data(&self, from: u64) -> Result<Option<Range<u64>>> {
-        let seek = |offset: u64, whence| {
-            lseek(&self.file, offset.cast_signed(), whence).map(i64::cast_unsigned)
-        };
-        match seek(from, Whence::SeekData).and_then(|it| Ok(it..seek(it, Whence::SeekHole)?)) {
-            Ok(found) => Ok(Some(found)),
-            Err(Errno::ENXIO) => Ok(None),
-            // A device.
-            Err(Errno::EINVAL) => Ok(Some(from..u64::MAX)),
-            Err(errno) => Err(unreadable(&self.path)(errno.into())),
-        }
+        image::next_extent(&self.file, from).map_err(unreadable(&self.path))
     }
 }
 

@@ -8,13 +8,12 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-use nix::errno::Errno;
 use nix::fcntl::{
     FallocateFlags, FcntlArg, FdFlag, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
 };
 use nix::libc;
-use nix::unistd::{Whence, lseek};
 use twinblk_control::policy::evidence::Fact;
+use twinblk_host::image;
 
 use super::error::{Result, damage_of, damaged, reading, writing};
 
@@ -124,11 +123,7 @@ pub(super) fn can_punch(path: &Path) -> bool {
 
 /// The first byte from `offset` on that may not be in a hole; `u64::MAX` if there is none.
 pub(super) fn next_data(file: &File, offset: u64) -> u64 {
-    match lseek(file, offset.cast_signed(), Whence::SeekData) {
-        Ok(found) => found.cast_unsigned().max(offset),
-        Err(Errno::ENXIO) => u64::MAX,
-        Err(_) => offset,
-    }
+    image::next_data(file, offset).map_or(offset, |found| found.unwrap_or(u64::MAX))
 }
 
 /// Has Linux start to write the dirty pages from `offset` on, and drop the clean ones.

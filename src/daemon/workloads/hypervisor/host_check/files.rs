@@ -20,6 +20,7 @@ use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
 use twinblk_host::mounts;
+use twinblk_host::overlay;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -214,19 +215,7 @@ pub(crate) fn fingerprint(path: &str) -> Option<(u64, u32)> {
 
 /// The local backing file that the header of a qcow2 image names.
 fn backing_file(image: &Path) -> Option<Need> {
-    let (file, mut header) = (File::open(image).ok()?, [0; 20]);
-    file.read_exact_at(&mut header, 0).ok()?;
-    let offset = u64::from_be_bytes(header[8..16].try_into().ok()?);
-    let len = u32::from_be_bytes(header[16..].try_into().ok()?);
-    if !header.starts_with(b"QFI\xfb") || offset == 0 || !(1..1024).contains(&len) {
-        return None;
-    }
-    let mut name = vec![0; len as usize];
-    file.read_exact_at(&mut name, offset).ok()?;
-    let name = String::from_utf8(name)
-        .ok()
-        .filter(|it| it.starts_with('/') || !it.contains(':'))?;
-    Some(Need::input(image.parent()?.join(name).to_str()?, true))
+    Some(Need::input(overlay::beneath(image)?.to_str()?, true))
 }
 
 fn is_installed(program: &str) -> bool {

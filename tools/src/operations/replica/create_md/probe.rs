@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
-use nix::unistd::{Whence, lseek};
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::layout::{ACTIVITY_LOG_OFFSET, SUPERBLOCK_OFFSETS};
 use replicator::meta::superblock::{ChooseError, ReplicaState};
@@ -16,6 +15,7 @@ use replicator::meta::{PAGE_LEN, Superblock, probe as probe_superblocks};
 use replicator::types::{ByteLen, DeviceIdentity};
 use twinblk_host::config::MetaPlace;
 use twinblk_host::disk_identity;
+use twinblk_host::image;
 use twinblk_host::meta_area::MetaArea;
 use twinblk_host::wait::sleep;
 
@@ -268,19 +268,7 @@ pub(crate) fn first_byte(file: &File, mut from: u64, len: ByteLen) -> io::Result
 
 /// The next offset at or after `from` that may hold something other than zeroes.
 fn next_data(file: &File, from: u64, len: u64) -> io::Result<Option<u64>> {
-    if from >= len {
-        return Ok(None);
-    }
-    let Ok(offset) = i64::try_from(from) else {
-        return Ok(None);
-    };
-    match lseek(file, offset, Whence::SeekData) {
-        Ok(at) => Ok(u64::try_from(at).ok().filter(|at| *at < len)),
-        Err(Errno::ENXIO) => Ok(None),
-        // This device or filesystem cannot tell, so anything may be there.
-        Err(Errno::EINVAL) => Ok(Some(from)),
-        Err(errno) => Err(errno.into()),
-    }
+    Ok(image::next_data(file, from)?.filter(|found| *found < len))
 }
 
 /// Opens and locks a regular file or block device; `None` if it does not exist.
