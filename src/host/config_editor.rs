@@ -13,6 +13,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use crate::files;
 use crate::lock::{LockError, PrivilegedLock};
 use crate::output_file::replace_text;
+use crate::system_error;
 use crate::wait::Timeout;
 
 /// Why a file was not changed.
@@ -53,13 +54,7 @@ impl From<EditError> for ErrorReport {
             EditError::Locked { .. } => {
                 Self::new(ErrorId::Busy, what, "another process is editing them")
             }
-            EditError::Io { source, .. } => {
-                let id = match source.kind() {
-                    io::ErrorKind::PermissionDenied => ErrorId::Permission,
-                    _ => ErrorId::DirectoryUnusable,
-                };
-                Self::new(id, what, source.to_string())
-            }
+            EditError::Io { source, .. } => system_error::unwritable(what, &source),
         }
     }
 }

@@ -54,6 +54,16 @@ pub fn without_device(what: impl Into<String>, error: &io::Error) -> ErrorReport
     remedy.into_iter().fold(report, ErrorReport::next)
 }
 
+/// The error of writing into a directory that the user or the configuration has named.
+#[must_use]
+pub fn unwritable(what: impl Into<String>, error: &io::Error) -> ErrorReport {
+    let id = match error.kind() {
+        io::ErrorKind::PermissionDenied => ErrorId::Permission,
+        _ => ErrorId::DirectoryUnusable,
+    };
+    ErrorReport::new(id, what, error.to_string())
+}
+
 /// Limits that any operation can reach, whatever its object.
 const LIMITS: [Errno; 4] = [Errno::EMFILE, Errno::ENFILE, Errno::ENOMEM, Errno::ENOBUFS];
 

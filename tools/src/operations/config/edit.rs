@@ -336,7 +336,7 @@ pub(crate) fn per_node(values: [(&str, &str); 2]) -> Value {
     }
 }
 
-fn first_error(found: &[Diagnostic]) -> ErrorReport {
+pub(crate) fn first_error(found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let unnamed = || {
         let what = "the configuration is not valid";

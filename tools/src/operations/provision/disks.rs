@@ -25,6 +25,7 @@ use super::space::{Space, check_room};
 use super::target::{Target, TargetState};
 use crate::client::local;
 use crate::context::{Context, Failure};
+use crate::operations::config::edit::first_error;
 use crate::operations::replica::beside::{metadata_len, place};
 use crate::operations::replica::create_md::{failed, is_same};
 
@@ -37,9 +38,7 @@ pub(crate) fn run_disks_part(context: &Context, order: &DiskOrder) -> Result<u8,
 }
 
 fn carry_out(context: &Context, order: &DiskOrder) -> Result<PartReport, ErrorReport> {
-    let usable = context
-        .load_usable()
-        .map_err(|found| super::file::first(&found))?;
+    let usable = context.load_usable().map_err(|found| first_error(&found))?;
     let config = &usable.checked.config;
     let part = Part {
         config,

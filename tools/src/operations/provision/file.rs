@@ -6,11 +6,12 @@ use std::{fs, io};
 use replicator::admin::{ErrorId, ErrorReport, PartOrder, QUALIFY_RESOURCE};
 use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{
-    Config, Diagnostic, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
+    Config, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
 };
 
 use super::metas;
 use crate::operations::config::edit;
+use crate::operations::config::edit::first_error;
 
 /// `resources.d/RES.toml`.
 #[derive(Debug)]
@@ -68,7 +69,9 @@ impl ResourceFile {
                 },
             ),
         };
-        checked.map(|it| it.config).map_err(|found| first(&found))
+        checked
+            .map(|it| it.config)
+            .map_err(|found| first_error(&found))
     }
 
     /// Writes the file, whole or not at all; returns `false` if it has been written by somebody else
@@ -84,18 +87,6 @@ impl ResourceFile {
     /// Deletes the file that was written a moment ago.
     pub(super) fn remove(&self) {
         edit::delete_file(&self.config_dir, &self.path).ok();
-    }
-}
-
-pub(super) fn first(found: &[Diagnostic]) -> ErrorReport {
-    let error = found.iter().find(|it| !it.id.is_warning());
-    match error {
-        Some(error) => ErrorReport::from(error),
-        None => ErrorReport::new(
-            ErrorId::ConfigSyntax,
-            "the configuration is not valid",
-            "twinadm check says why",
-        ),
     }
 }
 

@@ -16,6 +16,7 @@ use super::target::{Target, TargetState};
 use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::context::{Context, Failure};
+use crate::operations::config::edit::first_error;
 use crate::operations::replica::beside::metadata_len;
 use crate::operations::replica::create_md::{self, Forget, Holds};
 use crate::operations::replica::metadata::worth;
@@ -218,9 +219,7 @@ pub(crate) fn run_replica_part(context: &Context, order: &ReplicaOrder) -> Resul
 }
 
 fn carry_out(context: &Context, order: &ReplicaOrder) -> Result<PartReport, ErrorReport> {
-    let usable = context
-        .load_usable()
-        .map_err(|found| super::file::first(&found))?;
+    let usable = context.load_usable().map_err(|found| first_error(&found))?;
     let (config, name, here) = (
         &usable.checked.config,
         &order.resource,

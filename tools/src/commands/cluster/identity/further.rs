@@ -13,6 +13,7 @@ use twinblk_host::config::{FileKind, FurtherCluster, SourceFile, parse, read_sou
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::identity::token::Token;
 use twinblk_host::input_file;
+use twinblk_host::system_error;
 
 use super::{Place, get_keys};
 use crate::context::{Context, Failure};
@@ -142,15 +143,5 @@ fn sync(dir: &Path) -> io::Result<()> {
 }
 
 pub(super) fn unusable(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
-    move |error| {
-        let id = match error.kind() {
-            io::ErrorKind::PermissionDenied => ErrorId::Permission,
-            _ => ErrorId::DirectoryUnusable,
-        };
-        ErrorReport::new(
-            id,
-            format!("cannot use {}", path.display()),
-            error.to_string(),
-        )
-    }
+    move |error| system_error::unwritable(format!("cannot use {}", path.display()), &error)
 }

@@ -20,8 +20,9 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::ErrorReport;
 use twinblk_host::output_file::replace_text;
+use twinblk_host::system_error;
 
 use super::outcome::Qualification;
 use crate::context::{Context, Failure};
@@ -77,12 +78,8 @@ fn try_beside(path: &Path) -> io::Result<()> {
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> ErrorReport {
-    let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::DirectoryUnusable,
-    };
     let what = format!("cannot write the report to {}", path.display());
-    ErrorReport::new(id, what, error.to_string())
+    system_error::unwritable(what, error)
 }
 
 #[cfg(test)]
