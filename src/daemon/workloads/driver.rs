@@ -384,7 +384,7 @@ impl Driver {
             kill_after: self.kill_after,
             name: self.resource.clone(),
         };
-        guardian::start(&charge).map_err(Fault::NoGuardian)?;
+        guardian::start(&charge).map_err(|error| Fault::NoGuardian(error.to_string()))?;
         // This also tells it what may have changed since it was started.
         match self.links.add(&charge.socket) {
             true => Ok(()),

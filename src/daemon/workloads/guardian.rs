@@ -34,7 +34,7 @@ use super::kill_note::KillNote;
 use super::process;
 use super::service::RecordFile;
 use super::service::fence::ServiceFence;
-use crate::daemon::os::greeting::await_greeting;
+use crate::daemon::os::greeting::{NotReady, await_greeting};
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::program_pages;
@@ -80,8 +80,16 @@ pub(super) struct Charge {
     pub(super) name: String,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StartError {
+    #[error(transparent)]
+    Spawn(#[from] io::Error),
+    #[error("the guardian {0}")]
+    NotReady(NotReady),
+}
+
 /// Starts a guardian and waits until it guards.
-pub(super) fn start(charge: &Charge) -> Result<(), String> {
+pub(super) fn start(charge: &Charge) -> Result<(), StartError> {
     let nanos = u64::try_from(charge.kill_after.as_nanos()).unwrap_or(u64::MAX);
     let numbers = [charge.process.start, charge.until.0, nanos].map(|number| number.to_string());
     let mut child = Command::new("/proc/self/exe")
@@ -93,17 +101,15 @@ pub(super) fn start(charge: &Charge) -> Result<(), String> {
         .stdout(Stdio::piped())
         // In its own process group, signals to the daemon's group do not reach it.
         .process_group(0)
-        .spawn()
-        .map_err(|error| error.to_string())?;
+        .spawn()?;
     if let Err(error) = await_greeting(&mut child, READY, START_PATIENCE) {
         child.kill().ok();
         child.wait().ok();
-        return Err(format!("the guardian {error}"));
+        return Err(StartError::NotReady(error));
     }
     // A thread waits for it, so that it does not stay a zombie when it ends with its guest.
-    spawn_named("guardian", WAITER_STACK_LEN, move || child.wait().ok())
-        .map(drop)
-        .map_err(|error| error.to_string())
+    spawn_named("guardian", WAITER_STACK_LEN, move || child.wait().ok())?;
+    Ok(())
 }
 
 /// The `main` function of a guardian process.

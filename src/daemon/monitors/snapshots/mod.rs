@@ -14,10 +14,11 @@
 pub(crate) mod health;
 pub(crate) mod peer;
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Job, Response, ResyncSnapshotStep as Step};
+use replicator::admin::{ErrorReport, Job, Response, ResyncSnapshotStep as Step};
 use replicator::engine::AdminRequest;
 use replicator::io::clock;
 use replicator::types::{BlockCount, NodeId, ResourceId, Role, View};
@@ -40,6 +41,25 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long an engine may take to confirm that it waited for the answer.
 const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Why a step on a snapshot has failed.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error("the snapshot cannot be recorded: {0}")]
+    NotRecorded(io::Error),
+    #[error("an earlier LVM command has not ended yet")]
+    Busy,
+    #[error("LVM took longer than {} s", .0.as_secs())]
+    TimedOut(Duration),
+    #[error("twinadm: {0}")]
+    Worker(#[from] io::Error),
+    #[error("{}: {}", .0.what, .0.why)]
+    Refused(ErrorReport),
+    #[error("the answer of twinadm is not understood")]
+    BadReply,
+    #[error("the replica did not wait for the snapshot")]
+    NotAwaited,
+}
 
 /// Takes the snapshots that engines ask for, and removes them when they are no longer needed.
 pub(crate) struct SnapshotMonitor {
@@ -112,7 +132,7 @@ impl SnapshotMonitor {
         // If the replica did not wait the whole time, it may have been written to while LVM took the snapshot.
         let taken = taken.and_then(|()| match self.is_accepted(id, question) {
             true => Ok(at),
-            false => Err("the replica did not wait for the snapshot".to_owned()),
+            false => Err(StepError::NotAwaited),
         });
         match &taken {
             Ok(_) => tracing::info!(
@@ -127,7 +147,7 @@ impl SnapshotMonitor {
         let kept = Kept {
             view: question.view.0,
             taken: taken.as_ref().ok().copied(),
-            why: taken.err(),
+            why: taken.err().map(|error| error.to_string()),
         };
         self.note(name, Some(kept));
     }
@@ -140,7 +160,7 @@ impl SnapshotMonitor {
         accepted.is_some()
     }
 
-    fn take(&mut self, resource: &ResourceConfig, question: Question) -> Result<(), String> {
+    fn take(&mut self, resource: &ResourceConfig, question: Question) -> Result<(), StepError> {
         let begun = Kept {
             view: question.view.0,
             taken: None,
@@ -148,7 +168,7 @@ impl SnapshotMonitor {
         };
         // This replaces an older record. If this process dies, the next run knows what LVM may have left behind.
         let noted = self.file.set(&resource.name, Some(begun));
-        noted.map_err(|error| format!("the snapshot cannot be recorded: {error}"))?;
+        noted.map_err(StepError::NotRecorded)?;
         let bytes = BlockCount(question.blocks).bytes().0;
         self.errand(resource, Step::Take { bytes }).map(drop)
     }
@@ -186,12 +206,12 @@ impl SnapshotMonitor {
                 Ok(_) => {}
                 // Logged once. A merge that LVM has put off to the next activation would overwrite a valid replica
                 // with old data.
-                Err(why) if is_over && kept.why.as_ref() != Some(&why) => {
+                Err(why) if is_over && kept.why != Some(why.to_string()) => {
                     tracing::warn!(
                         resource = name,
                         "the snapshot from before its resync could not be removed: {why}"
                     );
-                    let why = Some(why);
+                    let why = Some(why.to_string());
                     self.note(&name, Some(Kept { why, ..kept }));
                 }
                 Err(why) => tracing::debug!(resource = name, "{step:?} of its snapshot: {why}"),
@@ -248,7 +268,7 @@ impl SnapshotMonitor {
     }
 
     /// Runs this node's own `twinadm` for one step, and returns its answer within [`PATIENCE`].
-    fn errand(&mut self, resource: &ResourceConfig, step: Step) -> Result<String, String> {
+    fn errand(&mut self, resource: &ResourceConfig, step: Step) -> Result<String, StepError> {
         let end = clock::now().plus(PATIENCE);
         if let Some(late) = &mut self.late {
             // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
@@ -256,7 +276,7 @@ impl SnapshotMonitor {
                 self.hangs = !late.ends_within(PATIENCE / 2);
             }
             match late.ends_within(Duration::ZERO) {
-                false => return Err("an earlier LVM command has not ended yet".to_owned()),
+                false => return Err(StepError::Busy),
                 true => (self.late, self.hangs) = (None, false),
             }
         }
@@ -264,17 +284,15 @@ impl SnapshotMonitor {
         let volumes = resource.volumes.iter();
         let disks = volumes.map(|it| &it.replica(self.settings.node()).disk);
         let disks = disks.cloned().collect();
-        let mut child = worker::start(&self.settings, &Job::ResyncSnapshot { step, disks })
-            .map_err(|error| format!("twinadm: {error}"))?;
+        let mut child = worker::start(&self.settings, &Job::ResyncSnapshot { step, disks })?;
         if !child.ends_within(end.since(clock::now())) {
             self.late = Some(child);
-            return Err(format!("LVM took longer than {} s", PATIENCE.as_secs()));
+            return Err(StepError::TimedOut(PATIENCE));
         }
-        match worker::answer_of(child) {
-            Ok(Response::Done { message, .. }) => Ok(message),
-            Ok(Response::Error(report)) => Err(format!("{}: {}", report.what, report.why)),
-            Ok(_) => Err("the answer of twinadm is not understood".to_owned()),
-            Err(error) => Err(format!("twinadm: {error}")),
+        match worker::answer_of(child)? {
+            Response::Done { message, .. } => Ok(message),
+            Response::Error(report) => Err(StepError::Refused(report)),
+            _ => Err(StepError::BadReply),
         }
     }
 }
