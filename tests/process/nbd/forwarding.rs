@@ -115,7 +115,7 @@ fn no_tool_writes_beside_a_guest_of_either_host() {
     std::os::unix::fs::symlink(std::env::current_exe().unwrap(), &qemu).unwrap();
     let by_tcp = || Nbd::attach_tcp(cluster.nbd_address(A), RES, LIMIT).unwrap();
     let (carrier, mut earlier) = (Carrier::new(&cluster, B), by_tcp());
-    let tools = || [cluster.attach(A), carrier.attach().unwrap(), by_tcp()];
+    let tools = || [cluster.attach(A), carrier.attach().unwrap()];
     // During a live migration, the guest is on both hosts.
     for hosts in [&[A][..], &[A, B], &[B]] {
         let guests = Vec::from_iter(
@@ -131,7 +131,15 @@ fn no_tool_writes_beside_a_guest_of_either_host() {
             tool.write(0, &[2; 4096]).unwrap_err();
             assert_eq!(tool.read(0, 4096).unwrap(), [1; 4096]);
         }
+        // It may be a guest, which survives a lost connection but no error.
+        let mut later = by_tcp();
+        later.write(0, &[2; 4096]).unwrap_err();
+        later.read(0, 4096).unwrap_err();
+        assert_eq!(by_tcp().read(0, 4096).unwrap(), [1; 4096]);
         drop(guests);
+        wait_until("the resent write succeeds", PATIENCE, || {
+            by_tcp().write(0, &[3; 4096]).is_ok()
+        });
         for mut tool in tools() {
             wait_until("the tool writes", PATIENCE, || {
                 tool.write(0, &[3; 4096]).is_ok()

@@ -263,6 +263,14 @@ impl Sessions {
         if let Some(requester) = cx.requests.end(id)
             && let Some((request, _)) = self.take_request(requester)
         {
+            let client = cx.clients.get(requester.client);
+            if error == NbdError::NotPermitted
+                && client.is_some_and(|info| info.identity.address.is_some())
+            {
+                // A TCP client may be the guest itself, just migrated. It resends the write; a tool gives up.
+                self.drop_client(cx, requester.client);
+                return true;
+            }
             self.answer(
                 cx,
                 requester,
