@@ -6,6 +6,7 @@
 //! | `identity` | makes and checks keys, certificates and tokens |
 //! | `voter_store` | stores a voter's records |
 //! | `wait` | defines timeouts, and waits |
+//! | `rpc` | defines the reply and the timeout of each request to a daemon |
 //! | `program` | waits for a program and collects its output |
 //! | `libvirt` | runs `virsh` |
 //! | `lvm` | runs LVM, parses its reports, and reserves a thin pool's metadata snapshot |
@@ -39,6 +40,7 @@ pub mod output_file;
 pub mod overlay;
 pub mod program;
 pub mod qemu_disks;
+pub mod rpc;
 pub mod snapshot;
 pub mod storage_hazards;
 pub mod system_error;

@@ -1,0 +1,169 @@
+//! Requests to a daemon that name their reply and their timeout, for `twinadm` and for the daemon's calls to its peer.
+//!
+//! On the wire, any [`Reply`] can follow any [`Command`]. [`status`] instead yields a `Status` or an [`RpcError`], so no
+//! caller handles a reply of another kind. A new request is a row in `requests.rs`, and in `timeouts.rs` if need be.
+
+mod requests;
+#[cfg(test)]
+mod tests;
+mod timeouts;
+
+use std::time::Duration;
+
+use replicator::admin::{Call, Code, Command, ErrorReport, Reply, Response};
+
+pub use self::requests::*;
+
+/// A request whose reply is an `R`.
+#[must_use]
+pub struct Rpc<R> {
+    call: Call,
+    time: Duration,
+    extract: fn(Reply) -> Option<R>,
+}
+
+/// The reply to a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Done {
+    /// `false` if there was nothing to do.
+    pub changed: bool,
+    /// The result, for the user.
+    pub message: String,
+}
+
+/// Why a request has no reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RpcError {
+    /// The node has answered with an error.
+    Refused(ErrorReport),
+    /// The node's version does not know the request.
+    Older(ErrorReport),
+    /// No usable answer came. A command may or may not have taken effect.
+    Unknown(Silence, ErrorReport),
+}
+
+/// Why no usable answer came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Silence {
+    /// The node could not be reached.
+    Unreachable,
+    /// It has accepted the request, and the time is over.
+    TimedOut,
+    /// The connection ended early, or the answer does not fit the request.
+    Broken,
+}
+
+impl<R> Rpc<R> {
+    fn new(command: Command, extract: fn(Reply) -> Option<R>) -> Self {
+        Self {
+            time: timeouts::work_time(&command),
+            call: Call::new(command, None),
+            extract,
+        }
+    }
+
+    /// How long the callee may work on it. The caller adds the way there.
+    #[must_use]
+    pub fn time(&self) -> Duration {
+        self.time
+    }
+
+    /// Replaces [`Self::time`] by the one that a user has given, if any.
+    pub fn with_time(mut self, time: Option<Duration>) -> Self {
+        self.time = time.unwrap_or(self.time);
+        self
+    }
+
+    /// Tells the callee how long it may wait for a state, such as a connected peer.
+    pub fn with_callee_timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.call.timeout_ms = timeout.map(millis);
+        self
+    }
+
+    /// The line for `node`, or for the node that gets it.
+    #[must_use]
+    pub fn call(&self, node: Option<&str>) -> Call {
+        let mut call = self.call.clone();
+        call.node = node.map(str::to_owned);
+        call
+    }
+
+    /// Reads the answer.
+    ///
+    /// # Errors
+    /// If that is an error, or belongs to another request.
+    pub fn read(&self, reply: Reply) -> Result<R, RpcError> {
+        if let Reply::Response(Response::Error(report)) = reply {
+            return Err(report.into());
+        }
+        (self.extract)(reply)
+            .ok_or_else(|| RpcError::garbled("the answer belongs to another kind of request"))
+    }
+}
+
+impl RpcError {
+    /// The error for an answer that cannot be read.
+    pub fn garbled(why: impl Into<String>) -> Self {
+        let what = "the daemon gave an unexpected answer";
+        Self::Unknown(
+            Silence::Broken,
+            ErrorReport::new(Code::BadRequest, what, why),
+        )
+    }
+
+    /// The error as users see it.
+    #[must_use]
+    pub fn report(&self) -> &ErrorReport {
+        let (Self::Refused(report) | Self::Older(report) | Self::Unknown(_, report)) = self;
+        report
+    }
+
+    /// Whether its report has this id.
+    pub fn is(&self, id: impl Into<Code>) -> bool {
+        self.report().id == id.into().code()
+    }
+
+    /// Its report. `explain` replaces that of an older node, which only says that the request is not understood.
+    pub fn explain_older(self, explain: impl FnOnce(ErrorReport) -> ErrorReport) -> ErrorReport {
+        match self {
+            Self::Older(report) => explain(report),
+            Self::Refused(report) | Self::Unknown(_, report) => report,
+        }
+    }
+}
+
+impl std::fmt::Display for RpcError {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}: {}", self.report().what, self.report().why)
+    }
+}
+
+/// A daemon that relays a request reports the other node's silence as an error, so the id decides.
+impl From<ErrorReport> for RpcError {
+    fn from(report: ErrorReport) -> Self {
+        match Code::from_code(&report.id) {
+            Some(Code::BadRequest) => Self::Older(report),
+            Some(Code::NodeUnreachable | Code::DaemonUnreachable) => {
+                Self::Unknown(Silence::Unreachable, report)
+            }
+            Some(Code::DaemonGone) => Self::Unknown(Silence::Broken, report),
+            _ => Self::Refused(report),
+        }
+    }
+}
+
+impl From<RpcError> for ErrorReport {
+    fn from(error: RpcError) -> Self {
+        error.explain_older(|report| report)
+    }
+}
+
+impl From<Done> for Response {
+    fn from(Done { changed, message }: Done) -> Self {
+        Self::Done { changed, message }
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
