@@ -4,14 +4,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response, Verb};
+use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
+use twinblk_host::rpc;
 
-use crate::cli;
 use crate::cli::selector::Selector;
-use crate::client::ask_within;
 use crate::context::Context;
+use crate::{cli, client};
 
 /// Name of the node whose devices are here: that of the daemon that answers, or else the one of `--node`, or else
 /// this host's name.
@@ -23,7 +23,7 @@ pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorRe
         node: None,
         ..context.clone()
     };
-    let Ok(Response::Version(daemon)) = ask_within(&anyone, Duration::ZERO, Verb::Version) else {
+    let Ok(daemon) = client::query_within(&anyone, Duration::ZERO, rpc::version()) else {
         return named_here(context, verb);
     };
     match &context.node {

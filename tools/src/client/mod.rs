@@ -8,6 +8,7 @@ pub(crate) mod local;
 pub(crate) mod nbd;
 pub(crate) mod orders;
 pub(crate) mod standing;
+mod typed;
 pub(crate) mod unknown_resource;
 pub(crate) mod wait;
 
@@ -20,15 +21,14 @@ use replicator::admin::{
     Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, StatusReport, Verb,
 };
 
+pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
 use crate::context::clock::{Deadline, POLL, pause};
-use crate::context::{Context, liveness};
+use crate::context::{Context, liveness, slow_host_advice};
+use twinblk_host::rpc::{RpcError, Silence};
+use twinblk_host::wait::Timeout;
 
 /// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
 pub const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
-
-/// How long a daemon may take to answer a request that needs no waiting. After that a daemon that is stopped
-/// or hangs counts as unreachable.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A job may list all snapshots of a resource.
 const JOB_LEN_MAX: u64 = 16 << 20;
@@ -65,10 +65,10 @@ impl Conversation {
         let mut line = serde_json::to_string(request)
             .map_err(|error| unreachable_daemon(&socket, &error.into()))?;
         line.push('\n');
-        let timeout = wait.map(|wait| wait.saturating_add(ANSWER_PATIENCE));
+        let timeout = wait.map(|wait| wait + Timeout::Thread);
         stream
             .set_read_timeout(timeout)
-            .and_then(|()| stream.set_write_timeout(Some(ANSWER_PATIENCE)))
+            .and_then(|()| stream.set_write_timeout(Some(Timeout::Thread.get())))
             .and_then(|()| (&stream).write_all(line.as_bytes()))
             .map_err(|error| unreachable_daemon(&socket, &error))?;
         Ok(Self {
@@ -111,16 +111,37 @@ impl Conversation {
     ///
     /// # Errors
     /// See [`Self::next_answer`].
-    pub fn finish(mut self, mut progress: impl FnMut(&str)) -> Result<Response, ErrorReport> {
+    pub fn finish(mut self, progress: impl FnMut(&str)) -> Result<Response, ErrorReport> {
+        match self.final_reply(progress)? {
+            Reply::Response(response) if response.is_final() => Ok(response),
+            _ => Err(self.nonsense("it sent an event that was not requested")),
+        }
+    }
+
+    fn final_reply(&mut self, mut progress: impl FnMut(&str)) -> Result<Reply, RpcError> {
         let mut last = None;
         loop {
-            match self.next_answer()? {
-                Response::Progress { message } if last.as_ref() == Some(&message) => {}
-                Response::Progress { message } => progress(last.insert(message)),
-                response if response.is_final() => return Ok(response),
-                _ => return Err(self.nonsense("it sent an event that was not requested")),
+            let line = self
+                .next_line()
+                .map_err(|report| RpcError::Unknown(Silence::Broken, report));
+            match line? {
+                Reply::Response(Response::Progress { message })
+                    if last.as_ref() == Some(&message) => {}
+                Reply::Response(Response::Progress { message }) => progress(last.insert(message)),
+                Reply::Response(Response::Error(report)) => return Err(report.into()),
+                reply => return Ok(reply),
             }
         }
+    }
+
+    /// Applies `--timeout` to a request that the daemon answers at once.
+    fn shorten_timeout(&self, context: &Context) -> Result<(), ErrorReport> {
+        let limit = Timeout::Thread.get();
+        let timeout = context
+            .timeout
+            .map_or(limit, |timeout| timeout.clamp(POLL, limit));
+        let set = self.reader.get_ref().set_read_timeout(Some(timeout));
+        set.map_err(|error| unreachable_daemon(&self.socket, &error))
     }
 
     /// The error for an answer that does not fit the request.
@@ -146,6 +167,7 @@ impl Conversation {
             "it accepted the request, but sends no answer",
         )
         .next("check whether twinblkd is stopped or hangs, and read its log")
+        .next(slow_host_advice())
     }
 }
 
@@ -209,13 +231,7 @@ fn begin_question(
     };
     let conversation =
         Conversation::begin(&context.run_dir, patience, &request, Some(Duration::ZERO))?;
-    if let Some(timeout) = context.timeout {
-        let timeout = timeout.clamp(POLL, ANSWER_PATIENCE);
-        let stream = conversation.reader.get_ref();
-        stream
-            .set_read_timeout(Some(timeout))
-            .map_err(|error| unreachable_daemon(&conversation.socket, &error))?;
-    }
+    conversation.shorten_timeout(context)?;
     Ok(conversation)
 }
 
@@ -224,26 +240,9 @@ fn begin_question(
 /// # Errors
 /// See [`Conversation`].
 pub fn call(context: &Context, call: &Call, wait: Duration) -> Result<Reply, ErrorReport> {
-    call_within(context, CONNECT_PATIENCE, call, wait)
-}
-
-/// Like [`call`], but waits for a missing socket as long as `patience` says.
-pub(crate) fn call_within(
-    context: &Context,
-    patience: Duration,
-    call: &Call,
-    wait: Duration,
-) -> Result<Reply, ErrorReport> {
-    let mut conversation = Conversation::open(&context.run_dir, patience, call, Some(wait))?;
-    let mut last = None;
-    loop {
-        match conversation.next_line()? {
-            Reply::Response(Response::Progress { message }) if last.as_ref() == Some(&message) => {}
-            Reply::Response(Response::Progress { message }) => context.tell(last.insert(message)),
-            Reply::Response(Response::Error(report)) => return Err(report),
-            reply => return Ok(reply),
-        }
-    }
+    let mut conversation =
+        Conversation::open(&context.run_dir, CONNECT_PATIENCE, call, Some(wait))?;
+    Ok(conversation.final_reply(|message| context.tell(message))?)
 }
 
 /// Reads what the daemon sends to its worker.

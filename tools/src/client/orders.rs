@@ -1,10 +1,9 @@
 //! Verbs that change a resource: send the order, wait, and print the result.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, Request, Response, Status, StatusReport, Verb, exit,
+    Command, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb, exit,
 };
 use serde_json::json;
 
@@ -12,16 +11,11 @@ use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::foreseen::refusal;
 use crate::client::unknown_resource::{NOT_CONFIGURED, explained};
-use crate::client::{CONNECT_PATIENCE, Conversation, ask_status};
+use crate::client::{self, Pending, ask_status};
 use crate::context::{Context, Failure, Output};
 use crate::render::dry_run::plan;
-
-/// How long an order may wait for something that can still arrive.
-const ORDER_WAIT: Duration = Duration::from_secs(30);
-
-/// How long `resize` and `volume add` may take: a disk that cannot deallocate is filled with zeroes where it
-/// is new. What is not finished by then continues all the same.
-const RESIZE_WAIT: Duration = Duration::from_secs(3600);
+use twinblk_host::rpc::{self, Done, Rpc};
+use twinblk_host::wait::Timeout;
 
 /// How many resources are brought up or made Primary at a time. The voters write for all of them together. With
 /// `--node`, each first `primary` takes two of the 16 places that a daemon has for requests between nodes.
@@ -157,31 +151,37 @@ fn expand<'s>(
 }
 
 /// Sends an order; [`end`] waits for its answer.
-fn begin(context: &Context, verb: Verb) -> Result<Conversation, ErrorReport> {
-    let usual = match verb {
-        Verb::Resize { .. } | Verb::VolumeAdd { .. } => RESIZE_WAIT,
-        _ => ORDER_WAIT,
+fn begin(context: &Context, verb: Verb) -> Result<Pending<Done>, ErrorReport> {
+    client::begin(
+        context,
+        context.node.as_deref(),
+        with_user_timeout(context, Command::Verb(verb)),
+    )
+}
+
+/// A command that may wait for a state as long as `--timeout` says.
+pub(crate) fn with_user_timeout(context: &Context, command: Command) -> Rpc<Done> {
+    let fills_disks = matches!(
+        command,
+        Command::Verb(Verb::Resize { .. } | Verb::VolumeAdd { .. })
+    );
+    let request = rpc::command(command);
+    let default = match fills_disks {
+        true => request.time(),
+        false => Timeout::Cluster.get(),
     };
-    let wait = context.timeout.unwrap_or(usual);
-    let request = Request {
-        verb,
-        node: context.node.clone(),
-        timeout_ms: Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
-    };
-    Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))
+    let timeout = context.timeout.or(Some(default));
+    request.with_time(timeout).with_callee_timeout(timeout)
 }
 
 fn end(
     context: &Context,
-    begun: Result<Conversation, ErrorReport>,
+    begun: Result<Pending<Done>, ErrorReport>,
     name: &str,
 ) -> Result<u8, Failure> {
-    let answer = begun
-        .and_then(|it| it.finish(|message| context.tell(&with_name(name, message))))
+    let Done { changed, message } = begun
+        .and_then(|pending| Ok(pending.finish(|message| context.tell(&with_name(name, message)))?))
         .map_err(|report| explained(context, name, report))?;
-    let Response::Done { changed, message } = answer else {
-        return Err(unexpected().into());
-    };
     match context.output {
         Output::Plain => context.tell(&with_name(name, &message)),
         Output::Json => {
@@ -291,12 +291,22 @@ pub(crate) fn selected_report(
     Ok(report)
 }
 
-/// The error for an answer that does not fit the request.
-pub(crate) fn unexpected() -> ErrorReport {
-    let what = "the daemon gave an unexpected answer";
+/// The resource of a [`snapshot`] of one resource.
+pub(crate) fn only_resource(status: &Status) -> Result<&ResourceStatus, ErrorReport> {
+    status
+        .resources
+        .first()
+        .ok_or_else(|| missing("the status of the resource"))
+}
+
+/// The error for something that an earlier step should have provided.
+pub(crate) fn missing(subject: &str) -> ErrorReport {
+    let why = "something else may have changed it while this command ran";
     ErrorReport::new(
         ErrorId::BadRequest,
-        what,
-        "the answer belongs to another kind of request",
+        format!("{subject} is missing or invalid"),
+        why,
     )
+    .next("run the command again")
+    .next("if that fails too, report it with: twinadm support-bundle")
 }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Response, Verb};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
 use replicator::meta::ReplicaState;
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, BlockRange, ByteLen, DataGeneration, InSync, NodeId,
@@ -13,9 +13,10 @@ use replicator::types::{
 };
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::superblock_in;
+use twinblk_host::rpc;
 use twinblk_host::voter_store::VoterStore;
 
-use crate::client::ask_within;
+use crate::client;
 use crate::context::Context;
 
 /// A replica according to the newest known view.
@@ -223,16 +224,16 @@ pub(crate) fn founded_size(context: &Context, resource: &str) -> Option<ByteLen>
 
 /// Status of the resource from this node's daemon; `None` if no daemon answers or it does not know the resource.
 pub(crate) fn status_of(context: &Context, resource: &str) -> Option<ResourceStatus> {
-    let verb = Verb::Status {
-        resource: Some(resource.to_owned()),
-    };
-    match ask_within(context, std::time::Duration::ZERO, verb) {
-        Ok(Response::Status(status)) => status
-            .resources
-            .into_iter()
-            .find(|found| found.name == resource),
-        _ => None,
-    }
+    let status = client::query_within(
+        context,
+        std::time::Duration::ZERO,
+        rpc::status(Some(resource)),
+    )
+    .ok()?;
+    status
+        .resources
+        .into_iter()
+        .find(|found| found.name == resource)
 }
 
 #[cfg(test)]

@@ -2,18 +2,14 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, PowerAction, PowerRequest, Reply, Response, exit,
-};
+use replicator::admin::{Command, ErrorId, ErrorReport, PowerAction, PowerRequest, exit};
 use serde_json::json;
 
 use crate::cli::{ClusterSubcommand, PowerCommand};
-use crate::client::call;
-use crate::client::orders::{after, put_plan, snapshot, status_report, unexpected};
+use crate::client;
+use crate::client::orders::{after, put_plan, snapshot, status_report};
 use crate::context::{Context, Failure, Output};
-
-/// Longest silence of the daemon, which reports while it waits.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+use twinblk_host::rpc::{self, Done};
 
 pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failure> {
     let dry_run = context.dry_run;
@@ -90,12 +86,9 @@ fn resources(
 }
 
 fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Result<u8, Failure> {
-    let mut request = Call::new(Command::Power(request), context.node.as_deref());
-    request.timeout_ms = context.timeout.map(millis);
-    let reply = call(context, &request, ANSWER_TIMEOUT).map_err(explain_older)?;
-    let Reply::Response(Response::Done { changed, message }) = reply else {
-        return Err(unexpected().into());
-    };
+    let request = rpc::command(Command::Power(request)).with_callee_timeout(context.timeout);
+    let Done { changed, message } =
+        client::query(context, request).map_err(|error| error.explain_older(|_| too_old()))?;
     if context.dry_run {
         return put_plan(context, changed.then_some(message).as_slice());
     }
@@ -112,10 +105,7 @@ fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Res
     Ok(exit::OK)
 }
 
-fn explain_older(report: ErrorReport) -> ErrorReport {
-    if report.id != ErrorId::BadRequest.code() {
-        return report;
-    }
+fn too_old() -> ErrorReport {
     let why = "the daemon that would carry it out runs an older version";
     ErrorReport::new(ErrorId::BadRequest, "the command has changed nothing", why)
         .next("upgrade twinblk on both hosts, then on each: twinadm reexec")

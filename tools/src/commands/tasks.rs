@@ -17,6 +17,7 @@ use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::{background, request};
 use crate::render::tasks::{task_status, tasks_text};
+use twinblk_host::rpc::RpcError;
 
 const SCHEMA: &str = "twinblk.tasks/1";
 
@@ -59,11 +60,13 @@ pub(crate) fn tasks(context: &Context, arguments: &cli::Tasks) -> Result<u8, Fai
 /// The operations and the background tasks of both hosts.
 fn list_all(context: &Context) -> Result<(OperationList, Vec<Operation>), ErrorReport> {
     let node = context.node.as_deref();
-    let list = request(context, node, OperationRequest::Refresh).map_err(explain_older)?;
+    let list = request(context, node, OperationRequest::Refresh)
+        .map_err(|error| error.explain_older(|_| too_old()))?;
     let with_peer = list.peer_error.is_none();
-    match background::request(context, node, BackgroundRequest::List { with_peer }) {
-        Err(report) if report.id == ErrorId::BadRequest.code() => Ok((list, Vec::new())),
-        started => Ok((list, started?)),
+    let started = OperationRequest::Background(BackgroundRequest::List { with_peer });
+    match request(context, node, started) {
+        Err(RpcError::Older(_)) => Ok((list, Vec::new())),
+        started => Ok((list, started?.operations)),
     }
 }
 
@@ -170,10 +173,7 @@ fn tell_cancelled(context: &Context, id: &str, task: Option<&Operation>) {
     }
 }
 
-fn explain_older(report: ErrorReport) -> ErrorReport {
-    if report.id != ErrorId::BadRequest.code() {
-        return report;
-    }
+fn too_old() -> ErrorReport {
     ErrorReport::new(
         ErrorId::BadRequest,
         "the daemon records no tasks",

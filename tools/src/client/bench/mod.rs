@@ -3,18 +3,14 @@
 pub(crate) mod export;
 pub(crate) mod load;
 
-use std::time::Duration;
-
-use replicator::admin::{ErrorReport, Request, Response, Verb, VolumeStatus};
+use replicator::admin::{Command, ErrorReport, Verb, VolumeStatus};
 use replicator::types::Compression;
 use twinblk_host::config::{Extensions, read_sources};
+use twinblk_host::rpc;
 
-use super::orders::unexpected;
-use super::{CONNECT_PATIENCE, Conversation};
+use super::Conversation;
+use crate::client;
 use crate::context::Context;
-
-/// How long a reservation may take: the daemon's own orders take 15 s at most.
-pub(crate) const RESERVING: Duration = Duration::from_secs(20);
 
 /// The path of the NBD socket and the export name of a volume.
 pub(crate) fn export_of(volume: &VolumeStatus) -> Option<(String, String)> {
@@ -31,20 +27,8 @@ pub(crate) fn reserve(
     alone: bool,
 ) -> Result<Conversation, ErrorReport> {
     let resource = name.to_owned();
-    let request = Request {
-        node: context.node.clone(),
-        ..Verb::Reserve { resource, alone }.into()
-    };
-    let mut conversation = Conversation::begin(
-        &context.run_dir,
-        CONNECT_PATIENCE,
-        &request,
-        Some(RESERVING),
-    )?;
-    match conversation.next_answer()? {
-        Response::Progress { .. } => Ok(conversation),
-        _ => Err(unexpected()),
-    }
+    let request = rpc::stream(Command::Verb(Verb::Reserve { resource, alone }));
+    client::hold(context, context.node.as_deref(), request)
 }
 
 pub(crate) fn is_compression_on(context: &Context) -> bool {

@@ -16,17 +16,15 @@ mod volume;
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, Response, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 
-use crate::cli;
 use crate::client::bench::is_compression_on;
 use crate::client::bench::load::{Job, Kind, Target};
-use crate::client::orders::unexpected;
-use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure, Output};
+use crate::{cli, client};
 use report::{Case, Machine, Report};
+use twinblk_host::rpc;
 pub(crate) use volume::volume;
 
 /// The cases measured on a disk, in this order. Depth 1 is what a database's commit waits for.
@@ -39,10 +37,6 @@ const JOBS: [Job; 7] = [
     Job::new("4k-read-32", Kind::Read, 4096, 32),
     Job::new("1m-read-1", Kind::Read, 1 << 20, 1),
 ];
-
-/// Added to the measuring time when waiting for the daemon: it opens five connections, each of which may take
-/// 3 s.
-const CONNECTING: Duration = Duration::from_secs(15);
 
 /// `bench disk`.
 ///
@@ -73,20 +67,7 @@ pub(crate) fn disk(context: &Context, arguments: &cli::BenchDisk) -> Result<u8, 
 /// # Errors
 /// If no daemon measures, or a result cannot be written.
 pub(crate) fn net(context: &Context, arguments: &cli::BenchNet) -> Result<u8, Failure> {
-    let request = Request {
-        node: context.node.clone(),
-        ..Verb::BenchNet {
-            peer: arguments.peer.clone(),
-            time_ms: u64::try_from(arguments.time.as_millis()).unwrap_or(u64::MAX),
-        }
-        .into()
-    };
-    let wait = arguments.time + CONNECTING;
-    let conversation =
-        Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))?;
-    let Response::Net(found) = conversation.finish(|message| context.tell(message))? else {
-        return Err(unexpected().into());
-    };
+    let found = client::query(context, rpc::bench_net(&arguments.peer, arguments.time))?;
     // With `--node` another machine measured, so the details of this one do not belong to the result.
     let machine = context.node.is_none().then(Machine::here);
     let advises = net::would_compression_pay(&found) && !is_compression_on(context);

@@ -10,23 +10,21 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{
-    ErrorId, ErrorReport, Request, ResourceStatus, Response, Verb, VolumeStatus, exit,
-};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, VolumeStatus, exit};
 use replicator::types::{ConnectionState, Role};
 
 use super::report::{Case, Machine, Report};
 use super::{put, unusable};
-use crate::cli;
 use crate::cli::selector::VolumeName;
 use crate::client::bench::export::{Export, REGION_LEN};
 use crate::client::bench::load::{Job, Kind, Measured, Target};
-use crate::client::bench::{RESERVING, bottleneck, export_of, reserve};
-use crate::client::orders::{put_plan, snapshot, status_report, unexpected};
-use crate::client::{CONNECT_PATIENCE, Conversation};
+use crate::client::bench::{bottleneck, export_of, reserve};
+use crate::client::orders::{missing, only_resource, put_plan, snapshot, status_report};
 use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure};
+use crate::{cli, client};
 use replicator::admin::text::size;
+use twinblk_host::rpc;
 
 /// The cases measured on each [`Leg`], at the same places in the same order.
 const JOBS: [Job; 7] = [
@@ -77,7 +75,7 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
     let named = VolumeName::parse(&arguments.resource)?;
     let (name, label) = (named.resource, named.export());
     let status = snapshot(context, Some(name))?;
-    let resource = status.resources.first().ok_or_else(unexpected)?;
+    let resource = only_resource(&status)?;
     let selected =
         &resource.volumes[named.index_in(resource.volumes.iter().map(|it| it.volume))?];
     let peer = check(resource, &status.node)?;
@@ -92,7 +90,8 @@ pub(crate) fn volume(context: &Context, arguments: &cli::BenchVolume) -> Result<
                 .into(),
         );
     }
-    let (socket, export) = export_of(selected).ok_or_else(unexpected)?;
+    let (socket, export) =
+        export_of(selected).ok_or_else(|| missing("the export of the volume"))?;
     let (mut cases, saved_before) = (Vec::new(), saved_bytes(context, name));
     for leg in [Leg::Alone, Leg::Replicated] {
         // The daemon keeps the volume reserved until this is dropped.
@@ -218,7 +217,7 @@ fn await_peer(context: &Context, name: &str) -> Result<(), ErrorReport> {
     let deadline = Deadline::after(Some(RETURN_MAX));
     loop {
         let status = snapshot(context, Some(name))?;
-        let resource = status.resources.first().ok_or_else(unexpected)?;
+        let resource = only_resource(&status)?;
         match check(resource, &status.node) {
             Ok(_) => return Ok(()),
             Err(report) if deadline.is_over() => return Err(report),
@@ -230,17 +229,8 @@ fn await_peer(context: &Context, name: &str) -> Result<(), ErrorReport> {
 /// Throughput to the peer in bytes a second; `None` if the daemons could not measure it.
 fn link_of(context: &Context, peer: &str) -> Option<f64> {
     context.tell(&format!("the link to {peer}"));
-    let request = Request::from(Verb::BenchNet {
-        peer: peer.to_owned(),
-        time_ms: u64::try_from(LINK_TIME.as_millis()).ok()?,
-    });
-    let wait = Some(LINK_TIME + RESERVING);
-    let conversation =
-        Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait).ok()?;
-    match conversation.finish(|_| {}).ok()? {
-        Response::Net(found) => Some(found.throughput.bytes_per_second()),
-        _ => None,
-    }
+    let pending = client::begin(context, None, rpc::bench_net(peer, LINK_TIME)).ok()?;
+    Some(pending.finish(|_| {}).ok()?.throughput.bytes_per_second())
 }
 
 /// Bytes of the resource that have not crossed the link, since they were zeroes or were compressed.

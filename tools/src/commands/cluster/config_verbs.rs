@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Response, Verb, exit};
+use replicator::admin::{ErrorId, exit};
 use serde_json::{Map, Value as Json};
 use twinblk_host::config::canonical::{Table, Value};
 use twinblk_host::config::{
     Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
 };
+use twinblk_host::rpc;
 
 use crate::cli::{self, DumpFormat};
-use crate::client::ask_within;
+use crate::client;
 use crate::context::{Context, Failure, Output, exit_of};
 
 /// Checks a configuration, and prints every mistake and warning.
@@ -46,8 +47,7 @@ pub(crate) fn check(context: &Context, arguments: &cli::Check) -> Result<u8, Fai
 
 /// Warnings about volumes that were resized after their `size` was written, if a daemon here knows them.
 fn sizes_that_differ(context: &Context, config: &Config) -> Vec<Diagnostic> {
-    let verb = Verb::Status { resource: None };
-    let Ok(Response::Status(status)) = ask_within(context, Duration::ZERO, verb) else {
+    let Ok(status) = client::query_within(context, Duration::ZERO, rpc::status(None)) else {
         return Vec::new();
     };
     let mut found = Vec::new();

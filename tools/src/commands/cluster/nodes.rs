@@ -1,21 +1,16 @@
 //! Verbs about a node: drain, resume, maintenance, confirm-fenced.
 
-use std::time::Duration;
-
 use replicator::admin::{
-    Call, Code, Command, ErrorId, ErrorReport, Problem, Reply, Response, Status, Verb, VoterReport,
-    exit,
+    Code, Command, ErrorId, ErrorReport, Problem, Status, Verb, VoterReport, exit,
 };
 use replicator::types::Role;
 use serde_json::json;
 
 use crate::cli::{self, Switch};
-use crate::client::orders::{put_plan, snapshot, unexpected};
-use crate::client::{ask, call};
+use crate::client;
+use crate::client::orders::{put_plan, snapshot, with_user_timeout};
 use crate::context::{Context, Failure, Output};
-
-/// How long to wait for one answer: a drain reports each resource that it moves.
-const ORDER_WAIT: Duration = Duration::from_secs(30);
+use twinblk_host::rpc::{self, Done};
 
 /// `node drain`.
 ///
@@ -30,17 +25,19 @@ pub(crate) fn drain(context: &Context, arguments: &cli::NodeDrain) -> Result<u8,
     if !arguments.restart {
         return order(&there, &arguments.which, Verb::NodeDrain);
     }
-    send(&there, &arguments.which, Command::DrainRestarting).map_err(|failure| match failure {
-        Failure::Report(report) if report.id == ErrorId::BadRequest.code() => {
-            let node = &arguments.which;
-            let why = "a daemon runs an older version, which does not know --restart";
-            ErrorReport::new(ErrorId::BadRequest, format!("{node} is not drained"), why)
-                .next(format!("twinadm node drain {node}"))
-                .next("for each guest that stays: twinadm move RES NODE --restart")
-                .into()
-        }
-        failure => failure,
-    })
+    let done = client::query(&there, with_user_timeout(context, Command::DrainRestarting));
+    let explain = |_| {
+        let node = &arguments.which;
+        let why = "a daemon runs an older version, which does not know --restart";
+        ErrorReport::new(ErrorId::BadRequest, format!("{node} is not drained"), why)
+            .next(format!("twinadm node drain {node}"))
+            .next("for each guest that stays: twinadm move RES NODE --restart")
+    };
+    show_done(
+        context,
+        &arguments.which,
+        done.map_err(|error| error.explain_older(explain))?,
+    )
 }
 
 /// `node evacuate`.
@@ -175,10 +172,7 @@ pub(crate) fn data_nodes(context: &Context) -> Result<Vec<String>, Failure> {
 }
 
 fn voters(context: &Context) -> Result<Vec<VoterReport>, Failure> {
-    match ask(context, Verb::Quorum)? {
-        Response::Quorum(report) => Ok(report.voters),
-        _ => Err(unexpected().into()),
-    }
+    Ok(client::query(context, rpc::quorum())?.voters)
 }
 
 /// Refuses a node that is not configured, as the daemon would, so that a dry run plans nothing for it.
@@ -225,17 +219,12 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
 }
 
 pub(crate) fn order(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
-    send(context, node, Command::Verb(verb))
+    let request = with_user_timeout(context, Command::Verb(verb));
+    show_done(context, node, client::query(context, request)?)
 }
 
-fn send(context: &Context, node: &str, command: Command) -> Result<u8, Failure> {
-    let wait = context.timeout.unwrap_or(ORDER_WAIT);
-    let mut request = Call::new(command, context.node.as_deref());
-    request.timeout_ms = Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
-    let Reply::Response(Response::Done { changed, message }) = call(context, &request, wait)?
-    else {
-        return Err(unexpected().into());
-    };
+fn show_done(context: &Context, node: &str, done: Done) -> Result<u8, Failure> {
+    let Done { changed, message } = done;
     match context.output {
         Output::Plain => context.tell(&message),
         Output::Json => {

@@ -1,19 +1,15 @@
 //! `notify test`. The daemons send the messages, so their files and sandboxes are tested, too.
 
-use std::time::Duration;
-
-use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Reply, TestDelivery, exit};
+use replicator::admin::{Code, ErrorReport, TestDelivery, exit};
 use serde_json::json;
 
 use crate::cli::NotifySubcommand;
-use crate::client::call;
+use crate::client;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure, Output};
+use twinblk_host::rpc;
 
 const SCHEMA: &str = "twinblk.notify-test/1";
-
-/// Longer than a daemon waits for a receiver.
-const TEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(crate) fn notify(context: &Context, verb: &NotifySubcommand) -> Result<u8, Failure> {
     match verb {
@@ -79,20 +75,13 @@ fn test(context: &Context) -> Result<u8, Failure> {
 }
 
 fn test_node(context: &Context, node: &str) -> Result<Vec<TestDelivery>, ErrorReport> {
-    match call(
-        context,
-        &Call::new(Command::NotifyTest, Some(node)),
-        TEST_TIMEOUT,
-    ) {
-        Ok(Reply::NotifyTested { deliveries }) => Ok(deliveries),
-        Err(report) if report.id != ErrorId::BadRequest.code() => Err(report),
-        _ => Err(ErrorReport::new(
-            Code::NotNotified,
-            format!("{node} cannot notify"),
-            "it runs an older version",
-        )
-        .next(format!("upgrade it, then: twinadm reexec --node {node}"))),
-    }
+    let explain = |_| {
+        let what = format!("{node} cannot notify");
+        ErrorReport::new(Code::NotNotified, what, "it runs an older version")
+            .next(format!("upgrade it, then: twinadm reexec --node {node}"))
+    };
+    client::send(context, Some(node), rpc::notify_test())
+        .map_err(|error| error.explain_older(explain))
 }
 
 fn line(delivery: &TestDelivery) -> String {

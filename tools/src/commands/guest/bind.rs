@@ -10,7 +10,7 @@ use twinblk_host::libvirt::defined::defined_with;
 use crate::cli::selector::VolumeName;
 use crate::cli::{IntoResource, ToPath, Transport};
 use crate::client::local;
-use crate::client::orders::{put_plan, unexpected};
+use crate::client::orders::{missing, put_plan};
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::defined_with_export;
 use crate::operations::guest::disk::{DomainWords, Found};
@@ -57,7 +57,11 @@ pub(crate) fn bind(
     if transport == Transport::VhostUser {
         let sockets = vhost_user::sockets(context, resource)?;
         vhost_user::check_disk(&found, &format)?;
-        let backing = vhost_user::backing(sockets.get(index).ok_or_else(unexpected)?);
+        let backing = vhost_user::backing(
+            sockets
+                .get(index)
+                .ok_or_else(|| missing("the vhost-user socket of the volume"))?,
+        );
         return redefine(context, &found, &backing, export);
     }
     let driver = driver(&format, " error_policy='stop'");

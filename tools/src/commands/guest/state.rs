@@ -1,20 +1,16 @@
 //! `guest state`: lists, restores or resets a guest's definition, UEFI variables and TPM state.
 
-use std::time::Duration;
-
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, GenerationStep, Reply, Response, StatePart, exit,
+    Command, ErrorId, ErrorReport, GenerationStep, KeptState, StatePart, exit,
 };
 use replicator::types::NodeId;
 use serde_json::json;
 
 use crate::cli::GuestState;
-use crate::client::call;
-use crate::client::orders::{put_plan, unexpected};
+use crate::client;
+use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, Output};
-
-/// The daemon may wait for libvirt on both hosts.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+use twinblk_host::rpc::{self, Done, RpcError};
 
 pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Failure> {
     let (config, domain) = (context.load_config()?.config, &arguments.domain);
@@ -26,16 +22,13 @@ pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Fai
         ErrorReport::new(ErrorId::NoSuchResource, what, "no guest table names it")
             .next("twinadm guest list")
     })?;
-    let ask = |step, node: Option<&str>| {
-        let resource = resource.name.clone();
-        let request = Call::new(Command::GuestGeneration { resource, step }, node);
-        call(context, &request, context.timeout.unwrap_or(REPLY_TIMEOUT))
-    };
+
     let Some((step, plan)) = change(arguments) else {
         let hosts = [NodeId::A, NodeId::B].map(|node| config.node_name(node));
+        let request = || rpc::kept_states(&resource.name).with_time(context.timeout);
         return list(
             context,
-            hosts.map(|host| ask(GenerationStep::List, Some(host))),
+            hosts.map(|host| client::send(context, Some(host), request())),
         );
     };
     if context.dry_run {
@@ -44,10 +37,11 @@ pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Fai
             &[format!("{domain}: {plan}, and keep the replaced state")],
         );
     }
-    let Reply::Response(Response::Done { changed, message }) = ask(step, context.node.as_deref())?
-    else {
-        return Err(unexpected().into());
-    };
+    let request = rpc::command(Command::GuestGeneration {
+        resource: resource.name.clone(),
+        step,
+    });
+    let Done { changed, message } = client::query(context, request.with_time(context.timeout))?;
     match context.output {
         Output::Plain => context.tell(&message),
         Output::Json => context.put_json(
@@ -75,16 +69,15 @@ fn change(arguments: &GuestState) -> Option<(GenerationStep, String)> {
     Some((GenerationStep::Begin { reset }, plan))
 }
 
-fn list(context: &Context, answers: [Result<Reply, ErrorReport>; 2]) -> Result<u8, Failure> {
+fn list(context: &Context, answers: [Result<Vec<KeptState>, RpcError>; 2]) -> Result<u8, Failure> {
     if let [Err(report), Err(_)] = answers {
         return Err(report.into());
     }
     let mut all = Vec::new();
     for answer in answers {
         match answer {
-            Ok(Reply::KeptStates { states }) => all.extend(states),
-            Ok(_) => return Err(unexpected().into()),
-            Err(report) => context.tell_warning(&report),
+            Ok(states) => all.extend(states),
+            Err(error) => context.tell_warning(error.report()),
         }
     }
     all.sort_by(|first, second| first.copy.cmp(&second.copy));

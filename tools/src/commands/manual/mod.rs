@@ -14,13 +14,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::CommandFactory;
-use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
 
 pub(crate) use self::complete::{completions, names};
 use crate::cli::{self, CommandLine};
-use crate::client::ask_within;
+use crate::client;
 use crate::context::{Context, Failure, Output};
+use twinblk_host::rpc;
 
 /// Prints the versions of this program and, if one answers, of the daemon.
 ///
@@ -28,13 +29,12 @@ use crate::context::{Context, Failure, Output};
 /// If nobody reads them, or the daemon does not reach the node that was named.
 pub(crate) fn version(context: &Context) -> Result<u8, Failure> {
     let own = replicator::admin::version::full();
-    let no_daemon = ErrorId::DaemonUnreachable.code();
-    let daemon = match ask_within(context, Duration::ZERO, Verb::Version) {
-        Ok(Response::Version(version)) => Some(version),
+    let daemon = match client::query_within(context, Duration::ZERO, rpc::version()) {
+        Ok(version) => Some(version),
         // Without a daemon here, only this program's version is printed. But a node that was asked for by
         // name must answer.
-        Err(report) if context.node.is_some() && report.id != no_daemon => {
-            return Err(report.into());
+        Err(error) if context.node.is_some() && !error.is(ErrorId::DaemonUnreachable) => {
+            return Err(error.into());
         }
         _ => None,
     };

@@ -7,9 +7,10 @@ use replicator::admin::{Request, Response, Verb, exit};
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::orders::selected;
-use crate::client::{CONNECT_PATIENCE, Conversation, ask_within};
+use crate::client::{self, CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure, Output};
 use crate::render::event::{EventForm, EventPrinter};
+use twinblk_host::rpc;
 
 /// Prints events until the daemon goes away or, with `--now`, the snapshot is complete.
 ///
@@ -47,9 +48,7 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
         }
         if context.output == Output::Plain && event.object == "connection" && !is_node_asked {
             is_node_asked = true;
-            if let Ok(Response::Version(daemon)) =
-                ask_within(context, Duration::ZERO, Verb::Version)
-            {
+            if let Ok(daemon) = client::query_within(context, Duration::ZERO, rpc::version()) {
                 printer.set_node(daemon.node);
             }
         }

@@ -9,17 +9,17 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb, exit, rfc3339_seconds};
+use replicator::admin::{ErrorId, ErrorReport, Status, exit, rfc3339_seconds};
 use serde_json::json;
 use twinblk_host::program::{Program, ProgramError};
+use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
 
-use crate::cli;
-use crate::client::ask;
 use crate::client::local::node_name;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::render::scrub::scrub;
+use crate::{cli, client};
 
 /// Longest piece in bytes. Of a longer one only the end is kept, which matters most in a log.
 const PIECE_LEN_MAX: usize = 32 << 20;
@@ -61,10 +61,7 @@ pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Resul
     // Refuses a node of another host: its files, logs and metadata are there.
     node_name(context, "support-bundle")?;
     // Without a daemon, the files and logs are needed all the more.
-    let status = match ask(context, Verb::Status { resource: None }) {
-        Ok(Response::Status(status)) => Some(*status),
-        _ => None,
-    };
+    let status = client::query(context, rpc::status(None)).ok();
     let now = rfc3339_seconds(unix_millis());
     let node = status
         .as_ref()

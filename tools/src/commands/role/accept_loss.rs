@@ -1,17 +1,12 @@
 //! `primary --accept-loss`: ends the mark `lossy`.
 
-use std::time::Duration;
-
-use replicator::admin::{Call, Command, Reply, Response, exit};
+use replicator::admin::{Command, exit};
 use serde_json::json;
 
-use crate::cli;
-use crate::client::call;
-use crate::client::orders::{first_failure, put_plan, selected, unexpected};
+use crate::client::orders::{first_failure, put_plan, selected};
 use crate::context::{Context, Failure, Output};
-
-/// The daemon may ask its peer twice.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::{cli, client};
+use twinblk_host::rpc::{self, Done};
 
 pub(crate) fn accept_loss(context: &Context, arguments: &cli::PrimaryArgs) -> Result<u8, Failure> {
     let mut resources = Vec::new();
@@ -26,19 +21,17 @@ pub(crate) fn accept_loss(context: &Context, arguments: &cli::PrimaryArgs) -> Re
     let mut code = exit::OK;
     for shown in resources {
         let resource = shown.name.clone();
-        let request = Call::new(Command::AcceptLoss { resource }, context.node.as_deref());
-        match call(context, &request, REPLY_TIMEOUT) {
-            Ok(Reply::Response(Response::Done { changed, message })) => match context.output {
+        match client::query(context, rpc::command(Command::AcceptLoss { resource })) {
+            Ok(Done { changed, message }) => match context.output {
                 Output::Plain => context.tell(&message),
                 Output::Json => context.put_json(
                     &json!({ "resource": shown.name, "changed": changed, "message": message }),
                     true,
                 )?,
             },
-            Ok(_) => return Err(unexpected().into()),
-            Err(report) => {
-                context.tell_error(&report);
-                code = first_failure(code, report.exit);
+            Err(error) => {
+                context.tell_error(error.report());
+                code = first_failure(code, error.report().exit);
             }
         }
     }

@@ -8,18 +8,18 @@ mod guests;
 use std::time::Duration;
 
 use replicator::admin::{
-    DRILL_DELAY, ErrorId, ErrorReport, FateKind, GuestStatus, HistoryEntry, HistoryReport,
-    Response, Verb, WhatIfReport, exit,
+    DRILL_DELAY, ErrorId, ErrorReport, FateKind, GuestStatus, HistoryEntry, HistoryReport, Verb,
+    WhatIfReport, exit,
 };
 use serde::Serialize;
 
-use crate::cli;
-use crate::client::ask;
 use crate::client::drill::shortest_drill;
-use crate::client::orders::{put_plan, unexpected};
+use crate::client::orders::put_plan;
 use crate::context::clock::{Deadline, POLL, now, pause};
 use crate::context::{Context, Failure, Output};
 use crate::render::what_if::what_if_text;
+use crate::{cli, client};
+use twinblk_host::rpc;
 
 /// How long the replicas may take to be equal again, unless `--timeout` is given. After that they are reported as not
 /// equal.
@@ -34,10 +34,7 @@ const DECISIONS: u32 = 50;
 /// If a node cannot be reached, or refuses.
 pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Result<u8, Failure> {
     let (node, time) = (&arguments.isolated, arguments.time);
-    let kill = node.clone();
-    let Response::WhatIf(outlook) = ask(context, Verb::WhatIf { kill })? else {
-        return Err(unexpected().into());
-    };
+    let outlook = client::query(context, rpc::what_if(node))?;
     let step = format!(
         "{node}: cut off from the others for {} s",
         time.as_secs_f64()
@@ -76,10 +73,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
         isolated: node.clone(),
         time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
     };
-    let Response::Done { message, .. } = ask(&at(node), verb)? else {
-        return Err(unexpected().into());
-    };
-    context.tell(&message);
+    context.tell(&client::send(context, Some(node), rpc::verb(verb))?.message);
     pause(DRILL_DELAY + time);
     let over = now();
     let deadline = Deadline::after(Some(context.timeout.unwrap_or(RESYNC_PATIENCE)));
@@ -87,13 +81,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
     let after = guests::wait_until_settled(&nodes, &before, deadline);
     let mut told = Vec::new();
     for fate in &outlook.resources {
-        let verb = Verb::History {
-            resource: fate.resource.clone(),
-            count: DECISIONS,
-        };
-        let Response::History(history) = ask(&left, verb)? else {
-            return Err(unexpected().into());
-        };
+        let history = client::query(&left, rpc::history(&fate.resource, DECISIONS))?;
         let equal = in_sync.iter().find(|(name, _)| *name == fate.resource);
         let (was, is) = (before.get(&fate.resource), after.get(&fate.resource));
         told.push(Told {
@@ -178,7 +166,7 @@ fn wait_until_equal(
     let mut in_sync: Vec<(String, Option<Duration>)> = Vec::new();
     loop {
         // The remaining node cannot be reached yet if this machine is the one that was cut off.
-        if let Ok(Response::Status(status)) = ask(left, Verb::Status { resource: None }) {
+        if let Ok(status) = client::query(left, rpc::status(None)) {
             for resource in &status.resources {
                 let known = in_sync.iter().any(|(name, _)| *name == resource.name);
                 // A resource that no node serves is not resynced.

@@ -3,17 +3,14 @@
 //! If the clocks differ by a day, each host finds the other's backup too old or too new, and makes its own. Within days,
 //! retention has then replaced all earlier backups. So while they differ, only one host follows the schedule.
 
-use std::time::Duration;
-
 use replicator::admin::text::duration;
-use replicator::admin::{Call, Code, Command, ContentQuery, ErrorReport, Reply, ResourceStatus};
+use replicator::admin::{Code, ContentQuery, ErrorReport, ResourceStatus};
 use replicator::types::{ConnectionState, Role};
 
 use crate::client;
 use crate::context::Context;
 use crate::context::clock::unix_millis;
-
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+use twinblk_host::rpc;
 
 /// Far more than a query takes, and less than the shortest period of a schedule.
 const SKEW_SECONDS_MAX: u64 = 600;
@@ -22,18 +19,9 @@ const SKEW_SECONDS_MAX: u64 = 600;
 fn peer_unix_millis(context: &Context, resource: &ResourceStatus) -> Option<u64> {
     let mut peers = resource.peers.iter();
     let peer = peers.find(|it| it.connection == ConnectionState::Connected)?;
-    let command = Command::Content {
-        resource: resource.name.clone(),
-        query: ContentQuery::UnixMillis,
-    };
-    match client::call(
-        context,
-        &Call::new(command, Some(peer.node.as_str())),
-        QUERY_TIMEOUT,
-    ) {
-        Ok(Reply::Content(report)) => Some(report.unix_millis),
-        _ => None,
-    }
+    let request = rpc::content(&resource.name, ContentQuery::UnixMillis);
+    let report = client::send(context, Some(&peer.node), request).ok()?;
+    Some(report.unix_millis)
 }
 
 /// The Primary's clock, if it can be read.

@@ -8,7 +8,7 @@ use super::digests::checksum;
 use super::directory::{Directory, GuestRecord, Part};
 use super::error::{Result, damaged};
 use super::files;
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 
 pub(super) fn save(
     dir: &Directory,
@@ -22,7 +22,14 @@ pub(super) fn save(
         Ok(checksum(content))
     };
     let decoded = |part, text: &Option<String>| {
-        let write = |text| write(part, &BASE64.decode(text).map_err(|_| unexpected())?);
+        let write = |text| {
+            write(
+                part,
+                &BASE64
+                    .decode(text)
+                    .map_err(|_| missing("the guest's state"))?,
+            )
+        };
         text.as_ref().map(write).transpose()
     };
     Ok(GuestRecord {

@@ -43,9 +43,8 @@ mod verifier;
 mod writer;
 
 use std::path::Path;
-use std::time::Duration;
 
-use replicator::admin::{ErrorReport, OperationKind, Request, Response, Verb};
+use replicator::admin::{ErrorReport, OperationKind};
 
 pub(crate) use self::boot::boot;
 pub(crate) use self::browse::browse;
@@ -56,11 +55,8 @@ pub(crate) use self::schedule::{run_due, unschedule};
 pub(crate) use self::source::can_snapshot;
 use crate::cli;
 use crate::client::local;
-use crate::client::{CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure};
 use crate::operations::task::{Intent, with_preamble};
-
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// `backup RES --to DIR`.
 pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Result<u8, Failure> {
@@ -87,19 +83,4 @@ fn here(context: &Context, verb: &str) -> Result<Context, ErrorReport> {
         node: None,
         ..context.clone()
     })
-}
-
-/// Sends a request that may wait for LVM or libvirt, to `node` or to the daemon here.
-fn request(context: &Context, node: Option<&str>, verb: Verb) -> Result<Response, ErrorReport> {
-    let request = Request {
-        node: node.map(str::to_owned),
-        ..verb.into()
-    };
-    let conversation = Conversation::begin(
-        &context.run_dir,
-        CONNECT_PATIENCE,
-        &request,
-        Some(ANSWER_TIMEOUT),
-    )?;
-    conversation.finish(|message| context.tell(message))
 }

@@ -7,9 +7,10 @@ use std::{fs, path};
 use replicator::admin::text::quoted;
 use replicator::admin::{
     Code, ContentOrigin, ErrorId, ErrorReport, Generations, GuestStateReport, GuestStateStep,
-    OperationKind, Response, Verb, exit,
+    OperationKind, exit,
 };
 use twinblk_host::image::coalesce;
+use twinblk_host::rpc;
 
 use super::chain::{Chain, Stored};
 use super::directory::Directory;
@@ -19,9 +20,9 @@ use super::meter::metered;
 use super::owner::{Claimant, how_to_adopt};
 use super::qcow2::{CLUSTER, index};
 use super::verifier::check_restorable;
-use super::{files, guest, inspect, request, timeline};
+use super::{files, guest, inspect, timeline};
 use crate::cli::RestoreArgs;
-use crate::client::orders;
+use crate::client::{self, orders};
 use crate::context::{Context, Failure};
 use crate::operations::snapshot::replace::{Facts, Plan, Refusal, Replacement, Target, plan};
 use crate::operations::snapshot::{ReadChunk, SavedVolume, Source, identity};
@@ -381,13 +382,16 @@ fn define_guest(
         domain: domain.to_owned(),
         file: file.to_string_lossy().into_owned(),
     };
-    let resource = name.to_owned();
-    let verb = Verb::GuestState { resource, step };
-    let answer = (written.map_err(writing(&file))).and_then(|()| request(context, None, verb));
+    let define = |()| {
+        Ok(client::send(
+            context,
+            None,
+            rpc::guest_state_step(name, step),
+        )?)
+    };
+    let answer = written.map_err(writing(&file)).and_then(define);
     fs::remove_file(&file).ok();
-    if let Response::Done { message, .. } = answer? {
-        context.tell(&message);
-    }
+    context.tell(&answer?.message);
     Ok(())
 }
 

@@ -6,12 +6,13 @@ use std::{fs, io};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    BackupEvent, BackupPlan, Call, Command, ErrorId, ErrorReport, OperationKind, Response, Status,
-    Verb, exit,
+    BackupEvent, BackupPlan, Command, ErrorId, ErrorReport, OperationKind, Response, Status, Verb,
+    exit,
 };
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
 use twinblk_host::config::{Configuration, parse_zone};
+use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
 
 use super::error::{Result, writing};
@@ -20,8 +21,6 @@ use crate::context::clock::Deadline;
 use crate::context::{Context, Failure};
 use crate::operations::task::with_preamble;
 use crate::{cli, client};
-
-const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Carries out [`Job::Backup`](replicator::admin::Job::Backup). The daemon records a failure, since it also sees a crash.
 pub(crate) fn run_due(
@@ -189,25 +188,22 @@ fn record(context: &Context, status: &Status, event: &BackupEvent) -> Result<()>
 }
 
 fn send(context: &Context, node: &str, resource: &str, event: &BackupEvent) -> Result<()> {
-    let call =
-        |command| client::call(context, &Call::new(command, Some(node)), RECORD_TIMEOUT).map(drop);
+    let call = |command| client::send(context, Some(node), rpc::command(command)).map(drop);
     let resource = resource.to_owned();
     let sent = call(Command::BackupEvent {
         resource: resource.clone(),
         event: event.clone(),
         stamp: None,
     });
-    let is_older = sent
-        .as_ref()
-        .is_err_and(|it| it.id == ErrorId::BadRequest.code());
+    let is_older = matches!(sent, Err(RpcError::Older(_)));
     let unix_seconds = match event {
         BackupEvent::Scheduled { .. } if is_older => 0,
         BackupEvent::Succeeded { unix_seconds } if is_older => *unix_seconds,
         BackupEvent::Verified { .. } if is_older => return Ok(()),
-        _ => return sent,
+        _ => return Ok(sent?),
     };
-    call(Command::Verb(Verb::BackupDone {
+    Ok(call(Command::Verb(Verb::BackupDone {
         resource,
         unix_seconds,
-    }))
+    }))?)
 }

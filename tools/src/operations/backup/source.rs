@@ -3,22 +3,22 @@
 use std::path::{Path, PathBuf};
 
 use replicator::admin::{
-    Code, Consistency, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, NewSnapshot,
-    ResourceStatus, Response, SnapshotHosts, SnapshotInfo, SnapshotKind, Status, Verb,
+    Code, Consistency, ErrorId, ErrorReport, GuestStateReport, NewSnapshot, ResourceStatus,
+    SnapshotHosts, SnapshotInfo, SnapshotKind, Status,
 };
 use replicator::types::{DiskState, Role};
 use twinblk_control::guests::condition::Action;
 use twinblk_host::files::try_reflink;
 use twinblk_host::lvm::{self, thin::ThinVolume};
+use twinblk_host::rpc;
 
 use super::content::Export;
 use super::digests::checksum;
 use super::directory::Directory;
 use super::error::{Result, refused};
 use super::pull::{self, Pull};
-use super::request;
 use crate::client::nbd::Nbd;
-use crate::client::orders;
+use crate::client::{self, orders};
 use crate::context::Context;
 use crate::context::clock::unix_millis;
 use crate::operations::guest::settle;
@@ -360,13 +360,11 @@ impl<'a> Snapshots<'a> {
         match &source.hold {
             Hold::Snapshot { name, .. } => snapshot::guest_state(self.context, self.resource, name),
             Hold::Qemu(_) | Hold::Unused { .. } => {
-                let (resource, domain) = (self.resource.to_owned(), domain.to_owned());
-                let step = GuestStateStep::Fetch { domain };
-                match request(self.context, None, Verb::GuestState { resource, step }) {
-                    Ok(Response::GuestState(state)) => Ok(Some(*state)),
-                    Ok(_) => Ok(None),
-                    Err(report) => Err(refused(self.resource, report.why)),
-                }
+                let state =
+                    client::send(self.context, None, rpc::guest_state(self.resource, domain));
+                state
+                    .map(Some)
+                    .map_err(|error| refused(self.resource, error.report().why.clone()))
             }
         }
     }

@@ -1,18 +1,12 @@
 //! `adjust`: applies changed configuration files to the running daemon, and prints each difference.
 
-use std::time::Duration;
-
-use replicator::admin::{ConfigChange, ErrorReport, Request, Response, Verb as Order, exit};
+use replicator::admin::{ConfigChange, ErrorReport, exit};
 use serde_json::json;
 
 use crate::cli::Adjust;
-use crate::client::orders::unexpected;
-use crate::client::{CONNECT_PATIENCE, Conversation};
+use crate::client;
 use crate::context::{Context, Failure, Output};
-
-/// How long the daemon may take if `--timeout` was not given. It waits several seconds for each new volume whose
-/// disk another process still has open.
-const ADJUST_WAIT: Duration = Duration::from_secs(30);
+use twinblk_host::rpc;
 
 /// Sends the order to the daemon and prints a line for each difference.
 ///
@@ -49,15 +43,6 @@ pub(crate) fn apply_files(
     resource: Option<String>,
     dry_run: bool,
 ) -> Result<Vec<ConfigChange>, ErrorReport> {
-    let order = Order::Adjust { resource, dry_run };
-    let request = Request {
-        node: context.node.clone(),
-        ..order.into()
-    };
-    let wait = Some(context.timeout.unwrap_or(ADJUST_WAIT));
-    let conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
-    match conversation.finish(|message| context.tell(message))? {
-        Response::Adjusted { changes, .. } => Ok(changes),
-        _ => Err(unexpected()),
-    }
+    let request = rpc::adjust(resource.as_deref(), dry_run);
+    Ok(client::query(context, request.with_time(context.timeout))?)
 }

@@ -1,23 +1,17 @@
 //! `apply`: has the daemon send this node's configuration files to the other nodes, and adjust all.
 
-use std::time::Duration;
-
 use replicator::admin::{
-    ApplyReport, ChangeEffect, Delivery, ErrorId, ErrorReport, FileChange, NodeApplied, Request,
-    Response, Verb, exit,
+    ApplyReport, ChangeEffect, Delivery, ErrorId, ErrorReport, FileChange, NodeApplied, exit,
 };
 use serde::Serialize;
 use twinblk_host::config::{Scope, load};
+use twinblk_host::rpc;
 
 use super::reexec::Restarted;
 use super::rolling;
 use crate::cli::ApplyArgs;
-use crate::client::orders::unexpected;
-use crate::client::{CONNECT_PATIENCE, Conversation};
+use crate::client;
 use crate::context::{Context, Failure, Output};
-
-/// How long the daemon may take if `--timeout` was not given: the nodes adjust one after the other.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Applies the files, and prints what changes on each node.
 pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Failure> {
@@ -188,21 +182,8 @@ pub(super) fn ask(
     dry_run: bool,
     force: bool,
 ) -> Result<ApplyReport, ErrorReport> {
-    let verb = Verb::Apply {
-        resource: resource.map(str::to_owned),
-        dry_run,
-        force,
-    };
-    let request = Request {
-        node: context.node.clone(),
-        ..verb.into()
-    };
-    let wait = Some(context.timeout.unwrap_or(APPLY_TIMEOUT));
-    let conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
-    match conversation.finish(|message| context.tell(message))? {
-        Response::Applied(report) => Ok(report),
-        _ => Err(unexpected()),
-    }
+    let request = rpc::apply(resource, dry_run, force);
+    Ok(client::query(context, request.with_time(context.timeout))?)
 }
 
 fn text_of(applied: &NodeApplied, dry_run: bool) -> String {

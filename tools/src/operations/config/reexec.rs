@@ -4,17 +4,18 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    Code, ErrorId, ErrorReport, ResourceStatus, Response, Status, Verb, VersionInfo, exit,
+    Code, ErrorId, ErrorReport, ResourceStatus, Status, Verb, VersionInfo, exit,
 };
 use replicator::types::Role;
 use serde::Serialize;
 
 use super::disruption::{Disruption, are_guests_known, still_paused};
 use super::rolling::on;
-use crate::client::orders::{put_plan, snapshot, unexpected};
-use crate::client::{ask, ask_within};
+use crate::client;
+use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{Deadline, POLL, now, pause};
 use crate::context::{Context, Failure, Output};
+use twinblk_host::rpc;
 
 /// How long a restart may take. By then the peer has taken over what the daemon does not serve: it waits for 45 s of
 /// silence, and for 30 s more while the new daemon opens its disks.
@@ -59,9 +60,7 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     let before = version(context)?;
     let status_before = snapshot(context, None)?;
     let peer_before = status_of_peer(context, &status_before);
-    let Response::Done { .. } = ask(context, Verb::Reexec)? else {
-        return Err(unexpected());
-    };
+    client::query(context, rpc::verb(Verb::Reexec))?;
     // Only now: with large guests the daemon prepares for a minute, while it still serves.
     let begun = now();
     let deadline = Deadline::after(Some(context.timeout.unwrap_or(START_WAIT)));
@@ -114,10 +113,7 @@ fn status_of_peer(context: &Context, own: &Status) -> Option<Status> {
 }
 
 pub(super) fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {
-    match ask(context, Verb::Version)? {
-        Response::Version(version) => Ok(version),
-        _ => Err(unexpected()),
-    }
+    Ok(client::query(context, rpc::version())?)
 }
 
 pub(super) fn plan(context: &Context) -> Result<String, ErrorReport> {
@@ -183,10 +179,10 @@ fn wait_for_the_next(
     deadline: Deadline,
 ) -> Result<VersionInfo, ErrorReport> {
     loop {
-        let failure = match ask_within(context, POLL, Verb::Version) {
-            Ok(Response::Version(after)) if is_next(before, &after) => return Ok(after),
+        let failure = match client::query_within(context, POLL, rpc::version()) {
+            Ok(after) if is_next(before, &after) => return Ok(after),
             Ok(_) => None,
-            Err(report) => Some(report),
+            Err(error) => Some(ErrorReport::from(error)),
         };
         if deadline.is_over() {
             let what = format!("{} is not back on {}", before.program, before.node);
@@ -208,15 +204,11 @@ fn wait_until_served(
     let served = &served_by(before);
     loop {
         let asked = now();
-        let verb = Verb::Status { resource: None };
-        let status = match ask_within(context, POLL, verb) {
-            Ok(Response::Status(status)) => Some(status),
-            _ => None,
-        };
+        let status = client::query_within(context, POLL, rpc::status(None)).ok();
         let missing = (status.as_ref()).map_or_else(|| served.clone(), |it| unserved(it, served));
         if let Some(status) = status.filter(|it| missing.is_empty() && are_guests_known(before, it))
         {
-            return Ok(*status);
+            return Ok(status);
         }
         if deadline.is_over() {
             return Err(not_served(&missing));

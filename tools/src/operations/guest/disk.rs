@@ -15,7 +15,7 @@ use twinblk_host::libvirt::{Domain, Libvirt, Xml};
 use super::{settle, with_storage};
 use crate::cli::GuestDisk;
 use crate::client::local;
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
@@ -193,7 +193,8 @@ impl<'a> Found<'a> {
         if_incomplete: String,
     ) -> Result<(), ErrorReport> {
         let (domain, target) = (self.domain(), &self.disk.target);
-        let disk = disk_with(&self.definition, target).ok_or_else(unexpected)?;
+        let disk =
+            disk_with(&self.definition, target).ok_or_else(|| missing("the disk's definition"))?;
         let Err(report) = copy_and_pivot(&domain, target, &self.with_copy(disk, backing)?) else {
             return Ok(());
         };
@@ -212,7 +213,9 @@ impl<'a> Found<'a> {
     /// disk.
     pub(crate) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
         let new = with_storage(&self.definition, &self.disk.target, backing);
-        Ok(self.libvirt.define(&new.ok_or_else(unexpected)?)?)
+        Ok(self
+            .libvirt
+            .define(&new.ok_or_else(|| missing("the disk's definition"))?)?)
     }
 
     /// Like [`Self::define`], after [`Self::copy_to`].
@@ -230,7 +233,7 @@ impl<'a> Found<'a> {
         let target = &self.disk.target;
         let new = with_storage(xml, target, backing);
         new.and_then(|it| without_encryption(&it, target))
-            .ok_or_else(unexpected)
+            .ok_or_else(|| missing("the disk's definition"))
     }
 }
 

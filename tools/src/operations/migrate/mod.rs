@@ -22,7 +22,7 @@ use self::plan::{Destination, Step, plan};
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyInto, CopyTo, GuestDisk};
 use crate::client::local;
-use crate::client::orders::{snapshot, unexpected};
+use crate::client::orders::{only_resource, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::{defined_with_export, is_export_of};
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
@@ -95,7 +95,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let named = VolumeName::parse(&arguments.resource)?;
     let (name, export) = (named.resource, &named.export());
     let status = snapshot(context, Some(name))?;
-    let resource = status.resources.first().ok_or_else(unexpected)?;
+    let resource = only_resource(&status)?;
     let found = Found::look(context, &config, &status.node, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
     let path = socket_of(context, &config, name)?;

@@ -17,7 +17,7 @@ use super::refusal::Refusal;
 use super::survey::Hosts;
 use crate::cli::VolumeAddArgs;
 use crate::client::local::no_such_resource;
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 use crate::context::{Context, Failure, Output};
 use crate::operations::guest::{disk, reconnects, settle, target_after};
 use crate::operations::provision::{add_volume, check_addition, number_for, put_done};
@@ -207,7 +207,8 @@ fn plug(hosts: &Hosts<'_>, domain: &Domain, target: &str) -> Result<(), ErrorRep
     let Some(now) = lacking()? else {
         return Ok(());
     };
-    let disk = disk_with(&now.definition, target).ok_or_else(unexpected)?;
+    let disk =
+        disk_with(&now.definition, target).ok_or_else(|| missing("the disk's definition"))?;
     match libvirt.domain(uuid).attach(Scope::Live, target, disk) {
         // It has shut down by itself meanwhile.
         Err(_) if matches!(lacking(), Ok(None)) => Ok(()),

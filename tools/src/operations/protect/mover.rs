@@ -22,7 +22,7 @@ use super::image::Image;
 use super::plan::Facts;
 use super::survey::Hosts;
 use super::switchover::{Action, Transfer, next_action};
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
 use crate::operations::guest::{
@@ -130,10 +130,13 @@ impl<'a> Mover<'a> {
             Action::ResolveVolume { target, path } => {
                 let is_device = is_device(Path::new(path));
                 let new = with_volume_path(&domain.definition, target, path, is_device);
-                Ok(self.libvirt.define(&new.ok_or_else(unexpected)?)?)
+                Ok(self
+                    .libvirt
+                    .define(&new.ok_or_else(|| missing("the disk's definition"))?)?)
             }
             Action::Persist(target) => {
-                let disk = disk_with(&domain.live_definition, target).ok_or_else(unexpected)?;
+                let disk = disk_with(&domain.live_definition, target)
+                    .ok_or_else(|| missing("the disk's definition"))?;
                 Ok(self.guest().attach(Scope::Config, target, disk)?)
             }
             Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
@@ -222,7 +225,7 @@ impl<'a> Mover<'a> {
                 },
         } = transfer
         else {
-            return Err(unexpected());
+            return Err(missing("the socket of the volume"));
         };
         let (total, mut progress) = (image.capacity()?, CopyProgress::new(self.context));
         let show = move |percent: u64| progress.show(total.saturating_mul(percent) / 100, total);
@@ -353,7 +356,7 @@ fn backing(place: &Source) -> Result<Backing, ErrorReport> {
             let (socket, driver) = (Path::new(socket), driver("raw", " error_policy='stop'"));
             Ok(backing_of_export(socket, name, driver, reconnects()))
         }
-        Source::Export { .. } | Source::Volume { .. } => Err(unexpected()),
+        Source::Export { .. } | Source::Volume { .. } => Err(missing("the socket of the volume")),
     }
 }
 

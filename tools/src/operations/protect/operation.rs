@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, Response, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, exit};
 use twinblk_control::guests::condition::Action;
 use twinblk_host::config::is_no_domain_name;
+use twinblk_host::rpc;
 
 use super::checkpoint::{Checkpoint, KEY, LegacyFile};
 use super::mover::Mover;
 use super::plan::{Facts, transfers_of};
 use super::survey::Hosts;
-use crate::client::ask;
-use crate::client::orders::unexpected;
+use crate::client;
 use crate::context::{Context, Failure};
 use crate::operations::guest::disk::unfit;
 use crate::operations::guest::settle;
@@ -33,9 +33,7 @@ pub(super) fn run(
         let what = format!("{domain} is not accepted as the name of a domain");
         return Err(unfit(&what, "virsh looks for a domain with that id or UUID first").into());
     }
-    let Response::Host(host) = ask(context, Verb::Host)? else {
-        return Err(unexpected().into());
-    };
+    let host = client::query(context, rpc::host())?;
     let action = match kind {
         OperationKind::Release => Action::Release,
         _ => Action::Protect,

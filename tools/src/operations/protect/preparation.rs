@@ -1,17 +1,10 @@
 //! Has both daemons assess their hosts for the guest, and provide what it lacks there if the operator agrees.
 
-use std::time::Duration;
-
-use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply,
-};
+use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport};
 
 use super::survey::Hosts;
-use crate::client::call;
-use crate::client::orders::unexpected;
-
-/// How long a daemon may be silent while it runs `virsh` several times.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
+use crate::client;
+use twinblk_host::rpc::{self, RpcError};
 
 /// A remedy can bring up the next one, as the copy of an image does for its backing file.
 const ROUNDS_MAX: usize = 16;
@@ -32,32 +25,21 @@ impl<'a> Preparation<'a> {
             reports: None,
         };
         let both = || {
-            Ok::<_, ErrorReport>([
+            Ok::<_, RpcError>([
                 preparation.ask(&hosts.here, &[])?,
                 preparation.ask(&hosts.peer, &[])?,
             ])
         };
         preparation.reports = match both() {
-            Err(report) if report.id == ErrorId::BadRequest.code() => None,
+            Err(RpcError::Older(_)) => None,
             reports => Some(reports?),
         };
         Ok(preparation)
     }
 
-    fn ask(&self, node: &str, agreed: &[String]) -> Result<ReadinessReport, ErrorReport> {
-        let step = ReadinessStep::Prepare {
-            domain: self.domain.to_owned(),
-            home: self.hosts.here.clone(),
-            agreed: agreed.to_vec(),
-        };
-        match call(
-            self.hosts.context,
-            &Call::new(Command::Readiness(step), Some(node)),
-            REPLY_TIMEOUT,
-        )? {
-            Reply::Readiness(report) => Ok(report),
-            _ => Err(unexpected()),
-        }
+    fn ask(&self, node: &str, agreed: &[String]) -> Result<ReadinessReport, RpcError> {
+        let request = rpc::prepare_host(self.domain, &self.hosts.here, agreed.to_vec());
+        client::send(self.hosts.context, Some(node), request)
     }
 
     pub(super) fn is_supported(&self) -> bool {

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, GuestCheckReport, GuestStateStep, Problem, Request, Response, Verb,
-    VolumeStatus,
+    ErrorReport, GuestCheckReport, GuestStateStep, Problem, Verb, VolumeStatus,
 };
 use replicator::types::{HostRequirement, NodeId, Role};
 use twinblk_control::guests::definition::{Source, WritableDisk};
@@ -16,6 +14,7 @@ use twinblk_host::files::free_bytes;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{self, Volume};
+use twinblk_host::rpc::{self, Done};
 
 use super::checkpoint::Direction;
 use super::domain::Domain;
@@ -23,18 +22,14 @@ use super::image::Image;
 use super::intake::further_disks;
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
 use crate::cli::{Protect, Release};
-use crate::client::local;
 use crate::client::nbd::{self, Nbd};
-use crate::client::orders::{snapshot, unexpected};
-use crate::client::{CONNECT_PATIENCE, Conversation};
+use crate::client::orders::snapshot;
+use crate::client::{self, local};
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::defined_with_export;
 use crate::operations::guest::socket_of;
 use crate::operations::provision::next_volume;
 use crate::operations::replica::create_md::failed;
-
-/// How long a daemon may work on a request that makes it run `virsh` several times.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Where disks go if nothing names a better place.
 const IMAGES: &str = "/var/lib/libvirt/images";
@@ -81,14 +76,8 @@ impl<'a> Hosts<'a> {
     }
 
     /// Sends a request to the daemon of `node`.
-    pub(super) fn request(&self, node: &str, verb: Verb) -> Result<Response, ErrorReport> {
-        let request = Request {
-            node: Some(node.to_owned()),
-            ..verb.into()
-        };
-        let run_dir = &self.context.run_dir;
-        Conversation::begin(run_dir, CONNECT_PATIENCE, &request, Some(REPLY_TIMEOUT))?
-            .finish(|message| self.context.tell(message))
+    pub(super) fn request(&self, node: &str, verb: Verb) -> Result<Done, ErrorReport> {
+        Ok(client::send(self.context, Some(node), rpc::verb(verb))?)
     }
 
     /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.
@@ -263,19 +252,16 @@ impl<'a> Hosts<'a> {
         node: &str,
         requirements: Vec<HostRequirement>,
     ) -> Result<GuestCheckReport, ErrorReport> {
-        match self.request(node, Verb::GuestCheck { requirements }) {
-            Ok(Response::GuestCheck(report)) => Ok(*report),
-            Ok(_) => Err(unexpected()),
-            Err(report) if report.id == ErrorId::BadRequest.code() => Err(ErrorReport {
-                what: format!("the daemon of {node} cannot check a guest"),
-                why: "it does not know the request, so it is of an older version".to_owned(),
-                next: vec![format!(
-                    "upgrade twinblk on {node}, then there: twinadm reexec"
-                )],
-                ..report
-            }),
-            Err(report) => Err(report),
-        }
+        let explain = |report| ErrorReport {
+            what: format!("the daemon of {node} cannot check a guest"),
+            why: "it does not know the request, so it is of an older version".to_owned(),
+            next: vec![format!(
+                "upgrade twinblk on {node}, then there: twinadm reexec"
+            )],
+            ..report
+        };
+        client::send(self.context, Some(node), rpc::guest_check(requirements))
+            .map_err(|error| error.explain_older(explain))
     }
 
     pub(super) fn for_release(

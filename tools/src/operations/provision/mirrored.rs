@@ -7,8 +7,7 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    Allocation, DiskOrder, ErrorId, ErrorReport, PartStep, Request, ResourceStatus, Response, Verb,
-    VolumeUse, exit,
+    Allocation, DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse, exit,
 };
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Role, Segment, VolumeId,
@@ -16,11 +15,12 @@ use replicator::types::{
 };
 use serde_json::json;
 use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
+use twinblk_host::{rpc, wait};
 
-use super::{PART_WAIT, at, order_disks};
+use super::{at, order_disks};
 use crate::cli::selector::Selector;
-use crate::client::orders::{snapshot, unexpected};
-use crate::client::{CONNECT_PATIENCE, Conversation, ask};
+use crate::client;
+use crate::client::orders::snapshot;
 use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::apply;
@@ -115,20 +115,13 @@ impl Mirrored {
         volume: VolumeId,
         may_leave: bool,
     ) -> Result<VolumeUse, ErrorReport> {
-        let verb = Verb::VolumeUse {
-            resource: self.name().to_owned(),
-            volume: volume.0,
-            may_leave,
-        };
-        match ask(&at(context, node), verb)? {
-            Response::VolumeUse(it) => Ok(it),
-            _ => Err(unexpected()),
-        }
+        let request = rpc::volume_use(self.name(), volume.0, may_leave);
+        Ok(client::send(context, Some(node), request)?)
     }
 
     /// Like [`Self::agreed`], once no growth is under way: that of an interrupted command goes on in the daemons.
     fn at_rest(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
-        let deadline = Deadline::after(Some(context.timeout.unwrap_or(PART_WAIT)));
+        let deadline = Deadline::after(Some(context.timeout.unwrap_or(wait::fixed::REQUEST_MAX)));
         let mut is_told = false;
         loop {
             let uses = self.agreed(context)?;
@@ -321,17 +314,14 @@ impl Mirrored {
 
     /// Gives an order to the Primary, prints its progress, and returns whether it has changed anything.
     pub(crate) fn order(&self, context: &Context, verb: Verb) -> Result<bool, ErrorReport> {
-        let wait = context.timeout.unwrap_or(PART_WAIT);
-        let request = Request {
-            verb,
-            node: Some(self.primary.clone()),
-            timeout_ms: Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
-        };
-        let begun = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))?;
-        match begun.finish(|message| context.tell(message))? {
-            Response::Done { changed, .. } => Ok(changed),
-            _ => Err(unexpected()),
-        }
+        let request = rpc::verb(verb).with_time(context.timeout);
+        let timeout = Some(request.time());
+        Ok(client::send(
+            context,
+            Some(&self.primary),
+            request.with_callee_timeout(timeout),
+        )?
+        .changed)
     }
 }
 

@@ -31,16 +31,17 @@ use std::time::Duration;
 
 use replicator::admin::{
     DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, OperationRequest, PartOrder,
-    PartReport, PartStep, Request, ResourceStatus, Response, Verb,
+    PartReport, PartStep, ResourceStatus, Verb,
 };
 use replicator::meta::MetaOptions;
 use twinblk_host::config::Config;
+use twinblk_host::rpc;
 
 use crate::cli::Selected;
 use crate::cli::selector::Selector;
-use crate::client::orders::{snapshot, unexpected};
+use crate::client;
+use crate::client::orders::snapshot;
 use crate::client::wait::{Goal, wait};
-use crate::client::{CONNECT_PATIENCE, Conversation, ask};
 use crate::context::Context;
 use crate::operations::replica::beside::place;
 use crate::operations::task::{self, Task};
@@ -54,9 +55,6 @@ pub(crate) use new_resource::{NewResource, check_thin_resource, ensure_thin_reso
 pub(crate) use new_volumes::{NewVolume, check_volumes, ensure_volume, next_volume};
 pub(crate) use part::{run_part, said_of};
 pub(crate) use pool::{first_disk_in, pool_of};
-
-/// How long a node may take for its part: a disk that was named is read completely.
-const PART_WAIT: Duration = Duration::from_secs(3600);
 
 /// By then two healthy nodes have connected, and disks that are known to be zeroed count as equal.
 const SOON: Duration = Duration::from_secs(5);
@@ -156,15 +154,16 @@ fn request_disks(
     warn: impl FnMut(&str),
 ) -> Result<Vec<String>, ErrorReport> {
     let order = Box::new(order);
-    let report = request_part(context, node, Verb::Disks { order }, warn).map_err(|report| {
-        if report.id != ErrorId::BadRequest.code() {
-            return report;
-        }
+    let explain = |_| {
         let what = format!("the daemon of {node} is too old for this command");
         ErrorReport::new(ErrorId::BadRequest, what, "it does not know the request").next(format!(
             "install this version of twinblk on {node}, and run there: twinadm reexec"
         ))
-    })?;
+    };
+    let pending = client::begin(context, Some(node), rpc::part(Verb::Disks { order }))?;
+    let report = pending
+        .finish(warn)
+        .map_err(|error| error.explain_older(explain))?;
     Ok(report
         .steps
         .iter()
@@ -178,28 +177,8 @@ pub(crate) fn ask_part(
     node: &str,
     verb: Verb,
 ) -> Result<PartReport, ErrorReport> {
-    request_part(context, node, verb, |message| {
-        context.tell(&format!("{node}: {message}"))
-    })
-}
-
-fn request_part(
-    context: &Context,
-    node: &str,
-    verb: Verb,
-    on_message: impl FnMut(&str),
-) -> Result<PartReport, ErrorReport> {
-    let request = Request {
-        node: Some(node.to_owned()),
-        ..verb.into()
-    };
-    // After a shorter time the node would continue, but nobody would hear of it.
-    let wait = Some(PART_WAIT);
-    let conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
-    match conversation.finish(on_message)? {
-        Response::Part(report) => Ok(report),
-        _ => Err(unexpected()),
-    }
+    let pending = client::begin(context, Some(node), rpc::part(verb))?;
+    Ok(pending.finish(|message| context.tell(&format!("{node}: {message}")))?)
 }
 
 /// What the daemon of `node` says of the resource; `None` if it does not know it.
@@ -264,12 +243,5 @@ pub(crate) fn at(context: &Context, node: &str) -> Context {
 
 /// The node whose daemon answers here.
 pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
-    let anyone = Context {
-        node: None,
-        ..context.clone()
-    };
-    match ask(&anyone, Verb::Version)? {
-        Response::Version(daemon) => Ok(daemon.node),
-        _ => Err(unexpected()),
-    }
+    Ok(client::send(context, None, rpc::version())?.node)
 }

@@ -7,17 +7,16 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{Response, Verb};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use twinblk_host::config::Config;
 use twinblk_host::disk_cache::place_of;
 use twinblk_host::interfaces::interface_with;
 use twinblk_host::libvirt::Libvirt;
-use twinblk_host::mounts;
 use twinblk_host::wait::Timeout;
+use twinblk_host::{mounts, rpc};
 
-use crate::client::ask;
+use crate::client;
 use crate::context::Context;
 
 /// Deeper than anybody stacks disks or network interfaces.
@@ -86,8 +85,8 @@ pub(crate) struct Card {
 /// Describes this host, with the disks below `resource`, or below all resources if that does not exist.
 pub(super) fn here(context: &Context, resource: &str) -> Hardware {
     let mut hardware = machine(Path::new("/"));
-    (hardware.node, hardware.twinblk) = match ask(context, Verb::Version) {
-        Ok(Response::Version(daemon)) => (daemon.node, Some(daemon.version)),
+    (hardware.node, hardware.twinblk) = match client::query(context, rpc::version()) {
+        Ok(daemon) => (daemon.node, Some(daemon.version)),
         _ => (context.local_node(), None),
     };
     if let Ok(usable) = context.load_usable() {

@@ -6,14 +6,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, OperationRequest, Reply, exit};
+use replicator::admin::{Code, ErrorId, ErrorReport, OperationRequest, exit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::scratch::{self, NAME};
 use super::{failures, guest, hardware, last, power_cut, readiness, speed};
-use crate::client::{self, orders::unexpected};
+use crate::client;
 use crate::context::{Context, Failure, Output};
+use twinblk_host::rpc::{self, RpcError};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -61,19 +62,16 @@ pub(super) fn send(
     timeout: Duration,
 ) -> Result<Value, ErrorReport> {
     let payload = serde_json::to_string(probe).map_err(|error| misunderstood(&error))?;
-    let request = OperationRequest::Probe { payload };
-    let call = Call::new(Command::Operation { request }, context.node.as_deref());
+    let request = rpc::command_output(OperationRequest::Probe { payload });
     let host = context.node.as_deref().unwrap_or("this host");
-    let output = match client::call(context, &call, timeout) {
-        Ok(Reply::CommandOutput(output)) => output,
-        Ok(_) => return Err(unexpected()),
-        Err(report) if report.id == ErrorId::BadRequest.code() => {
+    let output = match client::query(context, request.with_time(Some(timeout))) {
+        Err(RpcError::Older(_)) => {
             let what = format!("{host} cannot take part in qualify");
             let why = "its daemon has an older version";
             return Err(ErrorReport::new(Code::CannotQualify, what, why)
                 .next("upgrade twinblk on both hosts, then: twinadm reexec --all"));
         }
-        Err(report) => return Err(report),
+        output => output?,
     };
     serde_json::from_str::<Result<Value, ErrorReport>>(&output.stdout).unwrap_or_else(|_| {
         let what = format!("twinadm on {host} has given no answer");

@@ -1,13 +1,14 @@
 //! Has the Primary take a snapshot that holds what the guest would have read.
 
 use replicator::admin::{
-    ErrorId, ErrorReport, NOT_FROZEN, NewSnapshot, Response, SnapshotHosts, SnapshotStep,
+    ErrorId, ErrorReport, NOT_FROZEN, NewSnapshot, SnapshotHosts, SnapshotStep,
 };
 
 use super::scrub::{self, Verdict};
 use super::{Listing, Nodes, ask, list, remove, remove_on};
 use crate::context::Context;
 use crate::operations::task::moves::between_moves;
+use twinblk_host::rpc;
 
 /// Takes a snapshot, and returns its copies.
 pub(crate) fn create(
@@ -79,11 +80,15 @@ fn take(context: &Context, resource: &str, new: NewSnapshot) -> Result<Listing, 
     let (name, step) = (new.name.clone(), SnapshotStep::Create(new));
     let ask_primary = || {
         let primary = Nodes::of(context, resource)?.primary;
-        ask(context, primary.as_deref(), resource, step.clone())
+        ask(
+            context,
+            primary.as_deref(),
+            resource,
+            rpc::snapshot_step(resource, step.clone()),
+        )
     };
-    if let Response::Done { message, .. } = between_moves(context, resource, ask_primary)? {
-        context.tell(&format!("{resource}: {message}"));
-    }
+    let message = between_moves(context, resource, ask_primary)?.message;
+    context.tell(&format!("{resource}: {message}"));
     let mut listing = list(context, resource)?;
     listing.copies.retain(|(_, it)| it.name == name);
     Ok(listing)

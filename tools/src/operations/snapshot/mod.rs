@@ -22,12 +22,9 @@ mod source;
 mod storage;
 mod verbs;
 
-use std::time::Duration;
-
 use replicator::admin::{
-    Call, Command, ContentQuery, ContentReport, ErrorId, ErrorReport, Generations,
-    GuestStateReport, Reply, Request, ResourceIdentity, Response, SnapshotReport, SnapshotStep,
-    Verb, exit, snapshot_order,
+    ContentQuery, ContentReport, ErrorId, ErrorReport, Generations, GuestStateReport,
+    ResourceIdentity, SnapshotReport, SnapshotStep, Verb, exit, snapshot_order,
 };
 
 pub(crate) use self::create::{create, is_freeze_failure};
@@ -39,16 +36,10 @@ pub(crate) use self::rollback::recover;
 pub(crate) use self::source::{ReadChunk, SavedVolume, Source};
 pub(crate) use self::storage::run as run_storage;
 pub(crate) use self::verbs::snapshot;
-use crate::client::orders::unexpected;
-use crate::client::{self, CONNECT_PATIENCE, Conversation};
+use crate::client;
 use crate::context::Context;
 use crate::operations::task::Executed;
-
-/// How long the daemon may be silent: longer than all its steps of a snapshot, with 120 s each for freeze and thaw.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1000);
-
-/// Time to read some chunks, or the mappings of a thin pool.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
+use twinblk_host::rpc::{self, Rpc, RpcError};
 
 pub(crate) fn list(context: &Context, resource: &str) -> Result<Listing, ErrorReport> {
     list_on(context, resource, &Nodes::of(context, resource)?)
@@ -71,12 +62,16 @@ fn list_on(context: &Context, resource: &str, nodes: &Nodes) -> Result<Listing, 
         away: Vec::new(),
     };
     for node in nodes {
-        match ask(context, Some(&node), resource, SnapshotStep::List) {
-            Ok(Response::Snapshots(report)) => {
+        match ask(
+            context,
+            Some(&node),
+            resource,
+            rpc::list_snapshots(resource),
+        ) {
+            Ok(report) => {
                 let copies = report.snapshots.into_iter();
                 listing.copies.extend(copies.map(|it| (node.clone(), it)));
             }
-            Ok(_) => return Err(unexpected()),
             Err(report) if node != listing.here && is_away(&report) => listing.away.push(node),
             Err(report) => return Err(report),
         }
@@ -111,13 +106,8 @@ pub(crate) fn remove_on(
     node: &str,
 ) -> Result<(), ErrorReport> {
     let (name, id) = (name.to_owned(), None);
-    ask(
-        context,
-        Some(node),
-        resource,
-        SnapshotStep::Remove { name, id },
-    )
-    .map(drop)
+    let request = rpc::snapshot_step(resource, SnapshotStep::Remove { name, id });
+    ask(context, Some(node), resource, request).map(drop)
 }
 
 /// The guest's state in this host's copy of a snapshot.
@@ -126,17 +116,14 @@ pub(crate) fn guest_state(
     resource: &str,
     name: &str,
 ) -> Result<Option<GuestStateReport>, ErrorReport> {
-    let name = name.to_owned();
-    match ask(context, None, resource, SnapshotStep::GuestState { name })? {
-        Response::GuestState(state) => Ok(Some(*state)),
-        _ => Ok(None),
-    }
+    let request = rpc::snapshot_guest_state(resource, name);
+    ask(context, None, resource, request)
 }
 
 /// Refuses to remove a resource that has snapshots on this node: afterwards no command would find them.
 pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Result<(), ErrorReport> {
-    let report = match ask(context, Some(node), resource, SnapshotStep::List) {
-        Ok(Response::Snapshots(report)) => report,
+    let report = match ask(context, Some(node), resource, rpc::list_snapshots(resource)) {
+        Ok(report) => report,
         // Any user may ask what `remove` would do.
         Err(report) if !is_away(&report) && report.id != ErrorId::Permission.code() => {
             return Err(report);
@@ -161,8 +148,12 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
 
 /// Tells the resource's volumes from earlier ones with their numbers. An older daemon knows of none.
 pub(crate) fn generations(context: &Context, resource: &str) -> Result<Generations, ErrorReport> {
-    match query(context, None, resource, ContentQuery::Generations(None)) {
-        Err(report) if report.id == ErrorId::BadRequest.code() => Ok(Generations::default()),
+    match client::send(
+        context,
+        None,
+        rpc::content(resource, ContentQuery::Generations(None)),
+    ) {
+        Err(RpcError::Older(_)) => Ok(Generations::default()),
         answer => Ok(answer?.generations),
     }
 }
@@ -172,17 +163,18 @@ pub(crate) fn identity(
     context: &Context,
     resource: &str,
 ) -> Result<Option<ResourceIdentity>, ErrorReport> {
-    match query(context, None, resource, ContentQuery::Identity) {
-        Err(report) if report.id == ErrorId::BadRequest.code() => Ok(None),
+    match client::send(
+        context,
+        None,
+        rpc::content(resource, ContentQuery::Identity),
+    ) {
+        Err(RpcError::Older(_)) => Ok(None),
         answer => Ok(answer?.identity),
     }
 }
 
 fn show(context: &Context, resource: &str) -> Result<SnapshotReport, ErrorReport> {
-    match ask(context, None, resource, SnapshotStep::Show)? {
-        Response::Snapshots(report) => Ok(*report),
-        _ => Err(unexpected()),
-    }
+    ask(context, None, resource, rpc::snapshot_state(resource))
 }
 
 fn query(
@@ -191,25 +183,12 @@ fn query(
     resource: &str,
     query: ContentQuery,
 ) -> Result<ContentReport, ErrorReport> {
-    let resource = resource.to_owned();
-    match client::call(
-        context,
-        &Call::new(Command::Content { resource, query }, node),
-        QUERY_TIMEOUT,
-    )? {
-        Reply::Content(report) => Ok(report),
-        _ => Err(unexpected()),
-    }
+    Ok(client::send(context, node, rpc::content(resource, query))?)
 }
 
 /// Has `node`, or the daemon here, carry out a verb.
 fn command(context: &Context, node: Option<&str>, verb: Verb) -> Result<(), ErrorReport> {
-    client::call(
-        context,
-        &Call::new(Command::Verb(verb), node),
-        QUERY_TIMEOUT,
-    )
-    .map(drop)
+    Ok(client::send(context, node, rpc::verb(verb)).map(drop)?)
 }
 
 fn exit_code(executed: Executed) -> u8 {
@@ -228,34 +207,25 @@ fn is_away(report: &ErrorReport) -> bool {
     ids.iter().any(|id| report.id == id.code())
 }
 
-/// Sends a step to `node`, or to the daemon here.
-fn begin(
-    context: &Context,
-    node: Option<&str>,
-    resource: &str,
-    step: SnapshotStep,
-) -> Result<Conversation, ErrorReport> {
-    let resource = resource.to_owned();
-    let request = Request {
-        verb: Verb::Snapshot { resource, step },
-        node: node.map(str::to_owned),
-        timeout_ms: (context.timeout).map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
-    };
-    let wait = ANSWER_TIMEOUT.saturating_add(context.timeout.unwrap_or_default());
-    Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, Some(wait))
+/// `--timeout` limits one part of a step, so it adds to the step's time.
+fn with_timeout<R>(context: &Context, request: Rpc<R>) -> Rpc<R> {
+    let time = request
+        .time()
+        .saturating_add(context.timeout.unwrap_or_default());
+    request
+        .with_time(Some(time))
+        .with_callee_timeout(context.timeout)
 }
 
-fn ask(
+/// Sends a step to `node`, or to the daemon here.
+fn ask<R>(
     context: &Context,
     node: Option<&str>,
     resource: &str,
-    step: SnapshotStep,
-) -> Result<Response, ErrorReport> {
-    let conversation = begin(context, node, resource, step)?;
-    let answer = conversation.finish(|it| context.tell_result(&format!("{resource}: {it}")));
-    answer.map_err(|report| match report.id == ErrorId::BadRequest.code() {
-        true => report
-            .next("install this version of twinblk on both hosts, and run on each: twinadm reexec"),
-        false => report,
-    })
+    request: Rpc<R>,
+) -> Result<R, ErrorReport> {
+    let upgrade = "install this version of twinblk on both hosts, and run on each: twinadm reexec";
+    client::begin(context, node, with_timeout(context, request))?
+        .finish(|message| context.tell_result(&format!("{resource}: {message}")))
+        .map_err(|error| error.explain_older(|report| report.next(upgrade)))
 }

@@ -3,7 +3,8 @@
 use replicator::admin::{ErrorReport, PeerVolumeStatus, ResourceStatus};
 use replicator::types::{DiskState, Role};
 
-use crate::client::orders::{self, unexpected};
+use crate::client::orders;
+use crate::client::orders::only_resource;
 use crate::context::Context;
 
 pub(crate) struct Nodes {
@@ -20,7 +21,7 @@ impl Nodes {
             ..context.clone()
         };
         let status = orders::snapshot(&here, Some(resource))?;
-        let known = status.resources.first().ok_or_else(unexpected)?;
+        let known = only_resource(&status)?;
         let peers = known.peers.iter();
         let mut roles = vec![(&status.node, known.role == Some(Role::Primary))];
         roles.extend(peers.map(|it| (&it.node, it.role == Role::Primary)));

@@ -3,12 +3,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ContentOrigin, ErrorId, ErrorReport, SnapshotReport, SnapshotStep};
+use replicator::admin::{
+    Command, ContentOrigin, ErrorId, ErrorReport, SnapshotReport, SnapshotStep, Verb,
+};
+use twinblk_host::rpc;
 use twinblk_host::snapshot::marker::{SECTOR_LEN, has_marker};
 
-use super::{ask, begin, show};
-use crate::client::Conversation;
+use super::{ask, show};
 use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
+use crate::client::{self, Conversation};
 use crate::context::Context;
 use crate::context::clock::{Deadline, pause};
 
@@ -27,8 +30,11 @@ pub(crate) struct Reservation {
 impl Reservation {
     /// Refuses unless this host is Primary, and nothing uses the resource. A rollback or restore stops its service.
     pub(crate) fn take(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
-        let mut connection = begin(context, None, resource, SnapshotStep::Reserve)?;
-        connection.next_answer()?;
+        let request = rpc::stream(Command::Verb(Verb::Snapshot {
+            resource: resource.to_owned(),
+            step: SnapshotStep::Reserve,
+        }));
+        let connection = client::hold(context, None, super::with_timeout(context, request))?;
         let mut reservation = Self {
             context: context.clone(),
             resource: resource.to_owned(),
@@ -84,7 +90,8 @@ impl Reservation {
     }
 
     pub(super) fn ask(&self, step: SnapshotStep) -> Result<(), ErrorReport> {
-        ask(&self.context, None, &self.resource, step).map(drop)
+        let request = rpc::snapshot_step(&self.resource, step);
+        ask(&self.context, None, &self.resource, request).map(drop)
     }
 
     pub(super) fn failed(&self, why: impl ToString) -> ErrorReport {

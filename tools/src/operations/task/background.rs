@@ -8,20 +8,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use replicator::admin::{
-    BackgroundRequest, Call, Command, CommandOutput, ErrorId, ErrorReport, Operation,
-    OperationRequest, OperationState, Reply, Response, TASK_RESULT_VARIABLE, TaskResult, Verb,
-    exit,
+    BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Operation, OperationRequest,
+    OperationState, TASK_RESULT_VARIABLE, TaskResult, exit,
 };
 use serde_json::json;
-use twinblk_host::files;
+use twinblk_host::{files, rpc};
 
 use super::delegation::Delegation;
-use crate::client::{self, orders::unexpected};
+use crate::client;
+use crate::client::orders::missing;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, FIRST_ERROR, Failure, Output};
-
-/// More than the daemon gives a query.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// Whether an operation has the id of this background task.
 static IS_ID_TAKEN: AtomicBool = AtomicBool::new(false);
@@ -46,7 +43,8 @@ pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> 
     }
     let wanted = BackgroundRequest::Start(Box::new(delegation.record));
     let started = request(context, node, wanted)?.pop();
-    let Operation { id, node, .. } = started.ok_or_else(unexpected)?;
+    let Operation { id, node, .. } =
+        started.ok_or_else(|| missing("the record of the new task"))?;
     match context.output {
         Output::Json => context.put_json(&json!({ "task": id, "node": node }), true)?,
         Output::Plain => context.put(&format!("{id}\n"))?,
@@ -64,8 +62,8 @@ pub(crate) fn is_elsewhere(context: &Context) -> bool {
         ..context.clone()
     };
     context.node.as_ref().is_some_and(|named| {
-        let answer = client::ask_within(&here, Duration::ZERO, Verb::Version);
-        matches!(answer, Ok(Response::Version(daemon)) if daemon.node != *named)
+        let answer = client::query_within(&here, Duration::ZERO, rpc::version());
+        matches!(answer, Ok(daemon) if daemon.node != *named)
     })
 }
 
@@ -76,7 +74,9 @@ pub(crate) fn request(
     request: BackgroundRequest,
 ) -> Result<Vec<Operation>, ErrorReport> {
     let list = super::request(context, node, OperationRequest::Background(request));
-    Ok(list.map_err(|it| explain_older(it, node))?.operations)
+    Ok(list
+        .map_err(|error| error.explain_older(|_| too_old(node)))?
+        .operations)
 }
 
 /// Sends a request that the output of a command answers.
@@ -85,19 +85,12 @@ pub(crate) fn output(
     node: Option<&str>,
     request: BackgroundRequest,
 ) -> Result<CommandOutput, ErrorReport> {
-    let request = OperationRequest::Background(request);
-    let call = Call::new(Command::Operation { request }, node);
-    match client::call(context, &call, context.timeout.unwrap_or(OUTPUT_TIMEOUT)) {
-        Ok(Reply::CommandOutput(output)) => Ok(output),
-        Ok(_) => Err(unexpected()),
-        Err(report) => Err(explain_older(report, node)),
-    }
+    let request = rpc::command_output(OperationRequest::Background(request));
+    client::send(context, node, request.with_time(context.timeout))
+        .map_err(|error| error.explain_older(|_| too_old(node)))
 }
 
-fn explain_older(report: ErrorReport, node: Option<&str>) -> ErrorReport {
-    if report.id != ErrorId::BadRequest.code() {
-        return report;
-    }
+fn too_old(node: Option<&str>) -> ErrorReport {
     let host = node.unwrap_or("this host");
     let what = format!("the daemon of {host} does not run the command");
     ErrorReport::new(ErrorId::BadRequest, what, "a daemon has an older version")

@@ -8,16 +8,13 @@ use std::time::Duration;
 
 use nix::fcntl::{Flock, FlockArg};
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange,
-    OperationList, OperationProgress, OperationRequest, Reply,
+    ErrorId, ErrorReport, OPERATION_LOCKS, Operation, OperationChange, OperationList,
+    OperationProgress, OperationRequest,
 };
 
-use crate::client::orders::unexpected;
-use crate::client::{self, CONNECT_PATIENCE};
+use crate::client::{self, CONNECT_PATIENCE, Pending};
 use crate::context::{Context, liveness};
-
-/// The daemon may wait for its disk and for its peer.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(40);
+use twinblk_host::rpc::{self, RpcError};
 
 pub(super) enum Record {
     Kept {
@@ -58,16 +55,16 @@ impl Record {
                 lock.map_or(Self::Unsupported, |lock| Self::Kept { context, lock }),
                 list.operations,
             )),
-            Err(it) if it.id == ErrorId::BadRequest.code() => Ok((Self::Unsupported, Vec::new())),
-            Err(it) if dry_run && it.id == ErrorId::Permission.code() => {
+            Err(RpcError::Older(_)) => Ok((Self::Unsupported, Vec::new())),
+            Err(error) if dry_run && error.is(ErrorId::Permission) => {
                 Ok((Self::Unsupported, Vec::new()))
             }
-            Err(report) => Err(report),
+            Err(error) => Err(error.into()),
         }
     }
 
     pub(super) fn update(&self, changes: Vec<OperationChange>) -> Result<(), ErrorReport> {
-        self.send(changes, CONNECT_PATIENCE, REPLY_TIMEOUT)
+        self.send(changes, CONNECT_PATIENCE, None)
     }
 
     /// Does not wait for a daemon that is down.
@@ -75,7 +72,7 @@ impl Record {
         self.send(
             vec![OperationChange::Progress(progress)],
             Duration::ZERO,
-            Duration::ZERO,
+            Some(Duration::ZERO),
         )
         .ok();
     }
@@ -84,14 +81,15 @@ impl Record {
         &self,
         changes: Vec<OperationChange>,
         patience: Duration,
-        wait: Duration,
+        wait: Option<Duration>,
     ) -> Result<(), ErrorReport> {
         match self {
             Self::Kept { context, lock } => {
                 let id = lock.id.clone();
-                let request = OperationRequest::Update { id, changes };
-                let call = Call::new(Command::Operation { request }, None);
-                client::call_within(context, patience, &call, wait).map(drop)
+                let request = rpc::operations(OperationRequest::Update { id, changes });
+                Pending::open(context, patience, None, request.with_time(wait))?
+                    .finish(|message| context.tell(message))?;
+                Ok(())
             }
             Self::Unsupported => Ok(()),
             Self::Unavailable(report) => Err(report.clone()),
@@ -111,18 +109,10 @@ pub(crate) fn request(
     context: &Context,
     node: Option<&str>,
     request: OperationRequest,
-) -> Result<OperationList, ErrorReport> {
-    let mut call = Call::new(Command::Operation { request }, node);
-    call.timeout_ms = context
-        .timeout
-        .map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-    let wait = context
-        .timeout
-        .map_or(REPLY_TIMEOUT, |it| it.min(REPLY_TIMEOUT));
-    match client::call(context, &call, wait)? {
-        Reply::Operations(list) => Ok(*list),
-        _ => Err(unexpected()),
-    }
+) -> Result<OperationList, RpcError> {
+    let request = rpc::operations(request).with_callee_timeout(context.timeout);
+    let time = context.timeout.map(|timeout| timeout.min(request.time()));
+    client::send(context, node, request.with_time(time))
 }
 
 /// The running and interrupted operations of both hosts.
@@ -138,8 +128,8 @@ pub(crate) fn of_both_hosts(context: &Context) -> Result<OperationList, ErrorRep
         return Ok(OperationList::default());
     }
     match request(context, None, OperationRequest::Refresh) {
-        Err(report) if report.id == ErrorId::BadRequest.code() => Ok(OperationList::default()),
-        list => list,
+        Err(RpcError::Older(_)) => Ok(OperationList::default()),
+        list => Ok(list?),
     }
 }
 

@@ -5,22 +5,21 @@
 
 mod definition;
 
-use std::time::Duration;
-
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, GuestStateStep, OperationKind, ResourceStatus, Verb, exit,
+    ErrorId, ErrorReport, GuestStateStep, OperationKind, ResourceStatus, exit,
 };
 use replicator::types::Role;
 use serde_json::json;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
 use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_host::rpc;
 
 use self::definition::{Sockets, switched, volumes_in};
 use crate::cli::{GuestTransport, Transport};
-use crate::client::orders::{snapshot, unexpected};
-use crate::client::{call, local};
+use crate::client::orders::{only_resource, snapshot};
+use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
 use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
@@ -29,9 +28,6 @@ use crate::operations::config::rolling;
 use crate::operations::guest::disk::unfit;
 use crate::operations::guest::{reconnects, socket_of, vhost_user};
 use crate::operations::task::{self, Executed, Intent};
-
-/// Time for the daemons to copy a definition, with slow libvirts.
-const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 
 enum Action {
     SetKey,
@@ -176,7 +172,7 @@ impl Switch<'_> {
 
     fn status_on(&self, node: &str) -> Result<ResourceStatus, ErrorReport> {
         let status = snapshot(&rolling::on(self.context, node), Some(&self.resource.name))?;
-        status.resources.into_iter().next().ok_or_else(unexpected)
+        only_resource(&status).cloned()
     }
 
     fn check_host(&self) -> Result<(), ErrorReport> {
@@ -276,24 +272,16 @@ impl Switch<'_> {
 
     fn define(&self, definition: &str) -> Result<(), ErrorReport> {
         self.libvirt.define(definition)?;
-        let verb = Verb::GuestState {
-            resource: self.resource.name.clone(),
-            step: GuestStateStep::Send {
-                domain: self.domain.to_owned(),
-            },
-        };
+        let domain = self.domain.to_owned();
+        let request = rpc::guest_state_step(&self.resource.name, GuestStateStep::Send { domain });
         if self.is_replicated()
-            && let Err(report) = call(
-                self.context,
-                &Call::new(Command::Verb(verb), None),
-                SEND_TIMEOUT,
-            )
+            && let Err(error) = client::send(self.context, None, request)
         {
             let what = format!(
                 "{} still has the old definition, which works, too",
                 self.hosts[1]
             );
-            let warning = ErrorReport::new(ErrorId::GuestStateRefused, what, report.why);
+            let warning = ErrorReport::new(ErrorId::GuestStateRefused, what, &error.report().why);
             self.context
                 .tell_warning(&warning.next("none; the daemon keeps trying to send the new one"));
         }

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 use replicator::types::NodeId;
 use serde_json::json;
 use twinblk_host::config::{Config, Scope, load};
@@ -19,13 +19,12 @@ use twinblk_host::identity::joining::{
 };
 use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
-use twinblk_host::input_file;
+use twinblk_host::{input_file, rpc};
 
 use crate::cli;
-use crate::client::ask_within;
 use crate::client::keys::{keys_report, new_keys, no_randomness, random_bytes};
-use crate::client::local;
 use crate::client::orders::put_plan;
+use crate::client::{self, local};
 use crate::context::clock::{Deadline, POLL, pause, unix_millis};
 use crate::context::{Context, Failure, Output, exit_of};
 
@@ -477,23 +476,23 @@ fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, ErrorRe
             )
         }));
     }
-    let verb = Verb::Status { resource: None };
-    Ok(match ask_within(&anyone, Duration::ZERO, verb) {
-        Ok(Response::Status(status)) => {
-            let up = status.resources.into_iter().find(|resource| resource.up);
-            up.map(|up| {
+    Ok(
+        match client::query_within(&anyone, Duration::ZERO, rpc::status(None)) {
+            Ok(status) => {
+                let up = status.resources.into_iter().find(|resource| resource.up);
+                up.map(|up| {
                 let name = up.name;
                 format!(
                     "{name} is up on this node, and its peer would not recognise this node any more"
                 )
             })
-        }
-        Ok(_) => Some("the daemon does not say what is up".to_owned()),
-        Err(report) => Some(format!(
-            "the daemon does not say what is up: {}",
-            report.why
-        )),
-    })
+            }
+            Err(error) => Some(format!(
+                "the daemon does not say what is up: {}",
+                error.report().why
+            )),
+        },
+    )
 }
 
 fn read_token(argument: &str) -> Result<Token, ErrorReport> {

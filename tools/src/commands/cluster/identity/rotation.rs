@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde_json::json;
 use twinblk_host::config::Tls;
 use twinblk_host::identity::files::{self, NodeKeys};
+use twinblk_host::rpc;
 
 use super::{Place, keys_report, make_token, new_keys, put_tokens};
 use crate::cli;
-use crate::client::ask_within;
-use crate::client::local;
 use crate::client::orders::put_plan;
+use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
 
 /// Creates the successors of all keys here, and prints the tokens by which the other nodes get theirs.
@@ -117,9 +117,8 @@ fn without_new_keys(context: &Context) -> String {
         node: None,
         ..context.clone()
     };
-    let verb = Verb::Status { resource: None };
-    let missing = match ask_within(&anyone, Duration::ZERO, verb) {
-        Ok(Response::Status(status)) => status.cluster.without_new_keys.join(", "),
+    let missing = match client::query_within(&anyone, Duration::ZERO, rpc::status(None)) {
+        Ok(status) => status.cluster.without_new_keys.join(", "),
         _ => String::new(),
     };
     match missing.is_empty() {

@@ -1,13 +1,13 @@
 //! Checks whether a volume that is encrypted on one host is encrypted on the other one, too.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use replicator::admin::{Call, Code, Command, ErrorReport, Reply};
+use replicator::admin::{Code, ErrorReport};
 
 use super::judge::{Check, Facts};
-use crate::client::call;
+use crate::client;
 use crate::context::Context;
+use twinblk_host::rpc;
 
 /// A host, and whether each of its volumes is encrypted, as far as it knows.
 struct Host<'a> {
@@ -20,12 +20,8 @@ pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
     let answers = facts.nodes.iter().filter_map(|it| it.said.as_ref().ok());
     let daemons = answers.map(|it| &it.host.daemon);
     let hosts = daemons.filter(|it| it.program == "twinblkd").map(|it| {
-        let question = Call::new(Command::Encryption, Some(&it.node));
-        let volumes = match call(context, &question, Duration::ZERO) {
-            Ok(Reply::Encryption { volumes }) => volumes,
-            // An older daemon does not know the question.
-            _ => BTreeMap::new(),
-        };
+        // An older daemon does not know the question.
+        let volumes = client::send(context, Some(&it.node), rpc::encryption()).unwrap_or_default();
         let name = it.node.as_str();
         Host { name, volumes }
     });

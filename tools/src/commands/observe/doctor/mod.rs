@@ -12,22 +12,21 @@ mod on_time;
 mod programs;
 mod syncs;
 
-use replicator::admin::{ErrorReport, Response, Severity, Status, Verb, exit};
+use replicator::admin::{ErrorReport, Severity, Status, exit};
 use serde_json::json;
 
 use self::judge::{Answer, Check, Facts, Node, judge, worst};
-use crate::client::ask;
+use crate::client;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
+use twinblk_host::rpc;
 
 /// Carries out all checks, and prints what should be changed.
 ///
 /// # Errors
 /// If no daemon answers here.
 pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
-    let Response::Status(status) = ask(context, Verb::Status { resource: None })? else {
-        return Err(misunderstood().into());
-    };
+    let status = client::query(context, rpc::status(None))?;
     let nodes = names_of(&status).into_iter().map(|name| Node {
         said: ask_host(context, &name),
         name,
@@ -37,7 +36,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
         others: status_of_others(context, &status),
         guests: look::guests(context, &status),
         barred: look::barred(context, &status),
-        status: *status,
+        status,
     };
     let mut checks = judge(&facts);
     checks.extend(programs::checks(context, &facts));
@@ -47,15 +46,6 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
         Output::Json => context.put_json(&json!({ "checks": as_json(&checks) }), false)?,
     }
     Ok(worst(&facts, &checks).exit())
-}
-
-fn misunderstood() -> ErrorReport {
-    let id = replicator::admin::ErrorId::BadRequest;
-    ErrorReport::new(
-        id,
-        "the daemon's answer is not understood",
-        "it belongs to another request",
-    )
 }
 
 /// Names of all nodes: the one that answers, then its peers and the arbitrator.
@@ -82,33 +72,17 @@ fn status_of_others(context: &Context, own: &Status) -> Vec<Status> {
     let arbitrator = own.cluster.arbitrator.as_ref().map(|it| &it.node);
     let others = names_of(own).into_iter().skip(1);
     let data_nodes = others.filter(|name| Some(name) != arbitrator);
-    let status_of = |name| {
-        let there = Context {
-            node: Some(name),
-            ..context.clone()
-        };
-        match ask(&there, Verb::Status { resource: None }) {
-            Ok(Response::Status(status)) => Some(*status),
-            _ => None,
-        }
-    };
+    let status_of = |name: String| client::send(context, Some(&name), rpc::status(None)).ok();
     data_nodes.filter_map(status_of).collect()
 }
 
 fn ask_host(context: &Context, node: &str) -> Result<Answer, ErrorReport> {
-    let there = Context {
-        node: Some(node.to_owned()),
-        ..context.clone()
-    };
     let asked_unix_millis = unix_millis();
-    match ask(&there, Verb::Host)? {
-        Response::Host(host) => Ok(Answer {
-            host: *host,
-            asked_unix_millis,
-            answered_unix_millis: unix_millis(),
-        }),
-        _ => Err(misunderstood()),
-    }
+    Ok(Answer {
+        host: client::send(context, Some(node), rpc::host())?,
+        asked_unix_millis,
+        answered_unix_millis: unix_millis(),
+    })
 }
 
 /// One line for each check without findings, a few for each finding.

@@ -3,13 +3,14 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, HistoryReport, Response, Status, Verb};
+use replicator::admin::{ErrorReport, HistoryReport, Status, Verb};
 use replicator::types::Role;
 
 use super::Happened;
-use crate::client::{ask_status_within, ask_within};
+use crate::client::{self, ask_status_within};
 use crate::context::Context;
 use crate::context::clock::now;
+use twinblk_host::rpc;
 
 /// How often it is asked.
 const EVERY: Duration = Duration::from_secs(1);
@@ -43,11 +44,9 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
                 return;
             }
         }
-        let verb = resource.clone().map(|resource| Verb::History {
-            resource,
-            count: DECISIONS,
-        });
-        if let Some(Ok(Response::History(report))) = verb.map(|verb| ask(context, verb))
+        if let Some(resource) = &resource
+            && let Ok(report) =
+                client::query_within(context, Duration::ZERO, rpc::history(resource, DECISIONS))
             && news.send(Happened::News(News::History(report))).is_err()
         {
             return;
@@ -64,8 +63,8 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
 type Looked = (Box<Status>, Option<Box<Status>>);
 
 fn look(context: &Context) -> Result<Looked, ErrorReport> {
-    let everything = || Verb::Status { resource: None };
-    let status = Box::new(ask_status_within(context, Duration::ZERO, everything())?.for_display());
+    let everything = Verb::Status { resource: None };
+    let status = Box::new(ask_status_within(context, Duration::ZERO, everything)?.for_display());
     // Only the node that serves a guest knows how long its writes take.
     let peers = status.resources.iter().flat_map(|it| &it.peers);
     let mut peers = peers.filter(|peer| peer.role == Role::Primary);
@@ -74,13 +73,7 @@ fn look(context: &Context) -> Result<Looked, ErrorReport> {
         node: Some(node),
         ..context.clone()
     });
-    let peer = there.and_then(|there| match ask(&there, everything()) {
-        Ok(Response::Status(peer)) => Some(peer),
-        _ => None,
-    });
-    Ok((status, peer))
-}
-
-fn ask(context: &Context, verb: Verb) -> Result<Response, ErrorReport> {
-    ask_within(context, Duration::ZERO, verb)
+    let peer = there
+        .and_then(|there| client::query_within(&there, Duration::ZERO, rpc::status(None)).ok());
+    Ok((status, peer.map(Box::new)))
 }

@@ -22,17 +22,17 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
-use replicator::admin::{ErrorId, ErrorReport, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 use twinblk_host::program::{NO_TIMEOUT, Program};
+use twinblk_host::rpc;
 
 use self::draw::Look;
 use self::feed::News;
 use self::model::{Model, Moment, Wish};
 use self::screen::{Screen, Typed};
-use crate::cli;
-use crate::client::ask;
 use crate::context::clock::{now, unix_millis};
 use crate::context::{Context, Failure};
+use crate::{cli, client};
 
 /// What the loop waits for.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ enum Happened {
 pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure> {
     require_terminal()?;
     // If this fails, the error can be printed, since the screen is not taken over yet.
-    ask(context, Verb::Status { resource: None })?;
+    client::query(context, rpc::status(None))?;
     let context = Context {
         quiet: true,
         ..context.clone()

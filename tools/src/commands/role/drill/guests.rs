@@ -2,25 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use replicator::admin::{GuestStatus, Response, Verb};
+use replicator::admin::GuestStatus;
 use replicator::types::{GuestPhase, Role};
 
-use crate::client::ask;
+use crate::client;
 use crate::context::Context;
 use crate::context::clock::{Deadline, POLL, pause};
+use twinblk_host::rpc;
 
 /// The guests by resource, each as the Primary reports it.
 pub(super) type Guests = BTreeMap<String, GuestStatus>;
 
 /// Asks each of `nodes`. One that does not answer is left out.
 pub(super) fn observe(nodes: &[Context]) -> Guests {
-    let statuses =
-        nodes
-            .iter()
-            .filter_map(|node| match ask(node, Verb::Status { resource: None }) {
-                Ok(Response::Status(status)) => Some(status),
-                _ => None,
-            });
+    let statuses = nodes
+        .iter()
+        .filter_map(|node| client::query(node, rpc::status(None)).ok());
     let resources = statuses.flat_map(|it| it.resources);
     let served = resources.filter(|it| it.role == Some(Role::Primary));
     served.filter_map(|it| Some((it.name, it.guest?))).collect()

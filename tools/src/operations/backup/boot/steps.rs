@@ -13,7 +13,7 @@ use super::instance::{create_traversable, unusable};
 use super::plan::{Domain, Step};
 use super::refusal::Refusal;
 use super::survey::{Backup, Survey, domain_state};
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
 use crate::operations::backup::chain::Chain;
@@ -68,7 +68,10 @@ fn metered(
     doing: &str,
     work: impl FnOnce(&Backup, &mut Meter<'_>) -> Result<()>,
 ) -> Result<()> {
-    let backup = survey.backup.as_ref().ok_or_else(unexpected)?;
+    let backup = survey
+        .backup
+        .as_ref()
+        .ok_or_else(|| missing("the backup"))?;
     let number = backup.manifest.number;
     let sizes = backup
         .manifest
@@ -87,7 +90,7 @@ fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
         .backup
         .as_ref()
         .zip(survey.draft.as_ref())
-        .ok_or_else(unexpected)?;
+        .ok_or_else(|| missing("the backup"))?;
     let mut volumes = backup
         .manifest
         .volumes
@@ -105,7 +108,12 @@ fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
         (&record.tpm, &draft.state.tpm),
     ] {
         if let (Some(path), Some(content)) = (path, content) {
-            install(path, &BASE64.decode(content).map_err(|_| unexpected())?)?;
+            install(
+                path,
+                &BASE64
+                    .decode(content)
+                    .map_err(|_| missing("the guest's state"))?,
+            )?;
         }
     }
     install(&instance.definition(), draft.definition.as_bytes())

@@ -19,18 +19,18 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use replicator::admin::text::quoted;
-use replicator::admin::{Consistency, ErrorReport, Response, SnapshotStep, Status, Verb};
+use replicator::admin::{Consistency, ErrorReport, Status};
 use twinblk_host::libvirt::Xml;
-use twinblk_host::system_error;
+use twinblk_host::{rpc, system_error};
 
 use self::disks::Disks;
 use self::job::Job;
 pub(crate) use self::job::{libvirt_of, recover, undo_inherited};
 use self::scratch::Scratch;
 use super::error::{Result, refused};
-use super::{files, request};
+use super::files;
 use crate::client::nbd::Nbd;
-use crate::client::orders;
+use crate::client::{self, orders};
 use crate::context::Context;
 use crate::context::clock::unix_millis;
 use crate::operations::task::Task;
@@ -104,11 +104,7 @@ fn no_scratch(resource: &str, dir: &Path, errno: Errno) -> ErrorReport {
 
 /// Number and bytes of each volume.
 fn sizes(context: &Context, resource: &str) -> Result<Vec<(u16, u64)>> {
-    let (resource, step) = (resource.to_owned(), SnapshotStep::Show);
-    match request(context, None, Verb::Snapshot { resource, step })? {
-        Response::Snapshots(report) => Ok(report.sizes),
-        _ => Err(orders::unexpected()),
-    }
+    Ok(client::send(context, None, rpc::snapshot_state(resource))?.sizes)
 }
 
 /// Changes with each write to a volume.

@@ -219,7 +219,7 @@ mod tests {
             restore.incomplete = vec![0];
             let tasks =
                 is_finished.map(|is_finished| Vec::from_iter((!is_finished).then_some(restore)));
-            let tasks = tasks.ok_or_else(crate::client::orders::unexpected);
+            let tasks = tasks.ok_or_else(|| crate::client::orders::missing("an answer"));
             check_unneeded(tasks, Path::new("/nas/web"), &[3].into(), false).is_ok()
         });
     }

@@ -315,7 +315,7 @@ fn unknown_never_permits_dropping_a_backup_for_an_unverified_one() {
         let mut read = |_| {
             is_newest_good
                 .map(drop)
-                .ok_or_else(crate::client::orders::unexpected)
+                .ok_or_else(|| crate::client::orders::missing("an answer"))
         };
         let plan = Plan::make(
             &world.dir,

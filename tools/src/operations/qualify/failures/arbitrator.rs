@@ -5,17 +5,18 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, Verb};
+use replicator::admin::Verb;
 
 use super::cut::{Cut, Plan, Scope};
 use super::{audit, wait_for_scratch};
-use crate::client::call;
+use crate::client;
 use crate::context::Failure;
 use crate::context::clock::now;
 use crate::operations::qualify::guest::Guest;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::text::quantity;
+use twinblk_host::rpc;
 
 pub(super) const ID: &str = "arbitrator-loss";
 
@@ -86,8 +87,7 @@ fn vote(run: &Run<'_>, guest: &Guest, cut: &Cut) -> Result<Finding, Failure> {
 }
 
 fn order(run: &Run<'_>, verb: Verb) -> Result<(), Failure> {
-    let request = Call::new(Command::Verb(verb), None);
-    call(&run.on(&run.node), &request, REQUEST_TIMEOUT)?;
+    client::send(&run.on(&run.node), None, rpc::verb(verb))?;
     Ok(())
 }
 

@@ -7,18 +7,19 @@
 use std::time::{Duration, Instant};
 
 use replicator::admin::{
-    Call, Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Response, Verb, WhatIfReport,
+    Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Verb, WhatIfReport,
 };
 use replicator::types::{ReplicationProtocol, Role};
 
-use crate::client::orders::unexpected;
-use crate::client::{ask, call};
+use crate::client;
+use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::context::clock::{Deadline, now};
 use crate::operations::qualify::hosts::Hosts;
 use crate::operations::qualify::outcome::Check;
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::scratch::NAME;
+use twinblk_host::rpc::{self, RpcError};
 
 /// How long a prediction may lag behind the last failover, which may have moved other resources, too.
 const PREDICTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -151,7 +152,10 @@ impl Plan {
         loop {
             let (own, others): (Vec<_>, Vec<_>) = (what_if(run, node)?.resources.into_iter())
                 .partition(|it| it.resource == run.resource());
-            let fate = own.into_iter().next().ok_or_else(unexpected)?;
+            let fate = own
+                .into_iter()
+                .next()
+                .ok_or_else(|| missing("the prediction for the scratch resource"))?;
             stakes.would_harm = others.iter().any(is_harmed);
             let plan = Self {
                 scope: Scope::of(stakes),
@@ -183,11 +187,7 @@ impl Plan {
 }
 
 fn what_if(run: &Run<'_>, node: &str) -> Result<WhatIfReport, Failure> {
-    let kill = node.to_owned();
-    match ask(&run.on(&run.node), Verb::WhatIf { kill })? {
-        Response::WhatIf(report) => Ok(*report),
-        _ => Err(unexpected().into()),
-    }
+    Ok(client::query(&run.on(&run.node), rpc::what_if(node))?)
 }
 
 /// Whether this host goes on acknowledging writes while it is cut off, until its lease expires.
@@ -230,18 +230,14 @@ impl Cut {
             }),
             Scope::Scratch(_) => Command::DrillScratch { time_ms },
         };
-        let context = run.on(node);
-        let request = Call::new(command, context.node.as_deref());
-        match call(&context, &request, Duration::from_secs(10)) {
+        match client::query(&run.on(node), rpc::command(command)) {
             Ok(_) => {
                 let begins = now() + DRILL_DELAY;
                 let ends = begins + time;
                 Ok(Ok(Self { begins, ends }))
             }
-            Err(report) if report.id == ErrorId::BadRequest.code() => {
-                Ok(Err(Refusal::Older(scope)))
-            }
-            Err(report) if report.id == ErrorId::DrillRefused.code() => {
+            Err(RpcError::Older(_)) => Ok(Err(Refusal::Older(scope))),
+            Err(RpcError::Refused(report)) if report.id == ErrorId::DrillRefused.code() => {
                 Ok(Err(Refusal::Refused(report.why)))
             }
             Err(report) => Err(report.into()),

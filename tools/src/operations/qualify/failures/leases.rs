@@ -14,7 +14,7 @@ use twinblk_control::controller::Timing;
 
 use crate::client::bench::export_of;
 use crate::client::nbd::Nbd;
-use crate::client::orders::{snapshot, unexpected};
+use crate::client::orders::{missing, snapshot};
 use crate::context::clock::{Deadline, POLL, now};
 use crate::context::{Context, Failure, liveness};
 use crate::operations::qualify::outcome::{Check, Figure, Suggestion, Unit};
@@ -65,7 +65,9 @@ enum Margin {
 pub(super) fn check(run: &Run<'_>, host: &str) -> Result<(), Failure> {
     run.step(&format!("watching the leases of {host} under load"));
     let observed: Observed = run.probe(host, Probe::Failures(super::Probe::Leases))?;
-    let (check, suggestion) = observed.judge().ok_or_else(unexpected)?;
+    let (check, suggestion) = observed
+        .judge()
+        .ok_or_else(|| missing("the measurement of the leases"))?;
     run.record(check.about(host));
     if let Some(suggestion) = suggestion {
         run.suggest(suggestion);

@@ -17,7 +17,7 @@ use std::thread;
 use std::time::Duration;
 
 use replicator::admin::text::duration;
-use replicator::admin::{QuorumReport, Request, ResourceStatus, Response, Verb};
+use replicator::admin::{QuorumReport, ResourceStatus, Verb};
 use replicator::types::{DiskState, Role};
 
 use self::judge::{Aftermath, Ending, Places};
@@ -27,16 +27,17 @@ pub(super) use self::witness::{Probe, answer};
 use self::witness::{Replica, Store, Vote};
 use super::outcome::{Suggestion, Verdict};
 use super::run::Run;
-use crate::client::{self, orders::unexpected};
+use crate::client;
+use crate::client::orders::missing;
 use crate::context::clock::Deadline;
 use crate::context::{Context, Failure};
+use twinblk_host::rpc;
 
 /// How long the administrator may take to reach the plug. The votes meanwhile fill the files of `history`.
 const PLUG_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const BOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// How long after its daemon a host's disks may appear.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the cut means for the other resources.
@@ -75,9 +76,7 @@ pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
 
 /// The names are collected beforehand: a host that has lost its disk cannot give them.
 fn places(run: &Run, host: &str) -> Result<Places, Failure> {
-    let Response::Host(machine) = client::ask(&run.on(host), Verb::Host)? else {
-        return Err(unexpected().into());
-    };
+    let machine = client::query(&run.on(host), rpc::host())?;
     let disk = scratch_status(run, host)?.and_then(|it| it.volumes.into_iter().next()?.disk_path);
     let disks = run.status(host)?.durability;
     Ok(Places {
@@ -86,7 +85,7 @@ fn places(run: &Run, host: &str) -> Result<Places, Failure> {
             .any(|disk| disk.resource == run.resource() && disk.volume.is_some() && disk.fua),
         node: run.node.clone(),
         host: host.to_owned(),
-        disk: disk.ok_or_else(unexpected)?,
+        disk: disk.ok_or_else(|| missing("the disk of the scratch volume"))?,
         state_dir: machine.state_dir,
         state_disks: machine.store.map(|it| it.disks).unwrap_or_default(),
     })
@@ -242,15 +241,11 @@ fn scratch_status(run: &Run, host: &str) -> Result<Option<ResourceStatus>, Failu
 
 /// This host's controller answers this itself, so unlike `status` it never lags behind a decision.
 fn quorum(run: &Run) -> Result<QuorumReport, Failure> {
-    match client::ask(&run.on(&run.node), Verb::Quorum)? {
-        Response::Quorum(report) => Ok(*report),
-        _ => Err(unexpected().into()),
-    }
+    Ok(client::query(&run.on(&run.node), rpc::quorum())?)
 }
 
 /// Gives this host's daemon a command. A child `twinadm` would lengthen the pause between two records.
 fn command(run: &Run, verb: Verb) -> Result<(), Failure> {
-    let call = Request::from(verb).into();
-    client::call(&run.on(&run.node), &call, COMMAND_TIMEOUT)?;
+    client::send(&run.on(&run.node), None, rpc::verb(verb))?;
     Ok(())
 }

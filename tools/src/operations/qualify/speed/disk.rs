@@ -16,7 +16,7 @@ use twinblk_host::mounts;
 use super::loads::{Loads, Speed};
 use super::{has_time, status_of, unmeasured};
 use crate::client::bench::load::Target;
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 use crate::context::{Context, Failure};
 use crate::operations::qualify::outcome::{Check, Unit};
 use crate::operations::qualify::probe::Probe;
@@ -88,7 +88,10 @@ pub(super) fn measure_here(
     loads: Loads,
 ) -> Result<Disk, ErrorReport> {
     let status = status_of(context, resource)?;
-    let volume = status.volumes.first().ok_or_else(unexpected)?;
+    let volume = status
+        .volumes
+        .first()
+        .ok_or_else(|| missing("the scratch volume"))?;
     let unusable = |why: String| {
         let what = format!("the disk of {resource} cannot be measured");
         ErrorReport::new(ErrorId::DeviceUnusable, what, why)

@@ -1,13 +1,12 @@
 //! Measures round trip and throughput of each path between the hosts, in both directions.
 
-use replicator::admin::{Measurement, Reply, Response};
-
-use super::{has_time, measure, status_of, unmeasured};
-use crate::client::orders::unexpected;
+use super::{has_time, status_of, unmeasured};
+use crate::client;
 use crate::context::Failure;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::text::quantity;
+use twinblk_host::rpc;
 
 const ID: &str = "link";
 
@@ -49,14 +48,11 @@ pub(super) fn check(run: &Run) -> Result<Option<Link>, Failure> {
 }
 
 fn bench(run: &Run, from: &str, path: usize) -> Result<Link, Failure> {
-    let time_ms = TIME_MS;
-    match measure(run, from, Measurement::Link { path, time_ms })? {
-        Reply::Response(Response::Net(found)) => Ok(Link {
-            round_trip: found.echo.p50_microseconds / 1e6,
-            throughput: found.throughput.bytes_per_second(),
-        }),
-        _ => Err(unexpected().into()),
-    }
+    let found = client::query(&run.on(from), rpc::measure_link(path, TIME_MS))?;
+    Ok(Link {
+        round_trip: found.echo.p50_microseconds / 1e6,
+        throughput: found.throughput.bytes_per_second(),
+    })
 }
 
 impl Link {

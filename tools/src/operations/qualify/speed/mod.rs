@@ -15,9 +15,7 @@ mod voters;
 
 use std::time::Duration;
 
-use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, Measurement, Reply, ResourceStatus, exit,
-};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
 
@@ -28,12 +26,8 @@ use self::volume::Volume;
 use super::outcome::Check;
 use super::run::{Run, describe};
 use crate::client::bench::is_compression_on;
-use crate::client::call;
-use crate::client::orders::{snapshot, unexpected};
+use crate::client::orders::{only_resource, snapshot};
 use crate::context::{Context, Failure};
-
-/// More than a daemon's measurement takes, with all its own timeouts.
-const MEASURE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What one step takes on a slow host.
 const STEP_TIME: Duration = Duration::from_secs(10);
@@ -137,16 +131,8 @@ fn has_time(run: &Run, id: &str) -> Result<bool, Failure> {
     Ok(fits)
 }
 
-/// Has the daemon of `node` measure something.
-fn measure(run: &Run, node: &str, subject: Measurement) -> Result<Reply, Failure> {
-    let context = run.on(node);
-    let request = Call::new(Command::Measure(subject), context.node.as_deref());
-    Ok(call(&context, &request, MEASURE_TIMEOUT)?)
-}
-
 fn status_of(context: &Context, resource: &str) -> Result<ResourceStatus, ErrorReport> {
-    let resources = snapshot(context, Some(resource))?.resources;
-    resources.into_iter().next().ok_or_else(unexpected)
+    only_resource(&snapshot(context, Some(resource))?).cloned()
 }
 
 fn has_id(failure: &Failure, id: ErrorId) -> bool {

@@ -3,13 +3,14 @@
 //! A switch that drops jumbo frames lets beacons through, so the cluster looks healthy until a guest writes. On a
 //! second path that shows only when the first one has failed.
 
-use replicator::admin::{ErrorId, Measurement, Passage, PathProbe, Reply};
+use replicator::admin::{ErrorId, Passage, PathProbe};
 
-use super::{has_id, measure, unmeasured};
-use crate::client::orders::unexpected;
+use super::{has_id, unmeasured};
+use crate::client;
 use crate::context::Failure;
 use crate::operations::qualify::outcome::{Check, Figure, Unit, Verdict};
 use crate::operations::qualify::run::{Run, describe};
+use twinblk_host::rpc;
 
 const ID: &str = "path";
 
@@ -64,10 +65,7 @@ pub(super) fn check(run: &Run) -> Result<bool, Failure> {
 }
 
 fn probe(run: &Run, node: &str) -> Result<Vec<PathProbe>, Failure> {
-    match measure(run, node, Measurement::Paths)? {
-        Reply::Paths { paths } => Ok(paths),
-        _ => Err(unexpected().into()),
-    }
+    Ok(client::query(&run.on(node), rpc::measure_paths())?)
 }
 
 /// All packets reach `node`, so its part of the TLS handshake is the first large one that can be lost.

@@ -13,7 +13,7 @@ use crate::client::bench::export::{Export, SILENCE_MAX};
 use crate::client::bench::load::Buffer;
 use crate::client::bench::{export_of, reserve};
 use crate::client::nbd::Nbd;
-use crate::client::orders::unexpected;
+use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::context::clock::Deadline;
 use crate::operations::qualify::run::Run;
@@ -41,7 +41,7 @@ impl<'a> Volume<'a> {
             .volumes
             .first()
             .and_then(export_of)
-            .ok_or_else(unexpected)?;
+            .ok_or_else(|| missing("the export of the scratch volume"))?;
         let mut volume = Self {
             run,
             socket: socket.into(),

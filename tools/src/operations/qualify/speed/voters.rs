@@ -3,14 +3,16 @@
 //! Votes are written only when a view changes. So an arbitrator on a worn SD card goes unnoticed until a host dies, and
 //! then the guests of the other host are killed before the vote that would save them is durable.
 
-use replicator::admin::{Measurement, Reply, VoteTimes};
+use replicator::admin::VoteTimes;
 
-use super::{measure, unmeasured};
-use crate::client::orders::unexpected;
+use super::unmeasured;
+use crate::client;
+use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::text::quantity;
+use twinblk_host::rpc;
 
 const ID: &str = "voter-disk";
 
@@ -109,10 +111,8 @@ pub(super) fn check(run: &Run) -> Result<Vec<Voter>, Failure> {
 }
 
 fn time_votes(run: &Run, node: &str) -> Result<Voter, Failure> {
-    match measure(run, node, Measurement::Votes)? {
-        Reply::Votes(times) => Ok(Voter::new(node, times).ok_or_else(unexpected)?),
-        _ => Err(unexpected().into()),
-    }
+    let times = client::query(&run.on(node), rpc::measure_votes())?;
+    Ok(Voter::new(node, times).ok_or_else(|| missing("the measurement of the votes"))?)
 }
 
 #[cfg(test)]

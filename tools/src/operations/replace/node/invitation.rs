@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep, Response, Verb};
+use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep};
 use serde_json::json;
 use twinblk_host::config::Tls;
 use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::NodeKeys;
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::rpc;
 
 use super::nodes::{Nodes, POLL_INTERVAL};
 use crate::client::keys::{keys_report, new_keys};
-use crate::client::orders::unexpected;
 use crate::context::clock::{Deadline, pause, unix_millis};
 use crate::context::{Failure, Output};
 use crate::operations::task::Task;
@@ -39,9 +39,7 @@ impl Invitation {
         if nodes.config.net.tls == Tls::Off || nodes.here == nodes.new {
             return Ok(Self::Needless);
         }
-        let Response::Host(host) = nodes.ask(nodes.here, Verb::Host)? else {
-            return Err(unexpected());
-        };
+        let host = nodes.ask(nodes.here, rpc::host())?;
         let state_dir = PathBuf::from(host.state_dir);
         if newest_keys(&state_dir)?
             .authority(&state_dir)

@@ -23,6 +23,7 @@ use crate::operations::provision::answering;
 use crate::operations::provision::relocation::NodePool;
 use crate::operations::task::moves::between_moves;
 use crate::operations::task::{self, Executed, Intent, Task};
+use twinblk_host::rpc;
 
 pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
     let (here, config) = (answering(context)?, context.load_config()?.config);
@@ -177,14 +178,14 @@ impl Replacement<'_> {
                     .iter()
                     .for_each(|it| nodes.context.tell(it));
                 let resource = name.clone();
-                nodes.ask(nodes.new, Verb::Up { resource })?;
+                nodes.ask(nodes.new, rpc::verb(Verb::Up { resource }))?;
             }
             Step::Readmit => {
                 // Each host decides for the resources that it serves.
                 let other_host = nodes.third.filter(|_| !nodes.new_id.is_data());
                 for host in [nodes.remaining].into_iter().chain(other_host) {
                     let voter = nodes.new.to_owned();
-                    match nodes.ask(host, Verb::VoterReadmit { voter }) {
+                    match nodes.ask(host, rpc::verb(Verb::VoterReadmit { voter })) {
                         // It has the vote on all resources that are served.
                         Err(report) if report.id == ErrorId::NobodyServes.code() => {
                             nodes.context.tell_error(&report)

@@ -2,17 +2,15 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
+use replicator::admin::{Command, ErrorId, ErrorReport, Status};
 use replicator::types::NodeId;
 use twinblk_host::config::Config;
+use twinblk_host::rpc::{self, Done, Rpc};
 
-use crate::client::orders::{snapshot, unexpected};
-use crate::client::{call, local};
+use crate::client::orders::snapshot;
+use crate::client::{self, local};
 use crate::context::Context;
 use crate::operations::provision::at;
-
-/// A node reads an existing disk completely before it takes it for blank.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -86,21 +84,13 @@ impl<'a> Nodes<'a> {
         ))
     }
 
-    pub(super) fn call(&self, node: &str, command: Command) -> Result<Reply, ErrorReport> {
-        call(self.context, &Call::new(command, Some(node)), REPLY_TIMEOUT).map_err(|report| {
-            match report.id == ErrorId::BadRequest.code() {
-                true => report.next(format!(
-                    "install this version of twinblk on {node}, and restart its daemon"
-                )),
-                false => report,
-            }
-        })
+    pub(super) fn call(&self, node: &str, command: Command) -> Result<Done, ErrorReport> {
+        self.ask(node, rpc::command(command))
     }
 
-    pub(super) fn ask(&self, node: &str, verb: Verb) -> Result<Response, ErrorReport> {
-        match self.call(node, Command::Verb(verb))? {
-            Reply::Response(response) => Ok(response),
-            _ => Err(unexpected()),
-        }
+    pub(super) fn ask<R>(&self, node: &str, request: Rpc<R>) -> Result<R, ErrorReport> {
+        let upgrade = format!("install this version of twinblk on {node}, and restart its daemon");
+        client::send(self.context, Some(node), request)
+            .map_err(|error| error.explain_older(|report| report.next(upgrade)))
     }
 }

@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
-    Code, Command, ErrorReport, GuestStateStep, Problem, ReadinessReport, ReadinessStep, Reply,
-    Status, Verb,
-};
+use replicator::admin::{Code, ErrorReport, GuestStateStep, Problem, Status};
 use replicator::types::Role;
 
 use super::nodes::{Nodes, POLL_INTERVAL};
 use super::plan::{Facts, Replica, Stage, find};
-use crate::client::orders::unexpected;
 use crate::context::Failure;
 use crate::context::clock::{Deadline, pause};
+use twinblk_host::rpc;
 
 /// Time for the daemons to learn of the last step.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,16 +26,8 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
     };
     let mut agreed = Vec::new();
     for _ in 0..ROUNDS_MAX {
-        let (domain, home) = (guest.domain.clone(), nodes.remaining.to_owned());
-        let left = ask(
-            nodes,
-            ReadinessStep::Prepare {
-                domain,
-                home,
-                agreed: agreed.clone(),
-            },
-        )?
-        .remedies;
+        let request = rpc::prepare_host(&guest.domain, nodes.remaining, agreed.clone());
+        let left = nodes.ask(nodes.new, request)?.remedies;
         if left.is_empty() || left == agreed {
             break;
         }
@@ -46,34 +35,22 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
     }
     let deadline = Deadline::after(Some(SETTLE_TIMEOUT));
     loop {
-        let (resource, domain) = (name.to_owned(), guest.domain.clone());
+        let domain = guest.domain.clone();
         let serves =
             find(&nodes.status(nodes.new)?, name).is_some_and(|it| it.role == Some(Role::Primary));
-        let describe = Command::Readiness(ReadinessStep::Describe {
-            domain: domain.clone(),
-        });
+        let describe = rpc::describe_guest(&domain);
         // Without `replicate-state` a host keeps its own definition.
-        if serves || !guest.replicate_state && nodes.call(nodes.new, describe).is_ok() {
+        if serves || !guest.replicate_state && nodes.ask(nodes.new, describe).is_ok() {
             return Ok(());
         }
         match nodes.ask(
             nodes.remaining,
-            Verb::GuestState {
-                resource,
-                step: GuestStateStep::Send { domain },
-            },
+            rpc::guest_state_step(name, GuestStateStep::Send { domain }),
         ) {
             // A transfer is refused if the view changes meanwhile.
             Err(_) if !deadline.is_over() => pause(POLL_INTERVAL * 4),
             sent => return Ok(sent.map(drop)?),
         }
-    }
-}
-
-fn ask(nodes: &Nodes<'_>, step: ReadinessStep) -> Result<ReadinessReport, ErrorReport> {
-    match nodes.call(nodes.new, Command::Readiness(step))? {
-        Reply::Readiness(report) => Ok(report),
-        _ => Err(unexpected()),
     }
 }
 
@@ -97,7 +74,7 @@ pub(super) fn gaps(nodes: &Nodes<'_>, failed: &[String]) -> Result<Vec<Problem>,
         }
         for Replica { name, .. } in replicas {
             if find(&new, &name).is_some_and(|it| it.guest.is_some()) {
-                gaps.extend(ask(nodes, ReadinessStep::Assess { resource: name })?.obstacles);
+                gaps.extend(nodes.ask(nodes.new, rpc::assess(&name))?.obstacles);
             }
         }
         return Ok(gaps);

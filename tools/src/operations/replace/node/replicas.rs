@@ -4,17 +4,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::admin::{
-    ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, Reply, ResourceStatus,
-    Response, ResyncStatus, Verb,
+    ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus,
+    ResyncStatus,
 };
 use replicator::types::DiskState;
 use twinblk_host::lvm::Volume;
+use twinblk_host::rpc;
 
 use super::nodes::{Nodes, POLL_INTERVAL};
 use super::plan::{find, is_mirrored};
 use crate::cli;
 use crate::client::local::no_such_resource;
-use crate::client::orders::unexpected;
 use crate::context::Failure;
 use crate::context::clock::{Deadline, pause};
 use crate::context::liveness::Waiting;
@@ -27,17 +27,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Refuses edits that would take effect on the remaining host merely because its files are sent.
 pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
-    let (resource, remaining) = (None, nodes.remaining);
-    let Response::Adjusted { changes, .. } = nodes.ask(
-        remaining,
-        Verb::Adjust {
-            resource,
-            dry_run: true,
-        },
-    )?
-    else {
-        return Err(unexpected());
-    };
+    let remaining = nodes.remaining;
+    let changes = nodes.ask(remaining, rpc::adjust(None, true))?;
     let immediate = [
         ChangeEffect::Live,
         ChangeEffect::Added,
@@ -57,12 +48,9 @@ pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
 }
 
 pub(super) fn send_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
-    let verb = Verb::Apply {
-        resource: None,
-        dry_run: false,
-        force: false,
-    };
-    nodes.ask(nodes.remaining, verb).map(drop)
+    nodes
+        .ask(nodes.remaining, rpc::apply(None, false, false))
+        .map(drop)
 }
 
 /// Has the new host create disks and metadata like those of `source`. Returns its steps.
@@ -129,13 +117,13 @@ fn create_in_pool(
 }
 
 fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
-    match nodes.call(nodes.new, Command::Replace(ReplaceStep::Replica(order))) {
-        Ok(Reply::Response(Response::Part(report))) => Ok(report
+    match nodes.ask(nodes.new, rpc::create_replica(order)) {
+        Ok(report) => Ok(report
             .steps
             .iter()
             .map(|it| format!("{}: {it}", nodes.new))
             .collect()),
-        Ok(_) => Err(unexpected().into()),
+
         Err(report) => Err(report
             .next(format!(
                 "or use another place: twinadm node replace {} --pool PLACE",

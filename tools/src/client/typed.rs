@@ -1,0 +1,91 @@
+//! Sends an [`Rpc`] to the daemon of this host, which relays it if it names another node.
+
+use std::time::Duration;
+
+use replicator::admin::ErrorReport;
+use twinblk_host::rpc::{Rpc, RpcError};
+
+use super::{CONNECT_PATIENCE, Conversation};
+use crate::context::{Context, Failure};
+
+impl From<RpcError> for Failure {
+    fn from(error: RpcError) -> Self {
+        ErrorReport::from(error).into()
+    }
+}
+
+/// A request that has been sent.
+pub(crate) struct Pending<R> {
+    conversation: Conversation,
+    request: Rpc<R>,
+}
+
+impl<R> Pending<R> {
+    /// Waits for a missing socket as long as `patience` says.
+    pub(crate) fn open(
+        context: &Context,
+        patience: Duration,
+        node: Option<&str>,
+        request: Rpc<R>,
+    ) -> Result<Self, ErrorReport> {
+        let time = request.time();
+        let conversation =
+            Conversation::open(&context.run_dir, patience, &request.call(node), Some(time))?;
+        if time.is_zero() && request.call(node).timeout_ms.is_none() {
+            conversation.shorten_timeout(context)?;
+        }
+        Ok(Self {
+            conversation,
+            request,
+        })
+    }
+
+    /// Waits for the reply, and passes each new line of progress on.
+    pub(crate) fn finish(mut self, progress: impl FnMut(&str)) -> Result<R, RpcError> {
+        self.request.read(self.conversation.final_reply(progress)?)
+    }
+}
+
+/// Sends a request to `node`, or to the daemon of this host.
+pub(crate) fn begin<R>(
+    context: &Context,
+    node: Option<&str>,
+    request: Rpc<R>,
+) -> Result<Pending<R>, ErrorReport> {
+    Pending::open(context, CONNECT_PATIENCE, node, request)
+}
+
+/// Like [`begin`], but prints the progress, and returns the reply.
+pub(crate) fn send<R>(
+    context: &Context,
+    node: Option<&str>,
+    request: Rpc<R>,
+) -> Result<R, RpcError> {
+    begin(context, node, request)?.finish(|message| context.tell(message))
+}
+
+/// Like [`send`], to the node of `--node`.
+pub(crate) fn query<R>(context: &Context, request: Rpc<R>) -> Result<R, RpcError> {
+    query_within(context, CONNECT_PATIENCE, request)
+}
+
+/// Like [`query`], but waits for a missing socket as long as `patience` says.
+pub(crate) fn query_within<R>(
+    context: &Context,
+    patience: Duration,
+    request: Rpc<R>,
+) -> Result<R, RpcError> {
+    Pending::open(context, patience, context.node.as_deref(), request)?
+        .finish(|message| context.tell(message))
+}
+
+/// Sends a request that holds until the returned connection is dropped.
+pub(crate) fn hold(
+    context: &Context,
+    node: Option<&str>,
+    request: Rpc<()>,
+) -> Result<Conversation, ErrorReport> {
+    let mut pending = begin(context, node, request)?;
+    pending.request.read(pending.conversation.next_line()?)?;
+    Ok(pending.conversation)
+}
