@@ -10,26 +10,24 @@ mod log;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 use std::{fs, io};
 
-use replicator::admin::{BackupEvent, Command, ErrorId, ErrorReport, Problem, Response};
+use replicator::admin::{BackupEvent, Command, ErrorReport, Problem};
 use replicator::io::clock;
 
 pub(crate) use self::log::Pending;
 use self::log::{BackupLog, Entry, default_schedule};
 use super::checks::{find_resource, holds_no_data};
 use super::{Outcome, done};
-use crate::daemon::net::request::Asker;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::state_files::unreadable;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, Schedule};
+use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
 
 const ENABLED_TIMERS: &str = "/etc/systemd/system/timers.target.wants";
-const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn dir(settings: &Settings) -> PathBuf {
     settings.state_dir().join("backups")
@@ -127,7 +125,7 @@ pub(crate) fn announce(
             "the result of its backup is not recorded: {what}: {why}"
         );
     }
-    peers.ask_peer(command, PEER_TIMEOUT).ok();
+    peers.ask(rpc::command(command)).ok();
 }
 
 /// The scheduled backups that have failed, are overdue or are damaged.
@@ -227,16 +225,12 @@ impl BackupSender {
                     event,
                     stamp,
                 };
-                match peers.send_command(Asker::DAEMON, settings.peer(), command, PEER_TIMEOUT) {
+                match peers.ask(rpc::command(command)) {
                     // It gets them after its upgrade.
-                    Some(Response::Error(it)) if it.id == ErrorId::BadRequest.code() => {
-                        return false;
-                    }
-                    Some(Response::Error(it)) if it.id == ErrorId::NodeUnreachable.code() => {
-                        return true;
-                    }
-                    None => return true,
-                    Some(answer) => is_delivered &= matches!(answer, Response::Done { .. }),
+                    Err(RpcError::Older(_)) => return false,
+                    Err(RpcError::Unknown(..)) => return true,
+                    Err(RpcError::Refused(_)) => is_delivered = false,
+                    Ok(_) => {}
                 }
             }
             if is_delivered {

@@ -5,31 +5,28 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::thread::{self, Scope};
-use std::time::Duration;
 use std::{fs, io};
 
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Uid;
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Response, TunnelStream};
+use replicator::admin::{Command, ErrorReport, TunnelStream};
 
 use super::spawn;
 use crate::daemon::net::dial;
 use crate::daemon::net::duplex::{self, Broken};
-use crate::daemon::net::request::Asker;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::sockets::{MemorySocket, SocketDir, libvirt_uri};
+use twinblk_host::rpc::{self, RpcError, Silence};
 
 /// Most connections of one migration, which `--parallel` multiplies. The peer needs its other slots for commands.
 const STREAMS_MAX: usize = RELAYS_MAX;
 
 /// A target that is starting a QEMU may miss the deadline of a handshake.
 const CALLS_MAX: usize = 3;
-
-const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Options of `virsh migrate` that send the memory within libvirt's connection. That is slower, but needs no socket.
 const WITHIN_LIBVIRT: [&str; 2] = ["--p2p", "--tunnelled"];
@@ -176,25 +173,20 @@ impl Tunnel<'_> {
             ticket: self.ticket,
             stream,
         };
-        let request = Call::new(command, None);
-        let call = || {
-            self.peers
-                .call(self.settings.peer(), &request, Asker::DAEMON)
-        };
-        let called = (1..CALLS_MAX)
-            .find_map(|_| call().ok())
-            .map_or_else(call, Ok);
-        let mut wire = called.map_err(|it| TunnelError::Refused(it.into()))?;
-        match wire
-            .first_answer(REPLY_TIMEOUT)
-            .map_err(TunnelError::Broken)?
-        {
-            Response::Progress { .. } => Ok(wire),
-            Response::Error(it) if it.id != ErrorId::BadRequest.code() => {
-                Err(TunnelError::Refused(it.into()))
+        let request = rpc::stream(command);
+        let open = || self.peers.open(&request);
+        let reached = (1..CALLS_MAX)
+            .map(|_| open())
+            .find(|opened| !matches!(opened, Err(RpcError::Unknown(Silence::Unreachable, _))));
+        reached.unwrap_or_else(open).map_err(|error| match error {
+            RpcError::Older(_) => TunnelError::OlderPeer(self.settings.peer_name().to_owned()),
+            RpcError::Unknown(Silence::Broken, report) => {
+                TunnelError::Broken(io::Error::other(report.why))
             }
-            _ => Err(TunnelError::OlderPeer(self.settings.peer_name().to_owned())),
-        }
+            RpcError::Refused(report) | RpcError::Unknown(_, report) => {
+                TunnelError::Refused(report.into())
+            }
+        })
     }
 }
 
@@ -202,7 +194,7 @@ impl Tunnel<'_> {
 pub(crate) fn is_usable(peers: &PeerClient, resource: &str) -> bool {
     let resource = resource.to_owned();
     peers
-        .ask_peer(Command::TunnelCheck { resource }, REPLY_TIMEOUT)
+        .ask(rpc::command(Command::TunnelCheck { resource }))
         .is_ok()
 }
 

@@ -107,8 +107,9 @@ impl ResumeMonitor {
                 .map_or(0, |shard| shard.nbd_clients.len())
         });
         self.peers
-            .peer_status(Some(&resource.name))
-            .is_some_and(|status| {
+            .view(Some(&resource.name))
+            .status()
+            .is_ok_and(|status| {
                 let volumes = status
                     .resources
                     .iter()

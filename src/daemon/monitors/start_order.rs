@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::Status;
 use replicator::io::clock;
 use replicator::types::{GuestPhase, Instant, ResourceId};
 
 use super::scheduler::{IDLE, Monitor};
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::peer::view::PeerView;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::guest_rules::is_held;
 use crate::daemon::state::replicas::serves;
@@ -69,7 +69,7 @@ impl Monitor for StartOrderMonitor {
         // Before the resources, so that a change in between is followed next time.
         self.followed = Some(self.settings.resources().version());
         let all = self.settings.resources().all();
-        let peer = LazyCell::new(|| self.peers.peer_status(None));
+        let peer = LazyCell::new(|| self.peers.view(None));
         let earlier = core::mem::take(&mut self.waiting);
         for resource in &all {
             let id = resource.id();
@@ -98,7 +98,7 @@ impl Monitor for StartOrderMonitor {
                     .find(|it| it.guest.iter().any(|it| it.domain == *name));
                 other.filter(|_| !is_here).is_some_and(|other| {
                     let known = self.board.read(|board| progress_here(board, other));
-                    let progress = known.unwrap_or_else(|| progress_there(peer.as_deref(), other));
+                    let progress = known.unwrap_or_else(|| progress_there(&peer, other));
                     waits(progress, clock::now().since(since), count)
                 })
             });
@@ -136,9 +136,8 @@ fn progress_here(board: &BoardState, resource: &ResourceConfig) -> Option<Progre
     }
 }
 
-fn progress_there(status: Option<&Status>, resource: &ResourceConfig) -> Progress {
-    let shown = status.and_then(|it| it.resources.iter().find(|it| it.name == resource.name));
-    let guest = shown.and_then(|it| it.guest.as_ref());
+fn progress_there(peer: &PeerView, resource: &ResourceConfig) -> Progress {
+    let guest = peer.guest(&resource.name);
     guest.map_or(Progress::Expected, |it| progress_of(it.phase()))
 }
 

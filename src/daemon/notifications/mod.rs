@@ -17,7 +17,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use replicator::admin::{
-    Code, Command, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, TestDelivery,
+    Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, TestDelivery,
 };
 use replicator::io::clock;
 use replicator::types::NodeId;
@@ -36,13 +36,12 @@ use crate::daemon::state::operations::Guarded;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
 use twinblk_control::policy::notify::outbox::{Attempt, Failure, Outbox};
+use twinblk_host::rpc;
 
 const STATE_FILE: &str = "notifications";
 
 /// With `off`, an arbitrator has no receivers. Its container image sets that, since it has neither sendmail nor curl.
 const SWITCH_VARIABLE: &str = "TWINBLK_NOTIFY";
-
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a clean stop waits until the other nodes know of it.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -169,13 +168,10 @@ impl Notifier {
             return None;
         }
         *announced = None;
-        let command = Command::NotifySync { intent };
-        let Reply::NotifyDigest(digest) =
-            self.peers
-                .exchange(Asker::DAEMON, other, command, PEER_TIMEOUT)?
-        else {
-            return None;
-        };
+        let digest = self
+            .peers
+            .ask_as(Asker::DAEMON, other, rpc::notify_sync(intent))
+            .ok()?;
         *announced = Some(intent);
         Some(digest)
     }

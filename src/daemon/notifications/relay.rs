@@ -5,19 +5,17 @@
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
-use replicator::admin::{Command, REQUEST_LEN_MAX, Reply, Response};
+use replicator::admin::{REQUEST_LEN_MAX, Reply};
 use replicator::types::NodeId;
 
 use super::message::Message;
-use super::receiver::{ATTEMPT_TIMEOUT, Receiver};
+use super::receiver::Receiver;
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::{PeerClient, RELAYS_MAX};
 use twinblk_control::policy::notify::outbox::Failure;
-
-const REPLY_TIMEOUT: Duration = ATTEMPT_TIMEOUT.saturating_add(Duration::from_secs(5));
+use twinblk_host::rpc;
 
 /// Receivers that hang must leave room for the requests of commands to other nodes.
 const REQUESTS_MAX: usize = RELAYS_MAX / 2;
@@ -38,17 +36,11 @@ pub(super) fn ask(
     };
     let _permit = ConnectionPermit::take(&REQUESTS, REQUESTS_MAX)
         .ok_or_else(|| failure("too many other messages are being relayed".to_owned()))?;
-    let command = Command::NotifyRelay {
-        receiver: receiver.to_string(),
-        message: encode(message),
-    };
-    let reason = match peers.exchange(Asker::DAEMON, relay, command, REPLY_TIMEOUT) {
-        Some(Reply::NotifyRelayed { error: None }) => return Ok(()),
-        Some(Reply::NotifyRelayed { error: Some(error) }) => error,
-        Some(Reply::Response(Response::Error(report))) => {
-            format!("{}: {}", report.what, report.why)
-        }
-        _ => "that node does not answer".to_owned(),
+    let request = rpc::notify_relay(receiver.to_string(), encode(message));
+    let reason = match peers.ask_as(Asker::DAEMON, relay, request) {
+        Ok(None) => return Ok(()),
+        Ok(Some(error)) => error,
+        Err(error) => error.to_string(),
     };
     Err(failure(reason))
 }
@@ -81,7 +73,7 @@ pub(super) fn answer(node: &str, receivers: &[Receiver], name: &str, message: &s
 
 #[cfg(test)]
 mod tests {
-    use replicator::admin::{Call, Code, Problem};
+    use replicator::admin::{Call, Code, Command, Problem};
     use serde_json::{Value, json};
 
     use super::super::format::tests::message;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    BackgroundRequest, Command, CommandOutput, ErrorId, ErrorReport, Job, Operation, OperationList,
+    BackgroundRequest, CommandOutput, ErrorId, ErrorReport, Job, Operation, OperationList,
     OperationRequest, OperationState, Reply, TASK_RESULT_VARIABLE, TaskResult, exit,
 };
 use replicator::io::clock;
@@ -21,7 +21,7 @@ use super::{Operations, store, text, worker};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::settings::Settings;
-use twinblk_host::files;
+use twinblk_host::{files, rpc};
 
 const DIRECTORY: &str = "tasks";
 
@@ -44,8 +44,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The longest probe of `qualify` waits for a cold libvirt.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(150);
-
-const PEER_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) fn answer(
     it: Operations<'_>,
@@ -133,10 +131,8 @@ fn no_access(id: &str) -> ErrorReport {
 /// A peer that is older has none.
 fn of_peer(it: Operations<'_>) -> Vec<Operation> {
     let request = OperationRequest::Background(BackgroundRequest::List { with_peer: false });
-    match (it.peers).ask_peer(Command::Operation { request }, PEER_TIMEOUT) {
-        Ok(Reply::Operations(list)) => list.operations,
-        _ => Vec::new(),
-    }
+    let list = it.peers.ask(rpc::operations(request));
+    list.map(|list| list.operations).unwrap_or_default()
 }
 
 fn query(settings: &Settings, job: &Job, timeout: Duration) -> io::Result<CommandOutput> {

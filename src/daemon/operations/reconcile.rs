@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    Command, ErrorId, ErrorReport, Operation, OperationKind, OperationList, OperationRequest, Reply,
+    ErrorId, ErrorReport, Operation, OperationKind, OperationList, OperationRequest,
 };
 use replicator::types::{ConnectionState, DiskState, ResourceId, Role};
 
@@ -16,11 +16,7 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::EngineReport;
 use twinblk_control::policy::operations::lifecycle;
 use twinblk_control::policy::operations::merge::{Authority, Standing, covers, merge};
-
-const PULL_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Includes a call back to this node, and a write to the peer's disk.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+use twinblk_host::rpc::{self, RpcError};
 
 /// How long to wait until a peer has stored a lock, or has left the view.
 const SHARE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -84,36 +80,32 @@ pub(super) fn announced_moves(starting: &[Operation]) -> impl Iterator<Item = St
 
 /// Merges the peer's records into this node's.
 pub(super) fn pull(it: Operations<'_>) -> Result<OperationList, PeerError> {
-    ask(it, OperationRequest::List, PULL_TIMEOUT)
+    ask(it, OperationRequest::List)
 }
 
 /// Has both nodes merge each other's records.
 pub(crate) fn exchange(it: Operations<'_>) -> Result<OperationList, PeerError> {
-    let mut theirs = ask(it, OperationRequest::Refresh, EXCHANGE_TIMEOUT)?;
+    let mut theirs = ask(it, OperationRequest::Refresh)?;
     match theirs.peer_error.take().or(theirs.store_error.take()) {
         Some(why) => Err(PeerError::NoAnswer(why)),
         None => Ok(theirs),
     }
 }
 
-fn ask(
-    it: Operations<'_>,
-    request: OperationRequest,
-    timeout: Duration,
-) -> Result<OperationList, PeerError> {
+fn ask(it: Operations<'_>, request: OperationRequest) -> Result<OperationList, PeerError> {
     let Operations {
         settings, board, ..
     } = it;
-    let answer = match it.peers.ask_peer(Command::Operation { request }, timeout) {
-        Ok(Reply::Operations(theirs)) => Ok(*theirs),
-        Err(report) if report.id != ErrorId::BadRequest.code() => {
+    let answer = match it.peers.ask(rpc::operations(request)) {
+        Ok(theirs) => Ok(theirs),
+        Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             if board.read(|board| is_peer_seen(settings, board)) {
                 return Err(PeerError::NoAnswer(report.what));
             }
             note_peer_away(settings, board);
             return Err(PeerError::Away);
         }
-        _ => Err(PeerError::Older),
+        Err(RpcError::Older(_)) => Err(PeerError::Older),
     };
     if is_peer_older(board) != answer.is_err() {
         settings.operations().note_peer_older(answer.is_err());

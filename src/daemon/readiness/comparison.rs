@@ -1,8 +1,6 @@
 //! Compares this host with the one that has the guests: could they migrate here, and would their clocks be right?
 
-use std::time::Duration;
-
-use replicator::admin::{Command, HostProfile, MigrationSource, ReadinessStep, Reply};
+use replicator::admin::{HostProfile, MigrationSource};
 
 use super::HostCheck;
 use crate::daemon::peer::relay::PeerClient;
@@ -10,9 +8,7 @@ use twinblk_control::guests::definition::needs::Footprint;
 use twinblk_control::policy::readiness::guest::{Finding, assess_clock};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
 use twinblk_host::config::MigrationConfig;
-
-/// Time for the peer to describe its guests. A move waits for this and for the assessment.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
+use twinblk_host::rpc;
 
 /// Most domains in one request, which has 16 KiB.
 const DOMAINS_MAX: usize = 32;
@@ -28,11 +24,7 @@ impl Comparison {
     pub(super) fn fetch(peers: &PeerClient, check: &HostCheck, domains: &[&str]) -> Option<Self> {
         let mut parts = domains.chunks(DOMAINS_MAX).map(|chunk| {
             let domains = chunk.iter().map(|&it| it.to_owned()).collect();
-            let command = Command::Readiness(ReadinessStep::MigrationSource { domains });
-            match peers.ask_peer(command, DESCRIBE_TIMEOUT) {
-                Ok(Reply::MigrationSource(source)) => Some(*source),
-                _ => None,
-            }
+            peers.ask(rpc::migration_source(domains)).ok()
         });
         let mut peer = parts.next()??;
         for part in parts {

@@ -13,18 +13,18 @@ use nix::sys::statvfs::statvfs;
 use nix::unistd::{Group, User};
 use replicator::admin::text::{resync_line, size};
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, GuestDescription, GuestFile, ReadinessStep, Response,
+    Command, ErrorId, ErrorReport, GuestDescription, GuestFile, ReadinessStep, Response,
     ResyncStatus,
 };
 use replicator::io::clock;
 
-use super::prepare::DESCRIBE_TIMEOUT;
-use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::request::Answers;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::outcome::{Outcome, done};
 use crate::daemon::report::progress::Voice;
-use crate::daemon::state::settings::Settings;
+use twinblk_host::rpc;
+use twinblk_host::wait::Timeout;
 
 const CHUNK_LEN: usize = 1 << 20;
 
@@ -96,7 +96,6 @@ pub(crate) fn send(
 
 /// Fetches a file of `domain` from the peer, to the same path.
 pub(super) fn fetch(
-    settings: &Settings,
     peers: &PeerClient,
     domain: &str,
     path: &str,
@@ -129,11 +128,9 @@ pub(super) fn fetch(
         path: path.to_owned(),
         len,
     };
-    let call = Call::new(Command::Readiness(step), None);
     let mut wire = peers
-        .call(settings.peer(), &call, Asker::DAEMON)
-        .map_err(refused)?;
-    expect_answer(&mut wire)?;
+        .open(&rpc::stream(Command::Readiness(step)))
+        .map_err(|error| refused(error.into()))?;
     let file = File::options()
         .write(true)
         .create_new(true)
@@ -164,7 +161,7 @@ fn refused(report: ErrorReport) -> io::Error {
 }
 
 fn expect_answer(wire: &mut Wire) -> io::Result<()> {
-    match wire.first_answer(DESCRIBE_TIMEOUT)? {
+    match wire.first_answer(Timeout::Storage.get())? {
         Response::Error(report) => Err(refused(report)),
         _ => Ok(()),
     }

@@ -4,11 +4,7 @@ mod comparison;
 pub(crate) mod copy;
 pub(crate) mod prepare;
 
-use std::time::Duration;
-
-use replicator::admin::{
-    Command, ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply,
-};
+use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport};
 
 use self::comparison::{Comparison, route};
 use crate::daemon::peer::relay::PeerClient;
@@ -26,8 +22,7 @@ use twinblk_control::policy::readiness::guest::{Fact, Finding, Guest, Host, Lack
 use twinblk_control::policy::readiness::migration::Migration;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
-
-const COMPARE_TIMEOUT: Duration = Duration::from_secs(6);
+use twinblk_host::rpc;
 
 /// Most paths in one request, which has 16 KiB.
 const PATHS_MAX: usize = 16;
@@ -186,12 +181,7 @@ fn compare_files(peers: &PeerClient, needs: &[Need], host: &mut Host) {
         .filter_map(path_of)
         .collect();
     for paths in all.chunks(PATHS_MAX) {
-        let step = ReadinessStep::Fingerprints {
-            paths: paths.to_vec(),
-        };
-        let Ok(Reply::Fingerprints { files }) =
-            peers.ask_peer(Command::Readiness(step), COMPARE_TIMEOUT)
-        else {
+        let Ok(files) = peers.ask(rpc::fingerprints(paths.to_vec())) else {
             return;
         };
         for (path, theirs) in paths.iter().zip(files) {

@@ -3,13 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::slice::from_ref;
-use std::time::Duration;
 
 use replicator::admin::text::size;
-use replicator::admin::{
-    Code, Command, ErrorId, ErrorReport, GuestDescription, Problem, ReadinessReport, ReadinessStep,
-    Reply,
-};
+use replicator::admin::{Code, ErrorId, ErrorReport, GuestDescription, Problem, ReadinessReport};
 
 use super::comparison::Comparison;
 use super::{Assessment, copy, libvirt_failed};
@@ -24,9 +20,7 @@ use twinblk_control::guests::definition::needs::{Footprint, Need, StoreKind};
 use twinblk_control::policy::readiness::guest::{Finding, Guest, Lack, Remedy, Supply, assess};
 use twinblk_control::policy::readiness::migration::{Migration, Route};
 use twinblk_host::libvirt::Xml;
-
-/// Time for the other host to read a definition, and to look at its files.
-pub(super) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(90);
+use twinblk_host::rpc;
 
 pub(crate) fn describe(settings: &Settings, domain: &str) -> Result<GuestDescription, ErrorReport> {
     let (mut check, mut description) = (HostCheck::new(settings), GuestDescription::default());
@@ -80,18 +74,7 @@ pub(crate) fn prepare(
             GuestDescription::default(),
         )
     } else {
-        let step = ReadinessStep::Describe {
-            domain: subject.domain.to_owned(),
-        };
-        let Reply::GuestDescription(description) =
-            peers.ask_peer(Command::Readiness(step), DESCRIBE_TIMEOUT)?
-        else {
-            return Err(ErrorReport::new(
-                ErrorId::BadRequest,
-                format!("{} does not describe the guest", subject.home),
-                "",
-            ));
-        };
+        let description = peers.ask(rpc::describe_guest(subject.domain))?;
         (guest_of(&description).map_err(failed)?, description)
     };
     let remedies_of =
@@ -123,14 +106,9 @@ pub(crate) fn prepare(
             voice.tell(words(remedy));
             let what = format!("could not {}", words(remedy));
             let done = match remedy {
-                Remedy::CopyFile(path) => copy::fetch(
-                    settings,
-                    peers,
-                    subject.domain,
-                    path,
-                    &description.files[path],
-                    voice,
-                ),
+                Remedy::CopyFile(path) => {
+                    copy::fetch(peers, subject.domain, path, &description.files[path], voice)
+                }
                 Remedy::CreateDirectory(path) => copy::create_directories(Path::new(path)),
                 _ => Ok(()),
             };

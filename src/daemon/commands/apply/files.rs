@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, FileOffer, FileState, Response, Verb, exit};
+use replicator::admin::{Code, ErrorId, ErrorReport, FileOffer, FileState, exit};
 use replicator::types::NodeId;
 
 use super::replica_check;
@@ -16,11 +15,9 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, decide, digest, note_version};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{self, Config, Diagnostic, FileKind, FurtherCluster, SourceFile};
+use twinblk_host::rpc;
 
 pub(super) const CLUSTER_FILE: &str = "twinblk.toml";
-
-/// How long a node may take to list its files.
-const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Texts by the paths of their files below the configuration directory. Lines end with LF.
 pub(super) type Texts = BTreeMap<String, String>;
@@ -97,19 +94,9 @@ pub(super) fn ask_for_states(
     peers: &PeerClient,
     other: NodeId,
 ) -> Result<FileStates, ErrorReport> {
-    match peers.ask_for(Asker::DAEMON, other, Verb::ListFiles, LIST_TIMEOUT) {
-        Some(Response::Files { mut files }) => {
-            files.retain(|name, _| is_shared(name, [settings.node(), other]));
-            Ok(files)
-        }
-        Some(Response::Error(report)) => Err(report),
-        _ => Err(silent(settings, other)),
-    }
-}
-
-pub(super) fn silent(settings: &Settings, other: NodeId) -> ErrorReport {
-    let what = format!("{} does not answer", settings.node_name(other));
-    ErrorReport::new(ErrorId::NodeUnreachable, what, "the time is over")
+    let mut files = peers.ask_as(Asker::DAEMON, other, rpc::list_files())?;
+    files.retain(|name, _| is_shared(name, [settings.node(), other]));
+    Ok(files)
 }
 
 /// Which way a file has to go, if the version of `ours` has this `text`.

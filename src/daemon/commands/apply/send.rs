@@ -1,11 +1,10 @@
 //! The side of the node whose files are applied.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use replicator::admin::{
     ApplyReport, Code, Command, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
-    FileOffer, NodeApplied, Problem, Response, Verb,
+    FileOffer, NodeApplied, Problem, Reply, Response,
 };
 use replicator::types::NodeId;
 
@@ -22,9 +21,7 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{Extensions, needs_newer_version};
-
-/// How long a node may take to fetch the files and adjust.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(40);
+use twinblk_host::rpc::{self, RpcError};
 
 /// The handles that `apply` needs.
 pub(crate) struct Apply<'a> {
@@ -94,7 +91,7 @@ impl Apply<'_> {
         dry_run: bool,
     ) -> Result<Vec<ConfigChange>, ErrorReport> {
         let (quorum, shards) = (self.quorum, self.shards);
-        adjust(
+        let response = adjust(
             self.settings,
             self.board,
             self.claims,
@@ -102,8 +99,8 @@ impl Apply<'_> {
             shards,
             resource,
             dry_run,
-        )
-        .map(changes_in)
+        )?;
+        Ok(rpc::adjust(resource, dry_run).read(Reply::Response(response))?)
     }
 
     /// Refuses files that the other node would refuse, before any node takes them.
@@ -127,37 +124,38 @@ impl Apply<'_> {
             resource: resource.map(str::to_owned),
             force,
         };
-        match (self.peers).send_command(Asker::DAEMON, plan.other, command, FETCH_TIMEOUT) {
-            Some(Response::Error(it)) if it.id == ErrorId::BadRequest.code() => {
+        match self
+            .peers
+            .ask_as(Asker::DAEMON, plan.other, rpc::command(command))
+        {
+            Err(RpcError::Older(_)) => {
                 newer.map_or(Ok(()), |table| Err(too_old(&plan.report.node, table)))
             }
-            Some(Response::Error(it)) if it.id == Code::WouldNotStart.code() => Err(it),
-            Some(Response::Error(it)) if is_wrong_value(&it) && schedule.is_some() => Err(
+            Err(RpcError::Refused(it)) if it.id == Code::WouldNotStart.code() => Err(it),
+            Err(RpcError::Refused(it)) if is_wrong_value(&it) && schedule.is_some() => Err(
                 unread_schedule(&plan.report.node, &schedule.unwrap_or_default(), &it),
             ),
-            Some(Response::Error(it))
+            Err(RpcError::Refused(it))
                 if it.id == ErrorId::UnknownKey.code() && has_newer_key(&files) =>
             {
                 Err(refusal_of(&plan.report.node, it))
             }
             // The arbitrator's other reasons do not hold the data nodes up.
             _ if !plan.other.is_data() => Ok(()),
-            Some(Response::Error(report)) => Err(refusal_of(&plan.report.node, report)),
-            Some(_) => Ok(()),
-            None => Err(files::silent(self.settings, plan.other)),
+            Err(RpcError::Refused(report)) => Err(refusal_of(&plan.report.node, report)),
+            Err(RpcError::Unknown(_, report)) => Err(report),
+            Ok(_) => Ok(()),
         }
     }
 
     /// What `adjust` would do on a node that has the files already.
     fn pending_there(&self, plan: &Plan, resource: Option<&str>) -> Vec<ConfigChange> {
-        let verb = Verb::Adjust {
-            resource: resource.map(str::to_owned),
-            dry_run: true,
-        };
         let has_them = plan.report.files.is_empty() && plan.report.kept.is_empty();
-        let ask = || (self.peers).ask_for(Asker::DAEMON, plan.other, verb, FETCH_TIMEOUT);
-        let answer = has_them.then(ask).flatten();
-        answer.map_or_else(Vec::new, changes_in)
+        let ask = || {
+            self.peers
+                .ask_as(Asker::DAEMON, plan.other, rpc::adjust(resource, true))
+        };
+        has_them.then(ask).and_then(Result::ok).unwrap_or_default()
     }
 
     /// Compares the files with those of `other`. `None` if it needs none of those that are asked for.
@@ -371,13 +369,6 @@ pub(crate) fn problems(settings: &Settings) -> Vec<Problem> {
     files::others(settings).filter_map(problem).collect()
 }
 
-fn changes_in(response: Response) -> Vec<ConfigChange> {
-    match response {
-        Response::Adjusted { changes, .. } => changes,
-        _ => Vec::new(),
-    }
-}
-
 /// Has `other` fetch what is offered to it, if anything, and records in which files the two agree then. Returns what it
 /// has adjusted. The caller holds the lock for sending.
 pub(crate) fn deliver(
@@ -389,16 +380,16 @@ pub(crate) fn deliver(
     let offered = settings.ledger().of(other);
     let mut fetched = Ok(Vec::new());
     if offered.values().any(|it| it.offer.is_some()) {
-        fetched = match peers.ask_for(Asker::DAEMON, other, Verb::FetchFiles, FETCH_TIMEOUT) {
-            Some(Response::Error(report)) => {
+        fetched = match peers.ask_as(Asker::DAEMON, other, rpc::fetch_files()) {
+            Err(RpcError::Refused(report) | RpcError::Older(report)) => {
                 let is_unknown = report.id == ErrorId::UnknownKey.code();
                 let table =
                     newer_table(&offered).filter(|it| is_unknown && report.why.contains(it));
                 let node = settings.node_name(other);
                 Err(table.map_or_else(|| refusal_of(node, report), |it| too_old(node, it)))
             }
-            Some(response) => Ok(changes_in(response)),
-            None => Err(files::silent(settings, other)),
+            Err(RpcError::Unknown(_, report)) => Err(report),
+            Ok(changes) => Ok(changes),
         };
     }
     settings

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus, Status};
+use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
 
@@ -263,18 +263,15 @@ pub(crate) fn see_guests_start(
     let (began, mut timeout) = (clock::now(), PATIENCE);
     let mut absent = Absent::default();
     while !awaited.is_empty() {
-        let said = peers.peer_status(None);
-        let phases = awaited.iter().filter_map(|it| {
-            let guest = resource_of(said.as_deref(), &it.resource.name)?
-                .guest
-                .as_ref();
-            guest.map(GuestStatus::phase)
-        });
+        let said = peers.view(None);
+        let phases = awaited
+            .iter()
+            .filter_map(|awaited| said.guest(&awaited.resource.name).map(GuestStatus::phase));
         let waited = clock::now().since(began);
         timeout = arrival_timeout(timeout, waited, phases);
         let is_over = waited >= timeout || board.read(|board| board.stopping);
         awaited.retain_mut(|it| {
-            let there = resource_of(said.as_deref(), &it.resource.name);
+            let there = said.resource(&it.resource.name);
             let fate = match it.look(there) {
                 Arrival::Runs => return false,
                 Arrival::Stopped => {
@@ -316,10 +313,6 @@ fn arrival_timeout(
         true => PATIENCE + waited.min(START_TIME_MAX),
         false => timeout,
     }
-}
-
-fn resource_of<'a>(status: Option<&'a Status>, name: &str) -> Option<&'a ResourceStatus> {
-    status?.resources.iter().find(|it| it.name == name)
 }
 
 #[cfg(test)]

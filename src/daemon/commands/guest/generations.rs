@@ -3,15 +3,13 @@
 //! For example, an administrator resets a TPM, finds that the guest asks for its recovery key, and takes that back.
 //! Each change keeps the state that it replaces, so none needs a confirmation.
 
-use std::time::Duration;
-
 use replicator::admin::text::quoted;
 use replicator::admin::{
     Command, ErrorId, ErrorReport, GenerationStep, KeptState, Reply, Response, StatePart,
 };
 use replicator::types::ViewNumber;
 
-use super::state::{FETCH_TIMEOUT, GuestStateSteps, Transfer};
+use super::state::{GuestStateSteps, Transfer};
 use crate::daemon::commands::checks::find_resource;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::state::guest_state::is_heard;
@@ -20,6 +18,7 @@ use crate::daemon::state::workload_handle::WorkloadRequest;
 use crate::daemon::workloads::hypervisor::guest_state::{StateError, unit_of};
 use twinblk_control::guests::Fault;
 use twinblk_control::policy::guest_state::Parts;
+use twinblk_host::rpc::{self, Rpc};
 
 pub(crate) fn answer_generation(
     handles: &GuestStateSteps<'_>,
@@ -61,12 +60,11 @@ pub(crate) fn answer_generation(
             let begun = begin(guest, history, reset)?;
             if !reset.is_empty() {
                 // A transfer deletes no file. A peer that misses this gets the new files after the next start.
+                let (resource, parts) = (name.to_owned(), reset.clone());
+                let step = GenerationStep::FollowReset { parts };
                 ask(
                     guest,
-                    GenerationStep::FollowReset {
-                        parts: reset.clone(),
-                    },
-                    FETCH_TIMEOUT,
+                    rpc::command(Command::GuestGeneration { resource, step }),
                 )
                 .ok();
             }
@@ -133,17 +131,12 @@ fn offer(guest: &Transfer<'_>, copy: Option<&str>) -> Outcome {
 pub(super) fn fetch(
     guest: &Transfer<'_>,
     copy: Option<&str>,
-    timeout: Duration,
 ) -> Result<Option<Parts>, ErrorReport> {
-    let copy = copy.map(str::to_owned);
-    match ask(guest, GenerationStep::Fetch { copy }, timeout)? {
-        Response::GuestState(report) => Ok(Some(guest.parts_of(*report))),
-        Response::Done { .. } => Ok(None),
-        _ => Err(guest.failure(&StateError::Malformed)),
-    }
+    let request = rpc::kept_state(&guest.resource.name, copy.map(str::to_owned));
+    Ok(ask(guest, request)?.map(|report| guest.parts_of(report)))
 }
 
-fn ask(guest: &Transfer<'_>, step: GenerationStep, timeout: Duration) -> Outcome {
+fn ask<R>(guest: &Transfer<'_>, request: Rpc<R>) -> Result<R, ErrorReport> {
     if !guest
         .board
         .read(|board| is_heard(board, guest.settings.peer()))
@@ -153,8 +146,7 @@ fn ask(guest: &Transfer<'_>, step: GenerationStep, timeout: Duration) -> Outcome
             format!("{} does not answer", guest.settings.peer_name()),
         ));
     }
-    let resource = guest.resource.name.clone();
-    guest.ask_command(Command::GuestGeneration { resource, step }, timeout)
+    guest.ask(request)
 }
 
 /// Installs a copy of either host, or without a name the recorded state.
@@ -164,7 +156,7 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
         Some(own) if copy.is_some() || own.nvram.is_some() || own.tpm.is_some() => Some(own),
         // A record without files may have been made only after the loss.
         Some(own) => {
-            let of_peer = fetch(guest, None, FETCH_TIMEOUT).ok().flatten();
+            let of_peer = fetch(guest, None).ok().flatten();
             let uses_volume = own
                 .definition
                 .as_ref()
@@ -173,7 +165,7 @@ pub(super) fn restore(guest: &Transfer<'_>, history: &History, copy: Option<&str
                 .filter(|state| uses_volume && !state.has_files_of(&own))
                 .or(Some(own))
         }
-        None => fetch(guest, copy, FETCH_TIMEOUT).map_err(|report| {
+        None => fetch(guest, copy).map_err(|report| {
             unchanged(
                 guest,
                 format!("{node} has no such state, and {}", report.why),

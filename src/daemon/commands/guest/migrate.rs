@@ -306,11 +306,8 @@ pub(crate) fn await_old_process(
         return;
     };
     let lingers = || {
-        let mut resources = peers
-            .peer_status(Some(&resource.name))?
-            .resources
-            .into_iter();
-        let there = resources.find(|it| it.name == resource.name)?.guest?;
+        let view = peers.view(Some(&resource.name));
+        let there = view.guest(&resource.name)?;
         // With any other process, a node names itself as the guest's host.
         there
             .pid

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::{
-    Command, ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply,
-};
+use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessStep, Reply};
 
 use super::stop::had_guest;
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
@@ -19,9 +17,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_host::config::ResourceConfig;
-
-/// How long a move waits for the peer's assessment. Without one it goes by the last that is known.
-const ASSESS_TIMEOUT: Duration = Duration::from_secs(15);
+use twinblk_host::rpc;
 
 /// Refuses a move that would leave a disk of the guest behind, or stop a guest or service that the peer cannot start,
 /// or migrate a guest that would not arrive, or not survive it.
@@ -80,13 +76,7 @@ pub(crate) fn check_ready_to_move(
     voice.remind_after(Duration::from_secs(1), || {
         format!("checking that {there} can run {domain}")
     });
-    let step = ReadinessStep::Assess {
-        resource: name.clone(),
-    };
-    let report = match peers.ask_peer(Command::Readiness(step), ASSESS_TIMEOUT) {
-        Ok(Reply::Readiness(report)) => report,
-        _ => ReadinessReport::default(),
-    };
+    let report = peers.ask(rpc::assess(name)).unwrap_or_default();
     refuse(
         &report.obstacles,
         format!("its {noun} {domain} could not be started on {there}"),

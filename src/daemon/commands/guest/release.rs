@@ -6,19 +6,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Command, ErrorId, ErrorReport, Request, Response, Verb};
+use replicator::admin::{Command, ErrorId, Verb};
 use replicator::io::clock;
 use replicator::types::ViewNumber;
 
-use super::receive::{RELEASE_PATIENCE, RESUME_TIMEOUT};
-use crate::daemon::net::dial;
-use crate::daemon::net::request::{Asker, ClientStream};
+use super::receive::RESUME_TIMEOUT;
+use crate::daemon::net::request::ClientStream;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
-
-/// How long the other node may take to answer a request for which it waits for nothing.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
+use twinblk_host::rpc::{self, Done, RpcError};
 
 /// The release is given up when the other node has not answered for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -65,20 +62,12 @@ impl<'a> Target<'a> {
             resource: resource.to_owned(),
             ticket,
         };
-        let called = peers.call(settings.peer(), &Request::from(verb), Asker::DAEMON);
-        let mut awaited = called.map_err(|it| words(&it))?;
-        match awaited.first_answer(REPLY_TIMEOUT) {
-            Ok(Response::Progress { .. }) => {}
-            Ok(Response::Error(it)) if it.id != ErrorId::BadRequest.code() => {
-                return Err(words(&it));
-            }
-            Ok(_) => {
-                return Err(format!(
-                    "the daemon of {peer} is older, and cannot receive it"
-                ));
-            }
-            Err(error) => return Err(format!("{peer}: {}", dial::words(&error))),
-        }
+        let awaited = match peers.open(&rpc::stream(Command::Verb(verb))) {
+            Err(RpcError::Older(_)) => Err(format!(
+                "the daemon of {peer} is older, and cannot receive it"
+            )),
+            opened => opened.map_err(|error| error.to_string()),
+        }?;
         let mut target = Self {
             settings,
             peers,
@@ -88,8 +77,8 @@ impl<'a> Target<'a> {
             leaves_paused: None,
         };
         match target.set_paused(is_paused) {
-            Err(report) if report.id != ErrorId::BadRequest.code() => Err(words(&report)),
-            _ => Ok(target),
+            Ok(()) | Err(RpcError::Older(_)) => Ok(target),
+            Err(error) => Err(error.to_string()),
         }
     }
 
@@ -143,17 +132,16 @@ impl<'a> Target<'a> {
 
     fn release_once(&mut self, view: ViewNumber, is_paused: bool) -> Answer {
         if self.leaves_paused == Some(!is_paused)
-            && let Err(report) = self.set_paused(is_paused)
+            && let Err(error) = self.set_paused(is_paused)
         {
-            return judge(Some(Response::Error(report)), true);
+            return judge(Err(error), true);
         }
         let verb = Verb::ReleaseGuest {
             resource: self.resource.to_owned(),
             ticket: self.ticket,
             view: view.0,
         };
-        let (peer, timeout) = (self.settings.peer(), RELEASE_PATIENCE + REPLY_TIMEOUT);
-        let response = self.peers.ask_for(Asker::DAEMON, peer, verb, timeout);
+        let response = self.peers.ask(rpc::verb(verb));
         // An older daemon also refuses when its libvirt is slow, but then it still awaits the guest.
         judge(
             response,
@@ -161,34 +149,28 @@ impl<'a> Target<'a> {
         )
     }
 
-    fn set_paused(&mut self, paused: bool) -> Result<(), ErrorReport> {
+    fn set_paused(&mut self, paused: bool) -> Result<(), RpcError> {
         let command = Command::ArrivePaused {
             resource: self.resource.to_owned(),
             ticket: self.ticket,
             paused,
         };
-        self.peers.ask_peer(command, REPLY_TIMEOUT)?;
+        self.peers.ask(rpc::command(command))?;
         self.leaves_paused = Some(paused);
         Ok(())
     }
 }
 
-fn judge(response: Option<Response>, is_refusal_final: bool) -> Answer {
+fn judge(response: Result<Done, RpcError>, is_refusal_final: bool) -> Answer {
     match response {
-        Some(Response::Done { .. }) => Answer::Continues,
-        Some(Response::Error(it)) if it.id == ErrorId::GuestNotMigrated.code() => {
-            match is_refusal_final {
-                true => Answer::Lost(words(&it)),
-                false => Answer::Pending,
-            }
-        }
-        Some(Response::Error(it)) if it.id == ErrorId::TimedOut.code() => Answer::Pending,
-        _ => Answer::Silent,
+        Ok(_) => Answer::Continues,
+        Err(error) if error.is(ErrorId::GuestNotMigrated) => match is_refusal_final {
+            true => Answer::Lost(error.to_string()),
+            false => Answer::Pending,
+        },
+        Err(error) if error.is(ErrorId::TimedOut) => Answer::Pending,
+        Err(_) => Answer::Silent,
     }
-}
-
-fn words(report: &ErrorReport) -> String {
-    format!("{}: {}", report.what, report.why)
 }
 
 #[cfg(test)]
@@ -197,12 +179,12 @@ mod tests {
 
     #[test]
     fn only_a_final_refusal_says_that_the_guest_is_lost() {
-        let error = |id| Some(Response::Error(ErrorReport::new(id, "what", "why")));
+        let error = |id| Err(replicator::admin::ErrorReport::new(id, "what", "why").into());
         let refusal = || error(ErrorId::GuestNotMigrated);
         assert_eq!(judge(refusal(), true), Answer::Lost("what: why".to_owned()));
         assert_eq!(judge(refusal(), false), Answer::Pending);
         assert_eq!(judge(error(ErrorId::TimedOut), true), Answer::Pending);
         assert_eq!(judge(error(ErrorId::NodeUnreachable), true), Answer::Silent);
-        assert_eq!(judge(None, true), Answer::Silent);
+        assert_eq!(judge(Err(RpcError::garbled("")), true), Answer::Silent);
     }
 }

@@ -4,7 +4,6 @@
 //! host's record, or else from the peer. A start with complete state takes no lock, writes nothing and asks no peer.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport, Problem, StateLayout, StatePart};
@@ -21,9 +20,7 @@ use crate::daemon::workloads::hypervisor::guest_state::{
 use twinblk_control::guests::Fault;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::guest_generation::{Finding, Misfit, may_start_blank};
-
-/// Well below the time for which libvirt's hook waits.
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+use twinblk_host::wait::{self, Timeout};
 
 /// Why a guest is not started.
 enum Refusal {
@@ -101,7 +98,8 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
     }
     let answer = match absent.is_empty() {
         true => Ok(None),
-        false => fetch(guest, None, PEER_TIMEOUT),
+        // Well below the time for which libvirt's hook waits.
+        false => wait::within(Timeout::Peer, || fetch(guest, None)),
     };
     let silence = answer.as_ref().err().cloned();
     let of_peer = answer.ok().flatten().unwrap_or_default();

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use replicator::admin::{
-    Command, ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart, Verb,
+    ErrorId, ErrorReport, GuestStateReport, GuestStateStep, Response, StatePart,
 };
 use replicator::types::ViewNumber;
 
@@ -33,10 +33,7 @@ use twinblk_control::guests::{Fault, Stop};
 use twinblk_control::policy::guest_state::{Parts, Plan, Receiver, Step, may_install};
 use twinblk_host::config::vhost_path;
 use twinblk_host::config::{ResourceConfig, is_no_domain_name};
-
-/// Time for the Primary to read the state, and for a whole transfer. libvirt may be slow on both hosts.
-pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(12);
-const SEND_TIMEOUT: Duration = Duration::from_secs(25);
+use twinblk_host::rpc::{self, Rpc, RpcError};
 
 /// The transfer of one guest's state.
 pub(crate) struct Transfer<'a> {
@@ -125,10 +122,8 @@ impl<'a> Transfer<'a> {
     pub(crate) fn send(&self) -> Outcome {
         self.view_as_primary()?;
         let domain = self.domain.to_owned();
-        match self.ask(GuestStateStep::Pull { domain }, SEND_TIMEOUT)? {
-            done @ Response::Done { .. } => Ok(done),
-            _ => Err(self.failure(&StateError::Malformed)),
-        }
+        let request = rpc::guest_state_step(&self.resource.name, GuestStateStep::Pull { domain });
+        self.ask(request).map(Response::from)
     }
 
     /// Refuses a move unless the peer has the present state. `stop`: what happens to the guest here.
@@ -258,13 +253,9 @@ impl<'a> Transfer<'a> {
         let local = self.local();
         let _order = local.lock_transfer().map_err(failure)?;
         let before = self.receiver();
-        let domain = self.domain.to_owned();
-        let answer = self.ask(GuestStateStep::Fetch { domain }, FETCH_TIMEOUT)?;
-        let Response::GuestState(report) = answer else {
-            return Err(failure(StateError::Malformed));
-        };
+        let report = self.ask(rpc::guest_state(&self.resource.name, self.domain))?;
         let (view, is_unused) = (ViewNumber(report.view), report.is_unused);
-        let incoming = self.parts_of(*report);
+        let incoming = self.parts_of(report);
         self.check_disk(incoming.definition.as_deref().unwrap_or_default())
             .map_err(|_| failure(StateError::Malformed))?;
         // Earlier versions send whatever they find.
@@ -370,24 +361,13 @@ impl<'a> Transfer<'a> {
         )
     }
 
-    fn ask(&self, step: GuestStateStep, timeout: Duration) -> Outcome {
-        let resource = self.resource.name.clone();
-        self.ask_command(Command::Verb(Verb::GuestState { resource, step }), timeout)
-    }
-
-    pub(super) fn ask_command(&self, command: Command, timeout: Duration) -> Outcome {
+    pub(super) fn ask<R>(&self, request: Rpc<R>) -> Result<R, ErrorReport> {
         let peer = self.settings.peer_name();
-        let answer =
-            (self.peers).send_command(Asker::DAEMON, self.settings.peer(), command, timeout);
-        match answer {
-            None => Err(self.refusal(format!("{peer} does not answer"))),
-            Some(Response::Error(it)) if it.id == ErrorId::GuestStateRefused.code() => Err(it),
-            Some(Response::Error(it)) if it.id == ErrorId::BadRequest.code() => {
-                Err(self.refusal(format!("{peer} runs an older version: upgrade it")))
-            }
-            Some(Response::Error(it)) => Err(self.refusal(format!("{}: {}", it.what, it.why))),
-            Some(answer) => Ok(answer),
-        }
+        self.peers.ask(request).map_err(|error| match error {
+            RpcError::Older(_) => self.refusal(format!("{peer} runs an older version: upgrade it")),
+            _ if error.is(ErrorId::GuestStateRefused) => error.into(),
+            _ => self.refusal(error.to_string()),
+        })
     }
 
     pub(super) fn view_as_primary(&self) -> Result<ViewNumber, ErrorReport> {

@@ -19,6 +19,7 @@ use replicator::admin::{
 };
 use replicator::io::clock;
 use replicator::types::{Histogram, NodeId};
+use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout, Unknown, Wait};
 
 use super::bench_stream::{Load, Span, answer, measure};
@@ -222,7 +223,9 @@ fn open_way(
     match greeted {
         Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
         Ok(Response::Progress { .. }) => Ok(wire),
-        Ok(Response::Error(report)) if report.id != ErrorId::BadRequest.code() => Err(report),
+        Ok(Response::Error(report)) => {
+            Err(RpcError::from(report).explain_older(|_| does_not_know(settings, target)))
+        }
         Ok(_) => Err(does_not_know(settings, target)),
         Err(error) => Err(cut(settings, target, &error)),
     }

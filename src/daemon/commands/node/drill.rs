@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    DRILL_DELAY, ErrorId, ErrorReport, QUALIFY_RESOURCE, Request, Response, Verb, WhatIfReport,
-    drill_time_is_sane,
+    DRILL_DELAY, ErrorId, ErrorReport, QUALIFY_RESOURCE, Verb, WhatIfReport, drill_time_is_sane,
 };
 use replicator::io::clock;
 use replicator::types::NodeId;
@@ -13,8 +12,9 @@ use replicator::types::NodeId;
 use crate::daemon::commands::checks::asker_words;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::rpc;
 
 /// Carried out by the node that will be cut off. It sends the same order to the others, which only note it.
 pub(crate) fn drill_isolate(
@@ -60,20 +60,15 @@ pub(crate) fn drill_isolate(
     let Some(&left) = others.first() else {
         return Err(refused("there is no other node".to_owned()));
     };
-    let kill = name.to_owned();
-    match ask_other(settings, peers, left, Verb::WhatIf { kill }, asker)? {
-        Response::WhatIf(report) => match harm(&report) {
-            None => {}
-            Some(why) => return Err(refused(why)),
-        },
-        _ => return Err(not_understood(settings, left)),
+    if let Some(why) = harm(&peers.ask_as(asker, left, rpc::what_if(name))?) {
+        return Err(refused(why));
     }
     for other in others {
         let verb = Verb::DrillIsolate {
             isolated: name.to_owned(),
             time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
         };
-        ask_other(settings, peers, other, verb, asker)?;
+        peers.ask_as(asker, other, rpc::verb(verb))?;
     }
     let now = clock::now();
     if !peers.isolation().begin(now, now.plus(DRILL_DELAY), time) {
@@ -117,37 +112,6 @@ pub(crate) fn drill_scratch(
         asker_words(settings, asker)
     );
     done(true, text)
-}
-
-/// Passes a request to another node and returns its final answer. Its refusal is returned as an error.
-fn ask_other(
-    settings: &Settings,
-    peers: &PeerClient,
-    node: NodeId,
-    verb: Verb,
-    asker: Asker,
-) -> Result<Response, ErrorReport> {
-    let request = Request {
-        verb,
-        node: Some(settings.node_name(node).to_owned()),
-        timeout_ms: None,
-    };
-    let mut kept = Kept::default();
-    let passed = peers.pass_on(node, &request, asker, &mut kept);
-    match (passed, kept.0) {
-        (Ok(()), Some(Response::Error(report))) => Err(report),
-        (Ok(()), Some(response)) => Ok(response),
-        _ => Err(not_understood(settings, node)),
-    }
-}
-
-fn not_understood(settings: &Settings, node: NodeId) -> ErrorReport {
-    let what = format!("{} is not cut off", settings.name());
-    let why = format!(
-        "{} did not say what would happen to its resources",
-        settings.node_name(node)
-    );
-    ErrorReport::new(ErrorId::DrillRefused, what, why)
 }
 
 /// What speaks against a drill: resources that are served now and would not be any more, and guests that it would kill

@@ -1,21 +1,14 @@
 //! Exchanges reports with the peer. They travel only in answers, since a request is too short for them.
 
-use std::time::Duration;
-
-use replicator::admin::{
-    Command, ErrorId, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadStatus,
-};
+use replicator::admin::{ErrorId, ErrorReport, PowerReport, PowerRequest, Reply, WorkloadStatus};
 use replicator::io::clock;
 
 use super::Power;
 use crate::daemon::operations::reconcile::{PeerError, is_peer_seen};
 use crate::daemon::state::power::{FILE, merge_intents};
 use twinblk_control::policy::run_intents::Intents;
-
-const PULL_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Includes a call back to this node, and a write to the peer's disk.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(8);
+use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::wait::{self, Timeout};
 
 pub(super) fn report(it: Power<'_>) -> Reply {
     let resources = it.settings.resources().all();
@@ -42,7 +35,7 @@ pub(super) fn report(it: Power<'_>) -> Reply {
 
 /// Succeeds only if the peer's intents are stored: that is the acknowledgement.
 pub(super) fn refresh(it: Power<'_>) -> Result<Reply, ErrorReport> {
-    let error = match ask(it, PowerRequest::Report, PULL_TIMEOUT) {
+    let error = match ask(it, PowerRequest::Report) {
         Ok(()) => (it.board).read(|board| board.power.unsaved.get(FILE).cloned()),
         Err(error) => Some(error.to_string()),
     };
@@ -57,17 +50,17 @@ pub(super) fn refresh(it: Power<'_>) -> Result<Reply, ErrorReport> {
 /// Merges the peer's report.
 pub(super) fn pull(it: Power<'_>) -> Result<(), PeerError> {
     check_seen(it)?;
-    ask(it, PowerRequest::Report, PULL_TIMEOUT)
+    ask(it, PowerRequest::Report)
 }
 
 /// Has both hosts merge each other's reports. Succeeds if the peer has stored this host's intents.
 pub(crate) fn exchange(it: Power<'_>) -> Result<(), PeerError> {
     check_seen(it).inspect_err(|_| it.settings.power().note_offered(Intents::new()))?;
     let offered = it.board.read(|board| board.power.intents.current().clone());
-    let began = clock::now();
-    let stored = ask(it, PowerRequest::Refresh, EXCHANGE_TIMEOUT);
+    let soon = wait::Deadline::after(Timeout::Brief);
+    let stored = ask(it, PowerRequest::Refresh);
     // A peer that refuses, instead of timing out, can still report what it has.
-    if matches!(stored, Err(PeerError::NoAnswer(_))) && clock::now().since(began) < PULL_TIMEOUT {
+    if matches!(stored, Err(PeerError::NoAnswer(_))) && !soon.is_over() {
         pull(it).ok();
     }
     it.settings.power().note_offered(offered);
@@ -79,13 +72,13 @@ fn check_seen(it: Power<'_>) -> Result<(), PeerError> {
     is_seen.then_some(()).ok_or(PeerError::Away)
 }
 
-fn ask(it: Power<'_>, request: PowerRequest, timeout: Duration) -> Result<(), PeerError> {
-    let theirs = match it.peers.ask_peer(Command::Power(request), timeout) {
-        Ok(Reply::Power(theirs)) => *theirs,
-        Err(report) if report.id != ErrorId::BadRequest.code() => {
+fn ask(it: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
+    let theirs = match it.peers.ask(rpc::power_report(request)) {
+        Ok(theirs) => theirs,
+        Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             return Err(PeerError::NoAnswer(report.what));
         }
-        _ => {
+        Err(RpcError::Older(_)) => {
             it.settings.power().forget_peer_report();
             return Err(PeerError::Older);
         }

@@ -16,6 +16,7 @@ use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::replicas::is_lost;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::preconditions;
 use twinblk_host::config::ResourceConfig;
 
@@ -89,13 +90,13 @@ fn check_good_copy(
 /// Whether the other node knows of differences that nobody has repaired. `true` if it does not answer, or has
 /// lost its record.
 pub(crate) fn found_by_peer(peers: &PeerClient, resource: &ResourceConfig) -> bool {
-    let Some(status) = peers.peer_status(Some(&resource.name)) else {
-        return true;
-    };
-    let unmended = |it: &LastVerify| it.unrepaired_bytes() > 0 || is_lost(it);
-    let peers = status.resources.iter().flat_map(|it| &it.peers);
-    let mut volumes = peers.flat_map(|it| &it.volumes);
-    volumes.any(|it| it.last_verify.as_ref().is_some_and(unmended))
+    let differs = peers.view(Some(&resource.name)).fact(|status| {
+        let unmended = |it: &LastVerify| it.unrepaired_bytes() > 0 || is_lost(it);
+        let peers = status.resources.iter().flat_map(|it| &it.peers);
+        let mut volumes = peers.flat_map(|it| &it.volumes);
+        volumes.any(|it| it.last_verify.as_ref().is_some_and(unmended))
+    });
+    differs != Fact::No
 }
 
 fn stop_verify(

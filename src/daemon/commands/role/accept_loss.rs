@@ -3,9 +3,7 @@
 //! The view keeps its mark, so clients from before the loss stay locked out (R17). Nothing is stored: a restart of the
 //! Primary ends the activation, and a Secondary asks the Primary.
 
-use std::time::Duration;
-
-use replicator::admin::{Command, ErrorId, ErrorReport, Reply};
+use replicator::admin::{Command, ErrorId, ErrorReport};
 use replicator::types::{ResourceId, Role, ViewNumber};
 
 use crate::daemon::commands::checks::{asker_words, find_resource};
@@ -17,8 +15,7 @@ use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::history::History;
 use crate::daemon::state::replicas::serves;
 use crate::daemon::state::settings::Settings;
-
-const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+use twinblk_host::rpc;
 
 pub(crate) fn accept_loss(
     settings: &Settings,
@@ -64,12 +61,9 @@ pub(crate) fn accept_loss(
         }
         Some((view, false)) if view.primary == settings.peer() && asker.relayed_by.is_none() => {
             let resource = name.to_owned();
-            let reply = peers.ask_peer(Command::AcceptLoss { resource }, PEER_TIMEOUT)?;
+            let reply = peers.ask(rpc::command(Command::AcceptLoss { resource }))?;
             follow_accepted_losses(settings, board, losses, peers);
-            match reply {
-                Reply::Response(response) => Ok(response),
-                _ => Err(not_served()),
-            }
+            Ok(reply.into())
         }
         Some((view, false)) if view.primary == settings.peer() => {
             let what = format!("{name} stays marked lossy");
@@ -102,17 +96,12 @@ pub(crate) fn follow_accepted_losses(
             .filter(|(_, view)| view.primary == settings.peer())
             .collect()
     });
-    let Some(theirs) = (!lossy.is_empty())
-        .then(|| peers.peer_status(None))
-        .flatten()
-    else {
+    if lossy.is_empty() {
         return;
-    };
+    }
+    let theirs = peers.view(None);
     for (id, view) in lossy {
-        let shown = theirs
-            .resources
-            .iter()
-            .find(|it| ResourceId::of_name(&it.name) == id);
+        let shown = theirs.resource(&settings.resource_name(id));
         if shown.is_some_and(|it| {
             it.role == Some(Role::Primary) && it.view == Some(view.number.0) && !it.lossy
         }) {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::mpsc;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, NewDisk, Response, Verb};
+use replicator::admin::{ErrorId, ErrorReport, NewDisk, RoomReport};
 use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ByteLen, NodeId};
@@ -24,37 +24,29 @@ use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
 use twinblk_host::disk_owner::{
     Content, content_of, is_blank, is_still_zero, likeness_of, superblock_in,
 };
+use twinblk_host::rpc::{self, RpcError};
 
 /// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
 /// dozen reads.
 const LOOK_PATIENCE: Duration = Duration::from_secs(8);
-/// How long to wait for the peer, which examines its own disks.
-const PEER_PATIENCE: Duration = Duration::from_secs(9);
 
 /// How much longer than usual a peer that did not answer may take to count as lost.
 const LOSS_GRACE: Duration = Duration::from_secs(1);
 
 /// Reads the peer's answer. `is_alive`: whether the peer is still heard. Asked only if it did not answer.
-fn peer_disks(answer: Option<Response>, is_alive: impl Fn() -> bool) -> PeerDisks {
-    let report = match answer {
-        Some(Response::Room(room)) if room.disks_silent => return PeerDisks::TimedOut,
-        Some(Response::Room(room)) => return PeerDisks::Listed(room.new_disks),
-        Some(Response::Error(report)) => report,
-        Some(_) => return PeerDisks::Unknown("its answer is not understood".to_owned()),
-        None if is_alive() => {
-            let reason = "no answer that this version understands came in time";
-            return PeerDisks::Unknown(reason.to_owned());
-        }
-        None => return PeerDisks::Absent,
-    };
-    match ErrorId::from_code(&report.id) {
-        Some(ErrorId::NoSuchResource) => PeerDisks::Absent,
-        Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) if !is_alive() => PeerDisks::Absent,
-        Some(ErrorId::BadRequest) => PeerDisks::Unknown(format!(
+fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool) -> PeerDisks {
+    match answer {
+        Ok(room) if room.disks_silent => PeerDisks::TimedOut,
+        Ok(room) => PeerDisks::Listed(room.new_disks),
+        Err(error) if error.is(ErrorId::NoSuchResource) => PeerDisks::Absent,
+        Err(RpcError::Unknown(..)) if !is_alive() => PeerDisks::Absent,
+        Err(RpcError::Older(report)) => PeerDisks::Unknown(format!(
             "its daemon may have another version: {}",
             report.why
         )),
-        _ => PeerDisks::Unknown(format!("{} ({})", report.what, report.why)),
+        Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
+            PeerDisks::Unknown(format!("{} ({})", report.what, report.why))
+        }
     }
 }
 
@@ -78,14 +70,7 @@ pub(crate) fn check_first_primary(
     let heard = board.wait(WORD_PATIENCE, |board| {
         hears_peer(settings, board).then_some(())
     });
-    let ask = |gives_way| {
-        let verb = Verb::Room {
-            resource: resource.name.clone(),
-            size: None,
-            gives_way,
-        };
-        peers.ask_for(asker, peer, verb, PEER_PATIENCE)
-    };
+    let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(&resource.name, None, gives_way));
     let there = match heard {
         Some(()) => peer_disks(ask(false), || still_hears_peer(settings, board)),
         None => PeerDisks::Absent,
@@ -96,7 +81,7 @@ pub(crate) fn check_first_primary(
         == Approval::OverwritesPeer
     {
         // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
-        ask(true);
+        ask(true).ok();
     }
     Ok(())
 }
@@ -311,7 +296,6 @@ mod tests {
     use std::fs::{self, File};
     use std::os::unix::fs::FileExt;
 
-    use replicator::admin::RoomReport;
     use replicator::meta::{NewReplica, format};
     use replicator::types::{BlockCount, ReplicaId, ResourceId, VolumeId};
 
@@ -328,13 +312,13 @@ mod tests {
         }]
     }
 
-    fn error(id: ErrorId) -> Option<Response> {
+    fn error(id: ErrorId) -> Result<RoomReport, RpcError> {
         let report = ErrorReport::new(id, "vm-web is not up on kvm-b", "its disk hangs");
-        Some(Response::Error(report))
+        Err(report.into())
     }
 
-    fn room(disks_silent: bool) -> Option<Response> {
-        Some(Response::Room(RoomReport {
+    fn room(disks_silent: bool) -> Result<RoomReport, RpcError> {
+        Ok(RoomReport {
             disk: String::new(),
             disk_bytes: 0,
             meta: String::new(),
@@ -344,14 +328,14 @@ mod tests {
             occupied: Vec::new(),
             new_disks: disk(Some("a partition table"), None).to_vec(),
             disks_silent,
-        }))
+        })
     }
 
     /// Story: kvm-b is alive and its disk has the data, but its daemon refuses to say so. kvm-a must not begin with an
     /// empty disk as if kvm-b were off.
     #[test]
     fn only_a_peer_that_is_away_or_has_no_such_resource_has_no_say() {
-        let unclear = |answer: Option<Response>| match peer_disks(answer, || true) {
+        let unclear = |answer: Result<RoomReport, RpcError>| match peer_disks(answer, || true) {
             PeerDisks::Unknown(reason) => reason,
             other => panic!("its disk may hold data: {other:?}"),
         };
@@ -366,20 +350,14 @@ mod tests {
             assert!(unclear(error(id)).contains("its disk hangs"), "{id:?}");
         }
         assert!(unclear(error(ErrorId::BadRequest)).contains("another version"));
-        assert!(unclear(None).contains("in time"));
-        let message = String::new();
-        let done = Response::Done {
-            changed: true,
-            message,
-        };
-        assert!(unclear(Some(done)).contains("not understood"));
+        assert!(unclear(Err(RpcError::garbled("half a line"))).contains("half a line"));
 
         // Its disk is not used for the resource yet, and `create-md` will find what is on it.
         let unknown = error(ErrorId::NoSuchResource);
         assert_eq!(peer_disks(unknown, || true), PeerDisks::Absent);
         // It has died since it was last heard.
         for answer in [
-            None,
+            Err(RpcError::garbled("")),
             error(ErrorId::NodeUnreachable),
             error(ErrorId::DaemonGone),
         ] {

@@ -7,13 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response, Status, Verb};
+use replicator::admin::{ErrorId, ErrorReport, Status, Verb};
 use replicator::types::{ResourceId, Role};
 
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
-use crate::daemon::net::request::Asker;
 use crate::daemon::operations::report::is_scratch;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use crate::daemon::peer::relay::PeerClient;
@@ -28,15 +27,13 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::promotion::consent::{Occasion, Question, Reply};
 use twinblk_control::controller::{Blocker, Input};
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::rpc;
 
 /// Name of its file.
 const NAME: &str = PRE_PROMOTE;
 
 /// How long it may run. No node serves meanwhile, and guests wait half a minute for their disks.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// How much longer the Primary waits for the answer of the other node.
-const WAY_PATIENCE: Duration = Duration::from_secs(4);
 
 /// Most calls at a time for the controller. A host that takes 200 resources over has guests to start, too.
 const RUNNING_MAX: usize = 8;
@@ -212,8 +209,8 @@ pub(crate) fn check_peer_agrees(
     voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
     let resource = name.clone();
     let verb = Verb::PrePromote { resource };
-    match peers.ask_for(Asker::DAEMON, peer, verb, PATIENCE + WAY_PATIENCE) {
-        Some(Response::Error(report)) if report.id == ErrorId::HookRefused.code() => Err(report),
+    match peers.ask(rpc::verb(verb)) {
+        Err(error) if error.is(ErrorId::HookRefused) => Err(error.into()),
         _ => {
             // The client counts the time for the next step from the newest line.
             voice.tell(format!("{name}: {to} does not refuse"));

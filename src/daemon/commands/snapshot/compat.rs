@@ -2,20 +2,21 @@
 //! state directory, from its `twinadm`, and to and from its daemon.
 
 use replicator::admin::{
-    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, Replacement, Response,
-    SnapshotStep,
+    ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, Replacement, SnapshotStep,
 };
 use replicator::types::Role;
 
 use super::records::{self, Records};
-use super::reserve::{LEAVE_TIMEOUT, check_unused, refusal};
+use super::reserve::{check_unused, refusal};
 use super::{Subject, step_done};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome};
+use crate::daemon::commands::Outcome;
 use crate::daemon::operations;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::rpc;
+use twinblk_host::wait::{self, Timeout};
 
 /// The operation that locks the resource here, in the old form.
 pub(super) fn replacement(it: Subject<'_>) -> Option<Replacement> {
@@ -116,7 +117,7 @@ pub(super) fn record_for_primary(it: Subject<'_>, replacement: &Replacement) -> 
 
 /// Has an older peer lock the resource, if it is locked here.
 pub(crate) fn send_record(it: Subject<'_>) -> Outcome {
-    let send = |own| it.ask(it.settings.peer(), SnapshotStep::Record(own), ORDER_TIMEOUT);
+    let send = |own| it.ask(it.settings.peer(), SnapshotStep::Record(own), None);
     replacement(it).map_or_else(step_done, send)
 }
 
@@ -125,11 +126,10 @@ pub(crate) fn follow_primary(it: Subject<'_>) -> Outcome {
     let Some(own) = replacement(it) else {
         return step_done();
     };
-    let answer = it.ask(it.settings.peer(), SnapshotStep::Show, LEAVE_TIMEOUT)?;
+    let request = rpc::snapshot_state(&it.resource.name);
+    let theirs = wait::within(Timeout::Peer, || it.ask_peer(request))?;
     let _lock = records::lock();
-    if matches!(answer, Response::Snapshots(theirs) if theirs.replacement.is_none() && theirs.is_in_sync)
-        && replacement(it) == Some(own)
-    {
+    if theirs.replacement.is_none() && theirs.is_in_sync && replacement(it) == Some(own) {
         operations::complete(it.settings, it.board, it.shards, &it.resource.name)?;
     }
     step_done()

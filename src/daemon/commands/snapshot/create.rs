@@ -17,8 +17,7 @@ use replicator::engine::Snapshot;
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 
-use super::local::STAGE_TIMEOUT;
-use super::{STORAGE_TIMEOUT, Subject, freeze, generations, up_to_date};
+use super::{Subject, freeze, generations, up_to_date};
 use crate::daemon::commands::guest::settle::settle;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::resource::suspend_io::{
@@ -66,10 +65,7 @@ pub(super) fn create(
 
 /// The id of a snapshot that comes after all others. The peer may have some that this host lacks.
 fn next_id(it: Subject<'_>) -> Result<String, ErrorReport> {
-    let ask = || {
-        it.query_peer(ContentQuery::SnapshotNumber, generations::PEER_TIMEOUT)
-            .ok()
-    };
+    let ask = || it.query_peer(ContentQuery::SnapshotNumber).ok();
     let theirs = it.is_connected().then(ask).flatten();
     let last = it
         .records()
@@ -128,7 +124,7 @@ impl Creation<'_> {
         info.consistency = consistency;
 
         for node in &self.prepared {
-            it.ask(*node, SnapshotStep::Commit(info.clone()), STORAGE_TIMEOUT)?;
+            it.ask(*node, SnapshotStep::Commit(info.clone()), None)?;
         }
         done(true, format!("writes paused for {pause} ms"))
     }
@@ -172,7 +168,7 @@ impl Creation<'_> {
             let step = SnapshotStep::Prepare(info.clone(), self.new.room);
             let prepared = match is_up_to_date {
                 true if is_peer_suspect && node != it.settings.node() => Err(replicas_differ(it)),
-                true => it.ask(node, step, STORAGE_TIMEOUT + STAGE_TIMEOUT),
+                true => it.ask(node, step, None),
                 false => {
                     let why = format!("{name} is away, or its replica is not in sync");
                     let next = format!("twinadm wait-sync {}", it.resource.name);
@@ -261,7 +257,8 @@ impl Creation<'_> {
         let taken = thread::scope(|scope| {
             let start = |node: &NodeId| {
                 let (node, step) = (*node, step.clone());
-                thread::Builder::new().spawn_scoped(scope, move || it.ask(node, step, patience))
+                thread::Builder::new()
+                    .spawn_scoped(scope, move || it.ask(node, step, Some(patience)))
             };
             let threads: Vec<_> = self.prepared.iter().map(start).collect();
             threads.into_iter().try_for_each(|thread| {
@@ -300,7 +297,7 @@ impl Creation<'_> {
         for node in &self.prepared {
             let (name, id) = (self.new.name.clone(), Some(id.to_owned()));
             let step = SnapshotStep::Remove { name, id };
-            self.it.ask(*node, step, self.timeout).ok();
+            self.it.ask(*node, step, Some(self.timeout)).ok();
         }
     }
 }

@@ -1,15 +1,11 @@
 //! Remembers on both hosts which volumes were removed, since a later volume may get the same number.
 
-use std::time::Duration;
-
 use replicator::admin::{ContentQuery, ErrorReport, Generations};
 use replicator::io::clock;
 
 use super::Subject;
 use super::records::{self, Records};
 use crate::daemon::state::settings::Settings;
-
-pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Call it once the volume has left the view, and before its number is free. Repeating it does no harm.
 pub(crate) fn note_removal(it: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
@@ -36,7 +32,7 @@ pub(super) fn current(it: Subject<'_>) -> Result<Generations, ErrorReport> {
 
 pub(crate) fn exchange(it: Subject<'_>) -> Result<Generations, ErrorReport> {
     let query = ContentQuery::Generations(Some(it.records().generations_to_merge()?));
-    merge(it, &it.query_peer(query, PEER_TIMEOUT)?.generations)
+    merge(it, &it.query_peer(query)?.generations)
 }
 
 pub(super) fn merge(it: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {

@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    Code, ContentOrigin, ErrorId, ErrorReport, Job, Operation, OperationKind, Response,
-    SnapshotInfo, SnapshotKind, SnapshotState, SnapshotStep, StorageOrder, StorageStep,
+    Code, ContentOrigin, ErrorId, ErrorReport, Job, Operation, OperationKind, Reply, Response,
+    SnapshotInfo, SnapshotKind, SnapshotState, StorageOrder, StorageStep,
 };
 
 use super::content::attached_disk;
 use super::records::{self, Records};
 use super::{Subject, compat, step_done};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::{store, worker};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::duration_text;
-use twinblk_host::files;
+use twinblk_host::{files, rpc};
 
 /// Time to reflink files with millions of extents.
 pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(180);
@@ -106,15 +106,11 @@ pub(super) fn take(
 pub(super) fn commit(it: Subject<'_>, info: SnapshotInfo) -> Outcome {
     let mut state = None;
     if info.has_guest_state {
-        let primary = match it.read(|known| known.is_taking) {
-            true => it.settings.node(),
-            false => it.settings.peer(),
+        let request = rpc::snapshot_guest_state(&it.resource.name, &info.name);
+        state = match it.read(|known| known.is_taking) {
+            true => request.read(Reply::Response(guest_state(it, &info.name, Asker::DAEMON)?))?,
+            false => it.ask_peer(request)?,
         };
-        let name = info.name.clone();
-        let answer = it.ask(primary, SnapshotStep::GuestState { name }, ORDER_TIMEOUT)?;
-        if let Response::GuestState(report) = answer {
-            state = Some(*report);
-        }
     }
     let _lock = records::lock();
     let volumes = prepared(it, &info)?.volumes;

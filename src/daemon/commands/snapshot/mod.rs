@@ -25,8 +25,8 @@ mod reserve;
 use std::time::Duration;
 
 use replicator::admin::{
-    Command, ContentQuery, ContentReport, ErrorId, ErrorReport, Reply, Response, SnapshotReport,
-    SnapshotStep, Verb, is_snapshot_name,
+    ContentQuery, ContentReport, ErrorId, ErrorReport, Response, SnapshotReport, SnapshotStep,
+    is_snapshot_name,
 };
 use replicator::engine::Snapshot;
 use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Role};
@@ -43,6 +43,8 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshot_board::{SnapshotBoard, SnapshotWork};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
+use twinblk_host::wait;
 
 /// Time for LVM where no guest waits for it.
 pub(crate) const STORAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -185,23 +187,8 @@ impl<'a> Subject<'a> {
         })
     }
 
-    fn query_peer(
-        self,
-        query: ContentQuery,
-        timeout: Duration,
-    ) -> Result<ContentReport, ErrorReport> {
-        let resource = self.resource.name.clone();
-        match self
-            .peers
-            .ask_peer(Command::Content { resource, query }, timeout)?
-        {
-            Reply::Content(report) => Ok(report),
-            _ => Err(ErrorReport::new(
-                ErrorId::BadRequest,
-                "the peer's answer is not understood",
-                "",
-            )),
-        }
+    fn query_peer(self, query: ContentQuery) -> Result<ContentReport, ErrorReport> {
+        Ok(self.peers.ask(rpc::content(&self.resource.name, query))?)
     }
 
     fn report(self) -> SnapshotReport {
@@ -227,27 +214,31 @@ impl<'a> Subject<'a> {
         sizes.filter(|(_, size)| *size > 0).collect()
     }
 
-    /// Has this node or its peer carry out a step.
-    fn ask(self, node: NodeId, step: SnapshotStep, timeout: Duration) -> Outcome {
+    /// Has this node or its peer carry out a step, within the user's `timeout` if that applies to it.
+    fn ask(self, node: NodeId, step: SnapshotStep, timeout: Option<Duration>) -> Outcome {
+        let request = rpc::snapshot_step(&self.resource.name, step.clone()).with_time(timeout);
+        let time = request.time();
         if node == self.settings.node() {
-            return snapshot(self, step, Some(timeout), Asker::DAEMON, &mut Nobody);
+            return snapshot(self, step, Some(time), Asker::DAEMON, &mut Nobody);
         }
-        let (peer, resource) = (self.settings.peer_name(), self.resource.name.clone());
-        let verb = Verb::Snapshot { resource, step };
-        match self.peers.ask_for(Asker::DAEMON, node, verb, timeout) {
-            None => {
-                let what = format!("{peer} does not answer");
-                let why = "its daemon or its LVM hangs";
-                Err(ErrorReport::new(ErrorId::TimedOut, what, why))
-            }
-            Some(Response::Error(report)) if report.id == ErrorId::BadRequest.code() => {
+        // Writes may be suspended meanwhile, so the way to the peer gets no time of its own.
+        wait::within(time, || self.ask_peer(request)).map(Response::from)
+    }
+
+    fn ask_peer<R>(self, request: Rpc<R>) -> Result<R, ErrorReport> {
+        self.peers.ask(request).map_err(|error| match error {
+            RpcError::Unknown(Silence::TimedOut, report) => ErrorReport::new(
+                ErrorId::TimedOut,
+                report.what,
+                "its daemon or its LVM hangs",
+            ),
+            RpcError::Older(_) => {
+                let peer = self.settings.peer_name();
                 let what = format!("the daemon of {peer} is too old for this command");
-                let why = "it does not know the request";
-                Err(ErrorReport::new(ErrorId::BadRequest, what, why))
+                ErrorReport::new(ErrorId::BadRequest, what, "it does not know the request")
             }
-            Some(Response::Error(report)) => Err(report),
-            Some(answer) => Ok(answer),
-        }
+            error => error.into(),
+        })
     }
 }
 

@@ -7,11 +7,11 @@ use replicator::admin::{
     ContentOrigin, ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep,
 };
 
-use super::reserve::{LEAVE_TIMEOUT, is_replacing, refusal};
+use super::reserve::{is_replacing, refusal};
 use super::{Subject, compat, step_done};
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::resource::suspend_io::{resume_io, suspend_io};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations;
 use crate::daemon::os::state_file;
@@ -64,7 +64,7 @@ fn prepare_peer(it: Subject<'_>, needs_lock: bool) -> Outcome {
         }
         compat::send_record(it)?;
     } else {
-        it.query_peer(ContentQuery::CheckUnused, ORDER_TIMEOUT)?;
+        it.query_peer(ContentQuery::CheckUnused)?;
     }
     // A peer that cannot take the guest's state would keep the wrong one.
     send_guest_state(it)
@@ -129,8 +129,7 @@ pub(super) fn end(it: Subject<'_>) -> Outcome {
     operations::complete(it.settings, it.board, it.shards, &it.resource.name)?;
     // The peer's monitor would do that a moment later, but the next command may need it already.
     if it.is_connected() {
-        it.ask(it.settings.peer(), SnapshotStep::Follow, LEAVE_TIMEOUT)
-            .ok();
+        it.ask(it.settings.peer(), SnapshotStep::Follow, None).ok();
     }
     step_done()
 }

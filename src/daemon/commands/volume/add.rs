@@ -11,7 +11,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, Request, Response, RoomReport, Verb};
+use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, RoomReport};
 use replicator::engine::AdminRequest;
 use replicator::io::{Disk, OpenError};
 use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
@@ -26,7 +26,7 @@ use crate::daemon::commands::node::adjust::adjust;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
-use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
 use crate::daemon::shard::api::{ShardCommand, Shards};
@@ -35,12 +35,12 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::AttachFailure;
 use twinblk_host::config::with_layout_of;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
-use twinblk_host::disk_identity;
 use twinblk_host::disk_owner::{Facts, Ownership, is_blank, neighbours, owner_among};
 use twinblk_host::disk_users;
 use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::wait::{Timeout, Unknown, Wait};
+use twinblk_host::{disk_identity, rpc};
 
 /// The command `volume add`.
 pub(crate) struct AddVolume<'a> {
@@ -459,20 +459,8 @@ pub(crate) fn adjust_there(
     name: &str,
     asker: Asker,
 ) -> Result<(), ErrorReport> {
-    let target = settings.peer();
-    let request = Request {
-        verb: Verb::Adjust {
-            resource: Some(name.to_owned()),
-            dry_run: false,
-        },
-        node: Some(settings.node_name(target).to_owned()),
-        timeout_ms: None,
-    };
-    let mut kept = Kept::default();
-    match (peers.pass_on(target, &request, asker, &mut kept), kept.0) {
-        (Ok(()), Some(Response::Error(report))) => Err(report),
-        _ => Ok(()),
-    }
+    peers.ask_as(asker, settings.peer(), rpc::adjust(Some(name), false))?;
+    Ok(())
 }
 
 /// The disks of waiting volumes that are not empty.

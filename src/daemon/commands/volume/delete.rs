@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, Request, Response, Verb, VolumeUse};
+use replicator::admin::{Code, ErrorId, ErrorReport, Response, VolumeUse};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
 use replicator::types::{
@@ -28,7 +28,7 @@ use crate::daemon::commands::snapshot::{Subject, generations};
 use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
-use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::shard;
@@ -41,6 +41,7 @@ use twinblk_control::guests::definition::names_export;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, reported};
 use twinblk_host::libvirt::{LibvirtError, Xml};
+use twinblk_host::rpc;
 
 /// How long to wait until both nodes have recorded the view, which every beacon repeats.
 const RECORD_PATIENCE: Duration = Duration::from_secs(5);
@@ -415,31 +416,15 @@ fn uses(
     let (name, volume) = (&leaving.resource.name, leaving.volume);
     let target = settings.peer();
     let peer = settings.node_name(target);
-    let request = Request {
-        verb: Verb::VolumeUse {
-            resource: name.clone(),
-            volume,
-            may_leave,
-        },
-        node: Some(peer.to_owned()),
-        timeout_ms: None,
+    let explain = |report: ErrorReport| {
+        let what = format!("{peer} does not say which guests have {}", leaving.label);
+        let why = format!("its daemon does not support this: {}", report.why);
+        ErrorReport::new(ErrorId::BadRequest, what, why)
+            .next(format!("install this version of twinblk on {peer}, too"))
     };
-    let mut kept = Kept::default();
-    let passed = peers.pass_on(target, &request, asker, &mut kept);
-    let what = || format!("{peer} does not say which guests have {}", leaving.label);
-    let there = match (passed, kept.0) {
-        (Ok(()), Some(Response::VolumeUse(there))) => there,
-        (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
-            let why = format!("its daemon does not support this: {}", report.why);
-            let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
-            return Err(report.next(format!("install this version of twinblk on {peer}, too")));
-        }
-        (Ok(()), Some(Response::Error(report))) => return Err(report),
-        _ => {
-            let why = "its answer did not arrive";
-            return Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why));
-        }
-    };
+    let there = peers
+        .ask_as(asker, target, rpc::volume_use(name, volume, may_leave))
+        .map_err(|error| error.explain_older(explain))?;
     Ok([volume_use(settings, board, name, volume, may_leave)?, there])
 }
 

@@ -126,7 +126,8 @@ fn check_none_forwarded(
         format!("{name} is not mapped on {}", settings.name()),
         settings.peer_name(),
     );
-    let Some(status) = peers.peer_status(Some(name)) else {
+    let view = peers.view(Some(name));
+    let Ok(status) = view.status() else {
         let why =
             format!("{peer} does not answer, and with forward = true a guest there may have it");
         let next = format!("bring {peer} back, or set forward = false once nothing there uses it");

@@ -6,7 +6,7 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use replicator::admin::text::{self, quoted};
-use replicator::admin::{ErrorId, ErrorReport, PairWork, Request, Response, RoomReport, Verb};
+use replicator::admin::{ErrorId, ErrorReport, PairWork, Response, RoomReport};
 use replicator::engine::{AdminRequest, GrowEnd, GrowReport, Room, Snapshot};
 use replicator::io::clock;
 use replicator::meta::Layout;
@@ -17,11 +17,12 @@ use crate::daemon::commands::checks::{check_mirrored, check_running, find_resour
 use crate::daemon::commands::role::first_primary::{self, give_way};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::peer::relay::{Kept, PeerClient};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
+use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 /// How often the client gets a progress line.
@@ -444,33 +445,17 @@ pub(crate) fn room_there(
     size: Option<u64>,
     asker: Asker,
 ) -> Result<RoomReport, ErrorReport> {
-    let target = settings.peer();
-    let peer = settings.node_name(target);
-    let request = Request {
-        verb: Verb::Room {
-            resource: resource.name.clone(),
-            size,
-            gives_way: false,
-        },
-        node: Some(peer.to_owned()),
-        timeout_ms: None,
+    let peer = settings.peer_name();
+    let explain = |report: ErrorReport| {
+        let what = format!("{} is not resized", resource.name);
+        let why = format!("the daemon of {peer} does not support this: {}", report.why);
+        ErrorReport::new(ErrorId::BadRequest, what, why)
+            .next(format!("install this version of twinblk on {peer}, too"))
     };
-    let mut kept = Kept::default();
-    let passed = peers.pass_on(target, &request, asker, &mut kept);
-    let what = || format!("{} is not resized", resource.name);
-    match (passed, kept.0) {
-        (Ok(()), Some(Response::Room(room))) => Ok(room),
-        (Ok(()), Some(Response::Error(report))) if report.id == ErrorId::BadRequest.code() => {
-            let why = format!("the daemon of {peer} does not support this: {}", report.why);
-            let report = ErrorReport::new(ErrorId::BadRequest, what(), why);
-            Err(report.next(format!("install this version of twinblk on {peer}, too")))
-        }
-        (Ok(()), Some(Response::Error(report))) => Err(report),
-        _ => {
-            let why = format!("{peer} did not say how much space it has");
-            Err(ErrorReport::new(ErrorId::NodeUnreachable, what(), why))
-        }
-    }
+    let request = rpc::room(&resource.name, size, false);
+    peers
+        .ask_as(asker, settings.peer(), request)
+        .map_err(|error| error.explain_older(explain))
 }
 
 // --- The end -----------------------------------------------------------------------------

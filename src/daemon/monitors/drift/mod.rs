@@ -9,7 +9,7 @@ pub(crate) mod probe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ClusterStatus, ConfigDigest, Response, Verb};
+use replicator::admin::{ClusterStatus, ConfigDigest};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
 
@@ -20,6 +20,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::rpc;
 
 /// How often the files are compared. It need not be often: people change them on one node after the other.
 const ASK_EVERY: Duration = Duration::from_secs(30);
@@ -33,9 +34,6 @@ const ASK_FIRST: Duration = Duration::from_secs(3);
 /// How often the peer is asked where the newest data of its guests are. If its host dies before that is known, a guest
 /// may be started here from older data.
 const GUESTS_EVERY: Duration = Duration::from_secs(10);
-
-/// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(4);
 
 /// How often the arbitrator is asked about a peer that is silent here.
 const WITNESS_EVERY: Duration = Duration::from_secs(2);
@@ -167,22 +165,20 @@ fn ask_witness(
     let said_so_before = core::mem::take(never_heard);
     let silent = board.read(|board| peer_is_silent(settings, board));
     let peer = settings.peer_name();
-    let answer = || match peers.ask(NodeId::ARBITRATOR, Verb::Quorum, PATIENCE)? {
-        Response::Quorum(report) => {
-            let voter = report.voters.iter().find(|it| it.node == peer)?;
-            // `None` if this process has never heard the peer.
-            let silent_for = board.read(|board| peer_silence(settings, board));
-            match (voter.seen, voter.last_seen_seconds) {
-                // It may have started a moment ago.
-                (false, None) => {
-                    *never_heard = true;
-                    said_so_before.then_some(false)
-                }
-                (false, Some(_)) => Some(false),
-                (true, ago) => heard_since(ago?, silent_for?).then_some(true),
+    let answer = || {
+        let report = peers.query(NodeId::ARBITRATOR, rpc::quorum()).ok()?;
+        let voter = report.voters.iter().find(|it| it.node == peer)?;
+        // `None` if this process has never heard the peer.
+        let silent_for = board.read(|board| peer_silence(settings, board));
+        match (voter.seen, voter.last_seen_seconds) {
+            // It may have started a moment ago.
+            (false, None) => {
+                *never_heard = true;
+                said_so_before.then_some(false)
             }
+            (false, Some(_)) => Some(false),
+            (true, ago) => heard_since(ago?, silent_for?).then_some(true),
         }
-        _ => None,
     };
     let hears = silent.then(answer).flatten();
     if board.read(|board| board.witness) != hears {
@@ -200,10 +196,8 @@ fn count_arbitrators(
     peers: &PeerClient,
     before: bool,
 ) -> bool {
-    let ask = |node, resource| match peers.ask(node, Verb::Status { resource }, PATIENCE)? {
-        Response::Status(status) => Some(status.cluster),
-        _ => None,
-    };
+    let ask =
+        |node, resource: Option<&str>| Some(peers.query(node, rpc::status(resource)).ok()?.cluster);
     let are_two = || {
         settings.config().arbitrator()?;
         let node = board.read(|board| board.node.clone())?;
@@ -212,7 +206,7 @@ fn count_arbitrators(
         if node.voters_seen < node.voters_total {
             return None;
         }
-        let peer = ask(settings.peer(), Some(resource))?;
+        let peer = ask(settings.peer(), Some(&resource))?;
         let arbitrator = ask(NodeId::ARBITRATOR, None)?;
         Some(are_two_arbitrators(&peer, &arbitrator))
     };
@@ -254,10 +248,7 @@ fn compare_files(
 }
 
 fn ask_for_digest(peers: &PeerClient, other: NodeId) -> Option<ConfigDigest> {
-    match peers.ask(other, Verb::Version, PATIENCE)? {
-        Response::Version(version) => version.config,
-        _ => None,
-    }
+    peers.query(other, rpc::version()).ok()?.config
 }
 
 /// Whether this node, which gets answers from the arbitrator, reaches another copy of it than `peer` does. One

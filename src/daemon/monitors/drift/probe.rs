@@ -6,17 +6,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, Problem, Response, Status, Verb};
+use replicator::admin::{Code, ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::{Failover, Instant, NodeId, Role};
 
-use super::PATIENCE;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::board::{Board, Probed, Publisher, subject};
 use crate::daemon::state::settings::Settings;
+use twinblk_host::rpc::{self, RpcError, Silence};
 
 /// Time between passes, and the time between probes that confirm a finding.
 const TICK: Duration = Duration::from_secs(1);
@@ -160,32 +160,31 @@ fn probe(
     reporter: &Reporter,
     other: NodeId,
 ) -> Probed {
-    let ask = |resource| peers.ask(other, Verb::Status { resource }, PATIENCE);
+    let ask = |resource: Option<&str>| peers.query(other, rpc::status(resource));
     // The status of hundreds of resources is costly, and that of one counts the problems of all.
     let first = settings.resources().all().first().map(|it| it.name.clone());
     let brief = first.filter(|_| other.is_data());
-    let is_unreachable = |id: &str| id == ErrorId::NodeUnreachable.code();
     let lacks_files = board.read(|board| !board.without_file.is_empty());
-    let answer = match (ask(brief.clone()), brief) {
-        (Some(Response::Error(it)), Some(_)) if !is_unreachable(&it.id) => ask(None),
-        (Some(Response::Status(it)), Some(_)) if it.cluster.problems > 0 || lacks_files => {
-            ask(None)
-        }
+    let answer = match (ask(brief.as_deref()), brief) {
+        (Err(RpcError::Refused(_)), Some(_)) => ask(None),
+        (Ok(it), Some(_)) if it.cluster.problems > 0 || lacks_files => ask(None),
         (answer, _) => answer,
     };
     let seen = is_seen(board, other);
     match answer {
-        Some(Response::Status(theirs)) if seen && theirs.cluster.problems == 0 && !lacks_files => {
-            Probed::default()
-        }
-        Some(Response::Status(theirs)) => {
+        Ok(theirs) if seen && theirs.cluster.problems == 0 && !lacks_files => Probed::default(),
+        Ok(theirs) => {
             let is_mismatched = board.read(|board| board.mismatched.contains(&other));
             compare(&reporter.status(None), &theirs, seen, is_mismatched)
         }
-        Some(Response::Error(report)) if seen && is_unreachable(&report.id) => Probed {
-            tcp_error: Some(report.why),
-            ..Probed::default()
-        },
+        Err(RpcError::Unknown(Silence::Unreachable, report))
+            if seen && report.id != ErrorId::Busy.code() =>
+        {
+            Probed {
+                tcp_error: Some(report.why),
+                ..Probed::default()
+            }
+        }
         _ => Probed::default(),
     }
 }

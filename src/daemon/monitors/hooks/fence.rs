@@ -20,6 +20,7 @@ use crate::daemon::state::history::History;
 use crate::daemon::state::hook_state::{FENCE, Waiting};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Fence;
+use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step};
 
 /// Name of its file.
@@ -155,14 +156,11 @@ impl Fencer {
 
     /// Releases the guests of which the peer says that they are not there.
     fn ask_peer_about(&self, waiting: &[Waiting]) {
-        let said = self.peers.peer_status(None);
+        let said = self.peers.view(None);
         let peer = self.settings.peer_name();
         for one in waiting {
             let name = self.settings.resource_name(one.0);
-            if !said
-                .as_ref()
-                .is_some_and(|it| lacks_guest(it, &name, self.settings.name()))
-            {
+            if said.fact(|status| lacks_guest(status, &name, self.settings.name())) != Fact::Yes {
                 let why =
                     format!("{peer} answers, but has not reported that the guest has ended there");
                 self.note_unfenced(*one, why);

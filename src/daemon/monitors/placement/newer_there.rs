@@ -10,6 +10,7 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Trial;
+use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::newer_data::{self, GuestReport, NewestData};
 use twinblk_host::config::ResourceConfig;
 
@@ -41,18 +42,16 @@ pub(crate) fn look_for_newer_data(
     let mut trials = theirs.iter().map(|it| placement_file.trial(&it.name));
     let is_noted = !placement_file.newer_there().is_empty() || trials.any(|it| is_blamed(&it));
     // The whole status of hundreds of resources costs much more.
-    let brief = || peers.peer_status(Some(&first.name));
-    if !is_noted && brief().is_none_or(|it| is_quiet(&it)) {
+    if !is_noted && peers.view(Some(&first.name)).fact(is_quiet) != Fact::No {
         return;
     }
-    let Some(status) = peers.peer_status(None) else {
-        return;
-    };
+    let view = peers.view(None);
     let peer = settings.peer_name();
     for resource in theirs {
         let name = &resource.name;
-        let mut shown = status.resources.iter();
-        let shown = shown.find(|it| it.name == *name && it.role == Some(Role::Primary));
+        let shown = view
+            .resource(name)
+            .filter(|shown| shown.role == Some(Role::Primary));
         let Some(guest) = shown.and_then(|it| it.guest.as_ref()) else {
             continue;
         };

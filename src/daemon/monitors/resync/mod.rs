@@ -232,7 +232,7 @@ fn look_at_findings(
     forget_removed(board, found);
     // One question for all resources: a peer that does not answer holds this monitor up.
     let said = OnceCell::new();
-    let ask = || said.get_or_init(|| peers.peer_status(None)).as_deref();
+    let ask = || said.get_or_init(|| peers.view(None)).status().ok();
     for resource in settings.resources().all() {
         look_at_finding(board, publisher, &resource, found, ask);
     }

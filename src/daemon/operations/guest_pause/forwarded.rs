@@ -168,7 +168,7 @@ impl<'a> ForwardedPause<'a> {
 
 /// Whether the peer confirms that no process there has the resource, with or without a connection.
 fn is_unused_on_peer(peers: &PeerClient, resource: &str) -> bool {
-    peers.peer_status(Some(resource)).is_some_and(|status| {
+    peers.view(Some(resource)).status().is_ok_and(|status| {
         status.resources.iter().all(|resource| {
             resource.idle_clients.is_empty()
                 && resource

@@ -17,7 +17,7 @@ use replicator::admin::{
 };
 use replicator::io::clock;
 use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
-use replicator::types::{Instant, NodeId};
+use replicator::types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::daemon::net::accept::ConnectionPermit;
@@ -27,9 +27,12 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::daemon::net::wire::Wire;
+use crate::daemon::peer::view::PeerView;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::hook_state::PRE_PROMOTE;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
+use twinblk_host::wait::{Deadline, Timeout, Unknown, scaled};
 
 /// How many requests of clients are passed on at once. Scripts ask one question at a time, and this many remote watchers
 /// are plenty. A line of an answer is held in memory as a whole, so this bounds memory, too.
@@ -51,9 +54,6 @@ const SET_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest line that is handed on, in bytes: the status of well over a thousand resources. Each forwarded request
 /// holds one line at most, so all of them together take 128 MiB.
 const LINE_LEN_MAX: usize = 4 << 20;
-
-/// A line must be complete within this time after its first byte.
-const LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often to check, while no answer comes, that the client is still there.
 const CLIENT_LOOK: Duration = Duration::from_millis(500);
@@ -78,28 +78,10 @@ struct LineKind {
     reply: String,
 }
 
-/// Receives the answer of another node and keeps its final line.
-#[derive(Debug, Default)]
-pub(crate) struct Kept(pub(crate) Option<Response>);
-
-impl Answers for Kept {
-    fn send_line(&mut self, line: &[u8]) -> io::Result<()> {
-        let response: Response = serde_json::from_slice(line)?;
-        if response.is_final() {
-            self.0 = Some(response);
-        }
-        Ok(())
-    }
-
-    fn is_gone(&self) -> bool {
-        false
-    }
-}
-
 /// Keeps the last line of an answer, and gives up at the deadline or when this node stops.
 struct Asked<'a> {
     board: &'a Board,
-    deadline: Instant,
+    deadline: Deadline,
     last: Option<Vec<u8>>,
 }
 
@@ -115,7 +97,7 @@ impl Answers for Asked<'_> {
     }
 
     fn is_gone(&self) -> bool {
-        clock::now() >= self.deadline || self.board.read(|board| board.stopping)
+        self.deadline.is_over() || self.board.read(|board| board.stopping)
     }
 }
 
@@ -172,84 +154,62 @@ impl PeerClient {
         &self.measured
     }
 
-    /// Asks `other` a question that changes nothing, on this node's own behalf. `None` if no answer comes in time.
-    pub(crate) fn ask(&self, other: NodeId, verb: Verb, patience: Duration) -> Option<Response> {
+    /// Sends a request to the other data node, on this node's own behalf.
+    pub(crate) fn ask<R>(&self, request: Rpc<R>) -> Result<R, RpcError> {
+        self.ask_as(Asker::DAEMON, self.settings.peer(), request)
+    }
+
+    /// Asks `other` a question that any user may ask, which needs no privileged port.
+    pub(crate) fn query<R>(&self, other: NodeId, request: Rpc<R>) -> Result<R, RpcError> {
         let asker = Asker {
             may_change: false,
             ..Asker::DAEMON
         };
-        self.ask_for(asker, other, verb, patience)
+        self.ask_as(asker, other, request)
     }
 
-    /// Like [`Self::ask`], on behalf of `asker`, for questions that not everybody may ask.
-    pub(crate) fn ask_for(
+    /// Fetches the peer's status, of one resource or of all.
+    pub(crate) fn view(&self, resource: Option<&str>) -> PeerView {
+        PeerView(self.query(self.settings.peer(), rpc::status(resource)))
+    }
+
+    pub(crate) fn peer_status(&self, resource: Option<&str>) -> Option<Box<Status>> {
+        self.view(resource).0.ok().map(Box::new)
+    }
+
+    /// Sends a request to `other`, on behalf of `asker`.
+    pub(crate) fn ask_as<R>(
         &self,
         asker: Asker,
         other: NodeId,
-        verb: Verb,
-        patience: Duration,
-    ) -> Option<Response> {
-        self.send_command(asker, other, Command::Verb(verb), patience)
-    }
-
-    /// Like [`Self::ask_for`], for any request that a [`Response`] answers.
-    pub(crate) fn send_command(
-        &self,
-        asker: Asker,
-        other: NodeId,
-        command: Command,
-        patience: Duration,
-    ) -> Option<Response> {
-        let response: Response = self.exchange(asker, other, command, patience)?;
-        if let Response::Status(status) = &response {
-            self.note_hooks_of(other, status);
-        }
-        response.is_final().then_some(response)
-    }
-
-    /// Sends any request to the other data node, on this node's own behalf.
-    pub(crate) fn ask_peer(
-        &self,
-        command: Command,
-        timeout: Duration,
-    ) -> Result<Reply, ErrorReport> {
-        match self.exchange(Asker::DAEMON, self.settings.peer(), command, timeout) {
-            Some(Reply::Response(Response::Error(report))) => Err(report),
-            Some(reply) => Ok(reply),
-            None => {
-                let what = format!("{} does not answer in time", self.settings.peer_name());
-                Err(ErrorReport::new(ErrorId::NodeUnreachable, what, ""))
-            }
-        }
-    }
-
-    pub(crate) fn exchange<T: serde::de::DeserializeOwned>(
-        &self,
-        asker: Asker,
-        other: NodeId,
-        command: Command,
-        timeout: Duration,
-    ) -> Option<T> {
-        let call = Call::new(command, Some(self.settings.node_name(other)));
+        request: Rpc<R>,
+    ) -> Result<R, RpcError> {
+        let name = self.settings.node_name(other);
+        let deadline = Deadline::after(request.time() + Timeout::Peer);
+        let limit = deadline.left();
         let mut asked = Asked {
             board: &self.board,
-            deadline: clock::now().plus(timeout),
+            deadline,
             last: None,
         };
+        let call = request.call(Some(name));
         self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)
-            .ok()?;
-        serde_json::from_slice(&asked.last?).ok()
+            .unwrap_or_else(|_| Err(timed_out(name, limit)))?;
+        let reply = serde_json::from_slice(&asked.last.unwrap_or_default())
+            .map_err(|error| RpcError::garbled(error.to_string()))?;
+        if let Reply::Response(Response::Status(status)) = &reply {
+            self.note_hooks_of(other, status);
+        }
+        request.read(reply)
     }
 
-    /// The peer's status, of one resource or of all. `None` if it does not answer in time.
-    pub(crate) fn peer_status(&self, resource: Option<&str>) -> Option<Box<Status>> {
-        let verb = Verb::Status {
-            resource: resource.map(str::to_owned),
-        };
-        match self.ask(self.settings.peer(), verb, STATUS_TIMEOUT)? {
-            Response::Status(status) => Some(status),
-            _ => None,
-        }
+    /// Sends the peer a request that holds, or carries a stream, until the returned connection is dropped.
+    pub(crate) fn open(&self, request: &Rpc<()>) -> Result<Wire, RpcError> {
+        let mut wire = self.call(self.settings.peer(), &request.call(None), Asker::DAEMON)?;
+        let answer = wire
+            .first_answer(request.time() + Timeout::Peer)
+            .map_err(|error| cut(self.settings.peer_name(), words(&error)))?;
+        request.read(Reply::Response(answer)).map(|()| wire)
     }
 
     /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
@@ -286,10 +246,11 @@ impl PeerClient {
             true => RELAYS_MAX,
             false => READER_RELAYS_MAX,
         };
-        self.pass_within(limit, target, request, asker, answers)
+        self.pass_within(limit, target, request, asker, answers)?
+            .or_else(|error| answers.send(&Response::Error(error.into())))
     }
 
-    /// Refuses the request if `limit` others are under way.
+    /// Refuses the request if `limit` others are under way. The outer error is that of `answers`.
     fn pass_within(
         &self,
         limit: usize,
@@ -297,13 +258,13 @@ impl PeerClient {
         request: &Call,
         asker: Asker,
         answers: &mut dyn Answers,
-    ) -> io::Result<()> {
+    ) -> io::Result<Result<(), RpcError>> {
         let name = self.settings.node_name(target);
         let Some(_permit) = ConnectionPermit::take(&self.relays, limit) else {
             let what = format!("{} is forwarding too many requests", self.settings.name());
             let why = format!("{limit} are still waiting for their answers");
             let report = ErrorReport::new(ErrorId::Busy, what, why);
-            return answers.send(&Response::Error(report));
+            return Ok(Err(RpcError::Unknown(Silence::Unreachable, report)));
         };
         let stream = match self.call(target, request, asker) {
             Ok(stream) => stream,
@@ -312,27 +273,17 @@ impl PeerClient {
                     let order = format!("twinadm primary {resource} --node {to}");
                     report = report.next(format!("if {name} is dead: {order}"));
                 }
-                return answers.send(&Response::Error(report));
+                return Ok(Err(RpcError::Unknown(Silence::Unreachable, report)));
             }
         };
         match hand_lines_on(stream, name, &request.command, answers) {
-            End::Final => Ok(()),
+            End::Final => Ok(Ok(())),
             End::ClientGone(error) => Err(error),
-            End::Cut(why) => {
-                let what = format!("{name} disconnected during its answer");
-                answers.send(&Response::Error(ErrorReport::new(
-                    ErrorId::DaemonGone,
-                    what,
-                    why,
-                )))
-            }
+            End::Cut(why) => Ok(Err(cut(name, why))),
             End::Nonsense(why) => {
                 let what = format!("the answer of {name} is not understood");
-                answers.send(&Response::Error(ErrorReport::new(
-                    ErrorId::BadRequest,
-                    what,
-                    why,
-                )))
+                let report = ErrorReport::new(ErrorId::BadRequest, what, why);
+                Ok(Err(RpcError::Unknown(Silence::Broken, report)))
             }
         }
     }
@@ -388,7 +339,7 @@ impl PeerClient {
             let why = format!("the drill ends automatically in {left:.1} s");
             return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why));
         }
-        let deadline = clock::now().plus(SET_UP_TIMEOUT);
+        let deadline = clock::now().plus(scaled(SET_UP_TIMEOUT));
         let mut reasons = Vec::new();
         // Prefer the path that carries data. On another one a switch may drop large frames, which a greeting does
         // not show.
@@ -449,6 +400,17 @@ impl PeerClient {
         }
         open_call(call, &preamble.encode())
     }
+}
+
+fn timed_out(node: &str, limit: Duration) -> RpcError {
+    let (what, why) = (format!("{node} does not answer"), Unknown::TimedOut(limit));
+    let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why.to_string());
+    RpcError::Unknown(Silence::TimedOut, report)
+}
+
+fn cut(node: &str, why: String) -> RpcError {
+    let what = format!("{node} disconnected during its answer");
+    ErrorReport::new(ErrorId::DaemonGone, what, why).into()
 }
 
 fn refusal(status: PreambleStatus) -> &'static str {
@@ -546,7 +508,7 @@ fn next_line(
                     return Ok(true);
                 }
                 let now = clock::now();
-                if now >= *deadline.get_or_insert(now.plus(LINE_TIMEOUT)) {
+                if now >= *deadline.get_or_insert(now.plus(Timeout::Thread.get())) {
                     return Err(End::Cut("a line of it is incomplete".to_owned()));
                 }
             }
@@ -571,9 +533,6 @@ fn is_timeout(error: &io::Error) -> bool {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
     )
 }
-
-/// How long to wait for the peer's status. The asking thread does nothing else meanwhile.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[cfg(test)]
 mod tests;

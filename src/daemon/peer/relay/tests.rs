@@ -176,7 +176,7 @@ fn a_line_that_trickles_in_ends_its_relay() {
         matches!(&end, End::Cut(why) if why.contains("line")),
         "{end:?}"
     );
-    assert!(clock::now().since(begin) < 4 * LINE_TIMEOUT);
+    assert!(clock::now().since(begin) < 4 * twinblk_host::wait::Timeout::Thread.get());
     drop(stop);
     trickle.join().unwrap();
 }

@@ -134,7 +134,7 @@ impl SelfCheck {
             return of_node;
         }
         self.direct_writes.settle(|| {
-            let of_peer = self.peers.peer_status(None).map(|status| *status);
+            let of_peer = self.peers.view(None).status().ok().cloned();
             Vec::from_iter(of_peer.into_iter().chain([self.reporter.status(None)]))
         });
         self.direct_writes.save(&self.settings);
