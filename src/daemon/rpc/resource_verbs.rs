@@ -332,11 +332,13 @@ pub(crate) fn carry_out(
             ..
         } => {
             let resource = &*find(&resource)?;
+            let voice = &mut Voice::new(answers);
+            mover.notice_start(resource, voice);
             let stop = match restart {
                 true => Stop::Asked,
                 false => migrate_or(settings, board, Stop::Asked, resource),
             };
-            mover.move_resource(stop, resource, &to, timeout, &mut Voice::new(answers))
+            mover.move_resource(stop, resource, &to, timeout, voice)
         }
         Verb::PrePromote { resource } => pre_promote(
             settings,

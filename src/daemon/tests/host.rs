@@ -19,6 +19,7 @@ use super::task::{Task, new_pid};
 use super::{Guest, Peer, Replica};
 use crate::daemon::commands::guest::stop::ask_guest;
 use crate::daemon::monitors::operations::sync::OperationSync;
+use crate::daemon::monitors::placement::PlacementMonitor;
 use crate::daemon::monitors::power::sync::PowerSync;
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::net::request::Asker;
@@ -27,6 +28,7 @@ use crate::daemon::operations::{reconcile, undo};
 use crate::daemon::runtime::handles::Handles;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
+use twinblk_control::controller::placement::reach;
 use twinblk_control::controller::{Blocker, EngineReport, Input};
 use twinblk_control::guests::Stop;
 use twinblk_host::config::MigrationConfig;
@@ -194,6 +196,35 @@ impl Host {
         } = &*self.handles();
         OperationSync::new(settings, board, quorum, shards, peers).run();
         PowerSync::new(settings, board, peers).run();
+    }
+
+    /// Sets whether the gateway, which once answered, has been reachable for a long time.
+    pub(crate) fn set_reaches_gateway(&self, is_reached: bool) {
+        let mut gateway = reach::Target::new([127, 0, 0, 1].into());
+        for answered in [true, is_reached] {
+            for _ in 0..reach::LOST_AFTER {
+                gateway.note(answered, replicator::types::Instant::ZERO);
+            }
+        }
+        self.handles()
+            .board
+            .update(|board| board.reach = vec![gateway]);
+    }
+
+    /// Runs the first pass of the monitor that moves resources. The guests that it has asked to stop react to that.
+    pub(crate) fn run_placement(&self) {
+        let node = self.handles();
+        let mut monitor = PlacementMonitor::new(
+            &node.settings,
+            &node.board,
+            node.monitor_publishers.take().placement,
+            &node.peers,
+            &node.mover,
+            &node.history,
+            &node.placement_file,
+        );
+        monitor.run();
+        drop(self.cluster.settled());
     }
 
     /// Looks for tasks without progress, as their monitor does, while this many seconds pass.

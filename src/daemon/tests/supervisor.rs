@@ -45,6 +45,8 @@ pub(crate) enum Guest {
     Paused,
     /// Like [`Self::Paused`], but no probe has seen that yet.
     JustPaused,
+    /// Somebody has started it past twinblk, and no probe has seen that yet.
+    JustStarted,
     /// It suspends itself to RAM now.
     Suspended,
     /// Its kernel panics now, and the hypervisor preserves it.
@@ -119,6 +121,10 @@ impl Supervisor {
             Guest::JustPaused => {
                 self.hypervisor.domain = DomainState::Paused(PauseReason::Other).into();
                 self.advance(Duration::from_secs(2));
+            }
+            Guest::JustStarted => {
+                self.hypervisor.create().unwrap();
+                self.hypervisor.domain = DomainState::Running.into();
             }
             Guest::Suspended => self.halt(DomainStatus::SUSPENDED),
             Guest::Panicked => self.halt(DomainStatus::CRASHED),

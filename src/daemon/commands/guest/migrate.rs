@@ -279,17 +279,13 @@ fn condition_now(
     if matches!(known, Condition::ShuttingDown | Condition::Exiting) {
         return Some(known);
     }
-    Some(
-        settings
-            .libvirt()
-            .domain(&guest.domain)
-            .condition()
-            .unwrap_or(known),
-    )
+    let fresh = settings.libvirt().domain(&guest.domain).condition().ok();
+    // Somebody may have reset a crashed guest since, and it would be stopped instead of migrated.
+    fresh.or((known != Condition::Crashed).then_some(known))
 }
 
 /// Whether the process exists, and is not exiting.
-fn is_alive(pid: i32) -> bool {
+pub(super) fn is_alive(pid: i32) -> bool {
     ProcessStat::of(pid).is_ok_and(|it| !it.is_ending)
 }
 

@@ -1,115 +1,76 @@
 //! The commands that ask whether a host could run a guest: the check before a `move`, and the steps of `guest protect`.
 
-use std::time::Duration;
+use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport, ReadinessStep, Reply};
 
-use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessStep, Reply};
-
-use super::stop::had_guest;
+use super::migrate::is_alive;
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
+use crate::daemon::commands::guest::probe::probe;
 use crate::daemon::net::request::Answers;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::report::readiness::Subject;
 use crate::daemon::state::board::Board;
-use crate::daemon::state::readiness::migration_blockers;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
-use twinblk_control::guests::{Fault, Stop};
+use twinblk_control::guests::Fault;
+use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::rpc;
 
-/// Refuses a move that would leave a disk of the guest behind, or stop a guest or service that the peer cannot start,
-/// or migrate a guest that would not arrive, or not survive it.
-pub(crate) fn check_ready_to_move(
+/// Refuses a move that would leave a disk of the guest behind.
+pub(crate) fn check_nothing_stays_behind(
     settings: &Settings,
     board: &Board,
-    peers: &PeerClient,
     resource: &ResourceConfig,
-    stop: Stop,
-    voice: &mut Voice<'_>,
+    reason: Reason,
 ) -> Result<(), ErrorReport> {
-    let (runs, is_off_by_hand) = board.read(|board| {
-        let shown = board
-            .resources
-            .get(&resource.id())
-            .and_then(|it| it.guest.shown.as_ref());
-        (
-            had_guest(board, resource.id()),
-            shown.is_some_and(|it| it.off_by_hand),
-        )
-    });
-    // A guest that fails to start here goes back to the host that has its data.
-    let Some(guest) = resource
-        .guest
-        .as_ref()
-        .filter(|it| it.qemu.is_none() && (runs || is_off_by_hand))
-    else {
+    let shown = board.read(|board| board.known(resource.id()).guest.shown.clone());
+    let (Some(guest), Some(shown)) = (&resource.guest, shown) else {
         return Ok(());
     };
-    let (name, here, there) = (&resource.name, settings.name(), settings.peer_name());
-    let refuse = |problems: &[Problem], because: String| {
-        if problems.is_empty() {
+    // A guest that fails to start here goes back to the host that has its data.
+    if guest.qemu.is_some()
+        || guest.service.is_some()
+        || !(shown.here || shown.went_late || shown.off_by_hand)
+    {
+        return Ok(());
+    }
+    let (name, here, domain) = (&resource.name, settings.name(), &guest.domain);
+    let report = match assess_now(settings, board, None, resource) {
+        Some(own) if own.ties.is_empty() => return Ok(()),
+        Some(own) => {
+            let what = format!("{name} stays on {here}: a disk of {domain} would stay behind");
+            refusal_for(ErrorId::PeerCannotRunGuest, what, &own.ties)
+        }
+        // The guest has nothing to lose. libvirt answers nothing while it waits for a process to exit.
+        None if reason == Reason::Evacuation || !shown.runs || !shown.pid.is_some_and(is_alive) => {
             return Ok(());
         }
-        let why: Vec<_> = problems.iter().map(|it| it.what.as_str()).collect();
-        let report = ErrorReport::new(
-            ErrorId::PeerCannotRunGuest,
-            format!("{name} stays on {here}: {because}"),
-            why.join("; "),
-        );
-        let mut steps: Vec<_> = problems.iter().filter_map(|it| it.next.first()).collect();
-        steps.dedup();
-        Err(steps.into_iter().fold(report, ErrorReport::next).next(format!(
-            "or move it regardless, on {here}: twinadm secondary {name} && twinadm primary {name} --node {there}"
-        )))
+        None => {
+            let what = format!("{name} stays on {here}: its guest {domain} runs there");
+            let why = "its disks were not checked, because libvirt has failed or not answered";
+            ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
+                "on {here}, check the load and libvirt's daemon; then run the command again"
+            ))
+        }
     };
-    let (noun, domain) = (guest.noun(), &guest.domain);
-    if guest.service.is_none()
-        && let Some(own) = assess_now(settings, board, None, resource)
-    {
-        refuse(&own.ties, format!("a disk of {domain} would stay behind"))?;
-    }
-    if !runs {
-        return Ok(());
-    }
-    voice.remind_after(Duration::from_secs(1), || {
-        format!("checking that {there} can run {domain}")
-    });
-    let report = peers.ask(rpc::assess(name)).unwrap_or_default();
-    refuse(
-        &report.obstacles,
-        format!("its {noun} {domain} could not be started on {there}"),
-    )?;
-    let blockers = report.migration_blockers;
-    let blockers = blockers.unwrap_or_else(|| migration_blockers(board, name));
-    match stop == Stop::Migrates && !blockers.is_empty() {
-        true => Err(cannot_migrate(settings, name, domain, &blockers)),
-        false => Ok(()),
-    }
+    Err(report.next(step_to_move_regardless(settings, name)))
 }
 
-fn cannot_migrate(
-    settings: &Settings,
-    resource: &str,
-    domain: &str,
-    blockers: &[Problem],
-) -> ErrorReport {
+pub(crate) fn step_to_move_regardless(settings: &Settings, name: &str) -> String {
     let (here, there) = (settings.name(), settings.peer_name());
-    let why: Vec<_> = blockers.iter().map(|it| it.what.as_str()).collect();
-    let report = ErrorReport::new(
-        ErrorId::GuestNotMigrated,
-        format!("{resource} stays on {here}"),
-        why.join("; "),
-    );
-    let mut steps: Vec<_> = blockers.iter().filter_map(|it| it.next.first()).collect();
+    format!(
+        "or move it regardless, on {here}: twinadm secondary {name} && twinadm primary {name} --node {there}"
+    )
+}
+
+/// An error that names each of `problems`, and its first step.
+pub(crate) fn refusal_for(id: ErrorId, what: String, problems: &[Problem]) -> ErrorReport {
+    let why = Vec::from_iter(problems.iter().map(|problem| problem.what.as_str()));
+    let mut steps = Vec::from_iter(problems.iter().filter_map(|problem| problem.next.first()));
     steps.dedup();
-    steps
-        .into_iter()
-        .fold(report, ErrorReport::next)
-        .next(format!(
-            "or shut {domain} down, and start it there: twinadm move {resource} {there} --restart"
-        ))
+    let report = ErrorReport::new(id, what, why.join("; "));
+    steps.into_iter().fold(report, ErrorReport::next)
 }
 
 /// Answers [`Command::Readiness`].
@@ -126,6 +87,11 @@ pub(crate) fn answer_readiness(
     match step {
         ReadinessStep::Assess { resource } => {
             let resource = find_resource(settings, resource)?;
+            // The asking node reads from the status next whether the guest could start.
+            probe(settings, board, &resource, &mut Voice::new(answers));
+            if resource.guest.iter().any(|guest| guest.qemu.is_some()) {
+                return Ok(Reply::Readiness(ReadinessReport::default()));
+            }
             let assessment = assess_now(settings, board, Some(peers), &resource);
             Ok(Reply::Readiness(
                 assessment

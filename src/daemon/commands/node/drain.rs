@@ -28,6 +28,8 @@ use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Stop;
 use twinblk_control::guests::exit::Kill;
+use twinblk_control::policy::evidence::Fact;
+use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// What happened to the resources that were served.
@@ -79,8 +81,9 @@ impl Drain<'_> {
         let mut changed = standby.map_err(|report| or_move_each(self.settings, report))?;
         if self
             .peers
-            .peer_status(None)
-            .is_some_and(|peer| needs_this_node(self.settings, self.board, &peer))
+            .view(None)
+            .fact(|peer| needs_this_node(self.settings, self.board, peer))
+            == Fact::Yes
         {
             if changed {
                 change_automation(self.settings, self.quorum, self.automation_file, |now| {
@@ -166,6 +169,7 @@ impl Drain<'_> {
                 let name = &resource.name;
                 let place = format!("{} of {}", index + 1, serving.len());
                 voice.tell(format!("{place}: moving {name} to {peer}"));
+                self.mover.notice_start(resource, voice);
                 let clients = clients_left_behind(self.settings, self.board, resource);
                 let drains = || {
                     check_unpinned(self.board, name)?;
@@ -176,8 +180,14 @@ impl Drain<'_> {
                         await_guest(self.settings, self.board, &self.mover.moves, stop, resource);
                     let left_off = guest_left_off(self.board, stop, resource);
                     drains()?;
-                    self.mover
-                        .move_volume(stop, resource, peer, Some(each), voice, drains)?;
+                    self.mover.move_volume(
+                        Reason::Drain,
+                        stop,
+                        resource,
+                        Some(each),
+                        voice,
+                        drains,
+                    )?;
                     Ok::<_, ErrorReport>((guest, left_off))
                 };
                 let watch = KillWatch::begin(self.board, resource);
@@ -280,11 +290,6 @@ fn serving(settings: &Settings, board: &Board) -> Vec<Arc<ResourceConfig>> {
 
 fn serves(board: &Board, resource: &ResourceConfig) -> bool {
     board.engine(resource, |engine| engine.role == Role::Primary)
-}
-
-/// Whether the peer says that it is in standby; `None` if it does not answer.
-pub(crate) fn peer_is_drained(peers: &PeerClient) -> Option<bool> {
-    Some(peers.peer_status(None)?.cluster.standby)
 }
 
 /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use replicator::admin::{ErrorId, ErrorReport, Problem};
 
-use super::drain::{Drain, peer_is_drained};
+use super::drain::Drain;
 use crate::daemon::commands::guest::kills::{KillWatch, name_kills};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::power::cluster::await_stop;
+use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
@@ -21,8 +22,10 @@ use crate::daemon::report::progress::Voice;
 use crate::daemon::state::guest_rules::Departure;
 use crate::daemon::state::replicas::serves;
 use twinblk_control::guests::Stop;
+use twinblk_control::policy::reception::{Load, Reason};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::config::service_of;
+use twinblk_host::wait::{self, Timeout};
 
 pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     let (name, peer) = (node.settings.name(), node.settings.peer_name());
@@ -55,6 +58,12 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
         node.quorum.explain_standby(Some(problem));
     }
     node.automation_file.set_transient_standby(true, told);
+    // A libvirt that hangs must not delay the shutdown once for each guest.
+    wait::within(Timeout::Query, || {
+        for resource in node.settings.resources().all() {
+            node.mover.notice_start(&resource, &mut voice);
+        }
+    });
     let (guests, mut moved, mut stay) = (guests_to_move(node), 0, Vec::new());
     // Also those that stay: they may fail over when the host is off.
     for resource in &guests {
@@ -64,7 +73,7 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
     }
     let mut kills = Vec::new();
     for (index, resource) in guests.iter().enumerate() {
-        if let Err(report) = check_peer_stays_up(node) {
+        if let Err(report) = check_peer_stays_up(node, resource) {
             stay.push(report.why);
             break;
         }
@@ -120,13 +129,13 @@ fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
 /// Migrates the guest, or else restarts it on the peer: here it would be shut down anyway.
 fn move_guest(node: &Drain<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>) -> Outcome {
     let attempt = |stop, voice: &mut Voice<'_>| {
-        let (peer, still) = (node.settings.peer_name(), || check_peer_stays_up(node));
-        (node.mover).move_volume(stop, resource, peer, None, voice, still)
+        let still = || check_in_standby(node);
+        (node.mover).move_volume(Reason::Evacuation, stop, resource, None, voice, still)
     };
     let stop = migrate_or(node.settings, node.board, Stop::Asked, resource);
     match attempt(stop, voice) {
         Err(report) if stop == Stop::Migrates && node.board.read(|it| serves(it, resource)) => {
-            check_peer_stays_up(node)?;
+            check_peer_stays_up(node, resource)?;
             let (name, peer) = (&resource.name, node.settings.peer_name());
             voice.tell(format!("{name}: {}; restarting it on {peer}", report.why));
             attempt(Stop::Asked, voice)
@@ -135,19 +144,19 @@ fn move_guest(node: &Drain<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>
     }
 }
 
-fn check_peer_stays_up(node: &Drain<'_>) -> Result<(), ErrorReport> {
-    let peer = node.settings.peer_name();
-    let why = match peer_is_drained(node.peers) {
-        _ if !node.automation_file.now().standby => {
-            "`node resume` has ended the standby".to_owned()
-        }
-        Some(false) => return Ok(()),
-        Some(true) => format!("{peer} is in standby, or shuts down, too"),
-        None => format!("{peer} does not answer"),
-    };
-    Err(ErrorReport::new(
-        ErrorId::NotDrained,
-        "the guest stays",
-        why,
-    ))
+fn check_peer_stays_up(node: &Drain<'_>, resource: &ResourceConfig) -> Result<(), ErrorReport> {
+    check_in_standby(node)?;
+    Destination::new(node.mover, Reason::Evacuation, resource).check(Load::Volume)
+}
+
+fn check_in_standby(node: &Drain<'_>) -> Result<(), ErrorReport> {
+    let why = "`node resume` has ended the standby";
+    match node.automation_file.now().standby {
+        true => Ok(()),
+        false => Err(ErrorReport::new(
+            ErrorId::NotDrained,
+            "the guest stays",
+            why,
+        )),
+    }
 }

@@ -11,32 +11,31 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{
-    Code, ErrorId, ErrorReport, GuestObstacle, GuestStatus, Request, Response, Verb,
-};
+use replicator::admin::{Code, ErrorId, ErrorReport, Request, Response, Verb};
 use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 
 use super::assumed_clean::check_compared;
-use super::catch_up::let_peer_catch_up;
+use super::catch_up::{Hurried, let_peer_catch_up};
 use super::change_role::client_names;
-use super::pre_promote::check_peer_agrees;
 use crate::daemon::commands::checks::{check_running, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::kills::{KillWatch, name_kill};
 use crate::daemon::commands::guest::migrate::{Migrate, await_old_process, migrate_or};
-use crate::daemon::commands::guest::readiness::check_ready_to_move;
+use crate::daemon::commands::guest::probe::notice_start;
+use crate::daemon::commands::guest::readiness::check_nothing_stays_behind;
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
 use crate::daemon::commands::guest::stranded::check_stranded_guests;
-use crate::daemon::commands::node::drain::peer_is_drained;
+use crate::daemon::commands::power::Power;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::query::why::controller_silent;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
-use crate::daemon::commands::resource::suspend_io::pass_after_snapshot;
+use crate::daemon::commands::resource::suspend_io::{Passing, pass_after_snapshot};
 use crate::daemon::commands::resource::up_down::held_by;
+use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::volume::map::check_not_mapped;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
@@ -55,23 +54,13 @@ use crate::daemon::state::settings::{Settings, timing};
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use twinblk_control::controller::{Blocker, Done, Input, Order, OrderRefusal, PeerClaim};
 use twinblk_control::guests::Stop;
+use twinblk_control::policy::reception::{Load, Reason};
 use twinblk_host::config::service_of;
-use twinblk_host::config::{GuestConfig, QemuConfig, ResourceConfig, Workloads};
-
-/// How long to wait for the successor's engine to report that it serves, after its view is committed. That takes a
-/// record in its metadata and a new session. Clients retry on their own meanwhile.
-const SERVES_PATIENCE: Duration = Duration::from_secs(2);
+use twinblk_host::config::{GuestConfig, ResourceConfig, Workloads};
+use twinblk_host::wait::{self, Timeout};
 
 /// How long news of a change may take from a beacon to the board.
 const NEWS_PATIENCE: Duration = Duration::from_millis(500);
-
-/// How long to wait for a peer that the view leaves out only for a moment: longer than the controller expects it to
-/// return.
-const RETURN_PATIENCE: Duration = Duration::from_secs(8);
-
-/// How long the peer gets to check again whether it could start a guest, and how often it is asked meanwhile.
-const RECHECK_TIMEOUT: Duration = Duration::from_secs(4);
-const RECHECK_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Divisor of the order's timeout: at least half of it is for the time until the Primary steps down. What follows
 /// is bounded by the deadlines of the cluster.
@@ -105,7 +94,29 @@ pub(crate) struct Mover {
     pub(crate) placement_file: Arc<PlacementFile>,
 }
 
+/// A move that has passed its checks, and has not touched the workload yet.
+pub(crate) struct Prepared<'a> {
+    destination: Destination<'a>,
+    transfer: Option<Transfer<'a>>,
+    /// What remains of the command's timeout.
+    timeout: Duration,
+    /// The guest was off and not about to start, so nothing was checked for it.
+    was_off: bool,
+    _hurried: Option<Hurried<'a>>,
+    _passing: Passing<'a>,
+}
+
 impl Mover {
+    /// See [`notice_start`]. A command calls this before it chooses how to stop the guest.
+    pub(crate) fn notice_start(&self, resource: &ResourceConfig, voice: &mut Voice<'_>) {
+        let power = Power {
+            settings: &self.settings,
+            board: &self.board,
+            peers: &self.peers,
+        };
+        notice_start(power, resource, voice);
+    }
+
     /// Moves the resource, and waits until its guest runs on the other node. `stop`: what happens to the guest here.
     pub(crate) fn move_resource(
         &self,
@@ -115,9 +126,20 @@ impl Mover {
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
     ) -> Outcome {
+        let name = &resource.name;
+        check_not_stopped(&self.board, || format!("{name} was not moved to {to}"))?;
+        if successor(&self.settings, to)? == self.settings.node() {
+            // This node is the target: either it serves by now, or no node does.
+            return match who_serves(&self.settings, &self.board, resource)
+                == Some(self.settings.node())
+            {
+                true => done(false, format!("{name} is Primary on {to} already")),
+                false => Err(nobody_serves(&self.settings, resource, to)),
+            };
+        }
         let awaited = await_guest(&self.settings, &self.board, &self.moves, stop, resource);
         let watch = KillWatch::begin(&self.board, resource);
-        let mut outcome = self.move_volume(stop, resource, to, timeout, voice, || Ok(()));
+        let mut outcome = self.move_volume(Reason::Move, stop, resource, timeout, voice, || Ok(()));
         let kill = watch.kill();
         if let (Ok(Response::Done { changed: true, .. }), Some(guest)) = (&outcome, &resource.guest)
         {
@@ -153,25 +175,17 @@ impl Mover {
     /// guest has stopped.
     pub(crate) fn move_volume(
         &self,
+        reason: Reason,
         stop: Stop,
         resource: &ResourceConfig,
-        to: &str,
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let clients = clients_left_behind(&self.settings, &self.board, resource);
         let guest = guest_left_off(&self.board, stop, resource);
-        // Stopping the guest may take a minute, and the target may be drained meanwhile. If it was drained before,
-        // the operator knew that.
-        let was_ready = resource.guest.is_some() && peer_is_drained(&self.peers) == Some(false);
-        let mut outcome = self.move_stopping(stop, resource, to, timeout, voice, || {
-            still()?;
-            match was_ready && peer_is_drained(&self.peers) == Some(true) {
-                true => Err(drained_meanwhile(&self.settings, resource, to)),
-                false => Ok(()),
-            }
-        });
+        let to = self.settings.peer_name();
+        let mut outcome = self.move_stopping(reason, stop, resource, timeout, voice, still);
         if let Ok(Response::Done { changed, message }) = &mut outcome
             && *changed
         {
@@ -199,72 +213,85 @@ impl Mover {
         outcome
     }
 
+    /// Runs every check that can refuse a move while the workload still runs.
+    pub(crate) fn prepare<'a>(
+        &'a self,
+        reason: Reason,
+        stop: Stop,
+        resource: &'a ResourceConfig,
+        timeout: Option<Duration>,
+        voice: &mut Voice<'_>,
+    ) -> Result<Prepared<'a>, ErrorReport> {
+        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (id, name, to) = (resource.id(), &resource.name, settings.peer_name());
+        let refused = || format!("{name} was not moved to {to}");
+        check_not_stopped(board, refused)?;
+        check_running(settings, board, resource)?;
+        check_not_mapped(settings, board, resource)?;
+        check_stranded_guests(settings, board, resource, refused)?;
+        let mut destination = Destination::new(self, reason, resource);
+        // Before the waits, so that a drain of the peer during them is noticed.
+        destination.check(Load::Volume)?;
+        let passing = pass_after_snapshot(settings, board, &self.claims, resource, voice)?;
+        wait_until_thawed(settings, board, name)?;
+        await_old_process(settings, board, peers, resource, voice);
+        let timeout = timeout.unwrap_or(Timeout::Commit.get());
+        check_movable(settings, board, &self.quorum, resource, timeout)?;
+        let (runs, was_off) = board.read(|board| {
+            let guest = &board.known(id).guest;
+            let stays_off =
+                board.power.stays_off(name) || guest.shown.iter().any(|shown| shown.off_by_hand);
+            (had_guest(board, id), stays_off && !guest.is_wanted())
+        });
+        let load = match stop {
+            _ if !runs => Load::Volume,
+            Stop::Migrates => Load::Live,
+            _ => Load::Restart,
+        };
+        if runs {
+            destination.check(load)?;
+        }
+        check_compared(settings, board, resource)?;
+        let (begun, command) = (clock::now(), format!("twinadm move {name} {to}"));
+        let hurried =
+            let_peer_catch_up(settings, board, &self.shards, resource, &command, timeout)?;
+        let timeout = timeout.saturating_sub(clock::now().since(begun));
+        check_nothing_stays_behind(settings, board, resource, reason)?;
+        let transfer = Transfer::of(settings, board, peers, resource);
+        destination.confirm(load, voice, |voice| {
+            send_state(transfer.as_ref(), stop, voice)
+        })?;
+        Ok(Prepared {
+            destination,
+            transfer,
+            timeout,
+            was_off,
+            _hurried: hurried,
+            _passing: passing,
+        })
+    }
+
     /// Moves the volume unless `still` refuses. That is called last, when the guest has stopped as `stop` says and only
     /// the order itself is left. A guest that migrates cannot come back, so then it is called before the migration.
     pub(crate) fn move_stopping(
         &self,
+        reason: Reason,
         stop: Stop,
         resource: &ResourceConfig,
-        to: &str,
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
-        let name = &resource.name;
-        check_not_stopped(&self.board, || format!("{name} was not moved to {to}"))?;
-        if successor(&self.settings, to)? == self.settings.node() {
-            // This node is the target: either it serves by now, or no node does.
-            return match who_serves(&self.settings, &self.board, resource)
-                == Some(self.settings.node())
-            {
-                true => done(false, format!("{name} is Primary on {to} already")),
-                false => Err(nobody_serves(&self.settings, resource, to)),
-            };
-        }
-        check_running(&self.settings, &self.board, resource)?;
-        check_not_mapped(&self.settings, &self.board, resource)?;
-        let refused = || format!("{name} was not moved to {to}");
-        check_stranded_guests(&self.settings, &self.board, resource, refused)?;
-        let _passing =
-            pass_after_snapshot(&self.settings, &self.board, &self.claims, resource, voice)?;
-        wait_until_thawed(&self.settings, &self.board, &resource.name)?;
-        await_old_process(&self.settings, &self.board, &self.peers, resource, voice);
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
-        check_movable(
-            &self.settings,
-            &self.board,
-            &self.quorum,
-            &self.peers,
-            resource,
-            timeout,
-        )?;
-        check_compared(&self.settings, &self.board, resource)?;
-        let begun = clock::now();
-        let command = format!("twinadm move {name} {to}");
-        let _hurried = let_peer_catch_up(
-            &self.settings,
-            &self.board,
-            &self.shards,
-            resource,
-            &command,
-            timeout,
-        )?;
-        let timeout = timeout.saturating_sub(clock::now().since(begun));
-        check_peer_agrees(&self.settings, &self.board, &self.peers, resource, voice)?;
-        let transfer = Transfer::of(&self.settings, &self.board, &self.peers, resource);
-        let send_state = |voice: &mut Voice<'_>| {
-            (transfer.as_ref()).map_or(Ok(()), |it| it.before_move(stop, voice))
+        let mut prepared = self.prepare(reason, stop, resource, timeout, voice)?;
+        let (name, timeout) = (&resource.name, prepared.timeout);
+        // Stopping the guest may take a minute, and the peer may be drained meanwhile.
+        let still = || {
+            prepared
+                .destination
+                .check(Load::Volume)
+                .and_then(|()| still())
         };
-        send_state(voice)?;
-        // Only now does the peer have the definition that it would start.
-        check_ready_to_move(
-            &self.settings,
-            &self.board,
-            &self.peers,
-            resource,
-            stop,
-            voice,
-        )?;
+        let refused = || format!("{name} was not moved to {}", self.settings.peer_name());
         let mut forwarded = ForwardedPause::new(&self.settings, &self.board);
         forwarded.on_peer(&self.peers, Some(name), &refused(), voice)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
@@ -284,10 +311,15 @@ impl Mover {
             }
             .run(resource, timeout, voice, still);
         }
+        // Somebody may have started it during the checks.
+        let request = match prepared.was_off {
+            true => Stop::KeptOff,
+            false => stop,
+        };
         // Dropped at the end of this function: if the order failed, the guest then starts again.
-        let _stopped = stop_guest(&self.settings, &self.board, resource, stop, voice)?;
+        let _stopped = stop_guest(&self.settings, &self.board, resource, request, voice)?;
         // Again, for what the guest wrote while it shut down. A migration carries that itself.
-        send_state(voice)?;
+        send_state(prepared.transfer.as_ref(), stop, voice)?;
         still()?;
         let handed = hand_over(
             &self.settings,
@@ -300,6 +332,14 @@ impl Mover {
         )?;
         see_successor_serve(&self.settings, &self.board, resource, &handed)
     }
+}
+
+fn send_state(
+    transfer: Option<&Transfer<'_>>,
+    stop: Stop,
+    voice: &mut Voice<'_>,
+) -> Result<(), ErrorReport> {
+    transfer.map_or(Ok(()), |transfer| transfer.before_move(stop, voice))
 }
 
 /// Turns a move of a held resource into `primary` on the node it goes to: an operator demoted the Primary, so
@@ -374,7 +414,7 @@ pub(crate) fn node_that_moves(
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
 fn who_serves(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
-    board.wait(NEWS_PATIENCE, |board| {
+    board.wait(wait::scaled(NEWS_PATIENCE), |board| {
         let shard = board.shard_state(resource.id());
         if shard.is_some_and(|it| it.engine.role == Role::Primary) {
             return Some(settings.node());
@@ -427,7 +467,6 @@ fn check_movable(
     settings: &Settings,
     board: &Board,
     quorum: &QuorumHandle,
-    peers: &PeerClient,
     resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
@@ -436,7 +475,7 @@ fn check_movable(
     }
     // A peer that the view leaves out only for a moment is waited for while the guest still runs.
     quorum.tell(Input::PeerNeeded(resource.id()));
-    let patience = RETURN_PATIENCE.min(timeout / LEAVE_SHARE);
+    let patience = (Timeout::Peer + Timeout::Peer).min(timeout / LEAVE_SHARE);
     board.wait(patience, |board| {
         let controller = board.controller_state(resource.id());
         let blocker = controller.and_then(|it| it.move_blocker);
@@ -451,7 +490,7 @@ fn check_movable(
         return Ok(());
     }
     if !why.move_blockers.iter().any(hopeless) {
-        return check_guest_follows(settings, board, peers, resource);
+        return check_all_mirrored(settings, board, resource);
     }
     let refusal = OrderRefusal::Blocked {
         blockers: why.move_blockers,
@@ -464,12 +503,10 @@ fn check_movable(
     ))
 }
 
-/// Refuses to move a guest if the other host lacks data that it wrote last, and to stop a running one if the other
-/// host could not start it. If that host does not answer now, the move goes on: it may answer when it matters.
-fn check_guest_follows(
+/// Refuses to move a guest if the other host lacks data that it wrote last.
+fn check_all_mirrored(
     settings: &Settings,
     board: &Board,
-    peers: &PeerClient,
     resource: &ResourceConfig,
 ) -> Result<(), ErrorReport> {
     let (runs, left_out) = board.read(|board| {
@@ -499,85 +536,7 @@ fn check_guest_follows(
                  then: twinadm start {name}"
             )));
     }
-    if !runs {
-        return Ok(());
-    }
-    if guest.service.is_some() {
-        return check_service_follows(board, peers, name, [here, there]);
-    }
-    let Some(said) = guest_that_cannot_follow(board, peers, name) else {
-        return Ok(());
-    };
-    let what =
-        format!("{name} stays on {here}: its guest {domain} could not be started on {there}");
-    if let Some(qemu) = &guest.qemu {
-        return Err(cannot_start_qemu(qemu, what, [here, there])
-            .next(format!("or move it while it is off: twinadm stop {name}")));
-    }
-    let silent = || "libvirt there does not know it, or does not answer".to_owned();
-    let (to_room, obstacle) = (said.step_to_room(there), said.obstacle());
-    let why = said.why.unwrap_or_else(silent);
-    if let Some(step) = to_room {
-        return Err(ErrorReport::new(ErrorId::GuestStays, what, why)
-            .next(step)
-            .next(format!("or move it while it is off: twinadm stop {name}")));
-    }
-    if obstacle == Some(GuestObstacle::NewerDataElsewhere) {
-        // That was so a moment ago, and is over.
-        return Err(ErrorReport::new(ErrorId::GuestStays, what, why).next(format!(
-            "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"
-        )));
-    }
-    let domain = quoted(domain);
-    Err(ErrorReport::new(ErrorId::GuestStays, what, why)
-        .next(format!("on {there}: virsh domstate {domain}"))
-        .next(format!(
-            "to define it there, on {here}: twinadm guest protect {domain}"
-        ))
-        .next(format!("or move it while it is off: twinadm stop {name}")))
-}
-
-/// Refuses to stop a service that the other host could not start, or does not know.
-fn check_service_follows(
-    board: &Board,
-    peers: &PeerClient,
-    name: &str,
-    [here, there]: [&str; 2],
-) -> Result<(), ErrorReport> {
-    let what = format!("{name} stays on {here}: its service could not be started on {there}");
-    let report = |why| ErrorReport::new(ErrorId::GuestStays, what, why);
-    let mut theirs = peers
-        .peer_status(Some(name))
-        .into_iter()
-        .flat_map(|it| it.resources);
-    if theirs.any(|it| it.name == name && !it.guest.is_some_and(|it| it.service)) {
-        let why = format!("{there} has no [resource.{name}.service] in force");
-        let next = format!("upgrade twinblk on {there} if it is older, then: twinadm apply");
-        return Err(report(why).next(next));
-    }
-    guest_that_cannot_follow(board, peers, name).map_or(Ok(()), |said| {
-        let why = said.why.unwrap_or_else(|| "its log says why".to_owned());
-        Err(report(why).next(format!("fix that on {there}")))
-    })
-}
-
-/// The peer's status of the guest, if it could not start it. Its last check may be older than a `virsh define`; the
-/// question makes it check again, which is waited for.
-fn guest_that_cannot_follow(board: &Board, peers: &PeerClient, name: &str) -> Option<GuestStatus> {
-    let ask = || {
-        let mut resources = peers.peer_status(Some(name))?.resources.into_iter();
-        resources.find(|it| it.name == name)?.guest
-    };
-    let deadline = clock::now().plus(RECHECK_TIMEOUT);
-    let mut guest = ask()?;
-    while guest.can_start == Some(false) {
-        if guest.lacks_memory_bytes.is_some() || clock::now() >= deadline {
-            return Some(guest);
-        }
-        board.wait(RECHECK_INTERVAL, |_| None::<()>);
-        guest = ask().unwrap_or(guest);
-    }
-    None
+    Ok(())
 }
 
 /// Has a guest that could not be started here checked again, because the other node asks about its resource.
@@ -628,15 +587,6 @@ pub(crate) fn clients_left_behind(
     (!clients.is_empty()).then(|| client_names(&clients))
 }
 
-fn drained_meanwhile(settings: &Settings, resource: &ResourceConfig, to: &str) -> ErrorReport {
-    let name = &resource.name;
-    let what = format!("{name} stays on {}", settings.name());
-    let why = format!("{to} was drained while this command was waiting");
-    ErrorReport::new(ErrorId::NotDrained, what, why)
-        .next(format!("unless it is rebooting: twinadm node resume {to}"))
-        .next(format!("or move it there anyway: twinadm move {name} {to}"))
-}
-
 /// Has the other node take the resource, whose guest does not run here.
 pub(crate) fn hand_over(
     settings: &Settings,
@@ -682,7 +632,7 @@ pub(crate) fn see_successor_serve(
     if ended.already {
         return done(false, format!("{name} is Primary on {to} already"));
     }
-    let serves = board.wait_engine(resource, SERVES_PATIENCE, |it| {
+    let serves = board.wait_engine(resource, Timeout::Brief.get(), |it| {
         it.peer_role == Role::Primary
     }) || peer_claim(board, resource).is_some_and(|claim| claim.active);
     // Operators move a resource to choose the other copy. One who did not intend that should know.
@@ -703,14 +653,6 @@ pub(crate) fn see_successor_serve(
             Err(report.next(format!("twinadm status {name} --node {to}")))
         }
     }
-}
-
-/// Why a guest without libvirt cannot follow from the node `here` to `there`.
-fn cannot_start_qemu(qemu: &QemuConfig, what: String, [here, there]: [&str; 2]) -> ErrorReport {
-    let program = qemu.program.display();
-    let why = format!("{program} is not there, or its QEMU does not answer");
-    ErrorReport::new(ErrorId::GuestStays, what, why)
-        .next(format!("on {there}, provide {program} as on {here}"))
 }
 
 /// The end of a message about a move: that these guests were shut down for it, and are off. Their volumes are served on

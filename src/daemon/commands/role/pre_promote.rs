@@ -5,7 +5,6 @@
 //! delays a promotion, and prevents none.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Status, Verb};
 use replicator::types::{ResourceId, Role};
@@ -27,13 +26,11 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::promotion::consent::{Occasion, Question, Reply};
 use twinblk_control::controller::{Blocker, Input};
 use twinblk_host::config::ResourceConfig;
-use twinblk_host::rpc;
+use twinblk_host::rpc::RpcError;
+use twinblk_host::{rpc, wait};
 
 /// Name of its file.
 const NAME: &str = PRE_PROMOTE;
-
-/// How long it may run. No node serves meanwhile, and guests wait half a minute for their disks.
-const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Most calls at a time for the controller. A host that takes 200 resources over has guests to start, too.
 const RUNNING_MAX: usize = 8;
@@ -190,33 +187,31 @@ pub(crate) fn pre_promote(
         )))
 }
 
-/// Refuses a move if the hook of the other node does. If that node is not asked or does not answer, its controller
-/// asks at the handover, and after a refusal this node serves again.
-pub(crate) fn check_peer_agrees(
+/// Asks the peer's hook about a move. If that was not asked or has not answered, its controller asks at the handover,
+/// and after a refusal this node serves again.
+pub(super) fn ask_peer_hook(
     settings: &Settings,
     board: &Board,
     peers: &PeerClient,
     resource: &ResourceConfig,
     voice: &mut Voice<'_>,
-) -> Result<(), ErrorReport> {
+) -> Result<(), RpcError> {
     // Sites without the hook send no message for this.
     let may_ask = |board: &BoardState| board.hooks.may_ask();
-    if !board.read(may_ask) || !board.engine(resource, |it| it.role == Role::Primary) {
+    if !board.read(may_ask) || !board.engine(resource, |engine| engine.role == Role::Primary) {
         return Ok(());
     }
-    let (name, peer) = (&resource.name, settings.peer());
-    let to = settings.node_name(peer);
+    let (name, to) = (&resource.name, settings.peer_name());
     voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
     let resource = name.clone();
-    let verb = Verb::PrePromote { resource };
-    match peers.ask(rpc::verb(verb)) {
-        Err(error) if error.is(ErrorId::HookRefused) => Err(error.into()),
-        _ => {
-            // The client counts the time for the next step from the newest line.
-            voice.tell(format!("{name}: {to} does not refuse"));
-            Ok(())
-        }
-    }
+    let (result, answer) = match peers.ask(rpc::verb(Verb::PrePromote { resource })) {
+        Ok(_) | Err(RpcError::Older(_)) => ("does not refuse", Ok(())),
+        Err(error) if error.is(ErrorId::HookRefused) => return Err(error),
+        Err(error) => ("has not said whether its hook agrees", Err(error)),
+    };
+    // The client counts the time for the next step from the newest line.
+    voice.tell(format!("{name}: {to} {result}"));
+    answer
 }
 
 /// Has the controller carry out the next order for the resource without asking.
@@ -264,7 +259,7 @@ fn refusal(
         resource: Some(&resource),
         reason,
     };
-    let words = match ask_hook(settings, subject, status, PATIENCE) {
+    let words = match ask_hook(settings, subject, status, wait::fixed::PRE_PROMOTE_HOOK) {
         Said::No(words) => words,
         Said::Yes => {
             tracing::info!(resource, "the hook {NAME} agrees ({reason})");

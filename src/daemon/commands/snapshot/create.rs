@@ -18,6 +18,7 @@ use replicator::io::clock;
 use replicator::types::{NodeId, Role};
 
 use super::{Subject, freeze, generations, up_to_date};
+use crate::daemon::commands::guest::probe::probe;
 use crate::daemon::commands::guest::settle::settle;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::resource::suspend_io::{
@@ -43,6 +44,7 @@ pub(super) fn create(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let voice = &mut Voice::new(answers);
+    probe(it.settings, it.board, it.resource, voice);
     settle(it.board, it.resource, Action::Snapshot, voice);
     if !it.snapshots.begin_taking(it.resource.id()) {
         let why = "another one is being taken";

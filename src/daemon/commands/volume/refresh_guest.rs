@@ -10,6 +10,7 @@ use replicator::io::clock;
 use replicator::types::{BlockCount, VolumeId};
 
 use super::resize::snapshot_of;
+use crate::daemon::commands::guest::probe::probe;
 use crate::daemon::commands::guest::settle::settle;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
@@ -41,6 +42,7 @@ pub(crate) fn refresh_guest(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let (name, row) = (&resource.name, resource.row());
+    probe(settings, board, resource, &mut Voice::new(answers));
     settle(board, resource, Action::Resize, &mut Voice::new(answers));
     let process = || {
         board.read(|board| {

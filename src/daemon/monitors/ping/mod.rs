@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use replicator::admin::PingStatus;
 use replicator::io::clock;
 use replicator::types::Instant;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -19,7 +18,7 @@ use super::scheduler::Monitor;
 use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::settings::Settings;
 use echo::{Echo, Token};
-use twinblk_control::controller::placement::reach::{ROUND, Seen, Target};
+use twinblk_control::controller::placement::reach::{ROUND, Target};
 
 /// Pings all addresses once in each round.
 pub(crate) struct PingMonitor {
@@ -170,22 +169,10 @@ impl Watch {
     }
 }
 
-/// The results of another node. Addresses that this node does not ping are not compared anyway.
-pub(crate) fn heard(said: &[PingStatus]) -> Vec<Seen> {
-    let seen = |it: &PingStatus| {
-        Some(Seen {
-            address: it.address.parse().ok()?,
-            reached: it.reached,
-            steady: Duration::try_from_secs_f64(it.seconds).ok()?,
-            answered: true,
-        })
-    };
-    said.iter().filter_map(seen).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::daemon::commands::role::destination::heard;
     use crate::daemon::report::status::cluster::ping_status;
 
     /// This host's own address answers, and nothing may be sent to a broadcast address. Skipped if neither kind of

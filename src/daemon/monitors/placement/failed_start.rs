@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Response, Status};
+use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::time::earliest;
 use replicator::types::{Instant, ResourceId};
@@ -15,6 +15,7 @@ use super::{Placer, facts};
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::peer::view::PeerView;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
@@ -26,6 +27,7 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::ShardSnapshot;
 use twinblk_control::controller::placement::{Facts, Placement, Wish};
 use twinblk_control::guests::{Attempt, Obstacle, PeerSays, SETTLED, Stop, Trial, WayBack};
+use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 
@@ -110,15 +112,21 @@ impl Placer<'_> {
             "going back to {peer}: its {noun} {domain} does not start on {here}: {why}"
         );
         // Somebody may have fixed the cause, and be starting the guest right now.
-        let outcome = self.move_over(Stop::KeptOff, resource, placement, |placement| {
-            check_still_off(
-                self.settings,
-                self.board,
-                self.placement_file,
-                resource,
-                placement,
-            )
-        });
+        let outcome = self.move_over(
+            Reason::FailedStart,
+            Stop::KeptOff,
+            resource,
+            placement,
+            |placement| {
+                check_still_off(
+                    self.settings,
+                    self.board,
+                    self.placement_file,
+                    resource,
+                    placement,
+                )
+            },
+        );
         let text = match &outcome {
             Ok(Response::Done { message, .. }) => {
                 format!("{message}, since {domain} did not start on {here}: {why}")
@@ -211,9 +219,11 @@ fn obstacle(
         ..way.clone()
     };
     if alone.obstacle().is_none() && seen.said.as_ref().is_none_or(is_due) {
-        let status = peers.peer_status(Some(&resource.name));
-        let peer = settings.peer_name();
-        let says = status.map_or(PeerSays::Nothing, |it| says(&it, peer));
+        let says = says(
+            &peers.view(Some(&resource.name)),
+            &resource.name,
+            settings.peer_name(),
+        );
         seen.said = Some((clock::now(), says));
     }
     let peer = said(seen).unwrap_or(PeerSays::Nothing);
@@ -367,9 +377,11 @@ fn is_used(board: &BoardState, resource: &ResourceConfig) -> bool {
 }
 
 /// The answer of the other node, named `peer`, according to its status of this one resource.
-fn says(status: &Status, peer: &str) -> PeerSays {
-    let resource = status.resources.first();
-    let Some(guest) = resource.and_then(|it| it.guest.as_ref()) else {
+fn says(view: &PeerView, resource: &str, peer: &str) -> PeerSays {
+    let Ok(status) = view.status() else {
+        return PeerSays::Nothing;
+    };
+    let Some(guest) = view.guest(resource) else {
         return PeerSays::Declines(format!(
             "{peer} has no [guest] or [service] for it in its files"
         ));

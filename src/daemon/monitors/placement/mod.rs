@@ -3,7 +3,6 @@
 //! It decides nothing: [`Placement`] judges facts from the board, and what it wishes is ordered as an operator
 //! would order `move`. While a pass hangs, nothing goes back.
 
-mod failback;
 mod failed_start;
 mod network_loss;
 pub(crate) mod newer_there;
@@ -16,18 +15,17 @@ use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::engine::{Equality, Snapshot};
 use replicator::io::clock;
 
-use super::ping;
 use super::scheduler::Monitor;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
-use crate::daemon::commands::role::manual_placement::{reached, wish_of};
+use crate::daemon::commands::role::destination::Destination;
+use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::os::log::message_ids;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
-use crate::daemon::report::placement;
 use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::state::board::{
     Board, BoardState, GuestShown, PlacementShown, Publisher, ResourceBoard, subject,
@@ -40,13 +38,13 @@ use crate::daemon::state::shard_snapshot::NbdClient;
 use failed_start::Trials;
 use network_loss::Loss;
 use relocation::Relocation;
-use twinblk_control::controller::placement::reach::may_go_back;
 use twinblk_control::controller::placement::{
-    Away, Busy, Clocks, Ended, Facts, Placement, PlacementState,
+    Busy, Clocks, Ended, Facts, Placement, PlacementState,
 };
 use twinblk_control::guests::Stop;
 use twinblk_control::guests::condition::{Action, Condition, Transfer, Treatment, treatment};
 use twinblk_control::policy::operations::exclusion::pins_primary;
+use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 
 /// How often to check whether a resource may go back.
@@ -172,7 +170,7 @@ impl Placer<'_> {
         if is_exiting(self.board, resource) {
             return;
         }
-        let away = ask_whether_away(self.settings, self.board, self.peers, resource);
+        let away = Destination::new(self.mover, Reason::Failback, resource).away();
         placement.note_peer(id, away, clock::now());
         if away.is_some() {
             return;
@@ -185,11 +183,10 @@ impl Placer<'_> {
         );
         // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
         let stop = migrate_or(self.settings, self.board, Stop::Wished, resource);
-        let outcome = self.move_over(stop, resource, placement, |placement| {
+        let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
             check_still_due(
                 self.settings,
                 self.board,
-                self.peers,
                 self.placement_file,
                 name,
                 placement,
@@ -214,13 +211,13 @@ impl Placer<'_> {
     /// asked right before the step that cannot be undone. From then on the move counts, whatever its result.
     fn move_over(
         &self,
+        reason: Reason,
         stop: Stop,
         resource: &ResourceConfig,
         placement: &mut Placement,
         still: impl FnOnce(&mut Placement) -> Result<(), ErrorReport>,
     ) -> Outcome {
         let (id, name) = (resource.id(), &resource.name);
-        let peer = self.settings.peer_name();
         let mut counted = false;
         let mut nobody = Nobody;
         let mut voice = Voice::new(&mut nobody);
@@ -228,7 +225,7 @@ impl Placer<'_> {
         self.publisher.publish(|step| *step.moves() = Some(id));
         let outcome = self
             .mover
-            .move_stopping(stop, resource, peer, None, &mut voice, || {
+            .move_stopping(reason, stop, resource, None, &mut voice, || {
                 still(placement)?;
                 let clocks = clocks();
                 counted = placement.begin(id, clocks);
@@ -361,11 +358,10 @@ fn mend_clock(
 }
 
 /// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop, and
-/// operators may have given orders meanwhile, here or there.
+/// operators may have given orders meanwhile.
 fn check_still_due(
     settings: &Settings,
     board: &Board,
-    peers: &PeerClient,
     placement_file: &PlacementFile,
     name: &str,
     placement: &mut Placement,
@@ -377,8 +373,6 @@ fn check_still_due(
     let Some(resource) = settings.resources().named(name) else {
         return stays("it is no longer configured".to_owned());
     };
-    let away = ask_whether_away(settings, board, peers, &resource);
-    placement.note_peer(resource.id(), away, clock::now());
     let state = state_of(
         settings,
         board,
@@ -391,44 +385,13 @@ fn check_still_due(
     if board.read(|board| board.stopping) {
         return stays("the daemon is stopping".to_owned());
     }
-    match (away, state) {
-        (None, PlacementState::Due) => Ok(()),
-        (_, state) => stays(format!(
+    match state {
+        PlacementState::Due => Ok(()),
+        state => stays(format!(
             "the situation changed while the move was being prepared: {}",
             state.word()
         )),
     }
-}
-
-/// Asks the peer, which is preferred, why it does not want the resource; `None` if it does. Only the peer knows
-/// its operators' orders and its own file.
-fn ask_whether_away(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    resource: &ResourceConfig,
-) -> Option<Away> {
-    let target = settings.peer_name();
-    let Some(status) = peers.peer_status(Some(&resource.name)) else {
-        return Some(Away::Unknown);
-    };
-    let shown = status.resources.first();
-    let said = failback::Said {
-        standby: status.cluster.standby,
-        maintenance: status.cluster.maintenance || status.cluster.frozen,
-        prefer: shown.and_then(|it| it.prefer.as_deref()),
-        place: shown.and_then(|it| it.placement.as_ref()),
-        reaches_less: !may_go_back(
-            &reached(board),
-            &ping::heard(&status.cluster.ping),
-            resource.hold_down,
-        ),
-    };
-    failback::away(
-        &said,
-        target,
-        &placement::wish_text(&wish_of(settings, resource)),
-    )
 }
 
 /// Whether an operator chose this node although the other one is preferred, or may have.

@@ -4,31 +4,29 @@
 //! other host is better off, [`Placement::may_leave`] which resource may go. Resources move one after the other, but
 //! their guests shut down at the same time, since that may take a minute.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, GuestStatus, Response, Status};
+use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Instant, ResourceId};
 
 use super::{Placer, clocks, count_idle_clients, facts_of};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
+use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};
-use crate::daemon::commands::role::pre_promote::check_peer_agrees;
-use crate::daemon::monitors::ping;
 use crate::daemon::os::log::message_ids;
-use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::progress::{Nobody, Voice};
 use crate::daemon::state::board::Board;
-use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::replicas::serves;
-use crate::daemon::state::settings::Settings;
-use twinblk_control::controller::placement::reach::{is_reason_to_leave, lost};
+use twinblk_control::controller::placement::reach::lost;
 use twinblk_control::controller::placement::{Ended, Placement};
 use twinblk_control::guests::Stop;
+use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::ResourceConfig;
 
 /// How often the peer is asked what it reaches, while this node does not reach everything.
@@ -49,12 +47,21 @@ pub(super) struct Loss {
     left: BTreeSet<ResourceId>,
     /// Resources that leave as soon as their guests are off.
     going: BTreeMap<ResourceId, Going>,
+    /// Resources whose move was refused before their guests were asked, and the id of that error.
+    refused: BTreeMap<ResourceId, String>,
 }
 
 impl Loss {
     /// Whether guests were asked to shut down, and their resources have not left yet.
     pub(super) fn is_leaving(&self) -> bool {
         !self.going.is_empty()
+    }
+
+    fn reason(&self, id: ResourceId) -> Reason {
+        match self.left.contains(&id) {
+            true => Reason::NetworkLossAgain,
+            false => Reason::NetworkLoss,
+        }
     }
 }
 
@@ -72,6 +79,7 @@ impl Placer<'_> {
         let is_lost = || reached(self.board).iter().any(lost);
         if !is_lost() {
             loss.left.clear();
+            loss.refused.clear();
             let all: Vec<_> = loss.going.keys().copied().collect();
             give_up(&mut loss.going, &all, placement);
             return;
@@ -82,42 +90,17 @@ impl Placer<'_> {
         let stay = loss.going.iter().filter(|(id, going)| {
             let resource = resources.iter().find(|it| it.id() == **id);
             let hangs = now >= going.until && !going.stopped.is_over();
-            hangs
-                || !resource.is_some_and(|it| {
-                    may_leave(
-                        self.settings,
-                        self.board,
-                        self.placement_file,
-                        it,
-                        placement,
-                        true,
-                    )
-                })
+            hangs || !resource.is_some_and(|it| self.may_leave(it, placement, true))
         });
         let stay: Vec<_> = stay.map(|(id, _)| *id).collect();
         give_up(&mut loss.going, &stay, placement);
-        let_more_go(
-            self.settings,
-            self.board,
-            self.peers,
-            self.placement_file,
-            &resources,
-            placement,
-            loss,
-        );
+        self.let_more_go(&resources, placement, loss);
         for resource in &resources {
             let going = loss.going.get(&resource.id());
             // Each move takes a second or more, and the peer may fail meanwhile.
             if going.is_some_and(|it| it.stopped.is_over())
                 && is_lost()
-                && may_leave(
-                    self.settings,
-                    self.board,
-                    self.placement_file,
-                    resource,
-                    placement,
-                    true,
-                )
+                && self.may_leave(resource, placement, true)
                 && self.leave(resource, placement, loss)
             {
                 loss.left.insert(resource.id());
@@ -125,98 +108,60 @@ impl Placer<'_> {
         }
     }
 
-    /// Moves the resource to the peer. Returns whether it left.
-    fn leave(&self, resource: &ResourceConfig, placement: &mut Placement, loss: &mut Loss) -> bool {
-        let (id, name) = (resource.id(), &resource.name);
-        let peer = self.settings.peer_name();
-        let here = self.settings.name();
-        let addresses = name_lost_addresses(self.board);
-        let message_id = message_ids::PLACEMENT;
-        let going = loss.going.remove(&id);
-        let outcome = self.move_over(Stop::Asked, resource, placement, |placement| {
-            // By now the move itself keeps the guest off.
-            drop(going);
-            check_still_leaves(
-                self.settings,
-                self.board,
-                self.peers,
-                self.placement_file,
-                name,
-                placement,
-                loss,
-            )
-        });
-        let text = match &outcome {
-            Ok(Response::Done { message, .. }) => {
-                format!("{here} does not reach {addresses}, but {peer} does: {message}")
+    /// Asks the guests of further resources to shut down, in the given order, once their moves have passed all checks.
+    fn let_more_go(
+        &self,
+        resources: &[Arc<ResourceConfig>],
+        placement: &Placement,
+        loss: &mut Loss,
+    ) {
+        // The peer says of each guest only whether it would fit there by itself.
+        let is_limited = self.settings.guest_memory(self.settings.peer()).is_some();
+        let at_once = if is_limited { 1 } else { GOING_MAX };
+        let before = loss.going.len();
+        if before >= at_once
+            || loss
+                .asked
+                .is_some_and(|at| clock::now().since(at) < ASK_EVERY)
+        {
+            return;
+        }
+        let view = OnceCell::new();
+        for resource in resources {
+            let (id, reason) = (resource.id(), loss.reason(resource.id()));
+            // Another refusal may be slow, and must not delay the guests that are off already.
+            let must_wait =
+                loss.going.len() >= at_once || loss.is_leaving() && loss.refused.contains_key(&id);
+            if must_wait
+                || loss.going.contains_key(&id)
+                || !self.may_leave(resource, placement, false)
+            {
+                continue;
             }
-            Ok(_) => return false,
-            Err(report) => {
-                format!(
-                    "not moved to {peer}, which reaches {addresses}, {}: {}",
-                    report.id, report.why
-                )
+            let view = view.get_or_init(|| self.peers.view(None));
+            if Destination::new(self.mover, reason, resource).is_candidate(view) {
+                self.begin_leaving(resource, loss);
             }
-        };
-        tracing::warn!(message_id, resource = name, "{text}");
-        note_history(
-            self.settings,
-            self.history,
-            id,
-            "network",
-            None,
-            Some(here.to_owned()),
-            text,
-        );
-        // A resource has left even if it was not seen to be served there.
-        outcome.is_ok() || !self.board.read(|board| serves(board, resource))
+        }
+        if view.get().is_some() && loss.going.len() == before {
+            loss.asked = Some(clock::now());
+        }
     }
-}
 
-/// Asks the guests of further resources to shut down, in the given order, if the peer takes them.
-fn let_more_go<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
-    peers: &'a PeerClient,
-    placement_file: &'a PlacementFile,
-    resources: &[Arc<ResourceConfig>],
-    placement: &Placement,
-    loss: &mut Loss,
-) {
-    // The peer says of each guest only whether it would fit there by itself.
-    let is_limited = settings.guest_memory(settings.peer()).is_some();
-    let at_once = if is_limited { 1 } else { GOING_MAX };
-    let room = at_once.saturating_sub(loss.going.len());
-    let is_early = loss
-        .asked
-        .is_some_and(|at| clock::now().since(at) < ASK_EVERY);
-    if room == 0 || is_early {
-        return;
-    }
-    let may_leave = |it: &&Arc<ResourceConfig>| {
-        !loss.going.contains_key(&it.id())
-            && may_leave(settings, board, placement_file, it, placement, false)
-    };
-    let mut next: Vec<_> = resources.iter().filter(may_leave).collect();
-    if next.is_empty() {
-        return;
-    }
-    let said = peers.peer_status(None);
-    next.retain(|it| {
-        let said = said.as_deref();
-        said.is_some_and(|said| peer_takes(board, it, said, loss))
-    });
-    // Before any guest is asked to shut down.
-    let agrees = |it: &&Arc<ResourceConfig>| {
-        check_peer_agrees(settings, board, peers, it, &mut Voice::new(&mut Nobody)).is_ok()
-    };
-    let next: Vec<_> = next.into_iter().filter(agrees).take(room).collect();
-    if next.is_empty() {
-        loss.asked = Some(clock::now());
-    }
-    let (here, peer) = (settings.name(), settings.peer_name());
-    let addresses = name_lost_addresses(board);
-    for resource in next {
+    fn begin_leaving(&self, resource: &ResourceConfig, loss: &mut Loss) {
+        let (id, mut nobody) = (resource.id(), Nobody);
+        let voice = &mut Voice::new(&mut nobody);
+        let addresses = name_lost_addresses(self.board);
+        if let Err(report) = self
+            .mover
+            .prepare(loss.reason(id), Stop::Asked, resource, None, voice)
+        {
+            if loss.refused.insert(id, report.id.clone()).as_ref() != Some(&report.id) {
+                self.record(resource, &addresses, Err(&report));
+            }
+            return;
+        }
+        let (here, peer) = (self.settings.name(), self.settings.peer_name());
         tracing::warn!(
             message_id = message_ids::PLACEMENT,
             resource = resource.name,
@@ -224,10 +169,71 @@ fn let_more_go<'a>(
         );
         // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
         let going = Going {
-            stopped: ask_guest(settings, board, resource, Stop::Asked),
+            stopped: ask_guest(self.settings, self.board, resource, Stop::Asked),
             until: clock::now().plus(time_to_stop(resource)),
         };
-        loss.going.insert(resource.id(), going);
+        loss.going.insert(id, going);
+    }
+
+    /// Moves the resource to the peer. Returns whether it left.
+    fn leave(&self, resource: &ResourceConfig, placement: &mut Placement, loss: &mut Loss) -> bool {
+        let addresses = name_lost_addresses(self.board);
+        let (going, reason) = (
+            loss.going.remove(&resource.id()),
+            loss.reason(resource.id()),
+        );
+        let outcome = self.move_over(reason, Stop::Asked, resource, placement, |placement| {
+            // By now the move itself keeps the guest off.
+            drop(going);
+            self.check_still_leaves(&resource.name, placement)
+        });
+        match &outcome {
+            Ok(Response::Done { message, .. }) => self.record(resource, &addresses, Ok(message)),
+            Ok(_) => return false,
+            Err(report) => self.record(resource, &addresses, Err(report)),
+        }
+        // A resource has left even if it was not seen to be served there.
+        outcome.is_ok() || !self.board.read(|board| serves(board, resource))
+    }
+
+    /// Writes the result of a move to the log and the history.
+    fn record(
+        &self,
+        resource: &ResourceConfig,
+        addresses: &str,
+        moved: Result<&str, &ErrorReport>,
+    ) {
+        let (here, peer) = (self.settings.name(), self.settings.peer_name());
+        let text = match moved {
+            Ok(message) => format!("{here} does not reach {addresses}, but {peer} does: {message}"),
+            Err(ErrorReport { id, why, .. }) => {
+                format!("not moved to {peer}, which reaches {addresses}, {id}: {why}")
+            }
+        };
+        let (message_id, id, by) = (message_ids::PLACEMENT, resource.id(), Some(here.to_owned()));
+        tracing::warn!(message_id, resource = resource.name, "{text}");
+        note_history(self.settings, self.history, id, "network", None, by, text);
+    }
+
+    /// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
+    fn may_leave(&self, resource: &ResourceConfig, placement: &Placement, own: bool) -> bool {
+        let mut facts = facts_of(self.board, self.placement_file, resource, own);
+        count_idle_clients(self.settings, self.board, resource, &mut facts);
+        let wish = wish_of(self.settings, resource);
+        placement.may_leave(resource.id(), &wish, &facts, clocks())
+    }
+
+    /// Checks again right before the step that cannot be undone: operators may have given orders meanwhile.
+    fn check_still_leaves(&self, name: &str, placement: &Placement) -> Result<(), ErrorReport> {
+        let resource = self.settings.resources().named(name);
+        if resource.is_some_and(|resource| self.may_leave(&resource, placement, true))
+            && !self.board.read(|board| board.stopping)
+        {
+            return Ok(());
+        }
+        let what = format!("{name} stays on {}", self.settings.name());
+        let why = "the situation changed while the move was being prepared";
+        Err(ErrorReport::new(ErrorId::Busy, what, why))
     }
 }
 
@@ -239,63 +245,6 @@ fn name_lost_addresses(board: &Board) -> String {
     addresses.join(", ")
 }
 
-/// Whether the resource may be moved away. `own`: a move under way asks this, and its own effects do not count.
-fn may_leave(
-    settings: &Settings,
-    board: &Board,
-    placement_file: &PlacementFile,
-    resource: &ResourceConfig,
-    placement: &Placement,
-    own: bool,
-) -> bool {
-    let mut facts = facts_of(board, placement_file, resource, own);
-    count_idle_clients(settings, board, resource, &mut facts);
-    placement.may_leave(
-        resource.id(),
-        &wish_of(settings, resource),
-        &facts,
-        clocks(),
-    )
-}
-
-/// Whether the peer reaches more than this node now, and would take the resource.
-fn peer_takes(board: &Board, resource: &ResourceConfig, said: &Status, loss: &Loss) -> bool {
-    let cluster = &said.cluster;
-    let is_away = cluster.standby || cluster.maintenance || cluster.frozen;
-    let shown = said.resources.iter().find(|it| it.name == resource.name);
-    let has_left = loss.left.contains(&resource.id());
-    let starts = |it: &GuestStatus| may_start(it, has_left);
-    let takes_guest =
-        resource.guest.is_none() || shown.and_then(|it| it.guest.as_ref()).is_some_and(starts);
-    !is_away && takes_guest && is_reason_to_leave(&reached(board), &ping::heard(&cluster.ping))
-}
-
-/// Checks again right before the step that cannot be undone. A guest may have taken a minute to stop: the
-/// network may be back, and operators may have given orders meanwhile, here or there.
-fn check_still_leaves(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    placement_file: &PlacementFile,
-    name: &str,
-    placement: &Placement,
-    loss: &Loss,
-) -> Result<(), ErrorReport> {
-    let resource = settings.resources().named(name);
-    let still = resource.is_some_and(|it| {
-        let said = peers.peer_status(Some(name));
-        may_leave(settings, board, placement_file, &it, placement, true)
-            && said.is_some_and(|said| peer_takes(board, &it, &said, loss))
-            && !board.read(|board| board.stopping)
-    });
-    if still {
-        return Ok(());
-    }
-    let what = format!("{name} stays on {}", settings.name());
-    let why = "the situation changed while the move was being prepared";
-    Err(ErrorReport::new(ErrorId::Busy, what, why))
-}
-
 /// Lets the resources `stay` after all. Their guests were asked to shut down for nothing, so they are not asked again
 /// at once: a bad cable may lose and find the network all day. But one that still shuts down may leave.
 fn give_up<T>(going: &mut BTreeMap<ResourceId, T>, stay: &[ResourceId], placement: &mut Placement) {
@@ -303,12 +252,6 @@ fn give_up<T>(going: &mut BTreeMap<ResourceId, T>, stay: &[ResourceId], placemen
         going.remove(id);
         placement.end(*id, Ended::Asked { counts: false }, clocks());
     }
-}
-
-/// Whether the guest may start on the peer. One that failed to start there weeks ago is tried again: where nobody
-/// reaches it, it has little to lose. `has_left`: the resource was moved there since the network was lost.
-fn may_start(there: &GuestStatus, has_left: bool) -> bool {
-    there.can_start == Some(true) && !(has_left && there.failed.is_some())
 }
 
 #[cfg(test)]
@@ -350,32 +293,5 @@ mod tests {
         assert!(!may_leave(&placement, web));
         placement.note_late(web, true, clock::now());
         assert!(may_leave(&placement, web), "it shut down all the same");
-    }
-
-    /// Story: a host lost its uplink, and the other one lacks the guest's bridge. The guest went there and back
-    /// three times within minutes.
-    #[test]
-    fn a_guest_that_came_back_is_not_sent_there_again_before_the_network_is_whole() {
-        let there = |can_start, failed: Option<&str>| GuestStatus {
-            domain: "web".to_owned(),
-            program: None,
-            node: None,
-            state: "unknown".to_owned(),
-            why: None,
-            freezer: None,
-            pid: None,
-            can_start: Some(can_start),
-            lacks_memory_bytes: None,
-            failed: failed.map(str::to_owned),
-            takes_back: None,
-            goes_back: None,
-            ..GuestStatus::default()
-        };
-        let failed = there(true, Some("no br7"));
-        assert!(may_start(&failed, false), "that was weeks ago");
-        assert!(!may_start(&failed, true));
-        // It ran there, and came back for another reason.
-        assert!(may_start(&there(true, None), true));
-        assert!(!may_start(&there(false, None), false));
     }
 }

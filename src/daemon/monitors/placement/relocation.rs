@@ -7,29 +7,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Response, Status};
+use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
 use replicator::types::{Failback, Instant, ResourceId, Role};
 
 use super::{Placer, clocks, facts};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::stop::has_guest;
-use crate::daemon::commands::role::manual_placement::{reached, wish_of};
-use crate::daemon::monitors::ping;
+use crate::daemon::commands::role::destination::Destination;
+use crate::daemon::commands::role::manual_placement::wish_of;
+use crate::daemon::peer::view::PeerView;
 use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::guest_rules::{Departure, RulesBoard};
-use crate::daemon::state::readiness::migration_blockers;
 use crate::daemon::state::replicas::serves;
 use twinblk_control::controller::placement::Placement;
-use twinblk_control::controller::placement::reach::may_go_back;
 use twinblk_control::guests::Stop;
+use twinblk_control::policy::reception::Reason;
 use twinblk_control::policy::workloads::{Member, Separation, separate};
 use twinblk_host::config::{ResourceConfig, Workloads};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-
-/// Longest hold-down for a host that has shut down in order.
-const RETURN_HOLD_DOWN: Duration = Duration::from_secs(30);
 
 /// How long after its start a daemon asks for its guests back. Later, a move would surprise.
 const RETURN_WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
@@ -52,7 +49,7 @@ impl Placer<'_> {
         let is_late = now.since(*state.started.get_or_insert(now)) > RETURN_WITHIN;
         let all = self.settings.resources().all();
         let workloads = Workloads::of(all.iter().map(|it| &**it));
-        let peer = LazyCell::new(|| self.peers.peer_status(None));
+        let peer = LazyCell::new(|| self.peers.view(None));
         for resource in &all {
             let Some(guest) = &resource.guest else {
                 continue;
@@ -67,12 +64,7 @@ impl Placer<'_> {
                 self.runs_here(resource) && partners.iter().any(|it| self.runs_here(it));
             let separation = is_crowded.then(|| {
                 let plan = since.and_then(|_| {
-                    self.separation(
-                        &all,
-                        &workloads.sides(&guest.domain)?,
-                        resource,
-                        peer.as_deref()?,
-                    )
+                    self.separation(&all, &workloads.sides(&guest.domain)?, resource, &peer)
                 });
                 plan.unwrap_or(Separation::AwaitsPeer)
             });
@@ -86,27 +78,23 @@ impl Placer<'_> {
             if separation != Some(Separation::Moves) && state.unwanted.get(&id) == Some(&since) {
                 continue;
             }
-            let Some(status) = peer.as_deref() else {
+            if peer.status().is_err() {
                 continue;
-            };
-            let (reason, hold_down) = if self.is_wanted_back(resource, status) {
-                (
-                    "it ran there before a shutdown",
-                    resource.hold_down.min(RETURN_HOLD_DOWN),
-                )
+            }
+            let reason = if self.is_wanted_back(resource, &peer) {
+                Reason::Return
             } else if separation == Some(Separation::Moves) {
-                (
-                    "`apart-from` separates it from a guest here",
-                    resource.hold_down,
-                )
+                Reason::Separation
             } else {
                 state.unwanted.insert(id, since);
                 continue;
             };
-            let is_ready = now.since(since) >= hold_down && self.takes(resource, status, hold_down);
+            let destination = Destination::new(self.mover, reason, resource);
+            let is_ready =
+                now.since(since) >= destination.hold_down() && destination.is_candidate(&peer);
             if is_ready && self.may_relocate(resource, placement) {
                 // What is known about the others is old after a move.
-                return self.send_over(resource, placement, reason, hold_down);
+                return self.send_over(resource, placement, reason);
             }
         }
     }
@@ -147,8 +135,8 @@ impl Placer<'_> {
         }
     }
 
-    fn is_wanted_back(&self, resource: &ResourceConfig, peer: &Status) -> bool {
-        let guest = shown(peer, resource).and_then(|it| it.guest.as_ref());
+    fn is_wanted_back(&self, resource: &ResourceConfig, peer: &PeerView) -> bool {
+        let guest = peer.guest(&resource.name);
         guest.is_some_and(|it| it.wanted_back)
             && resource.prefer != Some(self.settings.node())
             && resource.failback != Failback::Never
@@ -159,12 +147,12 @@ impl Placer<'_> {
         all: &[Arc<ResourceConfig>],
         sides: &BTreeMap<&str, bool>,
         resource: &ResourceConfig,
-        peer: &Status,
+        peer: &PeerView,
     ) -> Option<Separation> {
         let mut group = Vec::new();
         for (name, side) in sides {
             let other = named(all, name)?;
-            let there = shown(peer, other)?;
+            let there = peer.resource(&other.name)?;
             let guest = there.guest.as_ref()?;
             if guest.moved_by_hand || self.rules(other).departure == Some(Departure::ByHand) {
                 return Some(Separation::Overruled);
@@ -200,16 +188,6 @@ impl Placer<'_> {
         separate(&members).get(at).copied()
     }
 
-    /// Whether the peer says that it can run the guest.
-    fn takes(&self, resource: &ResourceConfig, peer: &Status, hold_down: Duration) -> bool {
-        let cluster = &peer.cluster;
-        let guest = shown(peer, resource).and_then(|it| it.guest.as_ref());
-        !(cluster.standby || cluster.maintenance || cluster.frozen)
-            && guest.is_some_and(|it| it.can_start == Some(true) && it.failed.is_none())
-            && migration_blockers(self.board, &resource.name).is_empty()
-            && may_go_back(&reached(self.board), &ping::heard(&cluster.ping), hold_down)
-    }
-
     fn may_relocate(&self, resource: &ResourceConfig, placement: &Placement) -> bool {
         let (id, wish, clocks) = (resource.id(), wish_of(self.settings, resource), clocks());
         let facts = self
@@ -222,19 +200,11 @@ impl Placer<'_> {
             && placement.may_return(id, &wish, &facts, clocks.now)
     }
 
-    fn send_over(
-        &self,
-        resource: &ResourceConfig,
-        placement: &mut Placement,
-        reason: &str,
-        hold_down: Duration,
-    ) {
+    fn send_over(&self, resource: &ResourceConfig, placement: &mut Placement, reason: Reason) {
         let (name, peer) = (&resource.name, self.settings.peer_name());
         let stop = migrate_or(self.settings, self.board, Stop::Wished, resource);
-        let outcome = self.move_over(stop, resource, placement, |_| {
-            let takes = (self.peers.peer_status(Some(name)))
-                .is_some_and(|it| self.takes(resource, &it, hold_down));
-            match takes && !self.board.read(|it| it.automation.keeps_places()) {
+        let outcome = self.move_over(reason, stop, resource, placement, |_| {
+            match !self.board.read(|it| it.automation.keeps_places()) {
                 true => Ok(()),
                 false => Err(ErrorReport::new(
                     ErrorId::Busy,
@@ -243,6 +213,10 @@ impl Placer<'_> {
                 )),
             }
         });
+        let reason = match reason {
+            Reason::Return => "it ran there before a shutdown",
+            _ => "`apart-from` separates it from a guest here",
+        };
         let text = match outcome {
             Ok(Response::Done { message, .. }) => format!("{message}, since {reason}"),
             Ok(_) => return,
@@ -268,8 +242,4 @@ impl Placer<'_> {
 fn named<'a>(all: &'a [Arc<ResourceConfig>], domain: &str) -> Option<&'a ResourceConfig> {
     let mut all = all.iter().map(|it| &**it);
     all.find(|it| it.guest.iter().any(|it| it.domain == domain))
-}
-
-fn shown<'a>(status: &'a Status, resource: &ResourceConfig) -> Option<&'a ResourceStatus> {
-    status.resources.iter().find(|it| it.name == resource.name)
 }

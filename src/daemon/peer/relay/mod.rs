@@ -173,10 +173,6 @@ impl PeerClient {
         PeerView(self.query(self.settings.peer(), rpc::status(resource)))
     }
 
-    pub(crate) fn peer_status(&self, resource: Option<&str>) -> Option<Box<Status>> {
-        self.view(resource).0.ok().map(Box::new)
-    }
-
     /// Sends a request to `other`, on behalf of `asker`.
     pub(crate) fn ask_as<R>(
         &self,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use replicator::admin::OperationKind::{Backup, Resize};
-use replicator::admin::{Code, Command, Verb};
+use replicator::admin::{Code, Command, ErrorReport, Response, Verb};
 use replicator::engine::AdminRequest::Hurry;
 use replicator::types::ViewNumber;
 
@@ -347,6 +347,7 @@ fn a_guest_is_not_blamed_when_libvirt_does_not_answer() {
 
 mod advice {
     use super::super::*;
+    use twinblk_host::config::QemuConfig;
 
     /// Story: one guest has libvirt, and the other one is a script. Each is off after a move.
     #[test]
@@ -367,9 +368,7 @@ mod advice {
             program: "/etc/twinblk/guests/db".into(),
             monitor: "/run/db.qmp".into(),
         };
-        let report = cannot_start_qemu(&qemu, String::new(), ["kvm-a", "kvm-b"]);
-        let step = "on kvm-b, provide /etc/twinblk/guests/db as on kvm-a";
-        assert_eq!(report.next, [step]);
+
         let db = GuestConfig {
             domain: "db".to_owned(),
             qemu: Some(qemu),
@@ -409,4 +408,98 @@ fn a_second_move_does_not_take_the_volume_of_a_guest_that_is_being_migrated() {
         assert!(report.why.contains("another command"), "{report:?}");
     });
     assert!(a.serves("web"));
+}
+
+/// Its status arrives, but not its assessment.
+const LIBVIRT_HANGS: Peer = Peer::Scripted(|command| {
+    let report = ErrorReport::new(Code::LibvirtFailed, "libvirt hangs", "");
+    matches!(command, Command::Readiness(_)).then_some(Response::Error(report))
+});
+
+#[test]
+fn no_guest_is_stopped_for_a_peer_that_has_not_confirmed_that_it_can_run_it() {
+    for (peer, code) in [
+        (Peer::Silent, Code::PeerCannotFollow),
+        (LIBVIRT_HANGS, Code::PeerCannotRunGuest),
+    ] {
+        let (a, b) = pair();
+        b.set(peer);
+        a.run("move web kvm-b").assert_refused(code);
+        assert_undisturbed(&a);
+        a.run("node drain").assert_refused(Code::NotDrained);
+        assert_eq!(a.take_events(), ["kvm-a: order Move data"]);
+    }
+}
+
+#[test]
+fn a_hook_that_was_not_heard_has_not_agreed() {
+    let (a, b) = pair();
+    // A host with the hook expects one on its peer.
+    a.set(Peer::VetoesPromotion);
+    b.set(Peer::Scripted(|command| {
+        let report = ErrorReport::new(Code::DaemonGone, "", "");
+        matches!(command, Command::Verb(Verb::PrePromote { .. })).then_some(Response::Error(report))
+    }));
+    let mut moving = a.spawn("move web kvm-b");
+    moving.progress();
+    assert_eq!(
+        moving.progress(),
+        "web: kvm-b has not said whether its hook agrees"
+    );
+    moving.finish().assert_refused(Code::PeerCannotFollow);
+    assert_undisturbed(&a);
+}
+
+#[test]
+fn a_host_without_its_network_stops_a_guest_only_for_a_peer_that_is_ready() {
+    for (peer, stops) in [
+        (Peer::Healthy, true),
+        (Peer::Older, true),
+        (Peer::Silent, false),
+        (Peer::VetoesPromotion, false),
+        (LIBVIRT_HANGS, false),
+    ] {
+        let (a, b) = pair();
+        b.set(peer);
+        a.set_reaches_gateway(false);
+        b.set_reaches_gateway(true);
+        a.run_placement();
+        let events = a.take_events();
+        assert_eq!(
+            events.contains(&"kvm-a: shut down guest".to_owned()),
+            stops,
+            "{peer:?}: {events:?}"
+        );
+    }
+}
+
+#[test]
+fn a_guest_that_was_just_started_by_hand_counts_as_running() {
+    for (line, code) in [
+        ("move web kvm-b", Code::GuestStays),
+        ("node drain", Code::NotDrained),
+    ] {
+        let (a, b) = pair();
+        a.run("stop web").assert_changed();
+        b.set_guest(Guest::LacksMemory);
+        a.set_guest(Guest::JustStarted);
+        let report = a.run(line).assert_refused(code);
+        assert!(report.why.contains("memory"), "{report:?}");
+        assert!(a.runs_guest() && !b.keeps_guest_off());
+    }
+}
+
+#[test]
+fn a_guest_that_is_started_during_the_checks_is_not_stopped_unchecked() {
+    let (a, _b) = pair();
+    a.run("stop web").assert_changed();
+    a.take_events();
+    let moving = a.during_snapshot("web", || {
+        let mut moving = a.spawn("move web kvm-b");
+        while moving.progress() != "waiting for a snapshot of web" {}
+        a.set_guest(Guest::JustStarted);
+        moving
+    });
+    moving.finish().assert_refused(Code::GuestStays);
+    assert_undisturbed(&a);
 }

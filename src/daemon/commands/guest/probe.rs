@@ -1,0 +1,99 @@
+//! Brings the board up to date about a guest that it shows as off.
+//!
+//! A script runs `virsh start`, and `twinadm move` right after it. The last probe is seconds old, so the move would
+//! neither migrate the guest nor check its destination, and a snapshot would not freeze it.
+
+use std::time::Duration;
+
+use replicator::types::GuestPhase;
+
+use crate::daemon::commands::power::Power;
+use crate::daemon::commands::power::exchange::exchange;
+use crate::daemon::report::progress::Voice;
+use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::power::set_intent;
+use crate::daemon::state::replicas::serves;
+use crate::daemon::state::settings::Settings;
+use crate::daemon::state::workload_handle::WorkloadRequest;
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::{Timeout, Wait};
+
+/// Probes a guest of which no process is known. If the hypervisor does not answer, the board stays as it is.
+pub(crate) fn probe(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    voice: &mut Voice<'_>,
+) {
+    let (id, workloads) = (resource.id(), settings.workloads());
+    let seems_off = board.read(|board| {
+        let guest = &board.known(id).guest;
+        guest.incoming.is_none()
+            && guest
+                .shown
+                .iter()
+                .any(|shown| !shown.here && !shown.is_made)
+    });
+    // Only twinblk starts a service.
+    let Some(guest) = resource
+        .guest
+        .as_ref()
+        .filter(|guest| seems_off && guest.service.is_none())
+    else {
+        return;
+    };
+    // A command that has the turn requests a probe itself.
+    let has_turn = workloads.begin_turn(id, Duration::ZERO);
+    if has_turn {
+        workloads.send(id, WorkloadRequest::Probe);
+    }
+    let is_current = |board: &BoardState| {
+        let mut shown = board.known(id).guest.shown.iter();
+        let is_being_adopted =
+            shown.any(|shown| shown.here && shown.phase() == GuestPhase::Starting);
+        (board.stopping || !board.power.starts.contains(&id) && !is_being_adopted).then_some(())
+    };
+    let answer = Wait::new(Timeout::Query).on(|time| {
+        voice.remind_after(Timeout::Brief.get(), || {
+            format!("checking whether {} runs", guest.domain)
+        });
+        board.wait(time, is_current)
+    });
+    if let Err(cause) = answer.result() {
+        tracing::warn!(
+            resource = resource.name,
+            "its guest was not probed: {cause}"
+        );
+    }
+    if has_turn {
+        workloads.end_turn(id, settings.power());
+    }
+}
+
+/// Before a move: notices a guest that was started past twinblk, and tells the peer that it is no longer stopped.
+pub(crate) fn notice_start(power: Power<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>) {
+    let (settings, board) = (power.settings, power.board);
+    if !board.read(|board| serves(board, resource)) {
+        return;
+    }
+    probe(settings, board, resource, voice);
+    end_stop_if_running(settings, board, resource);
+    if board.read(|board| board.power.has_unheard_start(&resource.name)) {
+        // The monitor repeats this, and a peer that does not answer gets no running guest.
+        exchange(power).ok();
+    }
+}
+
+/// Ends the stop of a workload that somebody has started past twinblk: whatever runs has to fail over.
+pub(crate) fn end_stop_if_running(settings: &Settings, board: &Board, resource: &ResourceConfig) {
+    let (id, name) = (resource.id(), &resource.name);
+    let runs = |board: &BoardState| {
+        board.power.stays_off(name)
+            && !board.power.commands.contains_key(&id)
+            && serves(board, resource)
+            && board.known(id).guest.shown.iter().any(|shown| shown.runs)
+    };
+    if board.read(runs) {
+        set_intent(settings, board, name, false, runs);
+    }
+}

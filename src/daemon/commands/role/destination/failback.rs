@@ -1,0 +1,66 @@
+//! Reads from the preferred node's status whether it wants its resource back.
+//!
+//! Invariant: exactly one answer means yes, and everything that is not understood means no.
+
+use replicator::admin::PlacementStatus;
+
+use twinblk_control::controller::placement::Away;
+
+/// Why the peer does not want the resource; `None` if it does. `is_preferred`: by its own file. `failback` is what the
+/// file here says.
+pub(super) fn away(
+    is_preferred: bool,
+    place: Option<&PlacementStatus>,
+    failback: &str,
+) -> Option<Away> {
+    let same_failback = place.and_then(|place| place.failback.as_deref()) == Some(failback);
+    match place.map(|place| place.word.as_str()) {
+        Some("by-hand") => Some(Away::ByHand),
+        _ if !is_preferred => Some(Away::OtherWish),
+        Some("guest") => Some(Away::Guest),
+        Some("flap-limit") => Some(Away::LeftOften),
+        Some("not-here") if same_failback => None,
+        Some("not-here") => Some(Away::OtherWish),
+        // It believes that it serves, or it is of an older version.
+        _ => Some(Away::Unknown),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(is_preferred: bool, word: &str, failback: &str) -> Option<Away> {
+        let place = PlacementStatus {
+            word: word.to_owned(),
+            text: String::new(),
+            left_seconds: None,
+            failback: Some(failback.to_owned()),
+        };
+        away(is_preferred, Some(&place), "when-synced")
+    }
+
+    #[test]
+    fn both_nodes_must_want_it_and_only_one_word_is_a_yes() {
+        assert_eq!(answer(true, "not-here", "when-synced"), None);
+        assert_eq!(
+            answer(false, "not-here", "when-synced"),
+            Some(Away::OtherWish)
+        );
+        for failback in ["never", "manual", "Sat 02:00", ""] {
+            assert_eq!(answer(true, "not-here", failback), Some(Away::OtherWish));
+        }
+        for (word, wanted) in [
+            ("by-hand", Away::ByHand),
+            ("guest", Away::Guest),
+            ("flap-limit", Away::LeftOften),
+            ("home", Away::Unknown),
+            ("due", Away::Unknown),
+            ("something new", Away::Unknown),
+        ] {
+            assert_eq!(answer(true, word, "when-synced"), Some(wanted), "{word}");
+        }
+        // An older version.
+        assert_eq!(away(true, None, "when-synced"), Some(Away::Unknown));
+    }
+}

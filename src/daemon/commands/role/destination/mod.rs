@@ -1,0 +1,261 @@
+//! Collects the facts for [`may_receive`]: the peer's status, its hook `pre-promote`, and its readiness.
+//!
+//! Invariant: a running workload is stopped only on answers that the peer has given for this move. Somebody may have
+//! undefined the domain there since its last periodic check.
+
+mod failback;
+mod refusal;
+
+use std::time::Duration;
+
+use replicator::admin::{Code, ErrorReport, PingStatus, Problem, ReadinessReport};
+
+use super::manual_placement::{reached, wish_of};
+use super::move_resource::Mover;
+use super::pre_promote::ask_peer_hook;
+use crate::daemon::peer::view::PeerView;
+use crate::daemon::report::placement::wish_text;
+use crate::daemon::report::progress::{Voice, WORTH_TELLING};
+use crate::daemon::state::readiness::migration_blockers;
+use twinblk_control::controller::placement::Away;
+use twinblk_control::controller::placement::reach::{Seen, is_reason_to_leave, may_go_back};
+use twinblk_control::policy::evidence::Fact;
+use twinblk_control::policy::reception::{
+    Load, Objection, PeerFacts, Reason, Requirement, may_receive,
+};
+use twinblk_host::config::ResourceConfig;
+use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::wait::{Timeout, Wait};
+
+/// Longest hold-down for a host that has shut down in order.
+const RETURN_HOLD_DOWN: Duration = Duration::from_secs(30);
+
+/// The peer, as the destination of one move.
+pub(crate) struct Destination<'a> {
+    mover: &'a Mover,
+    resource: &'a ResourceConfig,
+    reason: Reason,
+    /// If it was in standby when the command began, the operator knew that.
+    was_in_service: bool,
+    /// `None` until it was asked.
+    hook: Option<Result<(), RpcError>>,
+    readiness: Option<Result<ReadinessReport, RpcError>>,
+}
+
+impl<'a> Destination<'a> {
+    pub(crate) fn new(mover: &'a Mover, reason: Reason, resource: &'a ResourceConfig) -> Self {
+        Self {
+            mover,
+            resource,
+            reason,
+            was_in_service: false,
+            hook: None,
+            readiness: None,
+        }
+    }
+
+    /// How long the peer must have been healthy.
+    pub(crate) fn hold_down(&self) -> Duration {
+        match self.reason {
+            Reason::Return => self.resource.hold_down.min(RETURN_HOLD_DOWN),
+            _ => self.resource.hold_down,
+        }
+    }
+
+    /// Whether a move is worth preparing, by a status that may serve many resources.
+    pub(crate) fn is_candidate(&self, view: &PeerView) -> bool {
+        self.decide(Load::Volume, view).is_ok()
+    }
+
+    /// Why the peer does not want a failback now, as `status` shows it.
+    pub(crate) fn away(&self) -> Option<Away> {
+        let view = self.view();
+        match self.decide(Load::Volume, &view).err()? {
+            Objection::Unmet(Requirement::InService) => Some(Away::Standby),
+            Objection::Unmet(Requirement::Automated) => Some(Away::Maintenance),
+            Objection::Unmet(Requirement::ReachesAsMuch) => Some(Away::Network),
+            _ => self.declines_failback(&view).or(Some(Away::Unknown)),
+        }
+    }
+
+    /// Refuses by a fresh status, and by the answers so far. Questions that were not asked yet do not count.
+    pub(crate) fn check(&mut self, load: Load) -> Result<(), ErrorReport> {
+        if self.resource.guest.is_none()
+            && matches!(self.reason, Reason::Move | Reason::Drain)
+            && !matches!(self.hook, Some(Err(_)))
+        {
+            // The table needs nothing of the status, and a drain may have hundreds of volumes.
+            return Ok(());
+        }
+        let mut wait = Wait::new(Timeout::Peer).slow();
+        loop {
+            let view = self.view();
+            self.was_in_service |= view.fact(|status| status.cluster.standby) == Fact::No;
+            let guest = view.guest(&self.resource.name);
+            let has_memory = guest.is_some_and(|guest| guest.lacks_memory_bytes.is_none());
+            match self.decide(load, &view) {
+                Ok(()) => return Ok(()),
+                Err(Objection::Unknown(Requirement::HookAgrees)) if self.hook.is_none() => {
+                    return Ok(());
+                }
+                Err(Objection::Unknown(Requirement::Ready)) if self.readiness.is_none() => {
+                    return Ok(());
+                }
+                // The peer's last probe may be older than a `virsh define`. The question causes another.
+                Err(
+                    Objection::Unmet(Requirement::CanStart)
+                    | Objection::Unknown(Requirement::CanStart),
+                ) if has_memory && wait.pause().is_ok() => {}
+                Err(objection) => return Err(refusal::report(self, objection, load, &view)),
+            }
+        }
+    }
+
+    /// Asks the peer's hook and, once `send_state` has given the peer the workload's definition, its readiness.
+    pub(super) fn confirm(
+        &mut self,
+        load: Load,
+        voice: &mut Voice<'_>,
+        send_state: impl FnOnce(&mut Voice<'_>) -> Result<(), ErrorReport>,
+    ) -> Result<(), ErrorReport> {
+        let Mover {
+            settings,
+            board,
+            peers,
+            ..
+        } = self.mover;
+        let hook = ask_peer_hook(settings, board, peers, self.resource, voice);
+        if self.hook.insert(hook).is_err() {
+            self.check(load)?;
+        }
+        send_state(voice)?;
+        let Some(guest) = self
+            .resource
+            .guest
+            .as_ref()
+            .filter(|_| load != Load::Volume)
+        else {
+            return Ok(());
+        };
+        voice.remind_after(WORTH_TELLING, || {
+            format!(
+                "checking that {} can run {}",
+                settings.peer_name(),
+                guest.domain
+            )
+        });
+        self.readiness = Some(match peers.ask(rpc::assess(&self.resource.name)) {
+            // Its status is all that such a version can tell, and an upgrade begins with a drain.
+            Err(RpcError::Older(_)) => Ok(ReadinessReport::default()),
+            answer => answer,
+        });
+        self.check(load)
+    }
+
+    fn view(&self) -> PeerView {
+        self.mover.peers.view(Some(&self.resource.name))
+    }
+
+    fn decide(&self, load: Load, view: &PeerView) -> Result<(), Objection> {
+        let mut facts = self.facts_of_status(view);
+        let agrees = match &self.hook {
+            Some(Ok(())) => Fact::Yes,
+            Some(Err(error)) if error.is(Code::HookRefused) => Fact::No,
+            _ => Fact::Unknown,
+        };
+        facts.set(Requirement::HookAgrees, agrees);
+        facts.set(
+            Requirement::Ready,
+            self.assessment().map(|report| report.obstacles.is_empty()),
+        );
+        // A blocker of the last periodic check may have been fixed since.
+        if self.readiness.is_some() || load == Load::Volume {
+            facts.set(
+                Requirement::CanMigrate,
+                self.migration_blockers().is_empty(),
+            );
+        }
+        may_receive(self.reason, load, &facts)
+    }
+
+    fn facts_of_status(&self, view: &PeerView) -> PeerFacts {
+        use Requirement as R;
+
+        let mut facts = PeerFacts::default();
+        let Ok(status) = view.status() else {
+            return facts;
+        };
+        let cluster = &status.cluster;
+        let (here, there) = (reached(&self.mover.board), heard(&cluster.ping));
+        facts.set(R::Answers, true);
+        facts.set(
+            R::NotDrainedMeanwhile,
+            !(self.was_in_service && cluster.standby),
+        );
+        facts.set(R::InService, !cluster.standby);
+        facts.set(R::Automated, !cluster.maintenance && !cluster.frozen);
+        facts.set(R::WantsFailback, self.declines_failback(view).is_none());
+        facts.set(
+            R::ReachesAsMuch,
+            may_go_back(&here, &there, self.hold_down()),
+        );
+        facts.set(R::ReachesMore, is_reason_to_leave(&here, &there));
+        let Some(own) = &self.resource.guest else {
+            for requirement in [R::StartsAutomatically, R::CanStart, R::NoFailedStart] {
+                facts.set(requirement, true);
+            }
+            return facts;
+        };
+        let theirs = view
+            .guest(&self.resource.name)
+            .filter(|theirs| theirs.service == own.service.is_some());
+        facts.set(R::Configured, theirs.is_some());
+        if let Some(theirs) = theirs {
+            // A node reports `can_start` only for a workload that it would start.
+            let is_left_off = (!own.start_on_failover).then_some(true);
+            facts.set(R::StartsAutomatically, theirs.can_start.is_some());
+            facts.set(R::CanStart, theirs.can_start.or(is_left_off));
+            facts.set(R::NoFailedStart, theirs.failed.is_none());
+            facts.set(R::TakesBack, theirs.takes_back);
+        }
+        facts
+    }
+
+    fn declines_failback(&self, view: &PeerView) -> Option<Away> {
+        let settings = &self.mover.settings;
+        let Some(shown) = view.resource(&self.resource.name) else {
+            return Some(Away::Unknown);
+        };
+        let is_preferred = shown.prefer.as_deref() == Some(settings.peer_name());
+        failback::away(
+            is_preferred,
+            shown.placement.as_ref(),
+            &wish_text(&wish_of(settings, self.resource)),
+        )
+    }
+
+    fn assessment(&self) -> Option<&ReadinessReport> {
+        self.readiness.as_ref()?.as_ref().ok()
+    }
+
+    /// Those of the peer's assessment, or else those of the last periodic check.
+    fn migration_blockers(&self) -> Vec<Problem> {
+        let fresh = self
+            .assessment()
+            .and_then(|report| report.migration_blockers.clone());
+        fresh.unwrap_or_else(|| migration_blockers(&self.mover.board, &self.resource.name))
+    }
+}
+
+/// The ping results of another node. Addresses that this node does not ping are not compared anyway.
+pub(crate) fn heard(said: &[PingStatus]) -> Vec<Seen> {
+    let seen = |ping: &PingStatus| {
+        Some(Seen {
+            address: ping.address.parse().ok()?,
+            reached: ping.reached,
+            steady: Duration::try_from_secs_f64(ping.seconds).ok()?,
+            answered: true,
+        })
+    };
+    said.iter().filter_map(seen).collect()
+}

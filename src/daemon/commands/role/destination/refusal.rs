@@ -1,0 +1,166 @@
+//! Turns an [`Objection`] into the error of a move.
+
+use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport, GuestObstacle, GuestStatus};
+
+use super::Destination;
+use crate::daemon::commands::guest::readiness::{refusal_for, step_to_move_regardless};
+use crate::daemon::peer::view::PeerView;
+use twinblk_control::policy::reception::{Load, Objection, Reason, Requirement};
+use twinblk_host::config::GuestConfig;
+use twinblk_host::rpc::RpcError;
+
+pub(super) fn report(
+    destination: &Destination<'_>,
+    objection: Objection,
+    load: Load,
+    view: &PeerView,
+) -> ErrorReport {
+    use Objection::{Unknown, Unmet};
+
+    let (settings, name) = (&destination.mover.settings, &destination.resource.name);
+    let (here, there) = (settings.name(), settings.peer_name());
+    let stays = format!("{name} stays on {here}");
+    let regardless = step_to_move_regardless(settings, name);
+    let unanswered = |id: ErrorId, why: String, error: Option<&RpcError>| {
+        let cause = error.map_or_else(String::new, |error| format!(" ({error})"));
+        ErrorReport::new(id, &stays, why + &cause)
+            .next(format!("check {there}, then run the command again"))
+            .next(&regardless)
+    };
+    let drained = |how: &str| {
+        ErrorReport::new(ErrorId::NotDrained, &stays, format!("{there} {how}"))
+            .next(format!(
+                "unless it is rebooting: twinadm node resume {there}"
+            ))
+            .next(format!(
+                "or move it there anyway: twinadm move {name} {there}"
+            ))
+    };
+    let hook_error = destination
+        .hook
+        .as_ref()
+        .and_then(|hook| hook.as_ref().err());
+    if let (Unmet(Requirement::HookAgrees), Some(veto)) = (objection, hook_error) {
+        return veto.report().clone();
+    }
+    match (objection, &destination.resource.guest) {
+        (Unknown(Requirement::Answers), _) => {
+            let why = format!("{there} does not answer");
+            unanswered(ErrorId::PeerCannotFollow, why, view.status().err())
+        }
+        (Unknown(Requirement::HookAgrees), _) => {
+            let why = format!("it is not known whether the hook pre-promote on {there} agrees");
+            unanswered(ErrorId::PeerCannotFollow, why, hook_error)
+        }
+        (Unknown(Requirement::CanStart | Requirement::Ready), Some(guest)) => {
+            let id = match load {
+                Load::Live => ErrorId::GuestNotMigrated,
+                Load::Restart | Load::Volume => ErrorId::PeerCannotRunGuest,
+            };
+            let why = format!("it is not known whether {there} can run {}", guest.domain);
+            let answer = destination.readiness.as_ref();
+            unanswered(id, why, answer.and_then(|answer| answer.as_ref().err()))
+        }
+        (Unmet(Requirement::NotDrainedMeanwhile), _) => {
+            drained("was drained while this command was waiting")
+        }
+        (Unmet(Requirement::InService), _)
+            if matches!(destination.reason, Reason::Drain | Reason::Evacuation) =>
+        {
+            drained("is in standby, or shuts down, too")
+        }
+        (Unmet(requirement @ (Requirement::Configured | Requirement::CanStart)), Some(guest)) => {
+            let theirs = view
+                .guest(name)
+                .filter(|_| requirement == Requirement::CanStart);
+            cannot_start(name, guest, theirs, [here, there])
+        }
+        (Unmet(Requirement::Ready), Some(guest)) => {
+            let (noun, domain) = (guest.noun(), &guest.domain);
+            let what = format!("{stays}: its {noun} {domain} could not be started on {there}");
+            let obstacles = destination.assessment().map(|report| &report.obstacles[..]);
+            refusal_for(
+                ErrorId::PeerCannotRunGuest,
+                what,
+                obstacles.unwrap_or_default(),
+            )
+            .next(regardless)
+        }
+        (Unmet(Requirement::CanMigrate), Some(GuestConfig { domain, .. })) => {
+            let blockers = destination.migration_blockers();
+            refusal_for(ErrorId::GuestNotMigrated, stays, &blockers).next(format!(
+                "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
+            ))
+        }
+        // An automatic move begins only when the other requirements are met.
+        _ => {
+            let why = format!("the situation on {there} changed while the move was being prepared");
+            ErrorReport::new(ErrorId::Busy, stays, why)
+        }
+    }
+}
+
+/// `theirs`: the peer's status of the workload, unless its configuration lacks that.
+fn cannot_start(
+    name: &str,
+    guest: &GuestConfig,
+    theirs: Option<&GuestStatus>,
+    [here, there]: [&str; 2],
+) -> ErrorReport {
+    let (noun, domain) = (guest.noun(), &guest.domain);
+    let subject = match guest.service {
+        Some(_) => noun.to_owned(),
+        None => format!("{noun} {domain}"),
+    };
+    let what = format!("{name} stays on {here}: its {subject} could not be started on {there}");
+    let report = |why: &str| ErrorReport::new(ErrorId::GuestStays, &what, why);
+    let Some(theirs) = theirs else {
+        let next = format!("upgrade twinblk on {there} if it is older, then: twinadm apply");
+        return report(&format!("{there} has no [resource.{name}.{noun}] in force")).next(next);
+    };
+    let why = theirs.why.as_deref();
+    if guest.service.is_some() {
+        return report(why.unwrap_or("its log says why")).next(format!("fix that on {there}"));
+    }
+    let why = why.unwrap_or("libvirt there does not know it, or does not answer");
+    let report = if let Some(step) = theirs.step_to_room(there) {
+        report(why).next(step)
+    } else if let Some(qemu) = &guest.qemu {
+        let program = qemu.program.display();
+        report(&format!(
+            "{program} is not there, or its QEMU does not answer"
+        ))
+        .next(format!("on {there}, provide {program} as on {here}"))
+    } else if theirs.obstacle() == Some(GuestObstacle::NewerDataElsewhere) {
+        // That was so a moment ago, and is over.
+        return report(why).next(format!(
+            "{domain} writes to the volume again: {there} knows that within a few seconds, so run the command again"
+        ));
+    } else {
+        let domain = quoted(domain);
+        report(why)
+            .next(format!("on {there}: virsh domstate {domain}"))
+            .next(format!(
+                "to define it there, on {here}: twinadm guest protect {domain}"
+            ))
+    };
+    report.next(format!("or move it while it is off: twinadm stop {name}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::tests::pair;
+
+    #[test]
+    fn a_guest_without_libvirt_needs_its_program() {
+        let web = pair().0.settings().resources().named("web").unwrap();
+        let (guest, theirs) = (web.guest.as_ref().unwrap(), GuestStatus::default());
+        let report = cannot_start("web", guest, Some(&theirs), ["kvm-a", "kvm-b"]);
+        assert_eq!(
+            report.next[0],
+            "on kvm-b, provide /nonexistent/qemu as on kvm-a"
+        );
+    }
+}
