@@ -12,6 +12,7 @@ pub(crate) mod key_rotation;
 pub(crate) mod listeners;
 pub(crate) mod mapping;
 pub(crate) mod operations;
+pub(crate) mod peer_sync;
 pub(crate) mod ping;
 pub(crate) mod placement;
 pub(crate) mod power;

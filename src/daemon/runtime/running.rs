@@ -42,12 +42,11 @@ use crate::daemon::monitors::key_rotation::KeyMonitor;
 use crate::daemon::monitors::listeners::ListenerMonitor;
 use crate::daemon::monitors::mapping::MappingMonitor;
 use crate::daemon::monitors::operations::recovery::OperationRecovery;
-use crate::daemon::monitors::operations::sync::OperationSync;
 use crate::daemon::monitors::operations::watch::TaskMonitor;
+use crate::daemon::monitors::peer_sync::{PeerSync, Records};
 use crate::daemon::monitors::ping::PingMonitor;
 use crate::daemon::monitors::placement::PlacementMonitor;
 use crate::daemon::monitors::power::cluster_stop::ClusterStopMonitor;
-use crate::daemon::monitors::power::sync::PowerSync;
 use crate::daemon::monitors::problems::ProblemMonitor;
 use crate::daemon::monitors::problems::domains::DomainMonitor;
 use crate::daemon::monitors::problems::guest_risks::GuestRiskMonitor;
@@ -572,7 +571,8 @@ fn monitors(
             &node.history,
             &node.placement_file,
         )),
-        Box::new(OperationSync::new(
+        Box::new(PeerSync::new(
+            Records::Operations,
             &node.settings,
             &node.board,
             &node.quorum,
@@ -649,7 +649,14 @@ fn monitors(
             &node.peers,
             &node.history,
         )),
-        Box::new(PowerSync::new(&node.settings, &node.board, &node.peers)),
+        Box::new(PeerSync::new(
+            Records::Power,
+            &node.settings,
+            &node.board,
+            &node.quorum,
+            &node.shards,
+            &node.peers,
+        )),
         Box::new(ClusterStopMonitor::new(
             &node.settings,
             &node.board,

@@ -18,9 +18,8 @@ use super::supervisor::CHECK_INTERVAL;
 use super::task::{Task, new_pid};
 use super::{Guest, Peer, Replica};
 use crate::daemon::commands::guest::stop::ask_guest;
-use crate::daemon::monitors::operations::sync::OperationSync;
+use crate::daemon::monitors::peer_sync::{PeerSync, Records};
 use crate::daemon::monitors::placement::PlacementMonitor;
-use crate::daemon::monitors::power::sync::PowerSync;
 use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::stalls::StallWatch;
@@ -194,8 +193,9 @@ impl Host {
             peers,
             ..
         } = &*self.handles();
-        OperationSync::new(settings, board, quorum, shards, peers).run();
-        PowerSync::new(settings, board, peers).run();
+        for records in [Records::Operations, Records::Power] {
+            PeerSync::new(records, settings, board, quorum, shards, peers).run();
+        }
     }
 
     /// Sets whether the gateway, which once answered, has been reachable for a long time.

@@ -1,5 +1,4 @@
 //! Keeps both hosts agreed on what runs, and carries out a cluster stop.
 
 pub(crate) mod cluster_stop;
-pub(crate) mod sync;
 mod workloads;
