@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::deb::{self, Profile, Programs};
-use crate::{Outcome, run, testing};
+use crate::{Outcome, Result, at, run, testing};
 
 pub(crate) const TARGET: &str = "aarch64-unknown-linux-gnu";
 const LINKER: &str = "aarch64-linux-gnu-gcc";
@@ -24,7 +24,7 @@ const TESTS: [&str; 2] = [
 ];
 
 /// Gives a cargo command the linker for [`TARGET`].
-pub(crate) fn cross_compile(build: &mut Command) -> Result<(), String> {
+pub(crate) fn cross_compile(build: &mut Command) -> Result<()> {
     if let Some(missing) = [LINKER, EMULATOR]
         .into_iter()
         .find(|it| !run::has_program(it))
@@ -32,7 +32,7 @@ pub(crate) fn cross_compile(build: &mut Command) -> Result<(), String> {
         return Err(format!(
             "{missing} is missing: apt-get install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user; \
              rustup target add {TARGET}"
-        ));
+        ).into());
     }
     build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
     Ok(())
@@ -57,7 +57,7 @@ pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
     }
     let dir = run::target_dir().join(TARGET).join("small");
     let mixed = dir.join("mixed");
-    write_launchers(&dir, &mixed).map_err(|error| format!("{}: {error}", mixed.display()))?;
+    write_launchers(&dir, &mixed).map_err(at(&mixed))?;
     let programs = Programs {
         dir,
         twinadm: mixed.join("twinadm"),

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use crate::report::now;
-use crate::run;
+use crate::{Outcome, Result, at, run};
 
 /// Runs its arguments as a command. Then it writes into the file that is called like the shell how much processor time
 /// the command took, with all that it started. The standard library cannot ask for that.
@@ -22,7 +22,7 @@ pub(crate) struct Ended {
     pub(crate) took: Duration,
     /// How long one core would have worked for it; `None` if that is unknown.
     pub(crate) worked: Option<Duration>,
-    pub(crate) outcome: Result<bool, String>,
+    pub(crate) outcome: Outcome,
     /// Its whole output, in order.
     pub(crate) said: String,
 }
@@ -54,9 +54,9 @@ pub(crate) fn start(steps: Vec<Step>) -> mpsc::Receiver<Ended> {
 }
 
 /// Runs `xtask WORDS` with the lowest priority; returns whether it passed, its output, and its processor time.
-fn quietly(name: &str, words: &[String]) -> Result<(bool, String, Option<Duration>), String> {
+fn quietly(name: &str, words: &[String]) -> Result<(bool, String, Option<Duration>)> {
     let log = run::target_dir().join(format!("{}.log", name.replace(' ', "-")));
-    let told = |error: std::io::Error| format!("{}: {error}", log.display());
+    let told = at(&log);
     let file = File::create(&log).map_err(told)?;
     // With SCHED_IDLE, a process of a test that wakes up gets the core at once, so the tests keep their timing.
     let mut command = Command::new("chrt");

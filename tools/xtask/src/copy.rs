@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::{Outcome, Result, at};
+
 /// Directories that are not copied.
 const LEFT_OUT: &[&str] = &["target", ".git", "corpora", "node_modules"];
 
@@ -13,12 +15,12 @@ pub(crate) fn update(
     root: &Path,
     copy: &Path,
     changed: &BTreeMap<String, String>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>> {
     let (mut there, mut written) = (BTreeSet::new(), Vec::new());
     for path in files(root) {
         let bytes = match changed.get(&path) {
             Some(text) => text.clone().into_bytes(),
-            None => fs::read(root.join(&path)).map_err(|error| format!("{path}: {error}"))?,
+            None => fs::read(root.join(&path)).map_err(at(&path))?,
         };
         if write_if_new(&copy.join(&path), &bytes)? {
             written.push(path.clone());
@@ -26,24 +28,24 @@ pub(crate) fn update(
         there.insert(path);
     }
     for path in files(copy).into_iter().filter(|path| !there.contains(path)) {
-        fs::remove_file(copy.join(&path)).map_err(|error| format!("{path}: {error}"))?;
+        fs::remove_file(copy.join(&path)).map_err(at(&path))?;
     }
     Ok(written)
 }
 
 /// The text of a file of the tree.
-pub(crate) fn text_of(root: &Path, path: &str) -> Result<String, String> {
-    fs::read_to_string(root.join(path)).map_err(|error| format!("{path}: {error}"))
+pub(crate) fn text_of(root: &Path, path: &str) -> Result<String> {
+    fs::read_to_string(root.join(path)).map_err(at(&path))
 }
 
-fn write_if_new(path: &Path, bytes: &[u8]) -> Result<bool, String> {
+fn write_if_new(path: &Path, bytes: &[u8]) -> Outcome {
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(false);
     }
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)
         .and_then(|()| fs::write(path, bytes))
-        .map_err(|error| format!("{}: {error}", path.display()))?;
+        .map_err(at(&path))?;
     Ok(true)
 }
 

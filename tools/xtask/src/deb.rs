@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use crate::{Outcome, cockpit, copy, evidence, run, version};
+use crate::{Outcome, Result, cockpit, copy, evidence, run, version};
 
 /// One package.
 struct Package {
@@ -163,7 +163,7 @@ pub(crate) struct Programs {
 }
 
 impl Programs {
-    fn native(dir: PathBuf) -> Result<Self, String> {
+    fn native(dir: PathBuf) -> Result<Self> {
         Ok(Self {
             twinadm: dir.join("twinadm"),
             dir,
@@ -464,7 +464,7 @@ fn control(package: &Package, architecture: &str, tree: &Path) -> std::io::Resul
     ))
 }
 
-fn architecture() -> Result<String, String> {
+fn architecture() -> Result<String> {
     let said = run::output(Command::new("dpkg").arg("--print-architecture"));
     let said = said.ok_or("needs dpkg: packages are made on Debian")?;
     Ok(said.trim().to_owned())
@@ -483,7 +483,7 @@ fn kibibytes(path: &Path) -> std::io::Result<u64> {
 }
 
 /// Checks the packages as far as that is possible without installing them: systemd must accept the units.
-fn check(out: &Path) -> Result<bool, String> {
+fn check(out: &Path) -> Outcome {
     let mut well = true;
     let mut units: Vec<PathBuf> = Vec::new();
     for package in PACKAGES {

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{run, unpacked};
+use crate::{Outcome, Result, at, run, unpacked};
 
 /// One of Debian's kernels.
 pub(crate) struct Kernel {
@@ -50,7 +50,7 @@ impl Kernel {
     }
 
     /// Downloads and unpacks the kernel unless it is there; returns false if that is not possible here.
-    pub(crate) fn fetch(&self) -> Result<bool, String> {
+    pub(crate) fn fetch(&self) -> Outcome {
         let dir = self.dir();
         if has_kernel(&dir) {
             println!("guest kernel: there");
@@ -119,14 +119,14 @@ fn image_in(dir: &Path) -> Option<PathBuf> {
 }
 
 /// The contents of a module, which newer releases ship compressed.
-pub(crate) fn module_bytes(path: &Path) -> Result<Vec<u8>, String> {
+pub(crate) fn module_bytes(path: &Path) -> Result<Vec<u8>> {
     if path.extension().is_some_and(|end| end == "ko") {
-        return std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
+        return std::fs::read(path).map_err(at(&path));
     }
     let unpacked = Command::new("xz").arg("-dc").arg(path).output();
     match unpacked.map(|output| (output.status.success(), output.stdout)) {
         Ok((true, bytes)) => Ok(bytes),
-        _ => Err(format!("{}: xz cannot unpack it", path.display())),
+        _ => Err(format!("{}: xz cannot unpack it", path.display()).into()),
     }
 }
 

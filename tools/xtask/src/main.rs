@@ -18,6 +18,7 @@ mod database;
 mod deb;
 mod deny;
 mod drbd;
+mod error;
 mod evidence;
 mod failures;
 mod hosts;
@@ -47,6 +48,7 @@ mod zoo;
 
 use std::process::ExitCode;
 
+use error::{Error, Outcome, Result, at};
 use synopsis::Request;
 
 /// A verb: the word after `cargo xtask`.
@@ -57,9 +59,6 @@ struct Verb {
     summary: &'static str,
     run: fn(&[String]) -> Outcome,
 }
-
-/// The result of a verb: whether all went well, or why it could not even start.
-type Outcome = Result<bool, String>;
 
 const VERBS: &[Verb] = &[
     Verb {

@@ -1,10 +1,10 @@
 //! `cargo xtask mixed`: the programs of the last release beside those of this tree, in one cluster.
 
-use crate::{Outcome, hosts, run, testing};
+use crate::{Outcome, at, hosts, run, testing};
 
 pub(crate) fn mixed(arguments: &[String]) -> Outcome {
     let dir = match arguments {
-        [_, dir] => std::path::absolute(dir).map_err(|error| format!("{dir}: {error}"))?,
+        [_, dir] => std::path::absolute(dir).map_err(at(&dir))?,
         _ => hosts::released_programs()?,
     };
     let mut tests = testing::xtask("test released:: --ignored");

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::{copy, run};
+use crate::{Result, copy, run};
 
 /// Each file that says which versions are spoken, and the field that has the newest one.
 const NEWEST: [(&str, &str); 2] = [
@@ -18,7 +18,7 @@ const OURS: &str = "pub const OURS: Self";
 
 /// Builds daemon and arbitrator, and returns their directory. They are not optimised: nobody waits for them but the
 /// one who builds them.
-pub(crate) fn build() -> Result<PathBuf, String> {
+pub(crate) fn build() -> Result<PathBuf> {
     let (root, dir) = (run::root(), run::target_dir().join("next"));
     let (tree, target) = (dir.join("tree"), dir.join("target"));
     copy::update(&root, &tree, &bumped(&root)?)?;
@@ -26,14 +26,12 @@ pub(crate) fn build() -> Result<PathBuf, String> {
         run::cargo("build --locked --workspace --bin twinblkd --bin twinblk-arbitrator");
     // In the common directory they would take the place of the real programs.
     build.current_dir(tree).env("CARGO_TARGET_DIR", &target);
-    match run::passes(&mut build)? {
-        true => Ok(target.join("debug")),
-        false => Err("the programs of the next version do not build".to_owned()),
-    }
+    run::succeed(&mut build)?;
+    Ok(target.join("debug"))
 }
 
 /// The files of [`NEWEST`], each with a version more.
-fn bumped(root: &Path) -> Result<BTreeMap<String, String>, String> {
+fn bumped(root: &Path) -> Result<BTreeMap<String, String>> {
     let bump = |(path, field): (&str, &str)| {
         let text = copy::text_of(root, path)?;
         let parts = text.split_once(OURS).filter(|it| it.1.contains(field));

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::synopsis::take;
-use crate::{Outcome, arm64, deb, run, testing, version};
+use crate::{Outcome, Result, arm64, deb, run, testing, version};
 
 /// With `localhost`, no engine looks for an image of this name in a public registry.
 const NAME: &str = "localhost/twinblk-arbitrator:latest";
@@ -53,12 +53,12 @@ pub(crate) fn image(arguments: &[String]) -> Outcome {
 }
 
 /// Builds the programs for x86-64.
-pub(crate) fn build_native() -> Result<PathBuf, String> {
+pub(crate) fn build_native() -> Result<PathBuf> {
     build(ARCHITECTURES[0].1)
 }
 
 /// Links the programs statically, and returns their directory.
-fn build(target: &str) -> Result<PathBuf, String> {
+fn build(target: &str) -> Result<PathBuf> {
     // In the common directory they would take the place of the programs of the arm64 packages.
     let dir = run::target_dir().join("static");
     let mut build = run::cargo(&format!(
@@ -69,10 +69,8 @@ fn build(target: &str) -> Result<PathBuf, String> {
     if target == arm64::TARGET {
         arm64::cross_compile(&mut build)?;
     }
-    match run::passes(build.env("CARGO_TARGET_DIR", &dir))? {
-        true => Ok(dir.join(target).join("small")),
-        false => Err("the static programs do not build".to_owned()),
-    }
+    run::succeed(build.env("CARGO_TARGET_DIR", &dir))?;
+    Ok(dir.join(target).join("small"))
 }
 
 /// Returns the archive, which is in `out`. The same commit and programs give the same bytes.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::plan::is_ci;
-use crate::run;
+use crate::{Outcome, Result, at, run};
 
 /// A package, and how to check without dpkg that its contents are there.
 struct Package {
@@ -113,7 +113,7 @@ impl Package {
 }
 
 /// Installs what is missing; returns false if something is still missing.
-pub(crate) fn install() -> Result<bool, String> {
+pub(crate) fn install() -> Outcome {
     let qemu_too_old = qemu_version().is_some_and(|version| version < QEMU_MIN);
     let wanted: Vec<&Package> = PACKAGES
         .iter()
@@ -199,7 +199,7 @@ fn names_in(dir: &str) -> impl Iterator<Item = PathBuf> + use<> {
     entries.map(|entry| entry.path())
 }
 
-fn install_qemu() -> Result<bool, String> {
+fn install_qemu() -> Outcome {
     let all: Vec<&Package> = PACKAGES.iter().filter(|package| package.qemu).collect();
     // Every package is checked: an installed one may come from a suite that apt does not know any more.
     let is_new = |package: &&Package| {
@@ -218,7 +218,7 @@ fn install_qemu() -> Result<bool, String> {
     install_named(&all, Some(&suite))
 }
 
-fn install_named(packages: &[&Package], suite: Option<&str>) -> Result<bool, String> {
+fn install_named(packages: &[&Package], suite: Option<&str>) -> Outcome {
     let mut command = apt_get();
     command.args(["install", "--yes", "--no-install-recommends"]);
     if let Some(suite) = suite {
@@ -281,7 +281,7 @@ fn version_in(text: &str) -> Option<(u32, u32)> {
 }
 
 /// The name of this release's backports suite, which is added to apt's sources if it is missing.
-fn backports_suite() -> Result<Option<String>, String> {
+fn backports_suite() -> Result<Option<String>> {
     let release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
     let Some(codename) = release
         .lines()
@@ -302,7 +302,7 @@ fn backports_suite() -> Result<Option<String>, String> {
         return Ok(None);
     };
     let path = "/etc/apt/sources.list.d/twinblk-backports.sources";
-    std::fs::write(path, source).map_err(|error| format!("{path}: {error}"))?;
+    std::fs::write(path, source).map_err(at(&path))?;
     println!("added {suite} to apt's sources ({path})");
     if !run::passes(apt_get().arg("update"))? {
         return Ok(None);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::{Outcome, cockpit, kernel, next, packages as debian, run, targets};
+use crate::{Outcome, cockpit, kernel, next, packages, run, targets};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
 pub(crate) const SIM_PROFILE: &str = "--profile sim";
@@ -179,7 +179,7 @@ pub(crate) fn console(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn packages(_arguments: &[String]) -> Outcome {
-    Ok(debian::install()? & kernel::SMALL.fetch()? & cockpit::fetch_server()?)
+    Ok(packages::install()? & kernel::SMALL.fetch()? & cockpit::fetch_server()?)
 }
 
 fn optimised(program: &str, arguments: &[String]) -> Outcome {

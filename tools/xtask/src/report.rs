@@ -6,6 +6,7 @@ use crate::beside::Ended;
 use crate::counts::Counts;
 use crate::failures::Failures;
 use crate::timings::Timings;
+use crate::{Outcome, Result};
 
 /// What the summary repeats of the output of test programs.
 #[derive(Default)]
@@ -60,20 +61,12 @@ impl Report {
     }
 
     /// Runs a step that is a single check: it counts as one test that passed or failed.
-    pub(crate) fn check(
-        &mut self,
-        name: &'static str,
-        step: impl FnOnce() -> Result<bool, String>,
-    ) {
+    pub(crate) fn check(&mut self, name: &'static str, step: impl FnOnce() -> Outcome) {
         self.step(name, |_| step().map(|ok| (ok, Counts::of_check(ok))));
     }
 
     /// Runs a step that builds, and returns whether it succeeded.
-    pub(crate) fn build(
-        &mut self,
-        name: &'static str,
-        step: impl FnOnce() -> Result<bool, String>,
-    ) -> bool {
+    pub(crate) fn build(&mut self, name: &'static str, step: impl FnOnce() -> Outcome) -> bool {
         let (ok, took) = self.step(name, |_| step().map(|ok| (ok, Counts::default())));
         self.build_time += took;
         ok
@@ -83,7 +76,7 @@ impl Report {
     pub(crate) fn tests(
         &mut self,
         name: &'static str,
-        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts), String>,
+        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts)>,
     ) {
         let (_, took) = self.step(name, step);
         self.test_time += took;
@@ -92,7 +85,7 @@ impl Report {
     fn step(
         &mut self,
         name: &'static str,
-        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts), String>,
+        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts)>,
     ) -> (bool, Duration) {
         println!("\n== {name}");
         let begun = now();
@@ -122,7 +115,7 @@ impl Report {
         name: &'static str,
         took: Duration,
         worked: Option<Duration>,
-        ended: Result<(bool, Counts), String>,
+        ended: Result<(bool, Counts)>,
     ) {
         let (ok, mut counts) = ended.unwrap_or_else(|why| {
             eprintln!("xtask: {name}: {why}");

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
-use crate::version;
+use crate::{Error, Outcome, Result, at, version};
 
 /// The top of the work tree.
 pub(crate) fn root() -> PathBuf {
@@ -65,31 +65,32 @@ pub(crate) fn own_program() -> PathBuf {
 }
 
 /// Runs the command with its output on our own; returns whether it exited with 0.
-pub(crate) fn passes(command: &mut Command) -> Result<bool, String> {
-    let status = command
-        .status()
-        .map_err(|error| cannot_start(command, &error))?;
+pub(crate) fn passes(command: &mut Command) -> Outcome {
+    let status = command.status().map_err(at(command.get_program()))?;
     Ok(status.success())
 }
 
+/// Like [`passes`], for a command that has to succeed.
+pub(crate) fn succeed(command: &mut Command) -> Result<()> {
+    match passes(command.stdin(Stdio::null()))? {
+        true => Ok(()),
+        false => Err(Error::Program(shown(command))),
+    }
+}
+
 /// Runs the command, and hands each line of its stdout to `on_line`; returns whether it exited with 0.
-pub(crate) fn by_lines(
-    command: &mut Command,
-    mut on_line: impl FnMut(&str),
-) -> Result<bool, String> {
+pub(crate) fn by_lines(command: &mut Command, mut on_line: impl FnMut(&str)) -> Outcome {
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
-        .map_err(|error| cannot_start(command, &error))?;
+        .map_err(at(command.get_program()))?;
     if let Some(stdout) = child.stdout.take() {
         for line in BufReader::new(stdout).split(b'\n') {
-            let line = line.map_err(|error| format!("output of {}: {error}", shown(command)))?;
+            let line = line.map_err(at(command.get_program()))?;
             on_line(&String::from_utf8_lossy(&line));
         }
     }
-    let status = child
-        .wait()
-        .map_err(|error| format!("{}: {error}", shown(command)))?;
+    let status = child.wait().map_err(at(command.get_program()))?;
     Ok(status.success())
 }
 
@@ -107,7 +108,7 @@ pub(crate) fn output(command: &mut Command) -> Option<String> {
 }
 
 /// Like [`output`], but all that the command prints also appears on our own output, as it comes.
-pub(crate) fn echoed_output(command: &mut Command) -> Result<Option<String>, String> {
+pub(crate) fn echoed_output(command: &mut Command) -> Result<Option<String>> {
     let mut all = String::new();
     let has_passed = by_lines(command, |line| {
         println!("{line}");
@@ -135,10 +136,6 @@ pub(crate) fn shown(command: &Command) -> String {
         .join(" ")
 }
 
-fn cannot_start(command: &Command, error: &std::io::Error) -> String {
-    format!("cannot start `{}`: {error}", shown(command))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,7 +143,7 @@ mod tests {
     #[test]
     fn echoed_output_is_returned_only_after_success() {
         let run = |script| echoed_output(Command::new("sh").args(["-c", script]));
-        assert_eq!(run("echo a; printf b"), Ok(Some("a\nb\n".to_owned())));
-        assert_eq!(run("echo a; exit 1"), Ok(None));
+        assert_eq!(run("echo a; printf b").unwrap(), Some("a\nb\n".to_owned()));
+        assert_eq!(run("echo a; exit 1").unwrap(), None);
     }
 }

@@ -77,8 +77,8 @@ mod tests {
             eprintln!("skipped: no shellcheck");
             return;
         }
-        assert_eq!(check_tree(&dir), Ok(true));
+        assert!(check_tree(&dir).unwrap());
         write("hook", unquoted);
-        assert_eq!(check_tree(&dir), Ok(false));
+        assert!(!check_tree(&dir).unwrap());
     }
 }

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::{Outcome, run};
+use crate::{Outcome, at, run};
 
 /// Downloads `package` and unpacks it in `dir`. `parts` are the files to unpack, as tar(1) matches names; empty: all.
 pub(crate) fn fetch(package: &str, dir: &Path, parts: &[&str]) -> Outcome {
-    let at_dir = |error| format!("{}: {error}", dir.display());
+    let at_dir = at(&dir);
     fs::create_dir_all(dir).map_err(at_dir)?;
     let mut download = Command::new("apt-get");
     download.current_dir(dir);

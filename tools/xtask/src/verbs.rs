@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::synopsis::take;
-use crate::{Outcome, copy, evidence, plan, run};
+use crate::{Outcome, Result, copy, evidence, plan, run};
 
 /// Names the bug that the programs of the copy have.
 const SWITCH_VARIABLE: &str = "TWINBLK_TEST_PLANTED";
@@ -41,7 +41,7 @@ pub(crate) const BUGS: &[Bug] = &[
 ];
 
 /// The files that get bugs.
-fn planted(root: &Path) -> Result<BTreeMap<String, String>, String> {
+fn planted(root: &Path) -> Result<BTreeMap<String, String>> {
     let mut files = BTreeMap::new();
     for bug in BUGS {
         let Bug {
@@ -52,7 +52,7 @@ fn planted(root: &Path) -> Result<BTreeMap<String, String>, String> {
             .map_or_else(|| copy::text_of(root, file), Ok)?;
         let count = text.matches(old).count();
         if count != 1 {
-            return Err(format!("{file} has `{old}` {count} times"));
+            return Err(format!("{file} has `{old}` {count} times").into());
         }
         let switch = format!("std::env::var({SWITCH_VARIABLE:?}).is_ok_and(|it| it == {name:?})");
         let new = bug.new.replace("PLANTED", &switch);
@@ -62,16 +62,14 @@ fn planted(root: &Path) -> Result<BTreeMap<String, String>, String> {
 }
 
 /// Builds the programs and the model test, and returns their directory.
-pub(crate) fn build() -> Result<PathBuf, String> {
+pub(crate) fn build() -> Result<PathBuf> {
     let dir = run::target_dir().join("verbs");
     // In the common directory they would take the place of the real programs.
     let (tree, target) = (dir.join("tree"), dir.join("target"));
     copy::update(&run::root(), &tree, &planted(&run::root())?)?;
     let mut command = run::cargo(&format!("{} -p verb-model", plan::BUILD_CHECKED));
-    match run::passes(command.current_dir(tree).env("CARGO_TARGET_DIR", &target))? {
-        true => Ok(target.join("sim")),
-        false => Err("the programs do not build".to_owned()),
-    }
+    run::succeed(command.current_dir(tree).env("CARGO_TARGET_DIR", &target))?;
+    Ok(target.join("sim"))
 }
 
 pub(crate) fn verbs(arguments: &[String]) -> Outcome {
@@ -84,7 +82,7 @@ pub(crate) fn verbs(arguments: &[String]) -> Outcome {
     };
     let bug = take(&mut words, "--plant").map(find).transpose()?;
     let (mut command, programs) = match take(&mut words, "--programs") {
-        Some(_) if bug.is_some() => return Err("--plant builds its own programs".to_owned()),
+        Some(_) if bug.is_some() => return Err("--plant builds its own programs".into()),
         Some(dir) => (
             run::cargo("run --quiet --locked --profile sim -p verb-model --"),
             std::path::absolute(dir).map_err(|error| error.to_string())?,

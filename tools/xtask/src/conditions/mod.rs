@@ -6,7 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Outcome, evidence, run, targets};
+use crate::synopsis::take;
+use crate::{Outcome, Result, at, evidence, run, targets};
 
 /// Debian 12 and 13.
 pub(crate) const SUITES: [&str; 2] = ["bookworm", "trixie"];
@@ -16,10 +17,9 @@ const ENTER: &str = include_str!("enter.sh");
 
 pub(crate) fn conditions(arguments: &[String]) -> Outcome {
     let mut words = arguments.to_vec();
-    let at = words.windows(2).position(|it| it[0] == "--suite");
-    let suite = at.and_then(|at| words.drain(at..at + 2).next_back());
+    let suite = take(&mut words, "--suite");
     if run::output(Command::new("id").arg("-u")).is_none_or(|id| id.trim() != "0") {
-        return Err("needs root".to_owned());
+        return Err("needs root".into());
     }
     let tree = suite.as_deref().map_or(Ok("/".into()), install)?;
     let packages = [&targets::PRODUCT[..], &["guest-conditions"]].concat();
@@ -29,7 +29,7 @@ pub(crate) fn conditions(arguments: &[String]) -> Outcome {
     let programs = run::target_dir().join("debug");
     let reports = evidence::reports_dir()?.join("conditions");
     let reports = reports.join(suite.as_deref().unwrap_or("local"));
-    fs::create_dir_all(&reports).map_err(|error| format!("{}: {error}", reports.display()))?;
+    fs::create_dir_all(&reports).map_err(at(&reports))?;
 
     let mut command = Command::new("unshare");
     command.args([
@@ -58,9 +58,9 @@ pub(crate) fn conditions(arguments: &[String]) -> Outcome {
 }
 
 /// Returns a directory with that release's libvirt and QEMU. It is made once, and again when its recipe changes.
-fn install(suite: &str) -> Result<PathBuf, String> {
+fn install(suite: &str) -> Result<PathBuf> {
     if !SUITES.contains(&suite) {
-        return Err(format!("{suite} is none of: {}", SUITES.join(" ")));
+        return Err(format!("{suite} is none of: {}", SUITES.join(" ")).into());
     }
     let tree = run::target_dir().join("conditions").join(suite);
     let (recipe, log) = (tree.with_extension("recipe"), tree.with_extension("log"));

@@ -13,8 +13,8 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::machine::{self, Ended, Image, Machine, told};
-use crate::{Outcome, kernel, plan, run};
+use crate::machine::{self, Ended, Image, Machine};
+use crate::{Error, Outcome, Result, at, kernel, plan, run};
 
 const HELP: &str = "\
 cargo xtask bench-drbd [OPTIONS]
@@ -66,7 +66,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse(arguments: &[String]) -> Result<Self, String> {
+    fn parse(arguments: &[String]) -> Result<Self> {
         let mut options = Self {
             programs: None,
             passes: 5,
@@ -76,7 +76,7 @@ impl Options {
         for pair in arguments.chunks(2) {
             let wrong = || format!("cannot use `{}`\n{HELP}", pair.join(" "));
             let [flag, value] = pair else {
-                return Err(wrong());
+                return Err(wrong().into());
             };
             match flag.as_str() {
                 "--programs" => options.programs = Some(value.into()),
@@ -90,7 +90,7 @@ impl Options {
                 "--case" if value.split(',').all(|it| CASES.contains(&it)) => {
                     options.cases.clone_from(value)
                 }
-                _ => return Err(wrong()),
+                _ => return Err(wrong().into()),
             }
         }
         Ok(options)
@@ -126,13 +126,13 @@ pub(crate) fn bench(arguments: &[String]) -> Outcome {
     if options.cases == CASES.join(",") {
         let dir = run::target_dir().join("reports");
         let written = fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join("drbd.md"), text));
-        written.map_err(told(&dir))?;
+        written.map_err(at(&dir))?;
     }
     Ok(true)
 }
 
 /// Builds the program of `bench-peers`, which has the client; returns its path.
-fn build_client() -> Result<PathBuf, String> {
+fn build_client() -> Result<PathBuf> {
     let output = plan::benchmark("peers")
         .args(["--no-run", "--message-format=json-render-diagnostics"])
         .stderr(std::process::Stdio::inherit())
@@ -145,7 +145,7 @@ fn build_client() -> Result<PathBuf, String> {
 }
 
 /// Runs both hosts; returns the client's tables, or `None` if the story failed.
-fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>, String> {
+fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>> {
     let Options { passes, cases, .. } = options;
     let variables = format!(
         "passes={passes} seconds={} cases={cases}",
@@ -161,11 +161,11 @@ fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>, Strin
             "-device",
             &format!("virtio-net-pci,netdev=link,mac=52:54:00:00:00:0{nr},romfile="),
         ]);
-        Ok::<_, String>(qemu)
+        Ok::<_, Error>(qemu)
     };
     let log = image.dir.join("kvm-b.console");
     let mut secondary = host("kvm-b", 2, "server=off,reconnect=1")?;
-    secondary.stdout(File::create(&log).map_err(told(&log))?);
+    secondary.stdout(File::create(&log).map_err(at(&log))?);
     let _secondary = Ended(
         secondary
             .spawn()
@@ -177,8 +177,8 @@ fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>, Strin
     let passed = machine::listen(&mut host("kvm-a", 1, "server=on")?, limit, |line| {
         console.extend([line, "\n"]);
     });
-    if passed != Ok(true) {
-        let said = fs::read(&log).map_err(told(&log))?;
+    if !matches!(passed, Ok(true)) {
+        let said = fs::read(&log).map_err(at(&log))?;
         println!("--- kvm-b\n{}", String::from_utf8_lossy(&said));
         return passed.map(|_| None);
     }
@@ -194,11 +194,11 @@ fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>, Strin
 }
 
 /// Fails unless both replicas are equal, and every block of them was written.
-fn compare(primary: &Path, secondary: &Path) -> Result<(), String> {
+fn compare(primary: &Path, secondary: &Path) -> Result<()> {
     let read = |path: &Path| {
         let mut bytes = vec![0; WRITTEN_LEN];
         let read = File::open(path).and_then(|mut it| it.read_exact(&mut bytes));
-        read.map(|()| bytes).map_err(told(path))
+        read.map(|()| bytes).map_err(at(path))
     };
     match first_wrong_block(&read(primary)?, &read(secondary)?) {
         None => Ok(()),
@@ -206,7 +206,8 @@ fn compare(primary: &Path, secondary: &Path) -> Result<(), String> {
             "block {block} of {} is empty, or differs from that of {}",
             primary.display(),
             secondary.display()
-        )),
+        )
+        .into()),
     }
 }
 
@@ -258,7 +259,10 @@ mod tests {
             "--case large",
             "--tls on",
         ] {
-            assert!(parse(wrong).unwrap_err().contains(wrong), "{wrong}");
+            assert!(
+                parse(wrong).unwrap_err().to_string().contains(wrong),
+                "{wrong}"
+            );
         }
     }
 }

@@ -13,7 +13,7 @@ use xtask::packed_corpus as packed;
 
 use super::fuzz::{Targets, made};
 use super::shares::share;
-use crate::{Outcome, run};
+use crate::{Outcome, Result, at, run};
 
 /// Most bytes that the tree keeps for a target.
 const BYTES_MAX: usize = 64 << 10;
@@ -22,9 +22,9 @@ const BYTES_MAX: usize = 64 << 10;
 const HEAD_LEN: usize = 2;
 
 /// The directories with inputs of a target: that for new ones, and that with those of the tree, a file each.
-pub(super) fn inputs_of(name: &str) -> Result<[PathBuf; 2], String> {
+pub(super) fn inputs_of(name: &str) -> Result<[PathBuf; 2]> {
     let kept = made(&Path::new("kept").join(name))?;
-    unpack(name, &kept).map_err(|error| format!("{}: {error}", kept.display()))?;
+    unpack(name, &kept).map_err(at(&kept))?;
     Ok([made(&Path::new("corpora").join(name))?, kept])
 }
 
@@ -61,7 +61,7 @@ pub(super) fn keep() -> Outcome {
             packed.len()
         );
         let file = file_of(name);
-        fs::write(&file, packed).map_err(|error| format!("{}: {error}", file.display()))?;
+        fs::write(&file, packed).map_err(at(&file))?;
     }
     Ok(true)
 }
@@ -76,10 +76,10 @@ struct Ran {
 }
 
 /// Runs all inputs of a target once. Those that break it are left out.
-fn run_all(targets: &Targets, name: &str) -> Result<Vec<Ran>, String> {
+fn run_all(targets: &Targets, name: &str) -> Result<Vec<Ran>> {
     let merged = made(&Path::new("merged").join(name))?;
     let (table, chosen) = (merged.join("table"), merged.join("chosen"));
-    let told = |error| format!("{}: {error}", merged.display());
+    let told = at(&merged);
     fs::remove_dir_all(&merged).map_err(told)?;
     fs::create_dir_all(&chosen).map_err(told)?;
     // libFuzzer chooses, too, but without a limit. Here only its table is of use.
@@ -94,7 +94,7 @@ fn run_all(targets: &Targets, name: &str) -> Result<Vec<Ran>, String> {
     let table = fs::read_to_string(&table).unwrap_or_default();
     parse(&table).ok_or_else(|| {
         let said = String::from_utf8_lossy(&output.stderr);
-        format!("{name} did not say what its inputs reach:\n{said}")
+        format!("{name} did not say what its inputs reach:\n{said}").into()
     })
 }
 

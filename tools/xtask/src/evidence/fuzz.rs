@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::corpora::inputs_of;
 use super::shares::share;
 use crate::report::now;
-use crate::{Outcome, run};
+use crate::{Outcome, Result, at, run};
 
 /// The flags that cargo-fuzz sets, without the address sanitizer: there is hardly any unsafe code to check.
 const FLAGS: &str = "-Cpasses=sancov-module \
@@ -45,10 +45,9 @@ pub(super) struct Targets {
 }
 
 impl Targets {
-    pub(super) fn build() -> Result<Self, String> {
+    pub(super) fn build() -> Result<Self> {
         let home = run::root().join(HOME);
-        let entries =
-            std::fs::read_dir(&home).map_err(|error| format!("{}: {error}", home.display()))?;
+        let entries = std::fs::read_dir(&home).map_err(at(&home))?;
         let files = entries.flatten().map(|entry| entry.path());
         let files = files.filter(|path| path.extension().is_some_and(|it| it == "rs"));
         let names = files.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()));
@@ -64,9 +63,7 @@ impl Targets {
             .env("RUSTFLAGS", "--cfg fuzzing")
             .env("CARGO_TARGET_DIR", &target_dir)
             .current_dir(&home);
-        if !run::passes(&mut command)? {
-            return Err("the targets cannot be built".to_owned());
-        }
+        run::succeed(&mut command)?;
         Ok(Self {
             names,
             programs: target_dir.join(triple).join("release"),
@@ -79,7 +76,7 @@ impl Targets {
         &self,
         end: Instant,
         so_far: BTreeMap<String, u64>,
-        add: impl FnMut(&str) -> Result<(), String> + Send,
+        add: impl FnMut(&str) -> Result<()> + Send,
     ) -> Outcome {
         let shared = Mutex::new(Shared {
             so_far,
@@ -94,16 +91,16 @@ impl Targets {
             let ended = workers.into_iter().map(|worker| {
                 worker
                     .join()
-                    .unwrap_or_else(|_| Err("a turn panicked".to_owned()))
+                    .unwrap_or_else(|_| Err("a turn panicked".into()))
             });
-            ended.collect::<Result<(), String>>()
+            ended.collect::<Result<()>>()
         })?;
         Ok(lock(&shared).all_good)
     }
 
-    fn work<Add>(&self, end: Instant, shared: &Mutex<Shared<Add>>) -> Result<(), String>
+    fn work<Add>(&self, end: Instant, shared: &Mutex<Shared<Add>>) -> Result<()>
     where
-        Add: FnMut(&str) -> Result<(), String>,
+        Add: FnMut(&str) -> Result<()>,
     {
         while now() < end {
             let name = {
@@ -137,7 +134,7 @@ impl Targets {
 
     /// Runs a target for one turn, with the inputs that earlier turns kept and those in the tree. Returns the number of
     /// executions, and whether all went well.
-    fn run(&self, name: &str, time: Duration) -> Result<(u64, bool), String> {
+    fn run(&self, name: &str, time: Duration) -> Result<(u64, bool)> {
         let found = made(&Path::new("found").join(name))?;
         let mut command = self.command(name, &found)?;
         // New inputs go into the first directory.
@@ -157,12 +154,12 @@ impl Targets {
             Some(count) => Ok((count, is_good)),
             // It was killed, perhaps for want of memory.
             None if !is_good => Ok((0, false)),
-            None => Err(format!("{name} does not say how many inputs it ran")),
+            None => Err(format!("{name} does not say how many inputs it ran").into()),
         }
     }
 
     /// The program of a target. What breaks it is written to the directory `found`.
-    pub(super) fn command(&self, name: &str, found: &Path) -> Result<Command, String> {
+    pub(super) fn command(&self, name: &str, found: &Path) -> Result<Command> {
         let mut command = Command::new(self.programs.join(name));
         command
             // libFuzzer takes it for a directory only if it ends like one.
@@ -176,9 +173,9 @@ impl Targets {
 }
 
 /// The directory `path` for fuzzing in the target directory. It is made if it does not exist.
-pub(super) fn made(path: &Path) -> Result<PathBuf, String> {
+pub(super) fn made(path: &Path) -> Result<PathBuf> {
     let path = run::target_dir().join("fuzz").join(path);
-    std::fs::create_dir_all(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    std::fs::create_dir_all(&path).map_err(at(&path))?;
     Ok(path)
 }
 

@@ -6,6 +6,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use crate::{Result, at};
+
 /// Name of the figure that holds the first seed of a simulated part.
 const BASE: &str = "base";
 
@@ -76,10 +78,10 @@ pub(super) struct Log {
 
 impl Log {
     /// Reads the log at `path`; a missing file is an empty log.
-    pub(super) fn open(path: &Path) -> Result<Self, String> {
+    pub(super) fn open(path: &Path) -> Result<Self> {
         let text = match fs::read_to_string(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read.map_err(|error| format!("{}: {error}", path.display()))?,
+            read => read.map_err(at(&path))?,
         };
         let part = |line| Part::parse(line).ok_or(format!("{}: bad line: {line}", path.display()));
         Ok(Self {
@@ -89,14 +91,14 @@ impl Log {
     }
 
     /// Appends a result of `kind`, as programs report it: `NAME key=1 key=2`.
-    pub(super) fn add(&mut self, kind: &str, line: &str) -> Result<(), String> {
+    pub(super) fn add(&mut self, kind: &str, line: &str) -> Result<()> {
         let part = Part::parse(&format!("{kind} {line}")).ok_or(format!("no figures: {line}"))?;
         let file = fs::File::options()
             .create(true)
             .append(true)
             .open(&self.path);
         file.and_then(|mut file| file.write_all(format!("{part}\n").as_bytes()))
-            .map_err(|error| format!("{}: {error}", self.path.display()))?;
+            .map_err(at(&self.path))?;
         self.parts.push(part);
         Ok(())
     }

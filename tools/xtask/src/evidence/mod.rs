@@ -16,7 +16,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::report::now;
-use crate::{Outcome, plan, run};
+use crate::{Outcome, Result, at, plan, run};
 use log::{FAILED, Log, Part};
 
 /// First seed of runs under load.
@@ -51,7 +51,7 @@ struct Arguments {
     targets: Vec<String>,
 }
 
-fn parse(arguments: &[String]) -> Result<Arguments, String> {
+fn parse(arguments: &[String]) -> Result<Arguments> {
     let mut parsed = Arguments {
         minutes: "3".to_owned(),
         parts: None,
@@ -66,7 +66,7 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
             "--target" => parsed.targets.push(value()?.clone()),
             "--parts" => parsed.parts = Some(value()?.into()),
             kind if KINDS.contains(&kind) => parsed.kinds.push(kind.to_owned()),
-            other => return Err(format!("{other} is none of: {}", KINDS.join(" "))),
+            other => return Err(format!("{other} is none of: {}", KINDS.join(" ")).into()),
         }
     }
     Ok(parsed)
@@ -82,7 +82,7 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
     let own = dir.join(format!("evidence-{commit}.txt"));
     // Uncommitted code has no name, so earlier parts may be about other code.
     if !is_committed(&commit) {
-        std::fs::write(&own, "").map_err(|error| format!("{}: {error}", own.display()))?;
+        std::fs::write(&own, "").map_err(at(&own))?;
     }
     let mut parts = Log::open(arguments.parts.as_ref().unwrap_or(&own))?;
     let ended = run_parts(&arguments, &mut parts);
@@ -93,16 +93,16 @@ pub(crate) fn evidence(arguments: &[String]) -> Outcome {
             "# Test campaigns at {commit}\n\n{}",
             Log::open(&own)?.report(KINDS)
         );
-        std::fs::write(&report, text).map_err(|error| format!("{}: {error}", report.display()))?;
+        std::fs::write(&report, text).map_err(at(&report))?;
         println!("written: {}", report.display());
     }
     ended
 }
 
 /// Creates the directory for the reports of campaigns, and returns it.
-pub(crate) fn reports_dir() -> Result<PathBuf, String> {
+pub(crate) fn reports_dir() -> Result<PathBuf> {
     let dir = run::target_dir().join("reports");
-    std::fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    std::fs::create_dir_all(&dir).map_err(at(&dir))?;
     Ok(dir)
 }
 
@@ -204,7 +204,7 @@ impl Begun<'_> {
         }
     }
 
-    fn time(&self) -> Result<Duration, String> {
+    fn time(&self) -> Result<Duration> {
         let minutes: u64 = self.minutes.parse().map_err(|_| "minutes are a number")?;
         Ok(Duration::from_secs(minutes * 60))
     }
@@ -213,7 +213,7 @@ impl Begun<'_> {
     fn chaos(&self, parts: &mut Log) -> Outcome {
         let from = (1 + parts.seeds_used("chaos")).to_string();
         let report = self.report.display().to_string();
-        std::fs::write(&self.report, "").map_err(|error| format!("{report}: {error}"))?;
+        std::fs::write(&self.report, "").map_err(at(&report))?;
         let words = [
             "--trials",
             "1000000",
@@ -235,7 +235,7 @@ impl Begun<'_> {
         let time = self.time()?;
         let mut targets = fuzz::Targets::build()?;
         if let Some(unknown) = wanted.iter().find(|it| !targets.names.contains(it)) {
-            return Err(format!("{unknown} is none of: {}", targets.names.join(" ")));
+            return Err(format!("{unknown} is none of: {}", targets.names.join(" ")).into());
         }
         (targets.names).retain(|it| wanted.is_empty() || wanted.contains(it));
         let sums = parts.totals("fuzz");
@@ -249,16 +249,15 @@ impl Begun<'_> {
 
     /// Runs a program that reports lines of figures, and adds these.
     fn add(&self, parts: &mut Log, kind: &str, command: &mut Command) -> Outcome {
-        let told = |error| format!("{}: {error}", self.report.display());
+        let told = at(&self.report);
         std::fs::write(&self.report, "").map_err(told)?;
         let good = run::passes(command)?;
         self.add_lines(parts, kind)?;
         Ok(good)
     }
 
-    fn add_lines(&self, parts: &mut Log, kind: &str) -> Result<(), String> {
-        let text = std::fs::read_to_string(&self.report)
-            .map_err(|error| format!("{}: {error}", self.report.display()))?;
+    fn add_lines(&self, parts: &mut Log, kind: &str) -> Result<()> {
+        let text = std::fs::read_to_string(&self.report).map_err(at(&self.report))?;
         text.lines().try_for_each(|line| parts.add(kind, line))
     }
 }
@@ -303,7 +302,7 @@ fn crash_images(parts: &mut Log) -> Outcome {
     let count = |line: &str| line.split_once(" crash images")?.0.parse::<u64>().ok();
     let images: u64 = told.lines().filter_map(count).sum();
     if images == 0 {
-        return Err("the tests do not say how many crash images they opened".to_owned());
+        return Err("the tests do not say how many crash images they opened".into());
     }
     let line = format!("{IMAGES} count={images} exhausted=1");
     println!("{line}");
@@ -328,7 +327,7 @@ mod tests {
         let failures = |line: &str, good: bool| {
             let mut parts = Log::open("/dev/null".as_ref()).unwrap();
             let run = |parts: &mut Log| parts.add("meet", line).map(|()| good);
-            assert_eq!(recorded(&mut parts, "meet", run), Ok(good));
+            assert_eq!(recorded(&mut parts, "meet", run).unwrap(), good);
             let failures = parts.totals("meet").into_iter().filter(Part::has_failed);
             failures.map(|it| it.name).collect::<Vec<_>>()
         };

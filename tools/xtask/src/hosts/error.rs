@@ -1,7 +1,7 @@
 //! Why a step failed.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::{fmt, io};
 
 use super::network::Node;
@@ -12,10 +12,8 @@ pub(super) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug)]
 pub(super) enum Error {
-    /// A file or a program of this machine could not be used.
-    Io { what: String, source: io::Error },
-    /// A program on this machine failed, and has printed why.
-    Program(String),
+    /// Something has failed on this machine.
+    Local(crate::Error),
     /// A command on an emulated machine failed, or did not end (`exit` is `None`).
     Command {
         node: Node,
@@ -36,8 +34,7 @@ pub(super) enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { what, source } => write!(f, "{what}: {source}"),
-            Self::Program(command) => write!(f, "`{command}` failed"),
+            Self::Local(error) => error.fmt(f),
             Self::Command {
                 node,
                 script,
@@ -55,18 +52,18 @@ impl fmt::Display for Error {
     }
 }
 
+impl From<crate::Error> for Error {
+    fn from(error: crate::Error) -> Self {
+        Self::Local(error)
+    }
+}
+
 /// Adds the path to an I/O error.
-pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
-    let what = path.display().to_string();
-    move |source| Error::Io { what, source }
+pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> Error {
+    move |source| crate::at(path)(source).into()
 }
 
 /// Runs a program on this machine; it has to succeed.
 pub(super) fn succeed(command: &mut Command) -> Result<()> {
-    let status = command.stdin(Stdio::null()).status();
-    let status = status.map_err(at(Path::new(command.get_program())))?;
-    match status.success() {
-        true => Ok(()),
-        false => Err(Error::Program(run::shown(command))),
-    }
+    Ok(run::succeed(command)?)
 }

@@ -73,7 +73,7 @@ impl Image {
         script.args(["-c", BOOTSTRAP, "bootstrap.sh", self.suite]);
         script.arg(self.tree()).arg(mirror()?);
         script.stderr(file.try_clone().map_err(at(&log))?);
-        succeed(script.stdout(file)).map_err(|_| Error::Program("bootstrap.sh".into()))
+        succeed(script.stdout(file)).map_err(|_| Error::Unexpected("bootstrap.sh failed".into()))
     }
 
     fn configure(&self, files: &[(String, String)]) -> Result<()> {
@@ -171,7 +171,9 @@ mod tests {
         let make = |recipe, content, succeeds: bool| {
             let made = cached(&product, recipe, || {
                 fs::write(&product, content).unwrap();
-                succeeds.then_some(()).ok_or(Error::Program("make".into()))
+                succeeds
+                    .then_some(())
+                    .ok_or(Error::Unexpected("make".into()))
             });
             (made.is_ok(), fs::read_to_string(&product).unwrap())
         };

@@ -237,7 +237,7 @@ impl Lab {
 
     /// Waits until the guest gets new writes acknowledged on one of `hosts`, and returns that host.
     pub(super) fn wait_for_writes(&self, hosts: &[Node]) -> Result<Node> {
-        let counts = || Ok(self.journals()?.map(|it| it.acknowledged.len()));
+        let counts = || Ok::<_, Error>(self.journals()?.map(|it| it.acknowledged.len()));
         let before: [usize; 2] = counts()?;
         let names: Vec<&str> = hosts.iter().map(|it| it.name()).collect();
         let what = format!("the guest writes on {}", names.join(" or "));

@@ -67,7 +67,7 @@ const DIR_LEN_MAX: usize = 107 - "/run/kvm-a.agent".len();
 
 pub(crate) fn hosts(arguments: &[String]) -> Outcome {
     let options = Options::parse(arguments).map_err(|error| error.to_string())?;
-    carry_out(options).map_err(|error| error.to_string())
+    carry_out(options).map_err(|error| error.to_string().into())
 }
 
 pub(crate) fn stories() -> impl Iterator<Item = &'static str> {
@@ -113,7 +113,9 @@ fn run_steps(lab: &Lab, steps: &[&Step], keep: bool) -> Result<bool> {
         report.check(step.name, || {
             println!("step {} of {}: {}", done + 1, steps.len(), step.summary);
             let result = (step.run)(lab).inspect_err(|_| failed = true);
-            result.map(|()| true).map_err(|error| error.to_string())
+            result
+                .map(|()| true)
+                .map_err(|error| error.to_string().into())
         });
         if failed && step.is_vital {
             lab.diagnose();

@@ -107,14 +107,14 @@ fn copy_packages(from: &Path, to: &Path, copy: fn(&Path, &Path) -> Result<()>) -
 }
 
 fn build_current() -> Result<PathBuf> {
-    match deb::programs(deb::Profile::Release).map_err(Error::Unexpected)? {
+    match deb::programs(deb::Profile::Release)? {
         true => Ok(run::target_dir().join("deb")),
-        false => Err(Error::Program("cargo xtask deb".to_owned())),
+        false => Err(crate::Error::Program("cargo xtask deb".to_owned()).into()),
     }
 }
 
 /// The directory with the programs of the latest release, which are built if need be.
-pub(crate) fn released_programs() -> std::result::Result<PathBuf, String> {
+pub(crate) fn released_programs() -> crate::Result<PathBuf> {
     let packages = build_released(RELEASES[0].1).map_err(|error| error.to_string())?;
     Ok(packages.with_file_name("release"))
 }

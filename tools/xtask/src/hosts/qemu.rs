@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use super::error::{Error, Result, at, succeed};
+use super::error::{Result, at, succeed};
 use super::wait;
 use crate::run;
 
@@ -35,7 +35,7 @@ impl Qemu {
             return Ok(());
         }
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        Err(Error::Program(run::shown(&command)))
+        Err(crate::Error::Program(run::shown(&command)).into())
     }
 
     /// The id in the file, unless the process has ended: the id may belong to another one by now.

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Extras, Machine, told};
-use crate::{kernel, run};
+use super::{Extras, Machine};
+use crate::{Result, at, kernel, run};
 
 /// Directories in Debian's packages that contain programs, libraries and rules.
 const PLACES: [&str; 12] = [
@@ -93,7 +93,7 @@ pub(super) fn make(
     machine: &Machine,
     extras: &Extras,
     scratch: &Path,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>> {
     let mut root = Root::default();
     for dir in [
         "bin",
@@ -129,11 +129,9 @@ pub(super) fn make(
         // Nine tenths of them are debug information.
         let small = scratch.join(name);
         let mut strip = Command::new("strip");
-        if !run::passes(strip.arg("-o").arg(&small).arg(program))? {
-            return Err(format!("{name} cannot be stripped"));
-        }
+        run::succeed(strip.arg("-o").arg(&small).arg(program))?;
         root.program(tree, &small, &format!("sbin/{name}"))?;
-        fs::remove_file(&small).map_err(told(&small))?;
+        fs::remove_file(&small).map_err(at(&small))?;
     }
     let wanted: Vec<&str> = MODULES.iter().chain(machine.modules).copied().collect();
     for (index, module) in machine.kernel.modules(&wanted).iter().enumerate() {
@@ -161,7 +159,7 @@ impl Root {
     }
 
     /// Adds a program and the libraries that the loader of the machine needs for it.
-    fn program(&mut self, tree: &Path, program: &Path, name: &str) -> Result<(), String> {
+    fn program(&mut self, tree: &Path, program: &Path, name: &str) -> Result<()> {
         self.add(name, PROGRAM, read(program)?);
         let loader = find(tree, "ld-linux-x86-64.so.2")?;
         let libraries = PLACES.map(|place| tree.join(place).display().to_string());
@@ -170,7 +168,7 @@ impl Root {
         // A static program has none.
         let said = run::output(ask.arg(program)).unwrap_or_default();
         if said.contains("not found") {
-            return Err(format!("{name} lacks a library:\n{said}"));
+            return Err(format!("{name} lacks a library:\n{said}").into());
         }
         for library in linked(&said) {
             let file = library.file_name().unwrap_or_default().to_string_lossy();
@@ -210,7 +208,7 @@ fn linked(said: &str) -> Vec<PathBuf> {
     places.map(PathBuf::from).collect()
 }
 
-fn find(tree: &Path, name: &str) -> Result<PathBuf, String> {
+fn find(tree: &Path, name: &str) -> Result<PathBuf> {
     let mut places = PLACES.iter().map(|place| tree.join(place).join(name));
     let found = places.find(|path| path.is_file());
     found.ok_or_else(|| {
@@ -218,9 +216,10 @@ fn find(tree: &Path, name: &str) -> Result<PathBuf, String> {
             "{name} is in none of the packages: remove {}",
             tree.display()
         )
+        .into()
     })
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    fs::read(path).map_err(told(path))
+fn read(path: &Path) -> Result<Vec<u8>> {
+    fs::read(path).map_err(at(path))
 }

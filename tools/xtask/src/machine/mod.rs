@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::kernel::Kernel;
 use crate::report::now;
-use crate::{Outcome, plan, run};
+use crate::{Outcome, Result, at, plan, run};
 
 /// The lines by which a story reports its result.
 const PASSED: &str = "STORY PASSED";
@@ -66,7 +66,7 @@ pub(crate) fn play_with(machine: &Machine, extras: &Extras, arguments: &[String]
     let is_release = match arguments {
         [] => false,
         [word] if word == "--release" => true,
-        _ => return Err(format!("usage: cargo xtask {} [--release]", machine.name)),
+        _ => return Err(format!("usage: cargo xtask {} [--release]", machine.name).into()),
     };
     let profile = if is_release { "release" } else { "sim" };
     let build = || match is_release {
@@ -97,7 +97,7 @@ impl<'a> Image<'a> {
         machine: &'a Machine,
         programs: &Path,
         more: &[(&str, PathBuf)],
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         Self::make_with(machine, &Extras::default(), programs, more)
     }
 
@@ -106,19 +106,17 @@ impl<'a> Image<'a> {
         extras: &Extras,
         programs: &Path,
         more: &[(&str, PathBuf)],
-    ) -> Result<Self, String> {
+    ) -> Result<Self> {
         for (program, package) in [
             ("qemu-system-x86_64", "qemu-system-x86"),
             ("strip", "binutils"),
         ] {
             if !run::has_program(program) {
-                return Err(format!("{program} is missing: apt-get install {package}"));
+                return Err(format!("{program} is missing: apt-get install {package}").into());
             }
         }
         if !machine.kernel.fetch()? {
-            return Err(
-                "there is no kernel for the guest: it comes from Debian's archive".to_owned(),
-            );
+            return Err("there is no kernel for the guest: it comes from Debian's archive".into());
         }
         let tree = tree::fetch(&run::target_dir().join("tools/lvm-guest"), extras.packages)?;
         let kernel = machine.kernel.image();
@@ -128,12 +126,12 @@ impl<'a> Image<'a> {
             dir: run::target_dir().join("tools").join(machine.name),
         };
         println!("kernel: {}", tree::sum(&image.kernel)?);
-        fs::create_dir_all(&image.dir).map_err(told(&image.dir))?;
+        fs::create_dir_all(&image.dir).map_err(at(&image.dir))?;
         let mut all = Vec::from(OWN.map(|name| (name, programs.join(name))));
         all.extend_from_slice(more);
         let root = initramfs::make(&tree, &all, machine, extras, &image.dir)?;
         let initrd = image.dir.join(INITRD);
-        fs::write(&initrd, root).map_err(told(&initrd))?;
+        fs::write(&initrd, root).map_err(at(&initrd))?;
         Ok(image)
     }
 
@@ -143,7 +141,7 @@ impl<'a> Image<'a> {
 
     /// Makes new disks, and the command that boots a machine with them. Its story finds `host` in `$host`, and the
     /// `NAME=VALUE` words of `variables` likewise.
-    pub(crate) fn qemu(&self, host: &str, variables: &str) -> Result<Command, String> {
+    pub(crate) fn qemu(&self, host: &str, variables: &str) -> Result<Command> {
         let mut command = Command::new("qemu-system-x86_64");
         let usual = "-accel tcg,thread=multi -machine q35 -m 1280 -nodefaults -display none";
         command.args(usual.split(' ')).args(["-serial", "stdio"]);
@@ -156,7 +154,7 @@ impl<'a> Image<'a> {
         for (index, name) in self.machine.disks.iter().enumerate() {
             let disk = self.disk(host, name);
             let new = File::create(&disk).and_then(|file| file.set_len(DISK_LEN));
-            new.map_err(told(&disk))?;
+            new.map_err(at(&disk))?;
             // The disks are deleted afterwards, so it does not matter what a power loss of the host would
             // destroy.
             let drive = format!(
@@ -210,7 +208,7 @@ pub(crate) fn listen(
             _ => {}
         }
     }
-    passed.ok_or_else(|| "the guest came to no end".to_owned())
+    passed.ok_or_else(|| "the guest came to no end".into())
 }
 
 /// A machine that is ended when this is dropped.
@@ -222,10 +220,4 @@ impl Drop for Ended {
         self.0.kill().ok();
         self.0.wait().ok();
     }
-}
-
-/// Converts an I/O error into a message with the path that it is about.
-pub(crate) fn told(path: &Path) -> impl Fn(std::io::Error) -> String {
-    let path = path.display().to_string();
-    move |error| format!("{path}: {error}")
 }

@@ -6,8 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::told;
-use crate::run;
+use crate::{Result, at, run};
 
 /// Packages with the programs of the machine, and with the libraries that our own programs need.
 const PACKAGES: &[&str] = &[
@@ -26,7 +25,7 @@ const PACKAGES: &[&str] = &[
 ];
 
 /// Downloads and unpacks the packages and `extra` ones unless they are there; returns the directory.
-pub(super) fn fetch(dir: &Path, extra: &[&str]) -> Result<PathBuf, String> {
+pub(super) fn fetch(dir: &Path, extra: &[&str]) -> Result<PathBuf> {
     let packages = [PACKAGES, extra].concat();
     let tree = dir.join("tree");
     let archives = dir.join("packages");
@@ -35,25 +34,24 @@ pub(super) fn fetch(dir: &Path, extra: &[&str]) -> Result<PathBuf, String> {
             if !run::has_program(program) {
                 return Err(format!(
                     "{program} is missing: the guest is made of Debian's packages"
-                ));
+                )
+                .into());
             }
         }
         download(&archives, &packages)?;
         // Renamed once it is complete: after an interruption everything is unpacked again.
         let half = dir.join("tree.new");
         if half.exists() {
-            fs::remove_dir_all(&half).map_err(told(&half))?;
+            fs::remove_dir_all(&half).map_err(at(&half))?;
         }
         for archive in files(&archives)? {
             let mut unpack = Command::new("dpkg-deb");
-            if !run::passes(unpack.arg("--extract").arg(&archive).arg(&half))? {
-                return Err(format!("{} cannot be unpacked", archive.display()));
-            }
+            run::succeed(unpack.arg("--extract").arg(&archive).arg(&half))?;
         }
         if tree.exists() {
-            fs::remove_dir_all(&tree).map_err(told(&tree))?;
+            fs::remove_dir_all(&tree).map_err(at(&tree))?;
         }
-        fs::rename(&half, &tree).map_err(told(&tree))?;
+        fs::rename(&half, &tree).map_err(at(&tree))?;
     }
     for archive in files(&archives)? {
         println!("package: {}", sum(&archive)?);
@@ -76,7 +74,7 @@ fn has_all(archives: &Path, packages: &[&str]) -> bool {
     packages.iter().all(has)
 }
 
-fn download(archives: &Path, packages: &[&str]) -> Result<(), String> {
+fn download(archives: &Path, packages: &[&str]) -> Result<()> {
     let mut ask = Command::new("apt-cache");
     ask.env("LC_ALL", "C").args(["depends", "--recurse"]);
     for kind in [
@@ -96,17 +94,15 @@ fn download(archives: &Path, packages: &[&str]) -> Result<(), String> {
         )
     })?;
     if archives.exists() {
-        fs::remove_dir_all(archives).map_err(told(archives))?;
+        fs::remove_dir_all(archives).map_err(at(archives))?;
     }
-    fs::create_dir_all(archives).map_err(told(archives))?;
+    fs::create_dir_all(archives).map_err(at(archives))?;
     let mut download = Command::new("apt-get");
     download.current_dir(archives);
     download.args(["-q=2", "-o", "APT::Sandbox::User=root", "download"]);
     match run::passes(download.args(closure(&said, packages)))? {
         true => Ok(()),
-        false => {
-            Err("the guest's packages cannot be downloaded; apt-get update may help".to_owned())
-        }
+        false => Err("the guest's packages cannot be downloaded; apt-get update may help".into()),
     }
 }
 
@@ -134,7 +130,7 @@ fn closure(said: &str, roots: &[&str]) -> BTreeSet<String> {
 }
 
 /// The file's name and its checksum.
-pub(super) fn sum(path: &Path) -> Result<String, String> {
+pub(super) fn sum(path: &Path) -> Result<String> {
     let said = run::output(Command::new("sha256sum").arg(path));
     let said = said.ok_or_else(|| format!("{} cannot be read", path.display()))?;
     let sum = said.split_whitespace().next().unwrap_or_default();
@@ -146,8 +142,8 @@ fn name(path: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-fn files(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let entries = fs::read_dir(dir).map_err(told(dir))?;
+fn files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(dir).map_err(at(dir))?;
     let mut files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     files.sort();
     Ok(files)

@@ -2,6 +2,8 @@
 
 use std::thread;
 
+use crate::Result;
+
 /// When a part runs. The parts of one lane run one after the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
@@ -13,7 +15,7 @@ pub(super) enum Lane {
 }
 
 /// Calls `work` for each lane, and ends with the first error.
-pub(super) fn run(work: impl Fn(Lane) -> Result<(), String> + Sync) -> Result<(), String> {
+pub(super) fn run(work: impl Fn(Lane) -> Result<()> + Sync) -> Result<()> {
     thread::scope(|scope| {
         let beside = scope.spawn(|| work(Lane::Beside));
         work(Lane::Main)?;
@@ -49,7 +51,7 @@ mod tests {
                     both_run.wait();
                 }
                 ended.lock().unwrap().push(lane);
-                (broken != Some(lane)).then_some(()).ok_or(String::new())
+                (broken != Some(lane)).then_some(()).ok_or("".into())
             });
             assert_eq!(result.is_ok(), broken.is_none());
             let place = ended.lock().unwrap().iter().position(|it| *it == Alone);

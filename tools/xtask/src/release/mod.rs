@@ -19,7 +19,7 @@ use self::sets::Set;
 pub(crate) use self::sets::build;
 use crate::report::now;
 use crate::synopsis::words;
-use crate::{Outcome, evidence, run};
+use crate::{Outcome, Result, at, evidence, run};
 
 const NOT_RUN: &str = "NOT RUN";
 
@@ -89,7 +89,7 @@ struct Tested {
 }
 
 /// The commits from `HEAD` back to `since` of the repository at `root`, the latest first.
-fn history(root: &Path, reports: &Path, since: &str) -> Result<Vec<Tested>, String> {
+fn history(root: &Path, reports: &Path, since: &str) -> Result<Vec<Tested>> {
     let git = |words: &[&str]| run::output(Command::new("git").args(words).current_dir(root));
     git(&["merge-base", "--is-ancestor", since, "HEAD"]).ok_or(format!(
         "--since {since}: that is no commit before this one"
@@ -151,17 +151,16 @@ pub(crate) fn release(arguments: &[String]) -> Outcome {
             "--since" => since = rest.next().ok_or("--since needs a commit")?,
             name if parts::all(0).iter().any(|it| is_selected(&[name], it)) => names.push(name),
             name => {
-                return Err(format!(
-                    "no group or part `{name}`; see `cargo xtask release --list`"
-                ));
+                return Err(
+                    format!("no group or part `{name}`; see `cargo xtask release --list`").into(),
+                );
             }
         }
     }
     let commit = evidence::commit();
     if !is_listing && !evidence::is_committed(&commit) {
         return Err(
-            "results belong to a commit, and this tree differs from any: commit it first"
-                .to_owned(),
+            "results belong to a commit, and this tree differs from any: commit it first".into(),
         );
     }
     let history = history(
@@ -170,7 +169,7 @@ pub(crate) fn release(arguments: &[String]) -> Outcome {
         since,
     )?;
     let dir = &history[0].dir;
-    fs::create_dir_all(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    fs::create_dir_all(dir).map_err(at(&dir))?;
     println!("logs: {}", dir.display());
     if !is_listing {
         build_and_run(due(&history, &names), dir, &commit)?;
@@ -180,7 +179,7 @@ pub(crate) fn release(arguments: &[String]) -> Outcome {
 }
 
 /// Leaves out the parts whose programs do not build.
-fn build_and_run(mut due: Vec<&Part>, dir: &Path, commit: &str) -> Result<(), String> {
+fn build_and_run(mut due: Vec<&Part>, dir: &Path, commit: &str) -> Result<()> {
     // Before a part rebuilds this program, which would leave it without a path.
     let xtask = std::env::current_exe().map_err(|error| error.to_string())?;
     let run = |title: &str, part: &Part| -> Outcome {

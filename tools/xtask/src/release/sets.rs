@@ -2,7 +2,7 @@
 //!
 //! A part builds what it needs by the same functions, so it also works alone. After this, cargo finds nothing to do.
 
-use crate::{Outcome, deb, hosts, next, oci, plan, run, targets, testing, verbs};
+use crate::{Outcome, Result, deb, hosts, next, oci, plan, run, targets, testing, verbs};
 
 /// Programs that are built together, with one profile and one choice of features.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(crate) fn build(names: &[String]) -> Outcome {
     };
     let sets: Vec<Set> = names.iter().map(find).collect::<Result<_, _>>()?;
     if sets.is_empty() {
-        return Err(format!("name some of: {known}"));
+        return Err(format!("name some of: {known}").into());
     }
     sets.into_iter()
         .try_fold(true, |well, set| Ok(well && set.build()?))

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::targets::FEATURE_SET;
-use crate::{Outcome, run};
+use crate::{Error, Outcome, Result, run};
 
 pub(super) fn check() -> Outcome {
     let provided = tree(&format!("-p {FEATURE_SET} --edges normal,build"))?;
@@ -17,10 +17,10 @@ pub(super) fn check() -> Outcome {
 }
 
 /// One line for each crate of a selection: its name, its version, a bar, and its features.
-fn tree(selection: &str) -> Result<String, String> {
+fn tree(selection: &str) -> Result<String> {
     let mut command = run::cargo(&format!("tree --locked --prefix none {selection}"));
     command.args(["--format", "{p}|{f}"]);
-    run::output(&mut command).ok_or_else(|| format!("`{}` fails", run::shown(&command)))
+    run::output(&mut command).ok_or_else(|| Error::Program(run::shown(&command)))
 }
 
 fn missing<'a>(provided: &'a str, needed: &'a str) -> Vec<&'a str> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::programs::Program;
-use crate::{Outcome, kernel, run};
+use crate::{Outcome, Result, at, kernel, run};
 
 /// The program that starts daemons and guests, and mostly waits for them.
 pub(super) const PROCESS: &str = "tests/process/main.rs";
@@ -87,7 +87,7 @@ fn launcher(program: &Program, executable: &Path) -> Command {
 }
 
 /// The names of all tests in an executable.
-pub(super) fn list(executable: &Path) -> Result<Vec<String>, String> {
+pub(super) fn list(executable: &Path) -> Result<Vec<String>> {
     let mut command = Command::new(executable);
     let listed = run::output(command.args(["--list", "--format=terse"]));
     let listed = listed.ok_or_else(|| format!("`{}` fails", run::shown(&command)))?;
@@ -98,8 +98,8 @@ pub(super) fn list(executable: &Path) -> Result<Vec<String>, String> {
 }
 
 /// Makes an empty file, to which tests that skip themselves add a line each.
-pub(super) fn new_skip_list() -> Result<PathBuf, String> {
+pub(super) fn new_skip_list() -> Result<PathBuf> {
     let path = run::target_dir().join("skipped-tests.txt");
-    std::fs::write(&path, "").map_err(|error| format!("{}: {error}", path.display()))?;
+    std::fs::write(&path, "").map_err(at(&path))?;
     Ok(path)
 }

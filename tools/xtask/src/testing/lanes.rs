@@ -59,7 +59,7 @@ mod tests {
             Ok(*job != "a")
         };
         let mut printed = String::new();
-        assert_eq!(run(&["a", "b"], run_one, |line| printed += line), Ok(false));
+        assert!(!run(&["a", "b"], run_one, |line| printed += line).unwrap());
         assert!(["aabb", "bbaa"].contains(&printed.as_str()), "{printed}");
     }
 
@@ -67,10 +67,10 @@ mod tests {
     fn a_job_that_cannot_start_is_an_error() {
         for jobs in [&[1][..], &[0, 1, 2]] {
             let run_one = |job: &u8, _: &mut dyn FnMut(&str)| match job {
-                1 => Err("missing".to_owned()),
+                1 => Err("missing".into()),
                 _ => Ok(true),
             };
-            assert_eq!(run(jobs, run_one, |_| {}), Err("missing".to_owned()));
+            assert!(run(jobs, run_one, |_| {}).is_err());
         }
     }
 }

@@ -48,11 +48,8 @@ pub(crate) fn test(arguments: &[String]) -> Outcome {
         (false, None) => matching(&filters, flags),
         (false, Some(tier)) => Err(format!(
             "a filter selects tests of all tiers: leave out {tier}"
-        )),
-        (true, _) if flags.len() > usize::from(tier.is_some()) => Err(
-            "give only --slow or only --long, or name the tests that these options are for: cargo xtask test FILTER"
-                .to_owned(),
-        ),
+        ).into()),
+        (true, _) if flags.len() > usize::from(tier.is_some()) => Err("give only --slow or only --long, or name the tests that these options are for: cargo xtask test FILTER".into()),
         (true, None) => fast_tier(),
         (true, Some("--slow")) => slow_tier(),
         (true, Some(_)) => long_tier(),
@@ -107,7 +104,8 @@ fn matching(filters: &[String], flags: Vec<String>) -> Outcome {
         return Err(format!(
             "no test has `{}` in its name; names look like daemon::operations::gate::tests::NAME",
             filters.join("` or `")
-        ));
+        )
+        .into());
     }
     let mut session = Session::new(&suite, selection)?;
     session.harness.flags = flags;
@@ -225,7 +223,10 @@ mod tests {
             ("--ignored", "FILTER"),
             ("--slow --long", "only --slow or only --long"),
         ] {
-            assert!(test(&words(line)).unwrap_err().contains(advice), "{line}");
+            assert!(
+                test(&words(line)).unwrap_err().to_string().contains(advice),
+                "{line}"
+            );
         }
     }
 }

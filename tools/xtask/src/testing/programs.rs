@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::run;
+use crate::{Result, run};
 
 /// One executable with tests: the unit tests of a library or binary, or an integration test.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +21,11 @@ pub(super) struct Program {
 }
 
 /// All test programs of the workspace.
-pub(super) fn list() -> Result<Vec<Program>, String> {
+pub(super) fn list() -> Result<Vec<Program>> {
     let mut command = run::cargo("metadata --locked --no-deps --format-version 1");
     let programs = in_metadata(&run::output(&mut command).unwrap_or_default(), &run::root());
     match programs.is_empty() {
-        true => Err(format!("`{}` lists no tests", run::shown(&command))),
+        true => Err(format!("`{}` lists no tests", run::shown(&command)).into()),
         false => Ok(programs),
     }
 }
@@ -68,7 +68,7 @@ fn package_name(json: &str) -> Option<String> {
 }
 
 /// Runs a cargo command that builds tests. Returns their executables by [`Program::source`], or `None` if it fails.
-pub(super) fn build(mut cargo: Command) -> Result<Option<BTreeMap<String, PathBuf>>, String> {
+pub(super) fn build(mut cargo: Command) -> Result<Option<BTreeMap<String, PathBuf>>> {
     cargo.arg("--message-format=json-render-diagnostics");
     let output = cargo.stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| format!("{}: {error}", run::shown(&cargo)))?;

@@ -10,7 +10,7 @@ use super::programs::{self, Program};
 use super::suite::{Selection, Suite};
 use crate::counts::Counts;
 use crate::report::Report;
-use crate::{Outcome, plan, targets};
+use crate::{Outcome, Result, plan, targets};
 
 /// The two groups of tests that a run times separately.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(suite: &'a Suite, selection: Selection<'a>) -> Result<Self, String> {
+    pub(super) fn new(suite: &'a Suite, selection: Selection<'a>) -> Result<Self> {
         let skips = harness::new_skip_list()?;
         Ok(Self {
             suite,

@@ -3,7 +3,7 @@
 use super::programs::{self, Program};
 use super::scan::{self, Test};
 use super::tiers::{self, Tier, Tiers};
-use crate::{copy, run};
+use crate::{Result, copy, run};
 
 /// Which tests to run.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ pub(super) struct Suite {
 }
 
 impl Suite {
-    pub(super) fn read() -> Result<Self, String> {
+    pub(super) fn read() -> Result<Self> {
         let root = run::root();
         let scanned = |program: Program| {
             let tests = scan::tests_of(&root, &program.source);

@@ -1,5 +1,7 @@
 //! Assigns each test to a tier, by the table in `tests/tiers.txt`. Pure.
 
+use crate::Result;
+
 /// The table, relative to the top of the tree.
 pub(super) const FILE: &str = "tests/tiers.txt";
 
@@ -34,7 +36,7 @@ impl Rule {
 pub(super) struct Tiers(Vec<Rule>);
 
 impl Tiers {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self> {
         let mut rules = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             let words = text.split('#').next().unwrap_or_default();
@@ -43,7 +45,7 @@ impl Tiers {
                 [] => continue,
                 [tier, source] => (tier, source, ""),
                 [tier, source, name] => (tier, source, name),
-                _ => return Err(format!("{FILE}:{line}: expected `TIER PROGRAM [TESTS]`")),
+                _ => return Err(format!("{FILE}:{line}: expected `TIER PROGRAM [TESTS]`").into()),
             };
             rules.push(Rule {
                 line,
@@ -51,7 +53,11 @@ impl Tiers {
                     "fast" => Tier::Fast,
                     "slow" => Tier::Slow,
                     "long" => Tier::Long,
-                    _ => return Err(format!("{FILE}:{line}: `{tier}` is not fast, slow or long")),
+                    _ => {
+                        return Err(
+                            format!("{FILE}:{line}: `{tier}` is not fast, slow or long").into()
+                        );
+                    }
                 },
                 source: source.to_owned(),
                 name: name.to_owned(),
@@ -129,7 +135,9 @@ mod tests {
     #[test]
     fn a_wrong_line_is_named() {
         for wrong in ["fast", "quick src/", "fast src/ a b"] {
-            let error = Tiers::parse(&format!("slow a\r\n{wrong}\r\n")).unwrap_err();
+            let error = Tiers::parse(&format!("slow a\r\n{wrong}\r\n"))
+                .unwrap_err()
+                .to_string();
             assert!(error.starts_with("tests/tiers.txt:2: "), "{error}");
         }
     }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use xtask::zoo_catalogue as catalogue;
 
-use crate::{Outcome, plan, run};
+use crate::{Outcome, Result, at, plan, run};
 
 /// Number of seeds within which a planted bug must be found.
 const SEEDS: u64 = 5_000;
@@ -31,7 +31,7 @@ struct Arguments {
     healthy: Vec<String>,
 }
 
-fn parse(arguments: &[String]) -> Result<Arguments, String> {
+fn parse(arguments: &[String]) -> Result<Arguments> {
     let mut parsed = Arguments::default();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
@@ -59,7 +59,9 @@ fn parse(arguments: &[String]) -> Result<Arguments, String> {
                 parsed.healthy = rest.cloned().collect();
                 break;
             }
-            option if option.starts_with('-') => return Err(format!("unknown option {option}")),
+            option if option.starts_with('-') => {
+                return Err(format!("unknown option {option}").into());
+            }
             _ => parsed.names.push(argument.clone()),
         }
     }
@@ -72,7 +74,7 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     let bugs = catalogue::read(&root)?;
     let tree = run::target_dir().join("zoo").join("tree");
     let reports = reports();
-    let told = |error| format!("{}: {error}", reports.display());
+    let told = at(&reports);
     if plant::plant(&root, &tree, &bugs)? && reports.exists() {
         // They are about other code.
         std::fs::remove_dir_all(&reports).map_err(told)?;
@@ -134,7 +136,7 @@ pub(crate) struct Hunt {
 }
 
 /// Hunts all bugs like [`zoo`].
-pub(crate) fn hunt_all() -> Result<Hunt, String> {
+pub(crate) fn hunt_all() -> Result<Hunt> {
     zoo(&[])?;
     let report = report(SEEDS);
     let (found, _) = page::count(&report)?;

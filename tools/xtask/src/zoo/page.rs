@@ -7,6 +7,8 @@ use super::known;
 use crate::evidence::{commit, reports_dir};
 use xtask::zoo_catalogue::{Bug, Edit};
 
+use crate::{Result, at};
+
 /// The promise that the simulator names after a panic. No checker has noticed anything then.
 const NO_PANIC: &str = "no panic";
 
@@ -37,7 +39,7 @@ impl Catch {
     }
 }
 
-pub(super) fn write(bugs: &[Bug], report: &Path, budget: u64) -> Result<(), String> {
+pub(super) fn write(bugs: &[Bug], report: &Path, budget: u64) -> Result<()> {
     let catches = read(report)?;
     let left = bugs
         .iter()
@@ -62,7 +64,7 @@ pub(super) fn write(bugs: &[Bug], report: &Path, budget: u64) -> Result<(), Stri
         .collect();
     for (name, text) in [("bug-zoo.md", text), ("zoo-seeds.txt", seeds)] {
         let path = reports_dir()?.join(name);
-        fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display()))?;
+        fs::write(&path, text).map_err(at(&path))?;
         println!("written: {}", path.display());
     }
     Ok(())
@@ -74,21 +76,21 @@ pub(super) fn hunted(report: &Path) -> Vec<String> {
     catches.into_iter().map(|it| it.name).collect()
 }
 
-fn read(report: &Path) -> Result<Vec<Catch>, String> {
+fn read(report: &Path) -> Result<Vec<Catch>> {
     let text = fs::read_to_string(report);
-    let text = text.map_err(|error| format!("{}: {error}", report.display()))?;
+    let text = text.map_err(at(&report))?;
     Ok(text.lines().filter_map(parse).collect())
 }
 
 /// How many bugs were found, and how many were hunted.
-pub(super) fn count(report: &Path) -> Result<(usize, usize), String> {
+pub(super) fn count(report: &Path) -> Result<(usize, usize)> {
     let catches = read(report)?;
     let found = catches.iter().filter(|it| it.seeds.is_some()).count();
     Ok((found, catches.len()))
 }
 
 /// The median number of items in the reduced plans; `None` if no bug was found.
-pub(super) fn items_median(report: &Path) -> Result<Option<u64>, String> {
+pub(super) fn items_median(report: &Path) -> Result<Option<u64>> {
     Ok(median_of_items(&read(report)?))
 }
 

@@ -9,6 +9,8 @@ use std::path::Path;
 use crate::copy::{self, text_of};
 use xtask::zoo_catalogue::{self as catalogue, Bug, Edit};
 
+use crate::{Outcome, Result};
+
 /// The crates that get a switch: they know no other one.
 const SWITCHED: [&str; 2] = ["replicator/", "nbd-frontend/"];
 
@@ -50,7 +52,7 @@ struct Place<'a> {
 
 /// Makes the copy of `root` at `copy`, or updates it: only changed files are written. Returns whether
 /// simulated code has changed.
-pub(crate) fn plant(root: &Path, copy: &Path, bugs: &[Bug]) -> Result<bool, String> {
+pub(crate) fn plant(root: &Path, copy: &Path, bugs: &[Bug]) -> Outcome {
     let mut changed = planted_sources(root, bugs)?;
     for library in SWITCHED.map(|dir| format!("{dir}src/lib.rs")) {
         let text = text_of(root, &library)?;
@@ -69,7 +71,7 @@ pub(crate) fn plant(root: &Path, copy: &Path, bugs: &[Bug]) -> Result<bool, Stri
 }
 
 /// The source files that get bugs, with all their edits.
-fn planted_sources(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, String>, String> {
+fn planted_sources(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, String>> {
     let mut by_file: BTreeMap<&str, Vec<(usize, &Bug, &Edit)>> = BTreeMap::new();
     for (nr, bug) in (1..).zip(bugs) {
         for edit in &bug.edits {
@@ -93,7 +95,7 @@ fn planted_sources(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, String>
 }
 
 /// `text[from..to]` with a switch at each place. A place may lie within another one.
-fn render(text: &str, from: usize, to: usize, places: &[Place<'_>]) -> Result<String, String> {
+fn render(text: &str, from: usize, to: usize, places: &[Place<'_>]) -> Result<String> {
     let mut out = String::new();
     let mut at = from;
     let mut rest = places;
@@ -104,7 +106,8 @@ fn render(text: &str, from: usize, to: usize, places: &[Place<'_>]) -> Result<St
             return Err(format!(
                 "`{}` and `{}` overlap in {}",
                 first.edit.right, crossing.edit.right, first.edit.file
-            ));
+            )
+            .into());
         }
         let same = mine
             .iter()
@@ -172,7 +175,7 @@ mod tests {
         }
     }
 
-    fn planted(bugs: &[Bug]) -> Result<String, String> {
+    fn planted(bugs: &[Bug]) -> Result<String> {
         let mut places = Vec::new();
         for (nr, bug) in (1..).zip(bugs) {
             let edit = &bug.edits[0];
@@ -207,6 +210,6 @@ mod tests {
             bug("one", "b", "go(1); held", ""),
             bug("two", "b", "(1); held }", ""),
         ];
-        assert!(planted(&crossing).is_err_and(|why| why.contains("overlap")));
+        assert!(planted(&crossing).is_err_and(|why| why.to_string().contains("overlap")));
     }
 }

@@ -1,0 +1,43 @@
+//! Why a command could not do its work. A test that runs and fails is no error: its [`Outcome`] is `Ok(false)`.
+
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Whether all that a command has checked has passed.
+pub(crate) type Outcome = Result<bool>;
+
+#[derive(Debug)]
+pub(crate) enum Error {
+    /// A file could not be used, or a program could not be started.
+    Io { path: PathBuf, source: io::Error },
+    /// This command line has failed.
+    Program(String),
+    /// An argument, the tree or the machine is not as the command needs it.
+    Unexpected(String),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Io { path, source } => write!(f, "{}: {source}", path.display()),
+            Self::Program(command) => write!(f, "`{command}` failed"),
+            Self::Unexpected(what) => f.write_str(what),
+        }
+    }
+}
+
+impl<T: Into<String>> From<T> for Error {
+    fn from(what: T) -> Self {
+        Self::Unexpected(what.into())
+    }
+}
+
+/// Adds the path to an I/O error.
+pub(crate) fn at(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(io::Error) -> Error + Copy {
+    move |source| Error::Io {
+        path: path.as_ref().to_owned(),
+        source,
+    }
+}
