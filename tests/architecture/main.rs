@@ -400,7 +400,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         &["test-common"],
     ),
     ("tests/architecture/Cargo.toml", &[], &["xtask"]),
-    ("tools/xtask/Cargo.toml", &[], &["test-common"]),
+    ("tools/xtask/Cargo.toml", &["serde_json"], &["test-common"]),
     (
         "benches/Cargo.toml",
         &[

@@ -1,7 +1,7 @@
 //! `cargo xtask`: everything a developer or CI runs, by one name each.
 //!
 //! Decides the order of the checks, and installs the programs that they need; knows nothing about what they
-//! check. Uses only the standard library, so that it builds in seconds.
+//! check. Its only dependency is a JSON parser, so that it builds in seconds.
 //!
 //! Invariant: CI runs only `test` and `test --slow`. So if both pass here, CI passes, too, except for tests that were
 //! skipped because a package is missing: CI counts these as failures.

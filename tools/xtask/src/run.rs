@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
+use serde_json::Value;
+
 use crate::{Error, Outcome, Result, at, version};
 
 /// The top of the work tree.
@@ -48,6 +50,17 @@ pub(crate) fn cargo(line: &str) -> Command {
         }
     }
     command
+}
+
+/// Runs a build, and returns cargo's messages about what it has built.
+pub(crate) fn cargo_messages(mut cargo: Command) -> Result<Vec<Value>> {
+    cargo.arg("--message-format=json-render-diagnostics");
+    let mut messages = Vec::new();
+    // A procedural macro may print other lines.
+    match by_lines(&mut cargo, |line| messages.extend(line.parse::<Value>()))? {
+        true => Ok(messages),
+        false => Err(Error::Program(shown(&cargo))),
+    }
 }
 
 /// Tells the compiler, or a test of the programs' version, which commit is built.

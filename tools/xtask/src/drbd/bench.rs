@@ -133,14 +133,12 @@ pub(crate) fn bench(arguments: &[String]) -> Outcome {
 
 /// Builds the program of `bench-peers`, which has the client; returns its path.
 fn build_client() -> Result<PathBuf> {
-    let output = plan::benchmark("peers")
-        .args(["--no-run", "--message-format=json-render-diagnostics"])
-        .stderr(std::process::Stdio::inherit())
-        .output();
-    let messages = output.map_err(|error| format!("cargo: {error}"))?.stdout;
-    let messages = String::from_utf8_lossy(&messages);
-    let path = messages.split("\"executable\":\"").nth(1);
-    let path = path.and_then(|it| it.split('"').next());
+    let mut build = plan::benchmark("peers");
+    build.arg("--no-run");
+    let messages = run::cargo_messages(build)?;
+    let path = messages
+        .iter()
+        .find_map(|message| message["executable"].as_str());
     Ok(path.ok_or("the client cannot be built")?.into())
 }
 

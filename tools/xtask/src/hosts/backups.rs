@@ -83,11 +83,10 @@ fn power_on(lab: &Lab, host: Node) -> Result<()> {
     settle(lab)
 }
 
-/// A number in a report in JSON.
+/// A number of the first volume in the JSON of `twinadm backup`.
 fn field(report: &str, name: &str) -> Result<u64> {
-    let rest = report.split(&format!("\"{name}\": ")).nth(1);
-    let digits = rest.and_then(|it| it.split([',', '\n']).next());
-    let number = digits.and_then(|it| it.parse().ok());
+    let json: serde_json::Value = report.parse().unwrap_or_default();
+    let number = json["backup"]["volumes"][0][name].as_u64();
     number.ok_or_else(|| Error::Unexpected(format!("no {name} in {report}")))
 }
 
@@ -121,7 +120,8 @@ pub(super) fn incremental(lab: &Lab) -> Result<()> {
         remember(lab, survivor, resource, 2)?;
         let [backup, _, verify] = BACKUP.lines("twinadm backup list")?;
         let backup = backup.replace(THIN, resource);
-        let report = lab.run(survivor, &format!("{backup} -o json"))?;
+        lab.run(survivor, &format!("{backup} -o json > report.json"))?;
+        let report = lab.run(survivor, "cat report.json")?;
         let read = field(&report, "read_bytes")?;
         let written = field(&report, "written_bytes")?;
         println!("{resource}: of {SIZE} bytes, {read} were read and {written} written");

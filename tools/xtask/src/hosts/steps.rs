@@ -454,11 +454,12 @@ fn remove(lab: &Lab) -> Result<()> {
 
 fn doctor(lab: &Lab) -> Result<()> {
     each(&HOSTS, |host| {
-        let checks = lab.attempt(host, "twinadm doctor -o json")?;
-        let json: String = checks.output.split_whitespace().collect();
+        let reply = lab.attempt(host, "twinadm doctor -o json 2> /dev/null")?;
+        let json: serde_json::Value = reply.output.parse().unwrap_or_default();
+        let checks = json["checks"].as_array().filter(|all| !all.is_empty());
+        let is_clean = checks.is_some_and(|all| all.iter().all(|check| check["ok"] == true));
         // Findings that are only notes leave the exit code at 0.
-        if checks.exit == Some(0) && json.contains("\"ok\":true") && !json.contains("\"ok\":false")
-        {
+        if reply.exit == Some(0) && is_clean {
             return Ok(());
         }
         let findings = lab.attempt(host, "twinadm doctor")?.output;

@@ -1,12 +1,12 @@
 //! The test programs of the workspace, as cargo describes and builds them.
-//!
-//! Cargo's JSON is searched as text, because `xtask` uses only the standard library.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::{Result, run};
+use serde_json::Value;
+
+use crate::{Error, Result, run};
 
 /// One executable with tests: the unit tests of a library or binary, or an integration test.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,88 +24,46 @@ pub(super) struct Program {
 pub(super) fn list() -> Result<Vec<Program>> {
     let mut command = run::cargo("metadata --locked --no-deps --format-version 1");
     let programs = in_metadata(&run::output(&mut command).unwrap_or_default(), &run::root());
-    match programs.is_empty() {
-        true => Err(format!("`{}` lists no tests", run::shown(&command)).into()),
-        false => Ok(programs),
-    }
+    programs.ok_or_else(|| Error::Program(run::shown(&command)))
 }
 
-fn in_metadata(json: &str, root: &Path) -> Vec<Program> {
+fn in_metadata(json: &str, root: &Path) -> Option<Vec<Program>> {
+    let metadata: Value = serde_json::from_str(json).ok()?;
     let mut programs = Vec::new();
-    // Each package is listed as its id, then its targets, then its manifest.
-    for package in json.split(r#""id":"#).skip(1) {
-        let Some(manifest) = string_after(package, r#""manifest_path":"#) else {
-            continue;
-        };
-        let dir = Path::new(&manifest).with_file_name("");
-        let name = package_name(package).unwrap_or_default();
-        for target in package.split(r#"{"kind":["#).skip(1) {
-            let target = target.split_once(r#""test":"#);
-            let Some((target, _)) = target.filter(|(_, rest)| rest.starts_with("true")) else {
-                continue;
-            };
-            let field = |key| string_after(target, key).unwrap_or_default();
+    for package in metadata["packages"].as_array()? {
+        let targets = package["targets"].as_array()?;
+        for target in targets.iter().filter(|target| target["test"] == true) {
             programs.push(Program {
-                package: name.clone(),
-                dir: dir.clone(),
-                target: match field("").as_str() {
+                package: package["name"].as_str()?.to_owned(),
+                dir: Path::new(package["manifest_path"].as_str()?).with_file_name(""),
+                target: match target["kind"][0].as_str()? {
                     "lib" => "--lib".to_owned(),
-                    kind => format!("--{kind} {}", field(r#""name":"#)),
+                    kind => format!("--{kind} {}", target["name"].as_str()?),
                 },
-                source: relative(&field(r#""src_path":"#), root),
+                source: source_of(target, root)?,
             });
         }
     }
-    programs
+    Some(programs)
 }
 
-/// An id is `path+file:///DIR#NAME@VERSION`, or `path+file:///DIR#VERSION` if the directory has the package's name.
-fn package_name(json: &str) -> Option<String> {
-    let id = string_after(json, "")?;
-    let (dir, fragment) = id.rsplit_once('#')?;
-    let named = fragment.split_once('@').map(|(name, _)| name);
-    named.or(dir.rsplit('/').next()).map(str::to_owned)
+/// Runs a cargo command that builds tests. Returns their executables by [`Program::source`].
+pub(super) fn build(cargo: Command) -> Result<BTreeMap<String, PathBuf>> {
+    Ok(executables(&run::cargo_messages(cargo)?, &run::root()))
 }
 
-/// Runs a cargo command that builds tests. Returns their executables by [`Program::source`], or `None` if it fails.
-pub(super) fn build(mut cargo: Command) -> Result<Option<BTreeMap<String, PathBuf>>> {
-    cargo.arg("--message-format=json-render-diagnostics");
-    let output = cargo.stderr(Stdio::inherit()).output();
-    let output = output.map_err(|error| format!("{}: {error}", run::shown(&cargo)))?;
-    let messages = String::from_utf8_lossy(&output.stdout);
-    Ok((output.status.success()).then(|| executables(&messages, &run::root())))
-}
-
-fn executables(messages: &str, root: &Path) -> BTreeMap<String, PathBuf> {
-    let of_test = |message: &str| {
-        let (_, profile) = message.split_once(r#""profile":{"#)?;
-        let is_test = profile.split_once('}')?.0.contains(r#""test":true"#);
-        let source = relative(&string_after(message, r#""src_path":"#)?, root);
-        let executable = string_after(message, r#""executable":"#)?;
-        is_test.then(|| (source, PathBuf::from(executable)))
+fn executables(messages: &[Value], root: &Path) -> BTreeMap<String, PathBuf> {
+    let of_test = |message: &Value| {
+        let source = source_of(&message["target"], root)?;
+        let executable = message["executable"].as_str()?;
+        (message["profile"]["test"] == true).then(|| (source, executable.into()))
     };
-    messages.lines().filter_map(of_test).collect()
+    messages.iter().filter_map(of_test).collect()
 }
 
-/// The JSON string that directly follows `key`.
-fn string_after(json: &str, key: &str) -> Option<String> {
-    let mut letters = json.split_once(key)?.1.strip_prefix('"')?.chars();
-    let mut text = String::new();
-    loop {
-        match letters.next()? {
-            '"' => return Some(text),
-            '\\' => text.push(letters.next()?),
-            letter => text.push(letter),
-        }
-    }
-}
-
-fn relative(path: &str, root: &Path) -> String {
-    let path = Path::new(path);
-    path.strip_prefix(root)
-        .unwrap_or(path)
-        .display()
-        .to_string()
+fn source_of(target: &Value, root: &Path) -> Option<String> {
+    let path = Path::new(target["src_path"].as_str()?);
+    Some(path.strip_prefix(root).unwrap_or(path).to_str()?.to_owned())
 }
 
 #[cfg(test)]
@@ -122,7 +80,7 @@ mod tests {
             "manifest_path":"/my tree/tools/Cargo.toml"},{"name":"sim","id":"path+file:///my%20tree/sim#0.4.0",
             "targets":[{"kind":["bin"],"name":"zoo","src_path":"/my tree/sim/zoo.rs","test":true}],
             "manifest_path":"/my tree/sim/Cargo.toml"}]}"#;
-        let programs = in_metadata(json, Path::new("/my tree"));
+        let programs = in_metadata(json, Path::new("/my tree")).unwrap();
         let shown =
             |found: &Program| format!("{} {} {}", found.package, found.target, found.source);
         assert_eq!(
@@ -148,8 +106,9 @@ mod tests {
             message(false, r#""/main""#),
             message(false, "null"),
         ];
+        let messages = messages.map(|line| serde_json::from_str(&line).unwrap());
         assert_eq!(
-            executables(&messages.join("\n"), Path::new("/a\"b")),
+            executables(&messages, Path::new("/a\"b")),
             [("main.rs".to_owned(), PathBuf::from("/deps/main-1"))].into()
         );
     }

@@ -46,10 +46,7 @@ impl<'a> Session<'a> {
     pub(super) fn build(&mut self, name: &'static str, commands: Vec<Command>) -> bool {
         self.report.build(name, || {
             for command in commands {
-                let Some(built) = programs::build(command)? else {
-                    return Ok(false);
-                };
-                self.executables.extend(built);
+                self.executables.extend(programs::build(command)?);
             }
             Ok(true)
         })
