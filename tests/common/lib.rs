@@ -17,7 +17,6 @@ pub mod authority;
 pub mod engine_pair;
 mod evidence;
 pub mod files;
-mod proof_time;
 mod stand_in;
 mod test_dir;
 
@@ -25,7 +24,6 @@ use std::fs::File;
 use std::io::Write;
 
 pub use evidence::assert_unknown_never_permits;
-pub use proof_time::ProofTime;
 pub use stand_in::StandIn;
 pub use test_dir::TestDir;
 

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use test_common::ProofTime;
 use xtask::packed_corpus::inputs;
 
 /// Runs a target on one input.
@@ -49,7 +48,6 @@ fn here() -> &'static Path {
 
 #[test]
 fn what_earlier_campaigns_kept_breaks_nothing() {
-    let _time = ProofTime::start();
     let mut count = 0;
     for (target, body) in TARGETS {
         let packed = fs::read(here().join("corpora").join(target));

@@ -4,7 +4,6 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use test_common::ProofTime;
 use testkit::workload::Workload;
 
 use crate::support::cluster::{A, B, NAMES, RES};
@@ -218,7 +217,6 @@ fn survives_power_cuts(tier: Tier) {
     if !(can_run() && have(&["losetup", tier.make[0], tier.fsck[0]])) {
         return;
     }
-    let _time = ProofTime::start();
     let check = |lab: &Lab, node: usize, last: u64| {
         let disk = guest_disk(lab, node);
         run(guest(&disk, tier.check, last).args(tier.fsck)).ok();

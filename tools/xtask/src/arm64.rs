@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::deb::{self, Profile, Programs};
-use crate::{Outcome, Result, at, run, testing};
+use crate::{Outcome, Result, at, run};
 
 pub(crate) const TARGET: &str = "aarch64-unknown-linux-gnu";
 const LINKER: &str = "aarch64-linux-gnu-gcc";
@@ -63,7 +63,7 @@ pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
         twinadm: mixed.join("twinadm"),
         architecture: "arm64".to_owned(),
     };
-    let mut tests = testing::xtask("test");
+    let mut tests = run::xtask("test");
     tests.args(TESTS).env("TWINBLK_TEST_PROGRAMS", &mixed);
     Ok(deb::pack_programs(Profile::Arm64, &programs)? && run::passes(&mut tests)?)
 }

@@ -9,15 +9,6 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    /// The counts of a single check that is not a test run.
-    pub(crate) fn of_check(ok: bool) -> Self {
-        Self {
-            passed: u64::from(ok),
-            failed: u64::from(!ok),
-            skipped: 0,
-        }
-    }
-
     /// Adds the counts from a line of output, if it is one that ends a test run.
     pub(crate) fn note_line(&mut self, line: &str) {
         let Some((_, numbers)) = line
@@ -41,15 +32,6 @@ impl Counts {
                 "ignored" => self.skipped += number,
                 _ => {}
             }
-        }
-    }
-
-    /// The sum of both.
-    pub(crate) fn plus(self, other: Self) -> Self {
-        Self {
-            passed: self.passed + other.passed,
-            failed: self.failed + other.failed,
-            skipped: self.skipped + other.skipped,
         }
     }
 }

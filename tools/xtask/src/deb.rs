@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use crate::{Outcome, Result, cockpit, copy, evidence, run, version};
+use crate::{Outcome, Result, cockpit, copy, run, version};
 
 /// One package.
 struct Package {
@@ -205,10 +205,10 @@ pub(crate) fn programs(profile: Profile) -> Outcome {
         return Ok(pack_programs(profile, &programs)? && check(&profile.out())?);
     }
     // Each story of the emulated machines asks for them, and compressing takes a while.
-    let (stamp, commit) = (profile.out().join("commit"), evidence::commit());
+    let (stamp, commit) = (profile.out().join("commit"), version::committed());
     let file = |it: &Package| file_of(profile, it.name, &programs.architecture);
-    if evidence::is_committed(&commit)
-        && fs::read_to_string(&stamp).is_ok_and(|it| it == commit)
+    if commit.is_some()
+        && fs::read_to_string(&stamp).ok() == commit
         && PACKAGES.iter().all(|it| file(it).exists())
     {
         println!(
@@ -218,7 +218,7 @@ pub(crate) fn programs(profile: Profile) -> Outcome {
         return Ok(true);
     }
     fs::remove_file(&stamp).ok();
-    Ok(pack_programs(profile, &programs)? && fs::write(stamp, commit).is_ok())
+    Ok(pack_programs(profile, &programs)? && fs::write(stamp, commit.unwrap_or_default()).is_ok())
 }
 
 fn file_of(profile: Profile, name: &str, architecture: &str) -> PathBuf {
@@ -242,7 +242,7 @@ pub(crate) fn pack_programs(profile: Profile, programs: &Programs) -> Outcome {
 
 fn console(profile: Profile) -> Outcome {
     if let Some(missing) = cockpit::missing_for_build() {
-        println!("{CONSOLE} is not made: it needs {missing}");
+        println!("skipped: {CONSOLE} is not made: it needs {missing}");
         return Ok(true);
     }
     let fill = |tree: &Path| lay_out_console(&cockpit::dir().join("dist"), tree);

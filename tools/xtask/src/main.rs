@@ -8,8 +8,8 @@
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
+mod aliases;
 mod arm64;
-mod beside;
 mod cockpit;
 mod conditions;
 mod copy;
@@ -19,9 +19,10 @@ mod deb;
 mod deny;
 mod drbd;
 mod error;
-mod evidence;
 mod failures;
+mod fuzz;
 mod hosts;
+mod jobs;
 mod kernel;
 mod lvm;
 mod machine;
@@ -31,10 +32,9 @@ mod next;
 mod oci;
 mod packages;
 mod plan;
-mod release;
 mod report;
 mod run;
-mod share;
+mod searches;
 mod shellcheck;
 mod synopsis;
 mod targets;
@@ -77,7 +77,7 @@ const VERBS: &[Verb] = &[
         name: "ci",
         synopsis: "",
         summary: "all three tiers, with a test that cannot run counted as a failure (CI=true)",
-        run: testing::ci,
+        run: aliases::ci,
     },
     Verb {
         name: "tidy",
@@ -92,10 +92,34 @@ const VERBS: &[Verb] = &[
         run: plan::fix,
     },
     Verb {
+        name: "jobs",
+        synopsis: "[SELECTION|JOB...] [--list] [--since COMMIT] [--minutes M] [--log FILE]",
+        summary: "run the jobs of the release or of campaigns that this commit has not passed; alone, it lists their names",
+        run: jobs::jobs,
+    },
+    Verb {
+        name: "meet",
+        synopsis: "[--report FILE]",
+        summary: "the model checks of the engine and of the metadata, with their full bounds",
+        run: searches::meet,
+    },
+    Verb {
+        name: "power-cuts",
+        synopsis: "[--minutes M] [--report FILE]",
+        summary: "ext4, xfs and SQLite on hosts that lose power and their disk caches",
+        run: searches::power_cuts,
+    },
+    Verb {
+        name: "fuzz",
+        synopsis: "[TARGET...] [--minutes M] [--report FILE] [--after FILE] [--keep-corpora]",
+        summary: "run the fuzz targets; --keep-corpora puts the best inputs so far into the tree",
+        run: fuzz::fuzz,
+    },
+    Verb {
         name: "sim",
         synopsis: "[--seeds N] [--base S] [--minutes M] [--threads N] [--seed S] [--plan FILE] [--corpus FILE] \
             [--report FILE] [--journal FILE] [--rows] [--row N] [--table FILE] [--hours N] [--marks] [-v] [--shrink] \
-            [--twice]",
+            [--twice] [--campaign]",
         summary: "run the simulator, optimised: --seeds N (fresh seeds), --seed S or --plan FILE (replay one), --rows",
         run: plan::sim,
     },
@@ -103,17 +127,17 @@ const VERBS: &[Verb] = &[
         name: "pure",
         synopsis: "",
         summary: "only the tests of the state machines: the engine and the controller",
-        run: testing::pure,
+        run: aliases::pure,
     },
     Verb {
         name: "clippy",
-        synopsis: "[--rest]",
+        synopsis: "[--rest] [--rest-in-ci]",
         summary: "clippy on everything, with warnings as errors",
         run: plan::clippy,
     },
     Verb {
         name: "zoo",
-        synopsis: "[NAME...] [--sample N] [--seeds N] [--minutes M] [--seed S] [-v] [--shrink] [--healthy PROGRAM WORD...]",
+        synopsis: "[NAME...] [--sample N] [--seeds N] [--minutes M] [--report FILE] [--seed S] [-v] [--shrink] [--healthy PROGRAM WORD...]",
         summary: "plant the bugs of tests/zoo and find each; writes target/reports: --sample N, NAME --seed S",
         run: zoo::zoo,
     },
@@ -122,7 +146,7 @@ const VERBS: &[Verb] = &[
         synopsis: "[KIND...] [--minutes M] [--target NAME] [--parts FILE]",
         summary: "continue a test campaign; writes target/reports: sim twice load explore meet zoo fuzz chaos tiers, --minutes M, \
             --target NAME for fuzz; corpora: keep the best inputs that fuzzing found",
-        run: evidence::evidence,
+        run: aliases::evidence,
     },
     Verb {
         name: "explore",
@@ -234,13 +258,13 @@ const VERBS: &[Verb] = &[
         name: "release",
         synopsis: "[GROUP|PART...] [--list] [--since COMMIT]",
         summary: "every test that this commit has not passed yet, for hours: simulation, clusters, machines; --list only prints the table; --since accepts earlier results",
-        run: release::release,
+        run: aliases::release,
     },
     Verb {
         name: "build",
         synopsis: "[SET...]",
         summary: "only build programs that parts of a release share: tests simulator verbs next packages trials static released",
-        run: release::build,
+        run: aliases::build,
     },
     Verb {
         name: "deb",

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::synopsis::take;
-use crate::{Outcome, Result, arm64, deb, run, testing, version};
+use crate::{Outcome, Result, arm64, deb, run, version};
 
 /// With `localhost`, no engine looks for an image of this name in a public registry.
 const NAME: &str = "localhost/twinblk-arbitrator:latest";
@@ -46,7 +46,7 @@ pub(crate) fn image(arguments: &[String]) -> Outcome {
         false => Ok(true),
         true if target == arm64::TARGET => arm64::run_without_libraries(&programs, &PROGRAMS),
         true => {
-            let mut test = testing::xtask("test failover::container:: --ignored");
+            let mut test = run::xtask("test failover::container:: --ignored");
             run::passes(test.env("TWINBLK_TEST_IMAGE", archive))
         }
     }

@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use crate::synopsis::take_flag;
+use crate::testing::Session;
 use crate::{Outcome, cockpit, kernel, next, packages, run, targets};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
-pub(crate) const SIM_PROFILE: &str = "--profile sim";
+const SIM_PROFILE: &str = "--profile sim";
 
 /// The row of the failure model in which nodes are upgraded.
 const UPGRADE_ROW: u32 = 55;
@@ -83,7 +85,19 @@ pub(crate) const BUILD_CHECKED: &str =
 
 /// Cargo's options for the driver of the failover trials. The driver is built apart from the daemons, which would
 /// otherwise get its features. It finds them in the directory above its own.
-pub(crate) const FAILOVER_DRIVER: &str = "--release --locked -p campaigns --example failover";
+const FAILOVER_DRIVER: &str = "--release --locked -p campaigns --example failover";
+
+pub(crate) fn build_failover_driver() -> Outcome {
+    run::passes(&mut run::cargo(&format!("build {FAILOVER_DRIVER}")))
+}
+
+/// Builds the test programs of all tiers, the drivers of trials, and the programs that they start.
+pub(crate) fn build_tests() -> Outcome {
+    Ok(Session::default().build_all()?
+        && run::passes(&mut targets::build_optimised_daemon())?
+        && run::passes(&mut targets::build_example("chaos"))?
+        && run::passes(&mut targets::build_example("scenarios"))?)
+}
 
 pub(crate) fn failover(arguments: &[String]) -> Outcome {
     let mut trials = run::cargo(&format!("run {FAILOVER_DRIVER} --"));
@@ -136,9 +150,10 @@ pub(crate) fn write_back() -> Outcome {
     run::passes(&mut std::process::Command::new("sync"))
 }
 
-/// Lints all targets; with `--rest` only those that no test needs, by a build.
+/// Lints all targets; with `--rest` only those that no test needs, by a build. `--rest-in-ci` is for the slow tier, whose
+/// tests clippy has compiled in CI.
 pub(crate) fn clippy(arguments: &[String]) -> Outcome {
-    if arguments.iter().any(|it| it == "--rest") {
+    if arguments == ["--rest"] || arguments == ["--rest-in-ci"] && is_ci() {
         let mut rest = targets::cargo("build", &["benches", "campaigns"], "--examples --benches");
         // Nothing runs them.
         rest.args(["--config", "profile.dev.package.benches.opt-level=0"]);
@@ -149,16 +164,25 @@ pub(crate) fn clippy(arguments: &[String]) -> Outcome {
     ))
 }
 
+pub(crate) fn check_format() -> Outcome {
+    run::passes(&mut run::cargo("fmt --all --check"))
+}
+
 pub(crate) fn fix(_arguments: &[String]) -> Outcome {
     run::passes(&mut run::cargo("fmt --all"))
 }
 
 pub(crate) fn sim(arguments: &[String]) -> Outcome {
-    optimised("sim", arguments)
+    let mut words = arguments.to_vec();
+    let mut command = match take_flag(&mut words, "--campaign") {
+        true => campaign(),
+        false => simulator("sim"),
+    };
+    run::passes(command.args(words))
 }
 
 pub(crate) fn explore(arguments: &[String]) -> Outcome {
-    optimised("explore", arguments)
+    run::passes(simulator("explore").args(arguments))
 }
 
 pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {
@@ -182,8 +206,14 @@ pub(crate) fn packages(_arguments: &[String]) -> Outcome {
     Ok(packages::install()? & kernel::SMALL.fetch()? & cockpit::fetch_server()?)
 }
 
-fn optimised(program: &str, arguments: &[String]) -> Outcome {
-    run::passes(simulator(program).args(arguments))
+/// Tests whose packages are missing skip themselves, so only CI insists on all of them.
+pub(crate) fn packages_for_tier() -> Outcome {
+    Ok(packages(&[])? || !is_ci())
+}
+
+pub(crate) fn build_simulator() -> Outcome {
+    let line = format!("build --locked {SIM_PROFILE} -p sim --bins");
+    run::passes(&mut run::cargo(&line))
 }
 
 /// The command that runs a program of the simulator, optimised and with assertions.
@@ -194,12 +224,14 @@ pub(crate) fn simulator(program: &str) -> std::process::Command {
 }
 
 /// The command that runs the simulator with the same assertions, but optimised as a whole: for runs of many minutes.
-pub(crate) fn campaign() -> std::process::Command {
+fn campaign() -> std::process::Command {
     let mut command = run::cargo("run --quiet --locked --profile campaign -p sim --bin sim --");
     // Each run takes its memory and frees it again. If the allocator keeps that, in huge pages, runs are a tenth faster.
     let tunables = "glibc.malloc.trim_threshold=1073741824:glibc.malloc.top_pad=67108864:\
                     glibc.malloc.tcache_count=512:glibc.malloc.hugetlb=1";
     command.env("GLIBC_TUNABLES", tunables);
+    // `--minutes` ends it.
+    command.args(["--seeds", "1000000000"]);
     command
 }
 

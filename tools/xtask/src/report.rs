@@ -1,46 +1,81 @@
-//! Runs named steps one after the other, measures their time, and prints a summary at the end.
+//! The summary of a run: a row for each step, the reasons of failures, and the closing line that CI reads.
 
 use std::time::{Duration, Instant};
 
-use crate::beside::Ended;
 use crate::counts::Counts;
 use crate::failures::Failures;
 use crate::timings::Timings;
-use crate::{Outcome, Result};
 
-/// What the summary repeats of the output of test programs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    #[default]
+    NotRun,
+    Unfinished,
+    Passed,
+    /// It has succeeded, but left something out.
+    Skipped,
+    Failed,
+}
+
+impl Verdict {
+    pub(crate) fn of(has_passed: bool) -> Self {
+        match has_passed {
+            true => Self::Passed,
+            false => Self::Failed,
+        }
+    }
+
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::NotRun => "NOT RUN",
+            Self::Unfinished => "UNFINISHED",
+            Self::Passed => "ok",
+            Self::Skipped => "SKIPPED",
+            Self::Failed => "FAILED",
+        }
+    }
+
+    pub(crate) fn parse(word: &str) -> Option<Self> {
+        let recorded = [Self::Unfinished, Self::Passed, Self::Skipped, Self::Failed];
+        recorded.into_iter().find(|verdict| verdict.word() == word)
+    }
+}
+
+/// How a step counts in the closing line.
+#[derive(Clone, Copy)]
+pub(crate) enum Kind {
+    /// As one test.
+    Check,
+    /// Only if it fails.
+    Build,
+    /// By the output of its tests.
+    Tests,
+}
+
+/// What the summary takes from the test programs.
 #[derive(Default)]
 pub(crate) struct TestOutput {
+    counts: Counts,
     failures: Failures,
     timings: Timings,
+    /// The tests that have skipped themselves, with their reasons.
+    pub(crate) skipped: Vec<String>,
+    /// Which tests the run leaves to other commands.
+    pub(crate) left_out: Option<String>,
 }
 
 impl TestOutput {
     pub(crate) fn note_line(&mut self, line: &str) {
+        self.counts.note_line(line);
         self.failures.note_line(line);
         self.timings.note_line(line);
     }
 }
 
-/// One finished step.
-struct Line {
-    name: &'static str,
-    took: Duration,
-    /// Its processor time, if that is known.
-    worked: Option<Duration>,
-    ok: bool,
-    counts: Counts,
-}
-
-/// The steps so far.
 pub(crate) struct Report {
     started: Instant,
-    lines: Vec<Line>,
-    output: TestOutput,
-    /// Time in steps that build, and in steps that run tests.
-    build_time: Duration,
-    test_time: Duration,
-    /// What the summary says below its table.
+    steps: Vec<(Kind, Verdict)>,
+    rows: Vec<String>,
     remarks: Vec<String>,
 }
 
@@ -48,141 +83,72 @@ impl Report {
     pub(crate) fn new() -> Self {
         Self {
             started: now(),
-            lines: Vec::new(),
-            output: TestOutput::default(),
-            build_time: Duration::ZERO,
-            test_time: Duration::ZERO,
+            steps: Vec::new(),
+            rows: Vec::new(),
             remarks: Vec::new(),
         }
     }
 
+    pub(crate) fn add(
+        &mut self,
+        name: &str,
+        kind: Kind,
+        verdict: Verdict,
+        took: Duration,
+        note: String,
+    ) {
+        let (word, seconds) = (verdict.word(), took.as_secs_f64());
+        self.rows
+            .push(format!("{word:<10} {name:<20} {seconds:>7.1} s{note}"));
+        self.steps.push((kind, verdict));
+    }
+
+    /// Adds a line below the table.
     pub(crate) fn remark(&mut self, words: String) {
         self.remarks.push(words);
     }
 
-    /// Runs a step that is a single check: it counts as one test that passed or failed.
-    pub(crate) fn check(&mut self, name: &'static str, step: impl FnOnce() -> Outcome) {
-        self.step(name, |_| step().map(|ok| (ok, Counts::of_check(ok))));
-    }
-
-    /// Runs a step that builds, and returns whether it succeeded.
-    pub(crate) fn build(&mut self, name: &'static str, step: impl FnOnce() -> Outcome) -> bool {
-        let (ok, took) = self.step(name, |_| step().map(|ok| (ok, Counts::default())));
-        self.build_time += took;
-        ok
-    }
-
-    /// Runs a step that counts its own tests.
-    pub(crate) fn tests(
-        &mut self,
-        name: &'static str,
-        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts)>,
-    ) {
-        let (_, took) = self.step(name, step);
-        self.test_time += took;
-    }
-
-    fn step(
-        &mut self,
-        name: &'static str,
-        step: impl FnOnce(&mut TestOutput) -> Result<(bool, Counts)>,
-    ) -> (bool, Duration) {
-        println!("\n== {name}");
-        let begun = now();
-        let ended = step(&mut self.output);
-        let (ok, took) = (matches!(ended, Ok((true, _))), begun.elapsed());
-        self.add(name, took, None, ended);
-        (ok, took)
-    }
-
-    /// Adds a check that ran beside the others, and prints its output.
-    pub(crate) fn beside(&mut self, ended: Ended) {
-        println!("\n== {}\n{}", ended.name, ended.said.trim_end());
-        let mut tests = Counts::default();
-        for line in ended.said.lines() {
-            tests.note_line(line);
-            self.output.note_line(line);
-        }
-        let counted = ended.outcome.map(|ok| match tests == Counts::default() {
-            true => (ok, Counts::of_check(ok)),
-            false => (ok, tests),
-        });
-        self.add(ended.name, ended.took, ended.worked, counted);
-    }
-
-    fn add(
-        &mut self,
-        name: &'static str,
-        took: Duration,
-        worked: Option<Duration>,
-        ended: Result<(bool, Counts)>,
-    ) {
-        let (ok, mut counts) = ended.unwrap_or_else(|why| {
-            eprintln!("xtask: {name}: {why}");
-            (false, Counts::default())
-        });
-        if !ok && counts.failed == 0 {
-            // It failed before it could count: by a build error, or because a program is missing.
-            counts.failed = 1;
-        }
-        self.lines.push(Line {
-            name,
-            took,
-            worked,
-            ok,
-            counts,
-        });
-    }
-
-    /// Prints the table and, last, `xtask: N passed, N failed`; returns whether nothing failed.
-    pub(crate) fn finish(self, skipped_tests: &[String]) -> bool {
+    /// Prints the table and, last, `xtask: N passed, N failed`; returns whether every step has passed.
+    pub(crate) fn finish(self, tests: TestOutput) -> bool {
         println!("\n== summary");
-        for line in &self.lines {
-            let mark = if line.ok { "ok    " } else { "FAILED" };
-            let worked = line
-                .worked
-                .map(|it| format!(", {:.1} s of a core", it.as_secs_f64()));
-            println!(
-                "  {mark} {:<13} {:>7.1} s{}",
-                line.name,
-                line.took.as_secs_f64(),
-                worked.unwrap_or_default()
-            );
-        }
-        println!(
-            "         {:<13} {:>7.1} s, of which {:.1} s to build and {:.1} s to test",
-            "all",
-            self.started.elapsed().as_secs_f64(),
-            self.build_time.as_secs_f64(),
-            self.test_time.as_secs_f64()
-        );
-        for (took, name) in self.output.timings.slowest() {
+        self.rows
+            .iter()
+            .for_each(|row| println!("  {}", row.trim_end()));
+        let seconds = self.started.elapsed().as_secs_f64();
+        println!("  {:<10} {:<20} {seconds:>7.1} s", "", "all");
+        for (took, name) in tests.timings.slowest() {
             println!("  slowest: {:>5.1} s {name}", took.as_secs_f64());
         }
-        for remark in &self.remarks {
+        for remark in self.remarks.iter().chain(&tests.left_out) {
             println!("  {remark}");
         }
-        for skipped in skipped_tests {
+        for skipped in &tests.skipped {
             println!("  skipped: {skipped}");
         }
-        for line in self.output.failures.lines() {
-            println!("  {line}");
-        }
-        let mut sum = self
-            .lines
-            .iter()
-            .fold(Counts::default(), |sum, line| sum.plus(line.counts));
+        tests.failures.lines().for_each(|line| println!("  {line}"));
+        println!("xtask: {}", self.totals(&tests));
+        tests.counts.failed == 0 && self.steps.iter().all(|step| step.1 == Verdict::Passed)
+    }
+
+    fn totals(&self, tests: &TestOutput) -> String {
+        let (mut sum, mut open) = (tests.counts, 0);
         // The test harness reports a test that skips itself as passed.
-        let skipped = u64::try_from(skipped_tests.len()).unwrap_or(u64::MAX);
-        sum.passed = sum.passed.saturating_sub(skipped);
-        sum.skipped += skipped;
-        let tail = if sum.skipped > 0 {
-            format!(", {} skipped", sum.skipped)
-        } else {
-            String::new()
-        };
-        println!("xtask: {} passed, {} failed{tail}", sum.passed, sum.failed);
-        sum.failed == 0 && self.lines.iter().all(|line| line.ok)
+        sum.passed = sum.passed.saturating_sub(tests.skipped.len() as u64);
+        sum.skipped += tests.skipped.len() as u64;
+        for step in &self.steps {
+            match step {
+                (Kind::Check, Verdict::Passed) => sum.passed += 1,
+                (_, Verdict::Passed) => {}
+                // A test program that crashes prints no counts.
+                (Kind::Tests, Verdict::Failed) => sum.failed += u64::from(tests.counts.failed == 0),
+                (_, Verdict::Failed | Verdict::Skipped) => sum.failed += 1,
+                (_, Verdict::NotRun | Verdict::Unfinished) => open += 1,
+            }
+        }
+        let mut line = format!("{} passed, {} failed", sum.passed, sum.failed);
+        line.extend((sum.skipped > 0).then(|| format!(", {} skipped", sum.skipped)));
+        line.extend((open > 0).then(|| format!(", {open} not run")));
+        line
     }
 }
 
@@ -192,4 +158,23 @@ impl Report {
 )]
 pub(crate) fn now() -> Instant {
     Instant::now()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_closing_line_counts_tests_and_checks_and_a_crash_as_a_failure() {
+        let (mut report, mut tests) = (Report::new(), TestOutput::default());
+        report.steps = vec![
+            (Kind::Build, Verdict::Passed),
+            (Kind::Check, Verdict::Passed),
+            (Kind::Tests, Verdict::Failed),
+        ];
+        assert_eq!(report.totals(&tests), "1 passed, 1 failed");
+        tests.note_line("test result: FAILED. 5 passed; 2 failed; 1 ignored");
+        tests.skipped.push("needs root".into());
+        assert_eq!(report.totals(&tests), "5 passed, 2 failed, 2 skipped");
+    }
 }

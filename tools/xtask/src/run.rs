@@ -1,10 +1,12 @@
 //! Runs child processes, and knows where the tree and the target directory are.
 
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, ScopedJoinHandle};
 
 use serde_json::Value;
 
@@ -24,15 +26,25 @@ pub(crate) fn target_dir() -> PathBuf {
     }
 }
 
+/// Creates the directory for reports, and returns it.
+pub(crate) fn reports_dir() -> Result<PathBuf> {
+    let dir = target_dir().join("reports");
+    fs::create_dir_all(&dir).map_err(at(&dir))?;
+    Ok(dir)
+}
+
+/// Appends with one write, so that the lines of several writers do not mix.
+pub(crate) fn append_line(path: &Path, line: &str) -> Result<()> {
+    let file = File::options().create(true).append(true).open(path);
+    file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()))
+        .map_err(at(path))
+}
+
 /// A number that depends only on the committed tree: the first 40 bits of its hash, or 1 without git.
 pub(crate) fn tree_number() -> u64 {
     let mut git = Command::new("git");
     git.args(["rev-parse", "HEAD^{tree}"]).current_dir(root());
-    number_of_tree(&output(&mut git).unwrap_or_default())
-}
-
-/// What [`tree_number`] is for the tree with this hash.
-pub(crate) fn number_of_tree(name: &str) -> u64 {
+    let name = output(&mut git).unwrap_or_default();
     let digits = name.get(..10).map(|it| u64::from_str_radix(it, 16));
     digits.and_then(Result::ok).unwrap_or(1)
 }
@@ -75,6 +87,13 @@ pub(crate) fn name_commit(command: &mut Command) {
 /// The running `xtask`, for child processes. Its file may be gone: a build by clippy replaces it.
 pub(crate) fn own_program() -> PathBuf {
     PathBuf::from(format!("/proc/{}/exe", std::process::id()))
+}
+
+/// Runs a command of `xtask` in a child process, which can have another environment.
+pub(crate) fn xtask(line: &str) -> Command {
+    let mut command = Command::new(own_program());
+    command.args(line.split_whitespace());
+    command
 }
 
 /// Runs the command with its output on our own; returns whether it exited with 0.
@@ -121,13 +140,15 @@ pub(crate) fn output(command: &mut Command) -> Option<String> {
 }
 
 /// Like [`output`], but all that the command prints also appears on our own output, as it comes.
-pub(crate) fn echoed_output(command: &mut Command) -> Result<Option<String>> {
+pub(crate) fn echoed_output(command: &mut Command) -> Result<String> {
     let mut all = String::new();
     let has_passed = by_lines(command, |line| {
         println!("{line}");
         all.extend([line, "\n"]);
     })?;
-    Ok(has_passed.then_some(all))
+    has_passed
+        .then_some(all)
+        .ok_or_else(|| Error::Program(shown(command)))
 }
 
 /// Whether `program` is on PATH, or in a directory that only root has on PATH.
@@ -149,6 +170,30 @@ pub(crate) fn shown(command: &Command) -> String {
         .join(" ")
 }
 
+/// Calls `work` on two threads for each item that `next` yields; returns whether all have passed.
+pub(crate) fn two_at_a_time<T>(
+    next: impl Fn() -> Option<T> + Sync,
+    work: impl Fn(T) -> Outcome + Sync,
+) -> Outcome {
+    let drain = || -> Outcome {
+        std::iter::from_fn(&next).try_fold(true, |all, item| Ok(work(item)? && all))
+    };
+    thread::scope(|scope| {
+        let other = scope.spawn(drain);
+        Ok(drain()? & join(other)?)
+    })
+}
+
+/// Waits for a thread, and passes its panic on.
+pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    let result = thread.join();
+    result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -156,7 +201,20 @@ mod tests {
     #[test]
     fn echoed_output_is_returned_only_after_success() {
         let run = |script| echoed_output(Command::new("sh").args(["-c", script]));
-        assert_eq!(run("echo a; printf b").unwrap(), Some("a\nb\n".to_owned()));
-        assert_eq!(run("echo a; exit 1").unwrap(), None);
+        assert_eq!(run("echo a; printf b").unwrap(), "a\nb\n");
+        assert!(run("echo a; exit 1").is_err());
+    }
+
+    #[test]
+    fn two_items_overlap_and_one_failure_or_error_counts() {
+        for second in [Some(true), Some(false), None] {
+            let items = Mutex::new(vec![Some(true), second]);
+            let both_run = std::sync::Barrier::new(2);
+            let work = |item: Option<bool>| {
+                both_run.wait();
+                item.ok_or("missing".into())
+            };
+            assert_eq!(two_at_a_time(|| lock(&items).pop(), work).ok(), second);
+        }
     }
 }

@@ -2,6 +2,10 @@
 //!
 //! A synopsis consists of `[--flag]`, `[--flag VALUE...]` and `[OPERAND]`. The verb itself checks values and operands.
 
+use std::str::FromStr;
+
+use crate::Result;
+
 /// What a command line asks for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Request {
@@ -53,6 +57,19 @@ pub(crate) fn parse(synopsis: &str, arguments: &[String]) -> Request {
 pub(crate) fn take(words: &mut Vec<String>, option: &str) -> Option<String> {
     let at = words.windows(2).position(|it| it[0] == option)?;
     words.drain(at..at + 2).next_back()
+}
+
+pub(crate) fn take_number<T: FromStr>(words: &mut Vec<String>, option: &str) -> Result<Option<T>> {
+    let parse = |text: String| {
+        text.parse()
+            .or(Err(format!("{option} needs a whole number, not `{text}`")))
+    };
+    Ok(take(words, option).map(parse).transpose()?)
+}
+
+/// Removes an option without a value from `words`, and returns whether it was there.
+pub(crate) fn take_flag(words: &mut Vec<String>, flag: &str) -> bool {
+    words.extract_if(.., |word| word == flag).count() > 0
 }
 
 /// Splits a line at its blanks.

@@ -4,12 +4,11 @@
 //! an optimised build.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use crate::synopsis::take;
-use crate::{Outcome, Result, copy, evidence, plan, run};
+use crate::{Outcome, Result, copy, plan, run};
 
 /// Names the bug that the programs of the copy have.
 const SWITCH_VARIABLE: &str = "TWINBLK_TEST_PLANTED";
@@ -93,12 +92,12 @@ pub(crate) fn verbs(arguments: &[String]) -> Outcome {
     command.arg("--programs").arg(programs).args(words);
     command
         .arg("--reports")
-        .arg(evidence::reports_dir()?.join("verbs"));
+        .arg(run::reports_dir()?.join("verbs"));
     let Some(bug) = bug else {
         return run::passes(&mut command);
     };
     println!("looking for the planted bug `{}`", bug.name);
-    let is_found = fails_a_round(&mut command).map_err(|error| error.to_string())?;
+    let is_found = fails_a_round(&mut command)?;
     println!(
         "the planted bug was {}",
         if is_found { "found" } else { "NOT found" }
@@ -107,15 +106,13 @@ pub(crate) fn verbs(arguments: &[String]) -> Outcome {
 }
 
 /// Passes the output of the model test on as it comes. The exit code would not do: a run that cannot start fails, too.
-fn fails_a_round(command: &mut Command) -> io::Result<bool> {
-    let mut child = command.stdout(Stdio::piped()).spawn()?;
-    let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+fn fails_a_round(command: &mut Command) -> Outcome {
     let mut has_failed = false;
-    for line in BufReader::new(output).lines().map_while(Result::ok) {
+    run::by_lines(command, |line| {
         println!("{line}");
         has_failed |= line.starts_with("FAILED: seed ");
-    }
-    child.wait().map(|_| has_failed)
+    })?;
+    Ok(has_failed)
 }
 
 #[cfg(test)]

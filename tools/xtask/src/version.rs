@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::run;
+use crate::{Result, run};
 
 /// The environment variable by which the compiler gets the commit. Only the programs' own crates read it; a build script
 /// would have their libraries recompiled after each commit.
@@ -28,6 +28,23 @@ pub(crate) fn of_packages(root: &Path) -> String {
         Some(format!("{RELEASE}+{time}.{count}.g{}", commit(root)?))
     };
     of_commit().unwrap_or_else(|| RELEASE.to_owned())
+}
+
+/// The commit that is checked out; `None` if the tree differs from it.
+pub(crate) fn committed() -> Option<String> {
+    let line = "--no-optional-locks status --porcelain --untracked-files=no";
+    commit(&run::root()).filter(|_| git(&run::root(), line).as_deref() == Some(""))
+}
+
+/// The commits from `since` to `HEAD`, without those of merged branches, which may lack `since`.
+pub(crate) fn history(root: &Path, since: &str) -> Result<Vec<String>> {
+    let line = format!(
+        "rev-list --first-parent --reverse --abbrev-commit --abbrev=12 HEAD --not {since}^@"
+    );
+    let commits = git(root, &format!("merge-base --is-ancestor {since} HEAD"))
+        .and_then(|_| git(root, &line))
+        .ok_or_else(|| format!("{since} is no commit before this one"))?;
+    Ok(commits.lines().map(str::to_owned).collect())
 }
 
 fn git(root: &Path, line: &str) -> Option<String> {
@@ -68,5 +85,16 @@ mod tests {
             );
             older = newer;
         }
+    }
+
+    #[test]
+    fn the_history_runs_from_the_given_commit_to_this_one() {
+        let dir = TestDir::new("history");
+        git(&dir, "--work-tree=. init").unwrap();
+        let line = "-c user.name=a -c user.email=a@b commit --no-gpg-sign --allow-empty -m text";
+        let commits = [(); 3].map(|()| git(&dir, line).and(commit(&dir)).unwrap());
+        assert_eq!(history(&dir, "HEAD~2").unwrap(), commits);
+        assert_eq!(history(&dir, "HEAD").unwrap(), commits[2..]);
+        assert!(history(&dir, "no-such-commit").is_err());
     }
 }

@@ -13,7 +13,6 @@ use super::super::testing;
 use super::plan::Who::{Arbitrator, Peer, Serving};
 use super::plan::{BadDisk, Fault, NAMED_MARKS, Plan, What, When, Who};
 use super::trial::{self, Bench, Outcome};
-use test_common::ProofTime;
 
 /// Longer than a takeover with the timing "fast".
 const LENGTH: Duration = Duration::from_millis(1500);
@@ -45,7 +44,6 @@ fn plan(whats: Vec<What<Who>>) -> Plan {
 /// Runs a trial, which must find nothing. `None` if it cannot run here.
 fn passes(seed: u64, plan: &Plan, timing: &'static str) -> Option<Outcome> {
     let programs = testing::programs_for_hosts()?;
-    let _time = ProofTime::start();
     let bench = Bench {
         programs: &programs,
         checker: Some(&programs.join("sim")),

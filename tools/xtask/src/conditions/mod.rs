@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::synopsis::take;
-use crate::{Outcome, Result, at, evidence, run, targets};
+use crate::{Outcome, Result, at, run, targets};
 
 /// Debian 12 and 13.
 pub(crate) const SUITES: [&str; 2] = ["bookworm", "trixie"];
@@ -27,7 +27,7 @@ pub(crate) fn conditions(arguments: &[String]) -> Outcome {
         return Ok(false);
     }
     let programs = run::target_dir().join("debug");
-    let reports = evidence::reports_dir()?.join("conditions");
+    let reports = run::reports_dir()?.join("conditions");
     let reports = reports.join(suite.as_deref().unwrap_or("local"));
     fs::create_dir_all(&reports).map_err(at(&reports))?;
 

@@ -1,8 +1,7 @@
 //! The three machines together, as steps use them. All state is in the lab's directory and in the machines, so that a
 //! later run can continue with them.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Write;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use super::payload::{self, Packages};
 use super::qemu::Qemu;
 use super::{verdict, wait};
 use crate::report::now;
+use crate::run;
 
 /// What a failure is investigated with.
 const DIAGNOSIS: &str = "twinadm status || true
@@ -178,10 +178,7 @@ impl Lab {
     }
 
     fn log(&self, text: &str) -> Result<()> {
-        let path = self.transcript();
-        let file = OpenOptions::new().create(true).append(true).open(&path);
-        file.and_then(|mut file| file.write_all(format!("{text}\n\n").as_bytes()))
-            .map_err(at(&path))
+        Ok(run::append_line(&self.transcript(), &format!("{text}\n"))?)
     }
 
     /// Adds the status and the logs of the machines that still answer to the transcript.
@@ -273,9 +270,6 @@ pub(super) fn each(nodes: &[Node], action: impl Fn(Node) -> Result<()> + Sync) -
     std::thread::scope(|scope| {
         let spawn = |&node| scope.spawn(move || action(node));
         let threads: Vec<_> = nodes.iter().map(spawn).collect();
-        threads.into_iter().try_for_each(|thread| {
-            let result = thread.join();
-            result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-        })
+        threads.into_iter().try_for_each(run::join)
     })
 }

@@ -43,13 +43,13 @@ mod wait;
 
 use std::path::Path;
 
-use crate::report::Report;
+use crate::report::{Kind, Report, TestOutput, Verdict, now};
 use crate::{Outcome, run};
 use error::{Error, Result, at};
 use lab::Lab;
 pub(crate) use options::usage;
 use options::{Action, Options};
-pub(crate) use payload::{RELEASES, released_programs};
+pub(crate) use payload::released_programs;
 use steps::Step;
 
 /// The programs that are needed here, and their Debian packages.
@@ -68,10 +68,6 @@ const DIR_LEN_MAX: usize = 107 - "/run/kvm-a.agent".len();
 pub(crate) fn hosts(arguments: &[String]) -> Outcome {
     let options = Options::parse(arguments).map_err(|error| error.to_string())?;
     carry_out(options).map_err(|error| error.to_string().into())
-}
-
-pub(crate) fn stories() -> impl Iterator<Item = &'static str> {
-    steps::STORIES.iter().map(|it| it.0)
 }
 
 fn carry_out(options: Options) -> Result<bool> {
@@ -109,15 +105,14 @@ fn check_requirements(dir: &Path) -> Result<()> {
 fn run_steps(lab: &Lab, steps: &[&Step], keep: bool) -> Result<bool> {
     let mut report = Report::new();
     for (done, step) in steps.iter().enumerate() {
-        let mut failed = false;
-        report.check(step.name, || {
-            println!("step {} of {}: {}", done + 1, steps.len(), step.summary);
-            let result = (step.run)(lab).inspect_err(|_| failed = true);
-            result
-                .map(|()| true)
-                .map_err(|error| error.to_string().into())
-        });
-        if failed && step.is_vital {
+        println!("\n== {}", step.name);
+        println!("step {} of {}: {}", done + 1, steps.len(), step.summary);
+        let begun = now();
+        let result =
+            (step.run)(lab).inspect_err(|error| eprintln!("xtask: {}: {error}", step.name));
+        let (verdict, took) = (Verdict::of(result.is_ok()), begun.elapsed());
+        report.add(step.name, Kind::Check, verdict, took, String::new());
+        if result.is_err() && step.is_vital {
             lab.diagnose();
             report.remark(format!("steps not run: {}", steps.len() - done - 1));
             break;
@@ -127,5 +122,5 @@ fn run_steps(lab: &Lab, steps: &[&Step], keep: bool) -> Result<bool> {
         lab.stop()?;
     }
     report.remark(format!("transcript: {}", lab.transcript().display()));
-    Ok(report.finish(&[]))
+    Ok(report.finish(TestOutput::default()))
 }

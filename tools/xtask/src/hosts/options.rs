@@ -152,6 +152,16 @@ mod tests {
     }
 
     #[test]
+    fn every_story_and_every_release_has_a_job() {
+        let lines = crate::jobs::commands().filter_map(|line| line.strip_prefix("hosts "));
+        let lines = Vec::from_iter(lines);
+        assert!(lines.iter().all(|line| parse(line).is_ok()));
+        for (name, _) in STORIES.iter().chain(&RELEASES) {
+            assert!(lines.iter().any(|line| line.contains(name)), "{name}");
+        }
+    }
+
+    #[test]
     fn a_whole_run_leaves_out_no_step_and_leaves_nothing_running() {
         let (mut names, keep) = plan("--suite trixie");
         for (story, _) in STORIES {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::targets::FEATURE_SET;
 use crate::{Error, Outcome, Result, run};
 
-pub(super) fn check() -> Outcome {
+pub(crate) fn check() -> Outcome {
     let provided = tree(&format!("-p {FEATURE_SET} --edges normal,build"))?;
     let needed = tree("--workspace --edges normal,build,dev")?;
     let missing = missing(&provided, &needed);

@@ -20,20 +20,20 @@ const THREADS: &str = "5";
 /// How the tests of one run are started.
 pub(super) struct Harness {
     /// Further arguments for each test program, such as `--ignored`.
-    pub(super) flags: Vec<String>,
-    pub(super) variables: Vec<(&'static str, OsString)>,
+    flags: Vec<String>,
+    variables: Vec<(&'static str, OsString)>,
 }
 
 impl Harness {
     /// Tests that skip themselves add a line each to the file `skips`.
-    pub(super) fn new(skips: &Path) -> Self {
+    pub(super) fn new(skips: &Path, flags: &[String]) -> Self {
         let built = run::target_dir().join("debug").into();
         let programs = std::env::var_os("TWINBLK_TEST_PROGRAMS").unwrap_or(built);
         // Other cases for every commit, but the same ones whenever that is tested again.
         let seed = run::tree_number().to_string().into();
         let seed = std::env::var_os("PROPTEST_RNG_SEED").unwrap_or(seed);
         Self {
-            flags: Vec::new(),
+            flags: flags.to_vec(),
             variables: vec![
                 ("TWINBLK_TEST_SKIPS", skips.into()),
                 ("TWINBLK_TEST_PROGRAMS", programs),

@@ -1,5 +1,7 @@
 //! All tests of the workspace, and which of them a run selects.
 
+use std::sync::OnceLock;
+
 use super::programs::{self, Program};
 use super::scan::{self, Test};
 use super::tiers::{self, Tier, Tiers};
@@ -39,7 +41,16 @@ pub(super) struct Suite {
 }
 
 impl Suite {
-    pub(super) fn read() -> Result<Self> {
+    /// Scans the source at the first call.
+    pub(super) fn get() -> Result<&'static Self> {
+        static SUITE: OnceLock<Suite> = OnceLock::new();
+        match SUITE.get() {
+            Some(suite) => Ok(suite),
+            None => Self::read().map(|suite| SUITE.get_or_init(|| suite)),
+        }
+    }
+
+    fn read() -> Result<Self> {
         let root = run::root();
         let scanned = |program: Program| {
             let tests = scan::tests_of(&root, &program.source);

@@ -6,7 +6,7 @@ use crate::Result;
 pub(super) const FILE: &str = "tests/tiers.txt";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tier {
+pub(crate) enum Tier {
     /// `cargo xtask test`
     Fast,
     /// `cargo xtask test --slow`

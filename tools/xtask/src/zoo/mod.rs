@@ -5,11 +5,12 @@ mod known;
 mod page;
 mod plant;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use xtask::zoo_catalogue as catalogue;
 
-use crate::{Outcome, Result, at, plan, run};
+use crate::synopsis::{take, take_number};
+use crate::{Outcome, at, jobs, plan, run};
 
 /// Number of seeds within which a planted bug must be found.
 const SEEDS: u64 = 5_000;
@@ -17,94 +18,50 @@ const SEEDS: u64 = 5_000;
 /// For each bug a seed that has shown it. A sample tries that first, which saves the search.
 const KNOWN_SEEDS: &str = "tests/zoo-seeds.txt";
 
-#[derive(Default)]
-struct Arguments {
-    /// Hunt only this many bugs; which ones depends on the committed tree.
-    sample: Option<usize>,
-    seeds: Option<u64>,
-    /// Stop after this time; the next run continues.
-    minutes: Option<String>,
-    names: Vec<String>,
-    /// Passed on to the simulator, to run it with one of the bugs.
-    replay: Vec<String>,
-    /// A program of the copy to run without any bug, and its arguments.
-    healthy: Vec<String>,
-}
-
-fn parse(arguments: &[String]) -> Result<Arguments> {
-    let mut parsed = Arguments::default();
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let mut value = || rest.next().ok_or(format!("{argument} needs a value"));
-        match argument.as_str() {
-            "--sample" => {
-                let text = value()?;
-                let count = text.parse().map_err(|_| format!("{text} is no number"))?;
-                parsed.sample = Some(count);
-            }
-            "--minutes" => parsed.minutes = Some(value()?.clone()),
-            "--seeds" => {
-                let text = value()?;
-                let seeds = text.parse().map_err(|_| format!("{text} is no number"))?;
-                parsed.seeds = Some(seeds);
-            }
-            "--seed" => {
-                parsed.replay = [argument.clone()]
-                    .into_iter()
-                    .chain(rest.cloned())
-                    .collect();
-                break;
-            }
-            "--healthy" => {
-                parsed.healthy = rest.cloned().collect();
-                break;
-            }
-            option if option.starts_with('-') => {
-                return Err(format!("unknown option {option}").into());
-            }
-            _ => parsed.names.push(argument.clone()),
-        }
-    }
-    Ok(parsed)
-}
-
 pub(crate) fn zoo(arguments: &[String]) -> Outcome {
-    let mut arguments = parse(arguments)?;
+    // The words from `--seed` or `--healthy` on are for a program of the copy.
+    let is_own = |word: &&String| *word != "--seed" && *word != "--healthy";
+    let mut names = Vec::from_iter(arguments.iter().take_while(is_own).cloned());
+    let passed_on = &arguments[names.len()..];
+    let sample_len = take_number(&mut names, "--sample")?;
+    let seeds = take_number(&mut names, "--seeds")?.unwrap_or(SEEDS);
+    let (minutes, figures) = (take(&mut names, "--minutes"), take(&mut names, "--report"));
+    if let Some(option) = names.iter().find(|name| name.starts_with('-')) {
+        return Err(format!("{option} belongs after `NAME --seed S`").into());
+    }
     let root = run::root();
     let bugs = catalogue::read(&root)?;
     let tree = run::target_dir().join("zoo").join("tree");
-    let reports = reports();
+    let reports = tree.with_file_name("reports");
     let told = at(&reports);
     if plant::plant(&root, &tree, &bugs)? && reports.exists() {
         // They are about other code.
         std::fs::remove_dir_all(&reports).map_err(told)?;
     }
     std::fs::create_dir_all(&reports).map_err(told)?;
-    if let ([name], [_, ..]) = (arguments.names.as_slice(), arguments.replay.as_slice()) {
-        let mut command = planted(&tree, "zoo");
-        command.arg(name).args(&arguments.replay);
-        return run::passes(&mut command);
-    }
-    if let [program, words @ ..] = arguments.healthy.as_slice() {
-        return run::passes(planted(&tree, program).args(words));
-    }
-    if let Some(count) = arguments.sample {
-        arguments.names = sample(&bugs, count, run::tree_number());
-    }
     let mut command = planted(&tree, "zoo");
-    if arguments.sample.is_some() {
+    match (&names[..], passed_on) {
+        (_, []) => {}
+        (_, [option, program, words @ ..]) if option == "--healthy" => {
+            return run::passes(planted(&tree, program).args(words));
+        }
+        ([name], _) => return run::passes(command.arg(name).args(passed_on)),
+        _ => return Err("--seed replays one bug: put its name first".into()),
+    }
+    if let Some(count) = sample_len {
+        names = sample(&bugs, count, run::tree_number());
         command.arg("--known").arg(root.join(KNOWN_SEEDS));
     }
-    let seeds = arguments.seeds.unwrap_or(SEEDS);
     command.args(["--seeds", &seeds.to_string()]);
-    if !arguments.names.is_empty() {
-        return run::passes(command.args(&arguments.names));
+    if !names.is_empty() {
+        return run::passes(command.args(names));
     }
-    let report = report(seeds);
+    // Each number of seeds has its own results: what was found within a larger one must not count.
+    let report = reports.join(format!("{seeds}.txt"));
     let hunted = page::hunted(&report);
     let names = bugs.iter().map(|bug| &bug.name);
     let left: Vec<_> = names.filter(|name| !hunted.contains(name)).collect();
-    if let Some(minutes) = &arguments.minutes {
+    if let Some(minutes) = &minutes {
         command.args(["--minutes", minutes]);
     }
     command
@@ -115,35 +72,10 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     let passed = left.is_empty() || run::passes(&mut command)?;
     page::write(&bugs, &report, seeds)?;
     let (found, hunted) = page::count(&report)?;
+    let items = page::items_median(&report)?.unwrap_or_default();
+    let line = format!("hunt found={found} count={} items={items}", bugs.len());
+    jobs::report(figures.as_deref(), &line)?;
     Ok(passed && found == hunted)
-}
-
-fn reports() -> PathBuf {
-    run::target_dir().join("zoo").join("reports")
-}
-
-/// The file with the results so far. Each budget has its own: what was found within a larger one must not count.
-fn report(seeds: u64) -> PathBuf {
-    reports().join(format!("{seeds}.txt"))
-}
-
-/// The result of a hunt for all bugs.
-pub(crate) struct Hunt {
-    pub(crate) found: usize,
-    pub(crate) all: usize,
-    /// The median number of items in the shrunk plans; `None` if no bug was found.
-    pub(crate) items: Option<u64>,
-}
-
-/// Hunts all bugs like [`zoo`].
-pub(crate) fn hunt_all() -> Result<Hunt> {
-    zoo(&[])?;
-    let report = report(SEEDS);
-    let (found, _) = page::count(&report)?;
-    // A hunt that crashed has not come to all of them.
-    let all = catalogue::read(&run::root())?.len();
-    let items = page::items_median(&report)?;
-    Ok(Hunt { found, all, items })
 }
 
 /// The command that runs a program of the simulator, built from the copy.

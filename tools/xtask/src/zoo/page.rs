@@ -4,10 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use super::known;
-use crate::evidence::{commit, reports_dir};
 use xtask::zoo_catalogue::{Bug, Edit};
 
-use crate::{Result, at};
+use crate::{Result, at, run, version};
 
 /// The promise that the simulator names after a panic. No checker has noticed anything then.
 const NO_PANIC: &str = "no panic";
@@ -55,7 +54,12 @@ pub(super) fn write(bugs: &[Bug], report: &Path, budget: u64) -> Result<()> {
     let text = format!(
         "# Bug zoo\n\n{}{}{}",
         places(bugs),
-        rendered(bugs, &catches, budget, &commit()),
+        rendered(
+            bugs,
+            &catches,
+            budget,
+            &version::committed().unwrap_or("uncommitted".into())
+        ),
         known::section(bugs)
     );
     let found = catches.iter().filter(|it| it.seeds.is_some());
@@ -63,7 +67,7 @@ pub(super) fn write(bugs: &[Bug], report: &Path, budget: u64) -> Result<()> {
         .map(|it| format!("{} {}\n", it.name, it.seed))
         .collect();
     for (name, text) in [("bug-zoo.md", text), ("zoo-seeds.txt", seeds)] {
-        let path = reports_dir()?.join(name);
+        let path = run::reports_dir()?.join(name);
         fs::write(&path, text).map_err(at(&path))?;
         println!("written: {}", path.display());
     }

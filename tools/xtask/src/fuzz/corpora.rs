@@ -1,7 +1,7 @@
 //! The inputs with which fuzzing begins: those that the tree keeps for each target (`tests/fuzz/corpora`), and those
 //! that campaigns found on this machine.
 //!
-//! `cargo xtask evidence corpora` writes the first from both: the inputs that together reach most of the code, few and
+//! `cargo xtask run fuzz --keep-corpora` writes the first from both: the inputs that together reach most of the code, few and
 //! small enough for every run of the tests.
 
 use std::cmp::Reverse;
@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use xtask::packed_corpus as packed;
 
-use super::fuzz::{Targets, made};
 use super::shares::share;
+use super::{Targets, made};
 use crate::{Outcome, Result, at, run};
 
 /// Most bytes that the tree keeps for a target.

@@ -3,17 +3,22 @@
 //! In the target directory, `fuzz/corpora` collects the inputs that reached something new: the next turn of a target
 //! goes on from there. `fuzz/found` has those that broke something.
 
+mod corpora;
+mod shares;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::corpora::inputs_of;
-use super::shares::share;
+use self::corpora::inputs_of;
+use self::shares::share;
+use crate::jobs::Figures;
 use crate::report::now;
-use crate::{Outcome, Result, at, run};
+use crate::run::lock;
+use crate::synopsis::{take, take_flag, take_number};
+use crate::{Outcome, Result, at, jobs, run};
 
 /// The flags that cargo-fuzz sets, without the address sanitizer: there is hardly any unsafe code to check.
 const FLAGS: &str = "-Cpasses=sancov-module \
@@ -24,13 +29,10 @@ const FLAGS: &str = "-Cpasses=sancov-module \
     -Ccodegen-units=1";
 
 /// Has one source file for each target.
-pub(super) const HOME: &str = "tests/fuzz/fuzz_targets";
-
-/// How many targets run at a time.
-const WORKERS: u64 = 2;
+const HOME: &str = "tests/fuzz/fuzz_targets";
 
 /// Name of the figure that says how long a target ran.
-pub(super) const SECONDS: &str = "seconds";
+const SECONDS: &str = "seconds";
 
 /// How long a target runs at most before it is another's turn.
 const TURN: Duration = Duration::from_secs(60);
@@ -38,14 +40,38 @@ const TURN: Duration = Duration::from_secs(60);
 /// An input that takes this long is a bug. The longest of the simulator takes a second; the rest is for busy machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+pub(crate) fn fuzz(arguments: &[String]) -> Outcome {
+    let mut wanted = arguments.to_vec();
+    if take_flag(&mut wanted, "--keep-corpora") {
+        return corpora::keep();
+    }
+    let minutes = take_number(&mut wanted, "--minutes")?;
+    let figures = take(&mut wanted, "--report");
+    let earlier = match take(&mut wanted, "--after") {
+        Some(path) => Figures::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?,
+        None => Figures::default(),
+    };
+    let mut targets = Targets::build()?;
+    if let Some(unknown) = wanted.iter().find(|name| !targets.names.contains(name)) {
+        return Err(format!("{unknown} is none of: {}", targets.names.join(" ")).into());
+    }
+    if !wanted.is_empty() {
+        targets.names = wanted;
+    }
+    // By default each target gets at least one turn.
+    let round = TURN + targets.names.chunks(2).map(|_| TURN).sum::<Duration>();
+    let end = now() + minutes.map_or(round, jobs::minutes);
+    targets.run_until(end, earlier.of(SECONDS), figures.as_deref())
+}
+
 /// The names of all targets, and the directory of their programs.
-pub(super) struct Targets {
-    pub(super) names: Vec<String>,
+struct Targets {
+    names: Vec<String>,
     programs: PathBuf,
 }
 
 impl Targets {
-    pub(super) fn build() -> Result<Self> {
+    fn build() -> Result<Self> {
         let home = run::root().join(HOME);
         let entries = std::fs::read_dir(&home).map_err(at(&home))?;
         let files = entries.flatten().map(|entry| entry.path());
@@ -70,66 +96,37 @@ impl Targets {
         })
     }
 
-    /// Runs targets until `end`, always those that had least of their share. `so_far` has the seconds of earlier parts
-    /// of the campaign; `add` gets a line of figures after each turn. Returns whether no target found anything.
-    pub(super) fn run_until(
+    /// Runs targets until `end`, always those that had least of their share. `so_far` has the seconds of earlier runs.
+    /// Returns whether no target found anything.
+    fn run_until(
         &self,
         end: Instant,
         so_far: BTreeMap<String, u64>,
-        add: impl FnMut(&str) -> Result<()> + Send,
+        figures: Option<&str>,
     ) -> Outcome {
-        let shared = Mutex::new(Shared {
-            so_far,
-            taken: BTreeSet::new(),
-            all_good: true,
-            add,
-        });
-        thread::scope(|scope| {
-            let workers: Vec<_> = (0..WORKERS)
-                .map(|_| scope.spawn(|| self.work(end, &shared)))
-                .collect();
-            let ended = workers.into_iter().map(|worker| {
-                worker
-                    .join()
-                    .unwrap_or_else(|_| Err("a turn panicked".into()))
-            });
-            ended.collect::<Result<()>>()
-        })?;
-        Ok(lock(&shared).all_good)
-    }
-
-    fn work<Add>(&self, end: Instant, shared: &Mutex<Shared<Add>>) -> Result<()>
-    where
-        Add: FnMut(&str) -> Result<()>,
-    {
-        while now() < end {
-            let name = {
-                let mut shared = lock(shared);
-                let Some(name) = next(&self.names, &shared.so_far, &shared.taken) else {
-                    return Ok(());
-                };
-                shared.taken.insert(name.clone());
-                name
-            };
+        let (so_far, taken) = (Mutex::new(so_far), Mutex::new(BTreeSet::new()));
+        let take_next = || {
+            let mut taken = lock(&taken);
+            let name = next(&self.names, &lock(&so_far), &taken).filter(|_| now() < end)?;
+            taken.insert(name.clone());
+            Some(name)
+        };
+        run::two_at_a_time(take_next, |name| {
             let begun = now();
             let left = end.saturating_duration_since(begun).min(turn(&name));
-            let ran = self.run(&name, left);
+            let (count, is_good) = self.run(&name, left)?;
             let seconds = begun.elapsed().as_secs().max(1);
-            let mut shared = lock(shared);
-            let (count, is_good) = ran?;
+            *lock(&so_far).entry(name.clone()).or_default() += seconds;
             // What a target has found would soon stop it again.
             if is_good {
-                shared.taken.remove(&name);
+                lock(&taken).remove(&name);
             }
-            *shared.so_far.entry(name.clone()).or_default() += seconds;
-            shared.all_good &= is_good;
             let verdict = if is_good { "nothing found" } else { "FAILED" };
             println!("{name}: {count} executions in {seconds} s, {verdict}");
             let violations = u64::from(!is_good);
             let line = format!("{name} count={count} {SECONDS}={seconds} violations={violations}");
-            (shared.add)(&line)?;
-        }
-        Ok(())
+            jobs::report(figures, &line).map(|()| is_good)
+        })
     }
 
     /// Runs a target for one turn, with the inputs that earlier turns kept and those in the tree. Returns the number of
@@ -159,7 +156,7 @@ impl Targets {
     }
 
     /// The program of a target. What breaks it is written to the directory `found`.
-    pub(super) fn command(&self, name: &str, found: &Path) -> Result<Command> {
+    fn command(&self, name: &str, found: &Path) -> Result<Command> {
         let mut command = Command::new(self.programs.join(name));
         command
             // libFuzzer takes it for a directory only if it ends like one.
@@ -173,7 +170,7 @@ impl Targets {
 }
 
 /// The directory `path` for fuzzing in the target directory. It is made if it does not exist.
-pub(super) fn made(path: &Path) -> Result<PathBuf> {
+fn made(path: &Path) -> Result<PathBuf> {
     let path = run::target_dir().join("fuzz").join(path);
     std::fs::create_dir_all(&path).map_err(at(&path))?;
     Ok(path)
@@ -200,20 +197,6 @@ fn report(program: &Path, told: &str) -> String {
         None => "it left no input".to_owned(),
     };
     format!("{}\n{again}", lines[begin..].join("\n"))
-}
-
-/// What the workers share.
-struct Shared<Add> {
-    /// Seconds that each target ran.
-    so_far: BTreeMap<String, u64>,
-    /// Targets that are running, and those that found something.
-    taken: BTreeSet<String>,
-    all_good: bool,
-    add: Add,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// How long a turn of this target is.

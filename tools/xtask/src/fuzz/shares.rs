@@ -87,7 +87,7 @@ const SHARES: &[Share] = &[
         len_max: 256,
         kept_max: 5,
     },
-    // Each execution sets up a socket and shared memory. These gain more from a campaign of their own (`--target`).
+    // Each execution sets up a socket and shared memory. These gain more from a campaign of their own.
     Share {
         name: "vhost_chains",
         seconds: 10,
