@@ -145,7 +145,7 @@ const EXAMPLES: [&str; 2] = ["twinblk.toml", "resources.d/vm-web.toml"];
 
 /// Which programs are packed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Profile {
+pub enum Profile {
     Release,
     /// Those that are built already, for tests.
     Debug,
@@ -194,7 +194,7 @@ pub(crate) fn deb(arguments: &[String]) -> Outcome {
 }
 
 /// Makes the packages of [`PACKAGES`], which need no Node.js.
-pub(crate) fn programs(profile: Profile) -> Outcome {
+pub fn programs(profile: Profile) -> Outcome {
     let debug = profile == Profile::Debug;
     if !debug && !crate::plan::build_release()? {
         return Ok(false);

@@ -1,15 +1,16 @@
 //! Why a command could not do its work. A test that runs and fails is no error: its [`Outcome`] is `Ok(false)`.
 
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::{fmt, io};
 
-pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Whether all that a command has checked has passed.
-pub(crate) type Outcome = Result<bool>;
+pub type Outcome = Result<bool>;
 
 #[derive(Debug)]
-pub(crate) enum Error {
+pub enum Error {
     /// A file could not be used, or a program could not be started.
     Io { path: PathBuf, source: io::Error },
     /// This command line has failed.
@@ -35,9 +36,17 @@ impl<T: Into<String>> From<T> for Error {
 }
 
 /// Adds the path to an I/O error.
-pub(crate) fn at(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(io::Error) -> Error + Copy {
+pub fn at(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(io::Error) -> Error + Copy {
     move |source| Error::Io {
         path: path.as_ref().to_owned(),
         source,
+    }
+}
+
+/// Prints the error of `command`, if it has one.
+pub fn exit_code(command: &str, outcome: Outcome) -> ExitCode {
+    match outcome.inspect_err(|error| eprintln!("xtask {command}: {error}")) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) | Err(_) => ExitCode::FAILURE,
     }
 }

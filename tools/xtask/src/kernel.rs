@@ -7,7 +7,7 @@ use std::process::Command;
 use crate::{Outcome, Result, at, run, unpacked};
 
 /// One of Debian's kernels.
-pub(crate) struct Kernel {
+pub struct Kernel {
     /// The package that depends on the release's current kernel image; or that of one image, with a `*` for the release.
     package: &'static str,
     /// The directory in which it is unpacked.
@@ -17,7 +17,7 @@ pub(crate) struct Kernel {
 }
 
 /// A kernel for virtual machines, with few drivers.
-pub(crate) const SMALL: Kernel = Kernel {
+pub const SMALL: Kernel = Kernel {
     package: "linux-image-cloud-amd64",
     dir: "guest-kernel",
     parts: &[],
@@ -25,14 +25,14 @@ pub(crate) const SMALL: Kernel = Kernel {
 
 /// The first kernel of Debian 13, also in the backports of Debian 12. Its io_uring fails a request if the device has lost
 /// NOWAIT.
-pub(crate) const LINUX_6_12_43: Kernel = Kernel {
+pub const LINUX_6_12_43: Kernel = Kernel {
     package: "linux-image-6.12.43+*-cloud-amd64",
     dir: "kernel-6.12.43",
     parts: &[],
 };
 
 /// A kernel with all drivers. Of its 400 MB only the files that stories use are unpacked.
-pub(crate) const WHOLE: Kernel = Kernel {
+pub const WHOLE: Kernel = Kernel {
     package: "linux-image-amd64",
     dir: "host-kernel",
     parts: &[
@@ -45,12 +45,12 @@ pub(crate) const WHOLE: Kernel = Kernel {
 
 impl Kernel {
     /// The directory of the unpacked package, with `boot/vmlinuz-*` and `lib/modules` in it.
-    pub(crate) fn dir(&self) -> PathBuf {
+    pub fn dir(&self) -> PathBuf {
         run::target_dir().join("tools").join(self.dir)
     }
 
     /// Downloads and unpacks the kernel unless it is there; returns false if that is not possible here.
-    pub(crate) fn fetch(&self) -> Outcome {
+    pub fn fetch(&self) -> Outcome {
         let dir = self.dir();
         if has_kernel(&dir) {
             println!("guest kernel: there");
@@ -84,12 +84,12 @@ impl Kernel {
     }
 
     /// The path of the kernel image, if it was fetched.
-    pub(crate) fn image(&self) -> Option<PathBuf> {
+    pub fn image(&self) -> Option<PathBuf> {
         image_in(&self.dir())
     }
 
     /// The files of the `wanted` modules, in that order. A module that is built into the kernel has no file.
-    pub(crate) fn modules(&self, wanted: &[&str]) -> Vec<PathBuf> {
+    pub fn modules(&self, wanted: &[&str]) -> Vec<PathBuf> {
         let places = ["lib/modules", "usr/lib/modules"];
         let mut dirs = places.map(|it| self.dir().join(it)).to_vec();
         let mut files = Vec::new();
@@ -101,11 +101,12 @@ impl Kernel {
             dirs.extend(below);
             files.extend(found.into_iter().filter(|path| stem(path).contains(".ko")));
         }
-        let file = |name: &&str| {
-            let is_it = |path: &&PathBuf| stem(path).split('.').next() == Some(*name);
+        let file = |name: &str| {
+            let is_it = |path: &&PathBuf| stem(path).split('.').next() == Some(name);
             files.iter().find(is_it).cloned()
         };
-        wanted.iter().filter_map(file).collect()
+        let wanted = wanted.iter().flat_map(|names| names.split(' '));
+        wanted.filter_map(file).collect()
     }
 }
 
@@ -119,7 +120,7 @@ fn image_in(dir: &Path) -> Option<PathBuf> {
 }
 
 /// The contents of a module, which newer releases ship compressed.
-pub(crate) fn module_bytes(path: &Path) -> Result<Vec<u8>> {
+pub fn module_bytes(path: &Path) -> Result<Vec<u8>> {
     if path.extension().is_some_and(|end| end == "ko") {
         return std::fs::read(path).map_err(at(&path));
     }

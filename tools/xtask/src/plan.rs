@@ -29,7 +29,7 @@ pub(crate) fn demo(arguments: &[String]) -> Outcome {
 
 /// A benchmark as `cargo bench` builds it: with the `dev` profile, in which its clients are optimised, and with the
 /// features of all development builds, whose libraries it shares.
-pub(crate) fn benchmark(name: &str) -> std::process::Command {
+pub fn benchmark(name: &str) -> std::process::Command {
     targets::cargo(
         "bench --profile dev",
         &["benches"],
@@ -72,7 +72,7 @@ pub(crate) fn bench_backup(arguments: &[String]) -> Outcome {
 }
 
 /// The programs of the packages. Whatever needs optimised programs takes these, so they are built once.
-pub(crate) fn build_release() -> Outcome {
+pub fn build_release() -> Outcome {
     run::passes(&mut run::cargo(
         "build --release --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon,twinblk/aws-lc",
     ))
@@ -80,8 +80,7 @@ pub(crate) fn build_release() -> Outcome {
 
 /// Optimised, and with assertions: for the model test of the verbs and for emulated machines. The programs end up in
 /// `sim` of the target directory.
-pub(crate) const BUILD_CHECKED: &str =
-    "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
+pub const BUILD_CHECKED: &str = "build --locked --profile sim -p twinblk -p twinblk-tools --bins";
 
 /// Cargo's options for the driver of the failover trials. The driver is built apart from the daemons, which would
 /// otherwise get its features. It finds them in the directory above its own.
@@ -183,6 +182,12 @@ pub(crate) fn sim(arguments: &[String]) -> Outcome {
 
 pub(crate) fn explore(arguments: &[String]) -> Outcome {
     run::passes(simulator("explore").args(arguments))
+}
+
+/// Runs a story of `tests/machines`. That program shares its libraries with the running `xtask`.
+pub(crate) fn machines(story: &str, arguments: &[String]) -> Outcome {
+    let mut command = run::cargo("run --quiet --locked -p machines --");
+    run::passes(command.arg(story).args(arguments))
 }
 
 pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {

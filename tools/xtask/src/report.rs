@@ -7,7 +7,7 @@ use crate::failures::Failures;
 use crate::timings::Timings;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     #[default]
     NotRun,
     Unfinished,
@@ -18,14 +18,14 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn of(has_passed: bool) -> Self {
+    pub fn of(has_passed: bool) -> Self {
         match has_passed {
             true => Self::Passed,
             false => Self::Failed,
         }
     }
 
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::NotRun => "NOT RUN",
             Self::Unfinished => "UNFINISHED",
@@ -35,7 +35,7 @@ impl Verdict {
         }
     }
 
-    pub(crate) fn parse(word: &str) -> Option<Self> {
+    pub fn parse(word: &str) -> Option<Self> {
         let recorded = [Self::Unfinished, Self::Passed, Self::Skipped, Self::Failed];
         recorded.into_iter().find(|verdict| verdict.word() == word)
     }
@@ -43,7 +43,7 @@ impl Verdict {
 
 /// How a step counts in the closing line.
 #[derive(Clone, Copy)]
-pub(crate) enum Kind {
+pub enum Kind {
     /// As one test.
     Check,
     /// Only if it fails.
@@ -54,7 +54,7 @@ pub(crate) enum Kind {
 
 /// What the summary takes from the test programs.
 #[derive(Default)]
-pub(crate) struct TestOutput {
+pub struct TestOutput {
     counts: Counts,
     failures: Failures,
     timings: Timings,
@@ -65,14 +65,14 @@ pub(crate) struct TestOutput {
 }
 
 impl TestOutput {
-    pub(crate) fn note_line(&mut self, line: &str) {
+    pub fn note_line(&mut self, line: &str) {
         self.counts.note_line(line);
         self.failures.note_line(line);
         self.timings.note_line(line);
     }
 }
 
-pub(crate) struct Report {
+pub struct Report {
     started: Instant,
     steps: Vec<(Kind, Verdict)>,
     rows: Vec<String>,
@@ -80,7 +80,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn new() -> Self {
+    pub fn start() -> Self {
         Self {
             started: now(),
             steps: Vec::new(),
@@ -89,14 +89,7 @@ impl Report {
         }
     }
 
-    pub(crate) fn add(
-        &mut self,
-        name: &str,
-        kind: Kind,
-        verdict: Verdict,
-        took: Duration,
-        note: String,
-    ) {
+    pub fn add(&mut self, name: &str, kind: Kind, verdict: Verdict, took: Duration, note: String) {
         let (word, seconds) = (verdict.word(), took.as_secs_f64());
         self.rows
             .push(format!("{word:<10} {name:<20} {seconds:>7.1} s{note}"));
@@ -104,12 +97,12 @@ impl Report {
     }
 
     /// Adds a line below the table.
-    pub(crate) fn remark(&mut self, words: String) {
+    pub fn remark(&mut self, words: String) {
         self.remarks.push(words);
     }
 
     /// Prints the table and, last, `xtask: N passed, N failed`; returns whether every step has passed.
-    pub(crate) fn finish(self, tests: TestOutput) -> bool {
+    pub fn finish(self, tests: TestOutput) -> bool {
         println!("\n== summary");
         self.rows
             .iter()
@@ -156,7 +149,7 @@ impl Report {
     clippy::disallowed_methods,
     reason = "a build script's stop-watch; decides nothing"
 )]
-pub(crate) fn now() -> Instant {
+pub fn now() -> Instant {
     Instant::now()
 }
 
@@ -166,7 +159,7 @@ mod tests {
 
     #[test]
     fn the_closing_line_counts_tests_and_checks_and_a_crash_as_a_failure() {
-        let (mut report, mut tests) = (Report::new(), TestOutput::default());
+        let (mut report, mut tests) = (Report::start(), TestOutput::default());
         report.steps = vec![
             (Kind::Build, Verdict::Passed),
             (Kind::Check, Verdict::Passed),

@@ -13,13 +13,13 @@ use serde_json::Value;
 use crate::{Error, Outcome, Result, at, version};
 
 /// The top of the work tree.
-pub(crate) fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     here.ancestors().nth(2).unwrap_or(here).to_path_buf()
 }
 
 /// The directory in which cargo builds: `CARGO_TARGET_DIR`, else `target` in the tree.
-pub(crate) fn target_dir() -> PathBuf {
+pub fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
         Some(dir) => root().join(dir),
         None => root().join("target"),
@@ -27,21 +27,21 @@ pub(crate) fn target_dir() -> PathBuf {
 }
 
 /// Creates the directory for reports, and returns it.
-pub(crate) fn reports_dir() -> Result<PathBuf> {
+pub fn reports_dir() -> Result<PathBuf> {
     let dir = target_dir().join("reports");
     fs::create_dir_all(&dir).map_err(at(&dir))?;
     Ok(dir)
 }
 
 /// Appends with one write, so that the lines of several writers do not mix.
-pub(crate) fn append_line(path: &Path, line: &str) -> Result<()> {
+pub fn append_line(path: &Path, line: &str) -> Result<()> {
     let file = File::options().create(true).append(true).open(path);
     file.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()))
         .map_err(at(path))
 }
 
 /// A number that depends only on the committed tree: the first 40 bits of its hash, or 1 without git.
-pub(crate) fn tree_number() -> u64 {
+pub fn tree_number() -> u64 {
     let mut git = Command::new("git");
     git.args(["rev-parse", "HEAD^{tree}"]).current_dir(root());
     let name = output(&mut git).unwrap_or_default();
@@ -50,7 +50,7 @@ pub(crate) fn tree_number() -> u64 {
 }
 
 /// The cargo that runs this program, with `line` split at blanks as its arguments.
-pub(crate) fn cargo(line: &str) -> Command {
+pub fn cargo(line: &str) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(line.split_whitespace()).current_dir(root());
     name_commit(&mut command);
@@ -65,7 +65,7 @@ pub(crate) fn cargo(line: &str) -> Command {
 }
 
 /// Runs a build, and returns cargo's messages about what it has built.
-pub(crate) fn cargo_messages(mut cargo: Command) -> Result<Vec<Value>> {
+pub fn cargo_messages(mut cargo: Command) -> Result<Vec<Value>> {
     cargo.arg("--message-format=json-render-diagnostics");
     let mut messages = Vec::new();
     // A procedural macro may print other lines.
@@ -76,7 +76,7 @@ pub(crate) fn cargo_messages(mut cargo: Command) -> Result<Vec<Value>> {
 }
 
 /// Tells the compiler, or a test of the programs' version, which commit is built.
-pub(crate) fn name_commit(command: &mut Command) {
+pub fn name_commit(command: &mut Command) {
     // Once, so that a commit during a long run does not have its programs replaced.
     static COMMIT: LazyLock<Option<String>> = LazyLock::new(|| version::commit(&root()));
     if let Some(commit) = &*COMMIT {
@@ -85,25 +85,25 @@ pub(crate) fn name_commit(command: &mut Command) {
 }
 
 /// The running `xtask`, for child processes. Its file may be gone: a build by clippy replaces it.
-pub(crate) fn own_program() -> PathBuf {
+pub fn own_program() -> PathBuf {
     PathBuf::from(format!("/proc/{}/exe", std::process::id()))
 }
 
 /// Runs a command of `xtask` in a child process, which can have another environment.
-pub(crate) fn xtask(line: &str) -> Command {
+pub fn xtask(line: &str) -> Command {
     let mut command = Command::new(own_program());
     command.args(line.split_whitespace());
     command
 }
 
 /// Runs the command with its output on our own; returns whether it exited with 0.
-pub(crate) fn passes(command: &mut Command) -> Outcome {
+pub fn passes(command: &mut Command) -> Outcome {
     let status = command.status().map_err(at(command.get_program()))?;
     Ok(status.success())
 }
 
 /// Like [`passes`], for a command that has to succeed.
-pub(crate) fn succeed(command: &mut Command) -> Result<()> {
+pub fn succeed(command: &mut Command) -> Result<()> {
     match passes(command.stdin(Stdio::null()))? {
         true => Ok(()),
         false => Err(Error::Program(shown(command))),
@@ -111,7 +111,7 @@ pub(crate) fn succeed(command: &mut Command) -> Result<()> {
 }
 
 /// Runs the command, and hands each line of its stdout to `on_line`; returns whether it exited with 0.
-pub(crate) fn by_lines(command: &mut Command, mut on_line: impl FnMut(&str)) -> Outcome {
+pub fn by_lines(command: &mut Command, mut on_line: impl FnMut(&str)) -> Outcome {
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
@@ -127,7 +127,7 @@ pub(crate) fn by_lines(command: &mut Command, mut on_line: impl FnMut(&str)) -> 
 }
 
 /// Runs the command silently; returns its stdout if it exited with 0.
-pub(crate) fn output(command: &mut Command) -> Option<String> {
+pub fn output(command: &mut Command) -> Option<String> {
     let output = command
         .stdin(Stdio::null())
         .stderr(Stdio::null())
@@ -140,7 +140,7 @@ pub(crate) fn output(command: &mut Command) -> Option<String> {
 }
 
 /// Like [`output`], but all that the command prints also appears on our own output, as it comes.
-pub(crate) fn echoed_output(command: &mut Command) -> Result<String> {
+pub fn echoed_output(command: &mut Command) -> Result<String> {
     let mut all = String::new();
     let has_passed = by_lines(command, |line| {
         println!("{line}");
@@ -152,7 +152,7 @@ pub(crate) fn echoed_output(command: &mut Command) -> Result<String> {
 }
 
 /// Whether `program` is on PATH, or in a directory that only root has on PATH.
-pub(crate) fn has_program(program: &str) -> bool {
+pub fn has_program(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
         .chain([PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")])
@@ -160,7 +160,7 @@ pub(crate) fn has_program(program: &str) -> bool {
 }
 
 /// The command as it would be typed, for messages.
-pub(crate) fn shown(command: &Command) -> String {
+pub fn shown(command: &Command) -> String {
     let program = Path::new(command.get_program());
     let name = program.file_name().unwrap_or(command.get_program());
     std::iter::once(name)
@@ -171,7 +171,7 @@ pub(crate) fn shown(command: &Command) -> String {
 }
 
 /// Calls `work` on two threads for each item that `next` yields; returns whether all have passed.
-pub(crate) fn two_at_a_time<T>(
+pub fn two_at_a_time<T>(
     next: impl Fn() -> Option<T> + Sync,
     work: impl Fn(T) -> Outcome + Sync,
 ) -> Outcome {
@@ -185,12 +185,12 @@ pub(crate) fn two_at_a_time<T>(
 }
 
 /// Waits for a thread, and passes its panic on.
-pub(crate) fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+pub fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     let result = thread.join();
     result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -17,10 +17,10 @@ const EXEMPT: &[&str] = &[
     "tools/packaging/debian/postrm",
     "tools/packaging/debian/prerm",
     "tools/packaging/ocf/twinblk",
-    "tools/xtask/src/database/story.sh",
-    "tools/xtask/src/lvm/story.sh",
-    "tools/xtask/src/machine/common.sh",
-    "tools/xtask/src/watchdog/story.sh",
+    "tests/machines/src/stories/database.sh",
+    "tests/machines/src/stories/lvm.sh",
+    "tests/machines/src/machine/common.sh",
+    "tests/machines/src/stories/watchdog.sh",
 ];
 
 pub(crate) fn check() -> Outcome {

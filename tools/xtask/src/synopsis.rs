@@ -68,7 +68,7 @@ pub(crate) fn take_number<T: FromStr>(words: &mut Vec<String>, option: &str) -> 
 }
 
 /// Removes an option without a value from `words`, and returns whether it was there.
-pub(crate) fn take_flag(words: &mut Vec<String>, flag: &str) -> bool {
+pub fn take_flag(words: &mut Vec<String>, flag: &str) -> bool {
     words.extract_if(.., |word| word == flag).count() > 0
 }
 

@@ -2,12 +2,12 @@
 //! machine's libvirt and QEMU or with those of a Debian release.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::cache::cached;
 use crate::synopsis::take;
-use crate::{Outcome, Result, at, run, targets};
+use crate::{Error, Outcome, Result, at, run, targets};
 
 /// Debian 12 and 13.
 pub(crate) const SUITES: [&str; 2] = ["bookworm", "trixie"];
@@ -63,37 +63,20 @@ fn install(suite: &str) -> Result<PathBuf> {
         return Err(format!("{suite} is none of: {}", SUITES.join(" ")).into());
     }
     let tree = run::target_dir().join("conditions").join(suite);
-    let (recipe, log) = (tree.with_extension("recipe"), tree.with_extension("log"));
-    if !tree.exists() || fs::read_to_string(&recipe).ok().as_deref() != Some(BOOTSTRAP) {
-        println!("installing Debian {suite}; see {}", log.display());
-        let made = bootstrap(suite, &tree, &log).and_then(|()| fs::write(recipe, BOOTSTRAP));
-        made.map_err(|error| format!("installing Debian {suite}: {error}"))?;
-    }
+    cached(&tree, BOOTSTRAP, || bootstrap(suite, &tree))?;
     Ok(tree)
 }
 
-fn bootstrap(suite: &str, tree: &Path, log: &Path) -> io::Result<()> {
+fn bootstrap(suite: &str, tree: &Path) -> Result<()> {
     if !run::has_program("debootstrap") {
-        return Err(io::Error::other(
-            "debootstrap is missing: apt-get install debootstrap",
-        ));
+        return Err("debootstrap is missing: apt-get install debootstrap".into());
     }
-    if tree.exists() {
-        fs::remove_dir_all(tree)?;
-    }
-    fs::create_dir_all(tree)?;
-    let log = File::create(log)?;
+    let log = tree.with_extension("log");
+    println!("installing Debian {suite}; see {}", log.display());
+    fs::create_dir_all(tree).map_err(at(tree))?;
+    let file = File::create(&log).map_err(at(&log))?;
     let mut script = Command::new("sh");
-    script
-        .args(["-c", BOOTSTRAP, "bootstrap.sh", suite])
-        .arg(tree);
-    match script
-        .stderr(log.try_clone()?)
-        .stdout(log)
-        .status()?
-        .success()
-    {
-        true => Ok(()),
-        false => Err(io::Error::other("bootstrap.sh has failed")),
-    }
+    script.args(["-c", BOOTSTRAP, "bootstrap.sh", suite]);
+    script.arg(tree).stderr(file.try_clone().map_err(at(&log))?);
+    run::succeed(script.stdout(file)).map_err(|_| Error::Program("bootstrap.sh".into()))
 }

@@ -9,10 +9,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use xtask::packed_corpus as packed;
-
 use super::shares::share;
 use super::{Targets, made};
+use crate::packed_corpus as packed;
 use crate::{Outcome, Result, at, run};
 
 /// Most bytes that the tree keeps for a target.

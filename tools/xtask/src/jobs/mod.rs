@@ -74,8 +74,7 @@ pub(crate) fn repeat(names: &[String], session: Session) -> Outcome {
 }
 
 /// The command lines of all jobs that have one.
-#[cfg(test)]
-pub(crate) fn commands() -> impl Iterator<Item = &'static str> {
+pub fn commands() -> impl Iterator<Item = &'static str> {
     JOBS.iter().filter_map(|job| job.command())
 }
 

@@ -48,7 +48,7 @@ impl<'a> Runner<'a> {
             request,
             log: Mutex::new(log),
             session: Mutex::new(session),
-            report: Report::new(),
+            report: Report::start(),
             deadline: limit.map(|limit| now() + limit),
             program: run::own_program(),
             committed: version::committed,

@@ -10,7 +10,7 @@ use crate::synopsis::words;
 use crate::testing::Group::{Other, Process};
 use crate::testing::Session;
 use crate::testing::Tier::{Fast, Long, Slow};
-use crate::{cockpit, deb, deny, hosts, next, oci, plan, shellcheck, testing, verbs};
+use crate::{cockpit, deb, deny, next, oci, plan, released, shellcheck, testing, verbs};
 
 pub(super) const fn job(
     name: &'static str,
@@ -83,7 +83,7 @@ pub(super) const JOBS: &[Job] = &[
     job("build-packages",  "", "", 20, Main, Build(|| deb::programs(deb::Profile::Release))),
     job("build-trials",    "", "",  3, Main, Build(plan::build_failover_driver)),
     job("build-static",    "", "", 10, Main, Build(|| oci::build_native().map(|_| true))),
-    job("build-released",  "", "", 20, Main, Build(|| hosts::released_programs().map(|_| true))),
+    job("build-released",  "", "", 20, Main, Build(|| released::programs().map(|_| true))),
 
     // Searches by seeds, or of all cases, whose judge is a model.
     job("explore",              "gate simulation", "simulator",  5, Main, Command("explore --report {report}")),

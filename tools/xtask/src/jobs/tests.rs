@@ -199,7 +199,7 @@ fn xtask_accepts_every_command() {
     for line in commands() {
         let mut words = inputs.expand(line);
         words.retain(|word| !word.contains('='));
-        let verb = crate::VERBS
+        let verb = crate::cli::VERBS
             .iter()
             .find(|verb| verb.name == words[0])
             .unwrap();

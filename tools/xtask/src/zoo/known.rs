@@ -1,7 +1,7 @@
 //! The mistakes for which the zoo must have a bug: kinds that replicated storage is known for (K1…), and the
 //! interleavings of `docs/dev/rules.md` (F1…).
 
-use xtask::zoo_catalogue::Bug;
+use crate::zoo_catalogue::Bug;
 
 /// Taken from the change logs, bug reports and studies of other systems.
 const KINDS: [&str; 25] = [
@@ -65,7 +65,7 @@ pub(super) fn section(bugs: &[Bug]) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use xtask::zoo_catalogue as catalogue;
+    use crate::zoo_catalogue as catalogue;
 
     use super::*;
     use crate::run;

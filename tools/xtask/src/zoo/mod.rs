@@ -7,9 +7,8 @@ mod plant;
 
 use std::path::Path;
 
-use xtask::zoo_catalogue as catalogue;
-
 use crate::synopsis::{take, take_number};
+use crate::zoo_catalogue as catalogue;
 use crate::{Outcome, at, jobs, plan, run};
 
 /// Number of seeds within which a planted bug must be found.

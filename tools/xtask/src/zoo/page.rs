@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use super::known;
-use xtask::zoo_catalogue::{Bug, Edit};
-
+use crate::zoo_catalogue::{Bug, Edit};
 use crate::{Result, at, run, version};
 
 /// The promise that the simulator names after a panic. No checker has noticed anything then.

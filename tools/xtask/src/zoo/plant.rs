@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::copy::{self, text_of};
-use xtask::zoo_catalogue::{self as catalogue, Bug, Edit};
-
+use crate::zoo_catalogue::{self as catalogue, Bug, Edit};
 use crate::{Outcome, Result};
 
 /// The crates that get a switch: they know no other one.

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use xtask::run;
+
 use super::error::{Result, at, succeed};
 use super::wait;
-use crate::run;
 
 pub(super) const PROGRAM: &str = "qemu-system-x86_64";
 
@@ -35,7 +36,7 @@ impl Qemu {
             return Ok(());
         }
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        Err(crate::Error::Program(run::shown(&command)).into())
+        Err(xtask::Error::Program(run::shown(&command)).into())
     }
 
     /// The id in the file, unless the process has ended: the id may belong to another one by now.

@@ -8,11 +8,12 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 
+use xtask::run;
+
 use super::error::{Error, Result, at};
 use super::network::Node;
 use super::verdict::{VOLUME_ALIGNMENT, Violation};
 use super::wait;
-use crate::run;
 
 const INIT: &str = include_str!("linux_init.sh");
 const INITRD: &str = include_str!("linux_initrd.sh");

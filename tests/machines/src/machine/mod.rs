@@ -14,9 +14,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::kernel::Kernel;
-use crate::report::now;
-use crate::{Outcome, Result, at, plan, run};
+use xtask::kernel::Kernel;
+use xtask::report::now;
+use xtask::{Outcome, Result, at, plan, run};
 
 /// The lines by which a story reports its result.
 const PASSED: &str = "STORY PASSED";
@@ -37,7 +37,7 @@ pub(crate) struct Machine {
     /// The shell script that runs in the machine. `common.sh` has functions for it.
     pub(crate) story: &'static str,
     pub(crate) kernel: &'static Kernel,
-    /// Modules to load after those for the disks, in this order.
+    /// Modules to load after those for the disks, in this order. Blanks separate several.
     pub(crate) modules: &'static [&'static str],
     pub(crate) disks: &'static [&'static str],
     /// Further arguments of QEMU.
@@ -46,11 +46,7 @@ pub(crate) struct Machine {
     pub(crate) command_line: &'static str,
     /// How long the story may take: a machine that hangs must not block the run.
     pub(crate) limit: Duration,
-}
-
-/// What a machine gets from Debian beyond what all have.
-#[derive(Default)]
-pub(crate) struct Extras {
+    /// Its packages from Debian, and their programs, beyond those of every machine.
     pub(crate) packages: &'static [&'static str],
     pub(crate) programs: &'static [&'static str],
     /// The story finds them in `/udev-rules`.
@@ -58,16 +54,7 @@ pub(crate) struct Extras {
 }
 
 /// Boots the machine and runs its story; returns whether it succeeded.
-pub(crate) fn play(machine: &Machine, arguments: &[String]) -> Outcome {
-    play_with(machine, &Extras::default(), arguments)
-}
-
-pub(crate) fn play_with(machine: &Machine, extras: &Extras, arguments: &[String]) -> Outcome {
-    let is_release = match arguments {
-        [] => false,
-        [word] if word == "--release" => true,
-        _ => return Err(format!("usage: cargo xtask {} [--release]", machine.name).into()),
-    };
+pub(crate) fn play(machine: &Machine, is_release: bool) -> Outcome {
     let profile = if is_release { "release" } else { "sim" };
     let build = || match is_release {
         true => plan::build_release(),
@@ -78,7 +65,7 @@ pub(crate) fn play_with(machine: &Machine, extras: &Extras, arguments: &[String]
         None if build()? => run::target_dir().join(profile),
         None => return Ok(false),
     };
-    let image = Image::make_with(machine, extras, &programs, &[])?;
+    let image = Image::make(machine, &programs, &[])?;
     let mut command = image.qemu("host", "")?;
     listen(&mut command, machine.limit, |_| {})
 }
@@ -98,15 +85,6 @@ impl<'a> Image<'a> {
         programs: &Path,
         more: &[(&str, PathBuf)],
     ) -> Result<Self> {
-        Self::make_with(machine, &Extras::default(), programs, more)
-    }
-
-    fn make_with(
-        machine: &'a Machine,
-        extras: &Extras,
-        programs: &Path,
-        more: &[(&str, PathBuf)],
-    ) -> Result<Self> {
         for (program, package) in [
             ("qemu-system-x86_64", "qemu-system-x86"),
             ("strip", "binutils"),
@@ -118,7 +96,7 @@ impl<'a> Image<'a> {
         if !machine.kernel.fetch()? {
             return Err("there is no kernel for the guest: it comes from Debian's archive".into());
         }
-        let tree = tree::fetch(&run::target_dir().join("tools/lvm-guest"), extras.packages)?;
+        let tree = tree::fetch(&run::target_dir().join("tools/lvm-guest"), machine.packages)?;
         let kernel = machine.kernel.image();
         let image = Self {
             machine,
@@ -129,7 +107,7 @@ impl<'a> Image<'a> {
         fs::create_dir_all(&image.dir).map_err(at(&image.dir))?;
         let mut all = Vec::from(OWN.map(|name| (name, programs.join(name))));
         all.extend_from_slice(more);
-        let root = initramfs::make(&tree, &all, machine, extras, &image.dir)?;
+        let root = initramfs::make(&tree, &all, machine, &image.dir)?;
         let initrd = image.dir.join(INITRD);
         fs::write(&initrd, root).map_err(at(&initrd))?;
         Ok(image)

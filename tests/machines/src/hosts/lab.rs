@@ -5,17 +5,18 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use xtask::report::now;
+use xtask::{cache, run};
+
 use super::console::Reply;
 use super::error::{Error, Result, at};
 use super::guest::{self, Journal};
-use super::image::{self, Image};
+use super::image::Image;
 use super::machine::Machine;
 use super::network::{self, HOSTS, NODES, Node};
 use super::payload::{self, Packages};
 use super::qemu::Qemu;
 use super::{verdict, wait};
-use crate::report::now;
-use crate::run;
 
 /// What a failure is investigated with.
 const DIAGNOSIS: &str = "twinadm status || true
@@ -61,7 +62,7 @@ impl Lab {
     /// Replaces the machines with new ones, which are off.
     pub(super) fn create(&self) -> Result<()> {
         self.build_image()?;
-        image::remove(&self.dir)?;
+        cache::remove(&self.dir)?;
         for node in NODES {
             self.machine(node).create_disks(&self.image)?;
         }
@@ -116,7 +117,7 @@ impl Lab {
     pub(super) fn wipe(&self, nodes: &[Node]) -> Result<()> {
         self.cut_power(nodes)?;
         each(nodes, |node| {
-            image::remove(&self.machine(node).root_disk())?;
+            cache::remove(&self.machine(node).root_disk())?;
             self.machine(node).create_disks(&self.image)
         })
     }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::{Result, at, run};
+use xtask::{Result, at, run};
 
 /// Packages with the programs of the machine, and with the libraries that our own programs need.
 const PACKAGES: &[&str] = &[

@@ -43,13 +43,12 @@ mod wait;
 
 use std::path::Path;
 
-use crate::report::{Kind, Report, TestOutput, Verdict, now};
-use crate::{Outcome, run};
+use xtask::report::{Kind, Report, TestOutput, Verdict, now};
+use xtask::{Outcome, run};
+
 use error::{Error, Result, at};
 use lab::Lab;
-pub(crate) use options::usage;
 use options::{Action, Options};
-pub(crate) use payload::released_programs;
 use steps::Step;
 
 /// The programs that are needed here, and their Debian packages.
@@ -66,6 +65,10 @@ const PROGRAMS: [(&str, &str); 6] = [
 const DIR_LEN_MAX: usize = 107 - "/run/kvm-a.agent".len();
 
 pub(crate) fn hosts(arguments: &[String]) -> Outcome {
+    if arguments == ["--help"] {
+        print!("{}", options::usage());
+        return Ok(true);
+    }
     let options = Options::parse(arguments).map_err(|error| error.to_string())?;
     carry_out(options).map_err(|error| error.to_string().into())
 }
@@ -103,7 +106,7 @@ fn check_requirements(dir: &Path) -> Result<()> {
 }
 
 fn run_steps(lab: &Lab, steps: &[&Step], keep: bool) -> Result<bool> {
-    let mut report = Report::new();
+    let mut report = Report::start();
     for (done, step) in steps.iter().enumerate() {
         println!("\n== {}", step.name);
         println!("step {} of {}: {}", done + 1, steps.len(), step.summary);

@@ -1,6 +1,6 @@
 # Backups of a thin and a thick resource. Volume group vg-a is kvm-a's, vg-b is kvm-b's, and /backup is their shared
 # mount.
-# shellcheck shell=dash source=tools/xtask/src/machine/common.sh
+# shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
 export DM_DISABLE_UDEV=1
 

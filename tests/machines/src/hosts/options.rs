@@ -3,9 +3,11 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use xtask::released::RELEASES;
+
 use super::image::SUITES;
 use super::network::{NODES, Node};
-use super::payload::{Packages, RELEASES};
+use super::payload::Packages;
 use super::steps::{STEPS, STORIES, Step};
 
 pub(super) struct Options {
@@ -106,7 +108,7 @@ impl Options {
     }
 }
 
-pub(crate) fn usage() -> String {
+pub(super) fn usage() -> String {
     let mut text = String::from(
         "usage: cargo xtask hosts [OPTION...] [STEP...]
 
@@ -153,7 +155,7 @@ mod tests {
 
     #[test]
     fn every_story_and_every_release_has_a_job() {
-        let lines = crate::jobs::commands().filter_map(|line| line.strip_prefix("hosts "));
+        let lines = xtask::jobs::commands().filter_map(|line| line.strip_prefix("hosts "));
         let lines = Vec::from_iter(lines);
         assert!(lines.iter().all(|line| parse(line).is_ok()));
         for (name, _) in STORIES.iter().chain(&RELEASES) {

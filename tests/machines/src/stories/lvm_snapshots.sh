@@ -1,5 +1,5 @@
 # `twinadm snapshot` on thin and thick logical volumes. Volume group vg-a is kvm-a's, vg-b is kvm-b's.
-# shellcheck shell=dash source=tools/xtask/src/machine/common.sh
+# shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
 export DM_DISABLE_UDEV=1
 

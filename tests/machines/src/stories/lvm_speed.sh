@@ -1,5 +1,5 @@
 # Measures 4 KiB writes at depth 32 on provisioned thin and thick volumes, each beside a raw volume of its kind.
-# shellcheck shell=dash source=tools/xtask/src/machine/common.sh
+# shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
 export DM_DISABLE_UDEV=1
 

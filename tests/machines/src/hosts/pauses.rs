@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use xtask::report::now;
+
 use super::error::Result;
 use super::lab::Lab;
-use crate::report::now;
 
 const RESOLUTION: Duration = Duration::from_millis(50);
 

@@ -9,9 +9,10 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use xtask::report::now;
+
 use super::error::{self, Error};
 use super::network::Node;
-use crate::report::now;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Reply {

@@ -4,16 +4,17 @@ use std::path::Path;
 use std::process::Command;
 use std::{fmt, io};
 
+use xtask::run;
+
 use super::network::Node;
 use super::verdict::Violation;
-use crate::run;
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Debug)]
 pub(super) enum Error {
     /// Something has failed on this machine.
-    Local(crate::Error),
+    Local(xtask::Error),
     /// A command on an emulated machine failed, or did not end (`exit` is `None`).
     Command {
         node: Node,
@@ -52,15 +53,15 @@ impl fmt::Display for Error {
     }
 }
 
-impl From<crate::Error> for Error {
-    fn from(error: crate::Error) -> Self {
+impl From<xtask::Error> for Error {
+    fn from(error: xtask::Error) -> Self {
         Self::Local(error)
     }
 }
 
 /// Adds the path to an I/O error.
 pub(super) fn at(path: &Path) -> impl FnOnce(io::Error) -> Error {
-    move |source| crate::at(path)(source).into()
+    move |source| xtask::at(path)(source).into()
 }
 
 /// Runs a program on this machine; it has to succeed.

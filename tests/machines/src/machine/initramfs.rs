@@ -6,8 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{Extras, Machine};
-use crate::{Result, at, kernel, run};
+use xtask::{Result, at, kernel, run};
+
+use super::Machine;
 
 /// Directories in Debian's packages that contain programs, libraries and rules.
 const PLACES: [&str; 12] = [
@@ -91,7 +92,6 @@ pub(super) fn make(
     tree: &Path,
     programs: &[(&str, PathBuf)],
     machine: &Machine,
-    extras: &Extras,
     scratch: &Path,
 ) -> Result<Vec<u8>> {
     let mut root = Root::default();
@@ -109,13 +109,13 @@ pub(super) fn make(
     ] {
         root.add(dir, DIR, Vec::new());
     }
-    for &name in PROGRAMS.iter().chain(extras.programs) {
+    for &name in PROGRAMS.iter().chain(machine.programs) {
         let program = find(tree, name)?;
         // busybox looks for itself there while /proc is not mounted yet.
         let dir = if name == "busybox" { "bin" } else { "sbin" };
         root.program(tree, &program, &format!("{dir}/{name}"))?;
     }
-    for name in extras.udev_rules {
+    for name in machine.udev_rules {
         root.add(
             &format!("udev-rules/{name}"),
             FILE,

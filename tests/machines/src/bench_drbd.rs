@@ -13,8 +13,9 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use xtask::{Error, Outcome, Result, at, kernel, plan, run};
+
 use crate::machine::{self, Ended, Image, Machine};
-use crate::{Error, Outcome, Result, at, kernel, plan, run};
 
 const HELP: &str = "\
 cargo xtask bench-drbd [OPTIONS]
@@ -35,7 +36,7 @@ const LINK: &str = "link.sock";
 
 const HOST: Machine = Machine {
     name: "bench-drbd",
-    story: include_str!("bench.sh"),
+    story: include_str!("stories/bench_drbd.sh"),
     kernel: &kernel::SMALL,
     modules: &[
         "failover",
@@ -47,7 +48,7 @@ const HOST: Machine = Machine {
         "lru_cache",
         "drbd",
     ],
-    // One for each system, in the order in which `bench.sh` uses them.
+    // One for each system, in the order in which the script uses them.
     disks: &["drbd", "drbd-crc", "vhost", "nbd"],
     // A processor with the CRC32 instruction, as every real host has.
     hardware: "-smp 1 -cpu Westmere -no-reboot",
@@ -55,6 +56,7 @@ const HOST: Machine = Machine {
     command_line: "panic=-1 mitigations=off",
     // For booting and filling the volumes; the passes get their own time.
     limit: Duration::from_secs(900),
+    ..crate::stories::LVM
 };
 
 #[derive(Debug, PartialEq)]

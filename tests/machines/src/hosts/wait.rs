@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use xtask::report::now;
+
 use super::error::{Error, Result};
-use crate::report::now;
 
 /// The limit for anything that a machine does. It only ends a run that hangs, so it allows for a loaded host.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(420);

@@ -1,6 +1,6 @@
 # Logical volumes lose NOWAIT, discards and Write Zeroes while they are open, and no replica fails. A disk gains a cache.
 # FUA is used only while all layers honour it.
-# shellcheck shell=dash source=tools/xtask/src/machine/common.sh
+# shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
 export DM_DISABLE_UDEV=1
 

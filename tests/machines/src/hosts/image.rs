@@ -5,12 +5,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use xtask::cache::{self, cached};
+use xtask::run;
+
 use super::error::{Error, Result, at, succeed};
 use super::machine::Machine;
 use super::network::{self, Node};
 use super::qemu::Qemu;
 use super::wait;
-use crate::run;
 
 /// Debian 12 and 13.
 pub(super) const SUITES: [&str; 2] = ["bookworm", "trixie"];
@@ -109,7 +111,7 @@ impl Image {
         booted?;
         let mut commit = Command::new("qemu-img");
         succeed(commit.args(["commit", "-q"]).arg(machine.root_disk()))?;
-        remove(&dir)
+        Ok(cache::remove(&dir)?)
     }
 }
 
@@ -122,31 +124,6 @@ pub(super) fn make_filesystem(from: &Path, image: &Path, size: &str) -> Result<(
     succeed(mke2fs.arg(from).arg(image).arg(size))
 }
 
-/// Removes a file or a directory, if it exists.
-pub(super) fn remove(path: &Path) -> Result<()> {
-    match fs::symlink_metadata(path) {
-        Ok(it) if it.is_dir() => fs::remove_dir_all(path).map_err(at(path)),
-        Ok(_) => fs::remove_file(path).map_err(at(path)),
-        Err(_) => Ok(()),
-    }
-}
-
-/// Has `make` create `product`, unless that was completed by the same recipe before.
-pub(super) fn cached(
-    product: &Path,
-    recipe: &str,
-    make: impl FnOnce() -> Result<()>,
-) -> Result<()> {
-    let stamp = product.with_extension("recipe");
-    if product.exists() && fs::read_to_string(&stamp).is_ok_and(|old| old == recipe) {
-        return Ok(());
-    }
-    remove(&stamp)?;
-    remove(product)?;
-    make()?;
-    fs::write(&stamp, recipe).map_err(at(&stamp))
-}
-
 /// The Debian mirror that this machine's apt uses.
 fn mirror() -> Result<String> {
     let mut apt = Command::new("apt-get");
@@ -157,29 +134,4 @@ fn mirror() -> Result<String> {
     mirror
         .map(str::to_owned)
         .ok_or_else(|| Error::Unexpected(hint.to_owned()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use test_common::TestDir;
-
-    #[test]
-    fn a_product_is_made_again_after_a_failure_or_with_another_recipe() {
-        let dir = TestDir::new("hosts-cache");
-        let product = dir.join("root.img");
-        let make = |recipe, content, succeeds: bool| {
-            let made = cached(&product, recipe, || {
-                fs::write(&product, content).unwrap();
-                succeeds
-                    .then_some(())
-                    .ok_or(Error::Unexpected("make".into()))
-            });
-            (made.is_ok(), fs::read_to_string(&product).unwrap())
-        };
-        assert_eq!(make("one", "first", true), (true, "first".into()));
-        assert_eq!(make("one", "second", true), (true, "first".into()));
-        assert_eq!(make("two", "half", false), (false, "half".into()));
-        assert_eq!(make("one", "third", true), (true, "third".into()));
-    }
 }

@@ -4,6 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
+use xtask::report::now;
+
 use super::defaults::{expect_records, wait_healthy};
 use super::error::{Result, at};
 use super::lab::{Lab, each};
@@ -13,7 +15,6 @@ use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::pauses::longest_pause;
 use super::steps::{expect, without_guest_boot};
 use super::{verdict, wait};
-use crate::report::now;
 
 /// What the manual promises for a run without a power cut.
 const TIME_MAX: Duration = Duration::from_secs(600);

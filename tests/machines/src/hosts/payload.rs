@@ -4,25 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use xtask::released::{self, RELEASES};
+use xtask::{cache, deb, run};
+
 use super::error::{Error, Result, at, succeed};
 use super::{guest, image};
-use crate::{deb, run, version};
-
-/// The versions from which an upgrade can start, and their commits; the latest first.
-pub(crate) const RELEASES: [(&str, &str); 4] = [
-    ("0.4.0", "be1735840139"),
-    ("0.3.0", "ec7e6a635b5a"),
-    ("0.2.0", "f4bc128ea7b2"),
-    ("0.1.0", "42b3211952ea"),
-];
-
-/// For releases before the latest, which serve only as the start of an upgrade: their speed does not matter.
-const QUICK_BUILD: [(&str, &str); 4] = [
-    ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"),
-    ("CARGO_PROFILE_RELEASE_LTO", "off"),
-    ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
-    ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
-];
 
 /// Mounts the disk in a machine, whose agent may answer before udev has made the link.
 pub(super) const MOUNT: &str = "udevadm wait --timeout 300 /dev/disk/by-id/virtio-payload
@@ -58,7 +44,7 @@ pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
     copy_packages(&current, &files.join("shipped"), copy)?;
     copy_packages(&current, &files.join("current"), copy_lean)?;
     if packages.needs_released {
-        let build = || build_released(RELEASES[packages.release].1);
+        let build = || released::packages(RELEASES[packages.release].1);
         let released = packages.released.clone().map_or_else(build, Ok)?;
         copy_packages(&released, &files.join("released"), copy_lean)?;
     }
@@ -66,7 +52,7 @@ pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
     copy(&guest::program(dir), &files.join("guest.img"))?;
     guest::build_uefi_disk(dir, &files.join("uefi-guest.img"))?;
     image::make_filesystem(&files, &disk(dir), "1G")?;
-    image::remove(&files)
+    Ok(cache::remove(&files)?)
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
@@ -81,11 +67,11 @@ fn copy_lean(from: &Path, to: &Path) -> Result<()> {
     // Smaller programs are scripts.
     let strip = "-type f -perm -100 -size +1M -exec strip --strip-debug {} +";
     succeed(Command::new("find").arg(&tree).args(strip.split(' ')))?;
-    image::remove(&tree.join("DEBIAN/md5sums"))?;
+    cache::remove(&tree.join("DEBIAN/md5sums"))?;
     let mut pack = Command::new("dpkg-deb");
     pack.args(["-Znone", "--root-owner-group", "--build"]);
     succeed(pack.arg(&tree).arg(to).stdout(Stdio::null()))?;
-    image::remove(&tree)
+    Ok(cache::remove(&tree)?)
 }
 
 fn copy_packages(from: &Path, to: &Path, copy: fn(&Path, &Path) -> Result<()>) -> Result<()> {
@@ -109,38 +95,6 @@ fn copy_packages(from: &Path, to: &Path, copy: fn(&Path, &Path) -> Result<()>) -
 fn build_current() -> Result<PathBuf> {
     match deb::programs(deb::Profile::Release)? {
         true => Ok(run::target_dir().join("deb")),
-        false => Err(crate::Error::Program("cargo xtask deb".to_owned()).into()),
+        false => Err(xtask::Error::Program("cargo xtask deb".to_owned()).into()),
     }
-}
-
-/// The directory with the programs of the latest release, which are built if need be.
-pub(crate) fn released_programs() -> crate::Result<PathBuf> {
-    let packages = build_released(RELEASES[0].1).map_err(|error| error.to_string())?;
-    Ok(packages.with_file_name("release"))
-}
-
-/// The released commit packs itself, with its own units and scripts.
-fn build_released(commit: &str) -> Result<PathBuf> {
-    let source = run::target_dir().join(format!("released-{commit}"));
-    let target = source.join("target");
-    image::cached(&source, commit, || {
-        println!("building the packages of commit {commit}");
-        fs::create_dir_all(&source).map_err(at(&source))?;
-        let archive = source.join("source.tar");
-        let mut git = Command::new("git");
-        git.current_dir(run::root()).args(["archive", "-o"]);
-        succeed(git.arg(&archive).arg(commit)).map_err(|_| {
-            let what = "this clone lacks the released commit: `git fetch --unshallow`, or pass --released DIR";
-            Error::Unexpected(what.to_owned())
-        })?;
-        let mut tar = Command::new("tar");
-        succeed(tar.current_dir(&source).arg("-xf").arg(&archive))?;
-        let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
-        cargo.env(version::COMMIT_VARIABLE, commit);
-        if commit != RELEASES[0].1 {
-            cargo.envs(QUICK_BUILD);
-        }
-        succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
-    })?;
-    Ok(target.join("deb"))
 }

@@ -1,0 +1,57 @@
+//! The packages and programs of earlier releases, built from their commits.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::cache::cached;
+use crate::run::succeed;
+use crate::{Error, Result, at, run, version};
+
+/// The versions from which an upgrade can start, and their commits; the latest first.
+pub const RELEASES: [(&str, &str); 4] = [
+    ("0.4.0", "be1735840139"),
+    ("0.3.0", "ec7e6a635b5a"),
+    ("0.2.0", "f4bc128ea7b2"),
+    ("0.1.0", "42b3211952ea"),
+];
+
+/// For releases before the latest, which serve only as the start of an upgrade: their speed does not matter.
+const QUICK_BUILD: [(&str, &str); 4] = [
+    ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1"),
+    ("CARGO_PROFILE_RELEASE_LTO", "off"),
+    ("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16"),
+    ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
+];
+
+/// The directory with the programs of the latest release, which are built if need be.
+pub(crate) fn programs() -> Result<PathBuf> {
+    let packages = packages(RELEASES[0].1)?;
+    Ok(packages.with_file_name("release"))
+}
+
+/// The released commit packs itself, with its own units and scripts.
+pub fn packages(commit: &str) -> Result<PathBuf> {
+    let source = run::target_dir().join(format!("released-{commit}"));
+    let target = source.join("target");
+    cached(&source, commit, || {
+        println!("building the packages of commit {commit}");
+        fs::create_dir_all(&source).map_err(at(&source))?;
+        let archive = source.join("source.tar");
+        let mut git = Command::new("git");
+        git.current_dir(run::root()).args(["archive", "-o"]);
+        succeed(git.arg(&archive).arg(commit)).map_err(|_| {
+            let what = "this clone lacks the released commit: `git fetch --unshallow`, or pass --released DIR";
+            Error::Unexpected(what.to_owned())
+        })?;
+        let mut tar = Command::new("tar");
+        succeed(tar.current_dir(&source).arg("-xf").arg(&archive))?;
+        let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
+        cargo.env(version::COMMIT_VARIABLE, commit);
+        if commit != RELEASES[0].1 {
+            cargo.envs(QUICK_BUILD);
+        }
+        succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
+    })?;
+    Ok(target.join("deb"))
+}
