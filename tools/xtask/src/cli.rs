@@ -10,14 +10,44 @@ use crate::{
 
 /// A verb: the word after `cargo xtask`.
 pub(crate) struct Verb {
-    pub(crate) name: &'static str,
+    name: &'static str,
     /// Its arguments: see [`synopsis`].
     pub(crate) synopsis: &'static str,
     summary: &'static str,
     run: fn(&[String]) -> Outcome,
 }
 
-pub(crate) const VERBS: &[Verb] = &[
+/// A command that selects one of several verbs by its first argument.
+struct Family {
+    name: &'static str,
+    summary: &'static str,
+    /// With this prefix, each verb is also a command of its own: `sim` is `run sim`, and `bench-peers` is `bench peers`.
+    prefix: &'static str,
+    verbs: &'static [Verb],
+}
+
+const FAMILIES: [Family; 3] = [
+    Family {
+        name: "run",
+        summary: "one test rig with options of your own: simulator, explorer, chaos, emulated hosts and more",
+        prefix: "",
+        verbs: RIGS,
+    },
+    Family {
+        name: "bench",
+        summary: "a benchmark: peers, drbd, sizes or backup",
+        prefix: "bench-",
+        verbs: BENCHMARKS,
+    },
+    Family {
+        name: "package",
+        summary: "make packages: deb, arm64, or the arbitrator's container image",
+        prefix: "",
+        verbs: PACKAGES,
+    },
+];
+
+const COMMANDS: &[Verb] = &[
     Verb {
         name: "demo",
         synopsis: "[--fault FAULT] [--seed S] [--keep] [--json] [--corrupt] [-o FORMAT] [-- WORD...]",
@@ -27,14 +57,8 @@ pub(crate) const VERBS: &[Verb] = &[
     Verb {
         name: "test",
         synopsis: "[FILTER...] [--slow] [--long] [--ignored] [--nocapture] [--show-output]",
-        summary: "the fast tier, which needs no root; --slow: the rest of CI, and installs what it needs; --long: the longest tests; FILTER: the tests of that name",
+        summary: "the fast tier, which needs no root; --slow: the rest of CI; --long: the longest tests; FILTER: tests by name",
         run: testing::test,
-    },
-    Verb {
-        name: "ci",
-        synopsis: "",
-        summary: "all three tiers, with a test that cannot run counted as a failure (CI=true)",
-        run: aliases::ci,
     },
     Verb {
         name: "tidy",
@@ -54,38 +78,9 @@ pub(crate) const VERBS: &[Verb] = &[
         summary: "run the jobs of the release or of campaigns that this commit has not passed; alone, it lists their names",
         run: jobs::jobs,
     },
-    Verb {
-        name: "meet",
-        synopsis: "[--report FILE]",
-        summary: "the model checks of the engine and of the metadata, with their full bounds",
-        run: searches::meet,
-    },
-    Verb {
-        name: "power-cuts",
-        synopsis: "[--minutes M] [--report FILE]",
-        summary: "ext4, xfs and SQLite on hosts that lose power and their disk caches",
-        run: searches::power_cuts,
-    },
-    Verb {
-        name: "fuzz",
-        synopsis: "[TARGET...] [--minutes M] [--report FILE] [--after FILE] [--keep-corpora]",
-        summary: "run the fuzz targets; --keep-corpora puts the best inputs so far into the tree",
-        run: fuzz::fuzz,
-    },
-    Verb {
-        name: "sim",
-        synopsis: "[--seeds N] [--base S] [--minutes M] [--threads N] [--seed S] [--plan FILE] [--corpus FILE] \
-            [--report FILE] [--journal FILE] [--rows] [--row N] [--table FILE] [--hours N] [--marks] [-v] [--shrink] \
-            [--twice] [--campaign]",
-        summary: "run the simulator, optimised: --seeds N (fresh seeds), --seed S or --plan FILE (replay one), --rows",
-        run: plan::sim,
-    },
-    Verb {
-        name: "pure",
-        synopsis: "",
-        summary: "only the tests of the state machines: the engine and the controller",
-        run: aliases::pure,
-    },
+];
+
+const RIGS: &[Verb] = &[
     Verb {
         name: "clippy",
         synopsis: "[--rest] [--rest-in-ci]",
@@ -93,17 +88,18 @@ pub(crate) const VERBS: &[Verb] = &[
         run: plan::clippy,
     },
     Verb {
-        name: "zoo",
-        synopsis: "[NAME...] [--sample N] [--seeds N] [--minutes M] [--report FILE] [--seed S] [-v] [--shrink] [--healthy PROGRAM WORD...]",
-        summary: "plant the bugs of tests/zoo and find each; writes target/reports: --sample N, NAME --seed S",
-        run: zoo::zoo,
+        name: "console",
+        synopsis: "[--guest] [--no-browser]",
+        summary: "lint and test the Cockpit page, as root also in a browser; screenshots go to target/reports/console",
+        run: plan::console,
     },
     Verb {
-        name: "evidence",
-        synopsis: "[KIND...] [--minutes M] [--target NAME] [--parts FILE]",
-        summary: "continue a test campaign; writes target/reports: sim twice load explore meet zoo fuzz chaos tiers, --minutes M, \
-            --target NAME for fuzz; corpora: keep the best inputs that fuzzing found",
-        run: aliases::evidence,
+        name: "sim",
+        synopsis: "[--seeds N] [--base S] [--minutes M] [--threads N] [--seed S] [--plan FILE] [--corpus FILE] \
+            [--report FILE] [--journal FILE] [--rows] [--row N] [--table FILE] [--hours N] [--marks] [-v] [--shrink] \
+            [--twice] [--campaign]",
+        summary: "run the simulator, optimised",
+        run: plan::sim,
     },
     Verb {
         name: "explore",
@@ -112,36 +108,78 @@ pub(crate) const VERBS: &[Verb] = &[
         run: plan::explore,
     },
     Verb {
-        name: "bench-peers",
-        synopsis: "[--link RATES] [--target NAMES] [--case NAMES] [--client NAME] [--no-peers] [--programs DIR] \
-            [--against DIR] [--passes N] [--seconds N] [--dir DIR] [--disk-dir DIR] [--rootfs DIR] [--files] \
-            [--seed S] [--keep] [--drbd-sockets DIR] [-- WORD...]",
-        summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports: --link 1,2.5,10, --against DIR",
-        run: plan::bench_peers,
+        name: "meet",
+        synopsis: "[--report FILE]",
+        summary: "the model checks of the engine and of the metadata, with their full bounds",
+        run: searches::meet,
     },
     Verb {
-        name: "bench-drbd",
-        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case NAMES] [-- WORD...]",
-        summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports: --programs DIR",
-        run: |words| plan::machines("bench-drbd", words),
+        name: "zoo",
+        synopsis: "[NAME...] [--sample N] [--seeds N] [--minutes M] [--report FILE] [--seed S] [-v] [--shrink] [--healthy PROGRAM WORD...]",
+        summary: "plant the bugs of tests/zoo and find each; writes target/reports",
+        run: zoo::zoo,
     },
     Verb {
-        name: "bench-sizes",
-        synopsis: "[--sizes SIZES] [--metadata KIND] [--marks N] [--seconds N] [--programs DIR] [--dir DIR] [-- WORD...]",
-        summary: "the longest wait of a guest's write on sparse volumes of 1, 10 and 64 TiB: --sizes, --marks N",
-        run: plan::bench_sizes,
+        name: "fuzz",
+        synopsis: "[TARGET...] [--minutes M] [--report FILE] [--after FILE] [--keep-corpora]",
+        summary: "run the fuzz targets; --keep-corpora puts the best inputs so far into the tree",
+        run: fuzz::fuzz,
     },
     Verb {
-        name: "bench-backup",
-        synopsis: "[DIR] [--programs DIR]",
-        summary: "a backup's speed beside qemu-img convert, what it writes, and its memory for 10 TiB: [DIR], --programs DIR",
-        run: plan::bench_backup,
+        name: "power-cuts",
+        synopsis: "[--minutes M] [--report FILE]",
+        summary: "ext4, xfs and SQLite on hosts that lose power and their disk caches",
+        run: searches::power_cuts,
+    },
+    Verb {
+        name: "chaos",
+        synopsis: "[--trials N] [--seed S] [--minutes M] [--jobs N] [--report FILE] [--keep] [-- WORD...]",
+        summary: "kill real nodes and disturb their links at random under load",
+        run: plan::chaos,
+    },
+    Verb {
+        name: "scenarios",
+        synopsis: "[ROW...] [--jobs N] [--keep] [-- WORD...]",
+        summary: "rows of tests/sim/rows.txt with real nodes in network namespaces",
+        run: plan::scenarios,
     },
     Verb {
         name: "failover",
         synopsis: "[--trials N] [--soak MINUTES] [--profile TIMING] [--seed S] [--no-docs] [--keep] [-- WORD...]",
-        summary: "kill Primary and Secondary under load; writes target/reports: --trials N, --profile P, --soak M",
+        summary: "kill Primary and Secondary under load; writes target/reports",
         run: plan::failover,
+    },
+    Verb {
+        name: "verbs",
+        synopsis: "[--rounds N] [--seed S] [--jobs N] [--from ROUND] [--per-cluster N] [--keep-going] [--programs DIR] \
+            [--with VERBS] [--scenarios NAMES] [--no-guest] [--verbose] [--plant exclusion|reconciliation]",
+        summary: "random verbs and faults against real daemons, compared with a model",
+        run: verbs::verbs,
+    },
+    Verb {
+        name: "conditions",
+        synopsis: "[ACTION|CONDITION...] [--suite bookworm|trixie] [--sample N] [--seed S] [--jobs N]",
+        summary: "every action on a guest in every condition, under real libvirt and QEMU",
+        run: conditions::conditions,
+    },
+    Verb {
+        name: "mixed",
+        synopsis: "[--released DIR]",
+        summary: "the last release's programs beside this tree's, in both roles",
+        run: mixed::mixed,
+    },
+    Verb {
+        name: "nbd-conformance",
+        synopsis: "[--uri URI] [--refused-uri URI] [--stop-command COMMAND] [--only WORD] [--skip WORD] [--strict] [--quiet]",
+        summary: "judge an NBD server by its specification",
+        run: plan::nbd_conformance,
+    },
+    Verb {
+        name: "hosts",
+        synopsis: "[STEP...] [--suite SUITE] [--story STORY] [--packages DIR] [--from VERSION] [--released DIR] [--dir DIR] \
+            [--keep] [--on MACHINE SCRIPT]",
+        summary: "the packages on three emulated Debian machines, through failures",
+        run: |words| plan::machines("hosts", words),
     },
     Verb {
         name: "lvm",
@@ -152,77 +190,65 @@ pub(crate) const VERBS: &[Verb] = &[
     Verb {
         name: "drbd",
         synopsis: "[--release]",
-        summary: "from a real DRBD and back by the commands of docs/migrating.md, in an emulated machine: --release",
+        summary: "from a real DRBD and back by the commands of docs/migrating.md, in an emulated machine",
         run: |words| plan::machines("drbd", words),
     },
     Verb {
         name: "database",
         synopsis: "[--release]",
-        summary: "SQLite on a volume whose host dies ten times, in an emulated machine: --release",
+        summary: "SQLite on a volume whose host dies ten times, in an emulated machine",
         run: |words| plan::machines("database", words),
     },
     Verb {
         name: "map",
         synopsis: "[--release]",
-        summary: "a filesystem on a mapped volume through restarts and takeovers, and fio, in an emulated machine: --release",
+        summary: "a filesystem on a mapped volume through restarts and takeovers, and fio, in an emulated machine",
         run: |words| plan::machines("map", words),
     },
     Verb {
         name: "watchdog",
         synopsis: "[--release]",
-        summary: "a host that hangs under its guests is reset, and no other, in an emulated machine: --release",
+        summary: "a host that hangs under its guests is reset, and no other, in an emulated machine",
         run: |words| plan::machines("watchdog", words),
     },
     Verb {
-        name: "hosts",
-        synopsis: "[STEP...] [--suite SUITE] [--story STORY] [--packages DIR] [--from VERSION] [--released DIR] [--dir DIR] \
-            [--keep] [--on MACHINE SCRIPT]",
-        summary: "the packages on three emulated Debian machines, through failures: STEP..., --suite S",
-        run: |words| plan::machines("hosts", words),
+        name: "packages",
+        synopsis: "",
+        summary: "only install what the tests drive (Debian, as root, on a machine without guests)",
+        run: plan::packages,
+    },
+];
+
+const BENCHMARKS: &[Verb] = &[
+    Verb {
+        name: "peers",
+        synopsis: "[--link RATES] [--target NAMES] [--case NAMES] [--client NAME] [--no-peers] [--programs DIR] \
+            [--against DIR] [--passes N] [--seconds N] [--dir DIR] [--disk-dir DIR] [--rootfs DIR] [--files] \
+            [--seed S] [--keep] [--drbd-sockets DIR] [-- WORD...]",
+        summary: "twinblk beside a local disk and QEMU's mirror; writes target/reports",
+        run: plan::bench_peers,
     },
     Verb {
-        name: "chaos",
-        synopsis: "[--trials N] [--seed S] [--minutes M] [--jobs N] [--report FILE] [--keep] [-- WORD...]",
-        summary: "kill real nodes and disturb their links at random under load: --trials N, --seed S, --minutes M",
-        run: plan::chaos,
+        name: "drbd",
+        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case NAMES] [-- WORD...]",
+        summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports",
+        run: |words| plan::machines("bench-drbd", words),
     },
     Verb {
-        name: "scenarios",
-        synopsis: "[ROW...] [--jobs N] [--keep] [-- WORD...]",
-        summary: "rows of tests/sim/rows.txt with real nodes in network namespaces: ROW..., --jobs N, --keep",
-        run: plan::scenarios,
+        name: "sizes",
+        synopsis: "[--sizes SIZES] [--metadata KIND] [--marks N] [--seconds N] [--programs DIR] [--dir DIR] [-- WORD...]",
+        summary: "the longest wait of a guest's write on sparse volumes of 1, 10 and 64 TiB",
+        run: plan::bench_sizes,
     },
     Verb {
-        name: "verbs",
-        synopsis: "[--rounds N] [--seed S] [--jobs N] [--from ROUND] [--per-cluster N] [--keep-going] [--programs DIR] \
-            [--with VERBS] [--scenarios NAMES] [--no-guest] [--verbose] [--plant exclusion|reconciliation]",
-        summary: "random verbs and faults against real daemons, compared with a model: --rounds N, --seed S, --plant BUG",
-        run: verbs::verbs,
+        name: "backup",
+        synopsis: "[DIR] [--programs DIR]",
+        summary: "a backup's speed beside qemu-img convert, what it writes, and its memory for 10 TiB",
+        run: plan::bench_backup,
     },
-    Verb {
-        name: "conditions",
-        synopsis: "[ACTION|CONDITION...] [--suite bookworm|trixie] [--sample N] [--seed S] [--jobs N]",
-        summary: "every action on a guest in every condition, under real libvirt and QEMU: ACTION, CONDITION, --suite S",
-        run: conditions::conditions,
-    },
-    Verb {
-        name: "mixed",
-        synopsis: "[--released DIR]",
-        summary: "the last release's programs beside this tree's, in both roles: --released DIR has them built already",
-        run: mixed::mixed,
-    },
-    Verb {
-        name: "release",
-        synopsis: "[GROUP|PART...] [--list] [--since COMMIT]",
-        summary: "every test that this commit has not passed yet, for hours: simulation, clusters, machines; --list only prints the table; --since accepts earlier results",
-        run: aliases::release,
-    },
-    Verb {
-        name: "build",
-        synopsis: "[SET...]",
-        summary: "only build programs that parts of a release share: tests simulator verbs next packages trials static released",
-        run: aliases::build,
-    },
+];
+
+const PACKAGES: &[Verb] = &[
     Verb {
         name: "deb",
         synopsis: "[--debug]",
@@ -241,40 +267,62 @@ pub(crate) const VERBS: &[Verb] = &[
         summary: "make the arbitrator's container image in target/image; --test runs it in a cluster",
         run: oci::image,
     },
+];
+
+/// The help does not list these.
+const ALIASES: &[Verb] = &[
     Verb {
-        name: "console",
-        synopsis: "[--guest] [--no-browser]",
-        summary: "lint and test the Cockpit page, as root also in a browser; screenshots go to target/reports/console",
-        run: plan::console,
-    },
-    Verb {
-        name: "nbd-conformance",
-        synopsis: "[--uri URI] [--refused-uri URI] [--stop-command COMMAND] [--only WORD] [--skip WORD] [--strict] [--quiet]",
-        summary: "judge an NBD server by its specification: --uri URI, --strict; writes to the export",
-        run: plan::nbd_conformance,
-    },
-    Verb {
-        name: "packages",
+        name: "ci",
         synopsis: "",
-        summary: "only install what the tests drive (Debian, as root, on a machine without guests)",
-        run: plan::packages,
+        summary: "all three tiers, with a test that cannot run counted as a failure (CI=true)",
+        run: aliases::ci,
+    },
+    Verb {
+        name: "pure",
+        synopsis: "",
+        summary: "only the tests of the state machines: the engine and the controller",
+        run: aliases::pure,
+    },
+    Verb {
+        name: "release",
+        synopsis: "[GROUP|PART...] [--list] [--since COMMIT]",
+        summary: "`cargo xtask jobs`, by default with `gate soak`",
+        run: aliases::release,
+    },
+    Verb {
+        name: "build",
+        synopsis: "[SET...]",
+        summary: "only build programs that parts of a release share: tests simulator verbs next packages trials static released",
+        run: aliases::build,
+    },
+    Verb {
+        name: "evidence",
+        synopsis: "[KIND...] [--minutes M] [--target NAME] [--parts FILE]",
+        summary: "`cargo xtask jobs` for each KIND: sim twice load explore meet zoo fuzz chaos tiers",
+        run: aliases::evidence,
     },
 ];
 
+/// The verb with which `words` begin, and how many of them name it.
+pub(crate) fn find(words: &[String]) -> Option<(&'static Verb, usize)> {
+    let first = words.first()?;
+    let named = |verbs: &'static [Verb], name: &str, len| {
+        Some((verbs.iter().find(|verb| verb.name == name)?, len))
+    };
+    let member = |family: &Family| match family.name == first {
+        true => named(family.verbs, words.get(1)?, 2),
+        false => named(family.verbs, first.strip_prefix(family.prefix)?, 1),
+    };
+    let own = named(COMMANDS, first, 1).or(named(ALIASES, first, 1));
+    own.or_else(|| FAMILIES.iter().find_map(member))
+}
+
 pub fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let Some((word, rest)) = arguments.split_first() else {
-        print!("{}", usage());
-        return ExitCode::SUCCESS;
+    let words = Vec::from_iter(std::env::args().skip(1));
+    let Some((verb, len)) = find(&words) else {
+        return list(&words);
     };
-    if matches!(word.as_str(), "help" | "--help" | "-h") {
-        print!("{}", usage());
-        return ExitCode::SUCCESS;
-    }
-    let Some(verb) = VERBS.iter().find(|verb| verb.name == word) else {
-        eprintln!("xtask: no verb `{word}`\n{}", usage());
-        return ExitCode::from(2);
-    };
+    let (word, rest) = (&words[..len].join(" "), &words[len..]);
     let refuse = |why: String| {
         eprintln!(
             "xtask {word}: {why}\nusage: cargo xtask {word} {}",
@@ -289,29 +337,53 @@ pub fn main() -> ExitCode {
         // Its program lists the steps and stories.
         Request::Help if verb.name == "hosts" => synopsis::words("--help"),
         Request::Help => {
-            print!("{}", help(verb));
+            print!("{}", help(word, verb));
             return ExitCode::SUCCESS;
         }
     };
     exit_code(word, (verb.run)(&arguments))
 }
 
-fn help(verb: &Verb) -> String {
+fn help(name: &str, verb: &Verb) -> String {
     let more = match verb.synopsis.contains("[-- ") {
         true => "`-- --help` builds its program, which explains each option\n",
         false => "",
     };
     format!(
         "usage: cargo xtask {} {}\n\n{}\n{more}",
-        verb.name, verb.synopsis, verb.summary
+        name, verb.synopsis, verb.summary
     )
 }
 
-fn usage() -> String {
-    let mut text = String::from("usage: cargo xtask VERB [ARGUMENT... | --help]\n\n");
-    for verb in VERBS {
-        text.push_str(&format!("  {:<15} {}\n", verb.name, verb.summary));
+/// Lists the commands, or the verbs of the family with which `words` begin.
+fn list(words: &[String]) -> ExitCode {
+    let is_named = |family: &&Family| words.first().is_some_and(|word| word == family.name);
+    let family = FAMILIES.iter().find(is_named);
+    match words.get(usize::from(family.is_some())).map(String::as_str) {
+        None | Some("help" | "--help" | "-h") => {
+            print!("{}", usage(family));
+            ExitCode::SUCCESS
+        }
+        Some(word) => {
+            eprint!("xtask: no command `{word}`\n{}", usage(family));
+            ExitCode::from(2)
+        }
     }
+}
+
+fn usage(family: Option<&Family>) -> String {
+    let (name, verbs, families) = match family {
+        Some(family) => (format!("{} NAME", family.name), family.verbs, &[][..]),
+        None => ("COMMAND".to_owned(), COMMANDS, &FAMILIES[..]),
+    };
+    let row = |name, summary| format!("  {name:<15} {summary}\n");
+    let mut text = format!("usage: cargo xtask {name} [ARGUMENT... | --help]\n\n");
+    text.extend(verbs.iter().map(|verb| row(verb.name, verb.summary)));
+    text.extend(
+        families
+            .iter()
+            .map(|family| row(family.name, family.summary)),
+    );
     text
 }
 
@@ -321,13 +393,23 @@ mod tests {
     use crate::run;
 
     #[test]
-    fn help_lists_every_verb_once() {
-        for verb in VERBS {
-            assert_eq!(
-                VERBS.iter().filter(|other| other.name == verb.name).count(),
-                1
-            );
-            assert!(usage().contains(verb.summary));
+    fn the_commands_of_earlier_releases_work_and_no_verb_hides_another() {
+        let summary = |line: &str| find(&synopsis::words(line)).map(|(verb, _)| verb.summary);
+        let released = "demo test ci tidy fix sim pure clippy zoo evidence explore bench-peers bench-drbd \
+            bench-sizes bench-backup failover lvm drbd database map watchdog hosts chaos scenarios \
+            verbs conditions mixed release build deb arm64 image console nbd-conformance packages";
+        for name in released.split(' ') {
+            assert!(summary(name).is_some(), "{name}");
+        }
+        for family in FAMILIES {
+            for verb in family.verbs {
+                for start in [family.prefix, &format!("{} ", family.name)] {
+                    assert_eq!(
+                        summary(&format!("{start}{}", verb.name)),
+                        Some(verb.summary)
+                    );
+                }
+            }
         }
     }
 
@@ -342,13 +424,12 @@ mod tests {
         ] {
             let text = std::fs::read_to_string(run::root().join(document)).unwrap();
             for after in text.split("cargo xtask ").skip(1) {
-                let word: String = after
-                    .chars()
-                    .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
-                    .collect();
+                let line = after.split(['`', '\n']).next().unwrap();
+                let line = line.split("  ").next().unwrap();
+                let is_family = FAMILIES.iter().any(|family| family.name == line);
                 assert!(
-                    word.is_empty() || VERBS.iter().any(|verb| verb.name == word),
-                    "{document} names `cargo xtask {word}`"
+                    line.is_empty() || is_family || find(&synopsis::words(line)).is_some(),
+                    "{document} names `cargo xtask {line}`"
                 );
             }
         }

@@ -199,11 +199,8 @@ fn xtask_accepts_every_command() {
     for line in commands() {
         let mut words = inputs.expand(line);
         words.retain(|word| !word.contains('='));
-        let verb = crate::cli::VERBS
-            .iter()
-            .find(|verb| verb.name == words[0])
-            .unwrap();
-        let request = crate::synopsis::parse(verb.synopsis, &words[1..]);
+        let (verb, len) = crate::cli::find(&words).unwrap();
+        let request = crate::synopsis::parse(verb.synopsis, &words[len..]);
         assert!(
             matches!(request, crate::synopsis::Request::Run(_)),
             "{line}"
