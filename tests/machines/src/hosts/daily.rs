@@ -1,7 +1,8 @@
 //! The story `daily`: without ssh and without an editor, nine commands give a guest that fails over, migrates live, is
 //! backed up nightly and reports by mail. Then a host is replaced. libvirtd speaks Russian throughout.
 //!
-//! The first seven commands are the steps `install`, `init` and `defaults-protect`.
+//! Three of them install the packages, which the saved images have. The next four are the steps `init` and
+//! `defaults-protect`.
 
 use super::defaults::{expect_records, wait_healthy};
 use super::error::Result;

@@ -27,6 +27,7 @@ const FIRST_BOOT: &str = "systemctl is-system-running --wait
     : > /etc/machine-id
     rm -rf /var/log/journal/*";
 
+#[derive(Clone)]
 pub(super) struct Image {
     suite: &'static str,
     dir: PathBuf,
@@ -99,7 +100,7 @@ impl Image {
         let dir = self.dir.join("new");
         let machine = Machine::new(&dir, Node::KvmA);
         Qemu::kill_all(&[&machine.qemu, &network::hub(&dir)])?;
-        machine.create_disks(self)?;
+        machine.create_disks(&self.root_disk())?;
         network::start_hub(&dir)?;
         let booted = machine.power_on(self).and_then(|()| {
             machine.wait_for_agent()?;

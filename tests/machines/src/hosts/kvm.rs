@@ -4,7 +4,7 @@
 use super::defaults::wait_healthy;
 use super::error::Result;
 use super::guest::SHUT_DOWN;
-use super::lab::Lab;
+use super::lab::{Lab, Start};
 use super::linux::{self, FREEZE, MEMORY};
 use super::machine::DATA_DISK;
 use super::network::Node::{self, KvmA};
@@ -21,7 +21,7 @@ const HAS_AGENT: &str = "virsh domtime web";
 const BACKUPS: &str = "/var/backups/vm-web";
 
 pub(super) fn boot(lab: &Lab) -> Result<()> {
-    lab.create()?;
+    lab.create(Start::Installed)?;
     lab.enable_kvm()?;
     lab.power_on(&NODES)?;
     lab.run_on(&HOSTS, "test -d /sys/module/kvm_amd; test -c /dev/kvm")

@@ -16,6 +16,7 @@ use super::machine::Machine;
 use super::network::{self, HOSTS, NODES, Node};
 use super::payload::{self, Packages};
 use super::qemu::Qemu;
+use super::steps::install_on;
 use super::{verdict, wait};
 
 /// What a failure is investigated with.
@@ -27,6 +28,17 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The guest counts as running after this many new writes. One may have been on its way through the serial port.
 const FRESH_WRITES: usize = 3;
+
+/// Each copy of a saved image makes its own id and journal.
+const FORGET_IDENTITY: &str = ": > /etc/machine-id; rm -rf /var/log/journal/*";
+
+/// What the root disks of new machines hold.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    /// Debian without twinblk, for stories that test the installation.
+    Bare,
+    Installed,
+}
 
 pub(super) struct Lab {
     dir: PathBuf,
@@ -60,14 +72,60 @@ impl Lab {
     }
 
     /// Replaces the machines with new ones, which are off.
-    pub(super) fn create(&self) -> Result<()> {
+    pub(super) fn create(&self, start: Start) -> Result<()> {
         self.build_image()?;
         cache::remove(&self.dir)?;
-        for node in NODES {
-            self.machine(node).create_disks(&self.image)?;
+        let checksums = payload::pack(&self.dir, &self.packages)?;
+        if start == Start::Installed {
+            self.save_installation(&checksums)?;
         }
-        payload::pack(&self.dir, &self.packages)?;
+        for node in NODES {
+            let model = if node.is_host() { Node::KvmA } else { node };
+            self.machine(node).create_disks(&match start {
+                Start::Bare => self.image.root_disk(),
+                Start::Installed => self.models().machine(model).root_disk(),
+            })?;
+        }
         network::start_hub(&self.dir)
+    }
+
+    /// The machines whose root disks are the installed images. Their directory holds sockets, so its name is as short as
+    /// that of this lab.
+    fn models(&self) -> Self {
+        Self {
+            dir: self.dir.with_file_name("pkg"),
+            image: self.image.clone(),
+            packages: Packages::default(),
+        }
+    }
+
+    /// Installs the packages on one host and the arbitrator, unless the same packages were installed on the same image.
+    fn save_installation(&self, checksums: &str) -> Result<()> {
+        let (models, base) = (self.models(), self.image.root_disk());
+        let built = fs::metadata(&base).and_then(|file| file.modified());
+        let recipe = format!(
+            "{checksums}{:?}{FORGET_IDENTITY}",
+            built.map_err(at(&base))?
+        );
+        cache::cached(&models.dir, &recipe, || {
+            println!(
+                "saving installed images; see {}",
+                models.transcript().display()
+            );
+            let (nodes, payload) = ([Node::KvmA, Node::Arbitrator], payload::disk(&models.dir));
+            each(&nodes, |node| models.machine(node).create_disks(&base))?;
+            fs::hard_link(payload::disk(&self.dir), &payload).map_err(at(&payload))?;
+            network::start_hub(&models.dir)?;
+            let installed = each(&nodes, |node| {
+                models.power_on(&[node])?;
+                install_on(&models, node, payload::CURRENT)?;
+                models.run(node, FORGET_IDENTITY)?;
+                models.machine(node).shut_down("poweroff")
+            });
+            self.stop()?;
+            cache::remove(&payload)?;
+            installed
+        })
     }
 
     /// Gives the hosts, from their next boot on, a processor on which KVM works.
@@ -80,8 +138,11 @@ impl Lab {
     }
 
     pub(super) fn stop(&self) -> Result<()> {
-        let [a, b, arbitrator] = NODES.map(|node| self.machine(node).qemu);
-        Qemu::kill_all(&[&a, &b, &arbitrator, &network::hub(&self.dir)])
+        // The models still run if their installation was interrupted.
+        [self, &self.models()].into_iter().try_for_each(|lab| {
+            let [a, b, arbitrator] = NODES.map(|node| lab.machine(node).qemu);
+            Qemu::kill_all(&[&a, &b, &arbitrator, &network::hub(&lab.dir)])
+        })
     }
 
     /// Powers the nodes on, and waits until they have booted with no failed unit.
@@ -113,12 +174,12 @@ impl Lab {
         Qemu::kill_all(&all.iter().collect::<Vec<_>>())
     }
 
-    /// Cuts their power, and gives them new disks.
+    /// Cuts their power, and gives them new disks without twinblk.
     pub(super) fn wipe(&self, nodes: &[Node]) -> Result<()> {
         self.cut_power(nodes)?;
         each(nodes, |node| {
             cache::remove(&self.machine(node).root_disk())?;
-            self.machine(node).create_disks(&self.image)
+            self.machine(node).create_disks(&self.image.root_disk())
         })
     }
 

@@ -60,11 +60,14 @@ impl Machine {
         File::create(&mark).map(drop).map_err(at(&mark))
     }
 
-    pub(super) fn create_disks(&self, image: &Image) -> Result<()> {
+    /// Its root disk starts as `base`: the raw image, or the root disk of another machine.
+    pub(super) fn create_disks(&self, base: &Path) -> Result<()> {
         fs::create_dir_all(&self.dir).map_err(at(&self.dir))?;
         let mut create = Command::new("qemu-img");
-        create.args("create -q -f qcow2 -F raw -b".split(' '));
-        succeed(create.arg(image.root_disk()).arg(self.root_disk()))?;
+        let is_overlay = base.extension().is_some_and(|ending| ending == "qcow2");
+        let format = if is_overlay { "qcow2" } else { "raw" };
+        create.args(["create", "-q", "-f", "qcow2", "-F", format, "-b"]);
+        succeed(create.arg(base).arg(self.root_disk()))?;
         let data = self.data_disk();
         let created = File::create(&data).and_then(|file| file.set_len(DATA_DISK_LEN));
         created.map_err(at(&data))

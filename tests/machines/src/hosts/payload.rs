@@ -37,8 +37,8 @@ pub(super) fn disk(dir: &Path) -> PathBuf {
     dir.join("payload.img")
 }
 
-/// Makes the disk in `dir`.
-pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
+/// Makes the disk in `dir`, and returns the checksums of the current packages.
+pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<String> {
     let current = packages.current.clone().map_or_else(build_current, Ok)?;
     let files = dir.join("payload");
     copy_packages(&current, &files.join("shipped"), copy)?;
@@ -52,7 +52,11 @@ pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<()> {
     copy(&guest::program(dir), &files.join("guest.img"))?;
     guest::build_uefi_disk(dir, &files.join("uefi-guest.img"))?;
     image::make_filesystem(&files, &disk(dir), "1G")?;
-    Ok(cache::remove(&files)?)
+    let mut sum = Command::new("sh");
+    sum.args(["-c", "sha256sum shipped/*"]).current_dir(&files);
+    let checksums = run::echoed_output(&mut sum)?;
+    cache::remove(&files)?;
+    Ok(checksums)
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {

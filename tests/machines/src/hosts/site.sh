@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prepares a machine of the story `daily` before twinblk: no ssh, no names of other machines, mail that goes to the
+# Prepares a machine of the story `daily` before `twinadm init`: no ssh, no names of other machines, mail that goes to the
 # third machine, and a libvirtd that speaks Russian.
 set -eu
 

@@ -5,7 +5,7 @@
 
 use super::error::{Error, Result};
 use super::guest::{BLOCK_LEN, BLOCKS, DOMAIN_HEAD, DOMAIN_TAIL};
-use super::lab::{Lab, each};
+use super::lab::{Lab, Start, each};
 use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
@@ -43,7 +43,8 @@ const fn check(name: &'static str, summary: &'static str, run: fn(&Lab) -> Resul
 #[rustfmt::skip]
 pub(super) const STEPS: &[Step] = &[
     step("image", "only build the root image; needs root", Lab::build_image),
-    step("boot", "boot three new machines", boot),
+    step("boot", "boot three new machines without twinblk", |lab| boot(lab, Start::Bare)),
+    step("boot-installed", "boot three new machines from saved images with the packages", |lab| boot(lab, Start::Installed)),
     step("install", "install the packages", |lab| install(lab, CURRENT)),
     step("install-released", "install the released packages", |lab| install(lab, RELEASED)),
     step("cluster", "write the configuration, make the keys, start the daemons", cluster),
@@ -85,7 +86,7 @@ pub(super) const STEPS: &[Step] = &[
     step("site-return", "cut all power; the hosts boot and vote while locked, and unlock once tang is back", encryption::restore_power),
     step("site-ups-first", "one UPS for each host, and the Primary's runs low: the guest migrates live", ups::drain_first),
     step("site-ups-second", "the other one runs low, too: `cluster stop` shuts the paused guest down", ups::drain_second),
-    step("kvm-boot", "boot three new machines, the hosts with a processor for KVM", kvm::boot),
+    step("kvm-boot", "like `boot-installed`, the hosts with a processor for KVM", kvm::boot),
     check("kvm-qualify", "`qualify` runs its guest under KVM, and cuts whole nodes off", qualify::pass_under_kvm),
     step("kvm-guest", "install a Linux guest with its agent under KVM, without twinblk", kvm::guest),
     step("kvm-protect", "`guest protect` it onto logical volumes", kvm::protect),
@@ -158,6 +159,7 @@ pub(super) const STORIES: &[(&str, &str)] = &[
         "upgrade",
         "boot install-released cluster guest upgrade migrate migrate-paused kill cut-primary reboot-live cut-all doctor",
     ),
+    // These two install the packages beside a running guest, and libvirt has to find the new hook.
     (
         "protect",
         "boot uefi-guest install init relax protect cut-with-state grow reboot-live doctor new-guest",
@@ -169,18 +171,18 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "daily",
-        "boot daily-site defaults-guest install init daily-relax defaults-protect daily-set daily-notify \
+        "boot-installed daily-site defaults-guest init daily-relax defaults-protect daily-set daily-notify \
          daily-backup daily-migrate daily-cut daily-mail daily-wipe daily-replace daily-migrate",
     ),
     (
         "site",
-        "boot defaults-guest install init daily-relax defaults-protect qualify-pool qualify qualify-packets \
+        "boot-installed defaults-guest init daily-relax defaults-protect qualify-pool qualify qualify-packets \
          qualify-qemu qualify-voter qualify-cut qualify-lie qualify-end site-luks site-encrypt site-ups-shared \
          site-return site-ups-first site-ups-second site-return",
     ),
     (
         "kvm",
-        "kvm-boot install init relax kvm-qualify kvm-guest kvm-protect kvm-backup kvm-migrate kvm-stop kvm-fence \
+        "kvm-boot init relax kvm-qualify kvm-guest kvm-protect kvm-backup kvm-migrate kvm-stop kvm-fence \
          kvm-cut import",
     ),
     (
@@ -190,17 +192,20 @@ pub(super) const STORIES: &[(&str, &str)] = &[
     ),
     (
         "pacemaker",
-        "boot install cluster pcs pcs-reexec pcs-cut pcs-standby",
+        "boot-installed cluster pcs pcs-reexec pcs-cut pcs-standby",
     ),
     (
         "services",
-        "boot install cluster services doctor services-restart services-fence services-cut services-reboot \
+        "boot-installed cluster services doctor services-restart services-fence services-cut services-reboot \
          services-refusals container services-backup",
     ),
-    ("nfs", "boot install cluster nfs nfs-move nfs-fence nfs-cut"),
+    (
+        "nfs",
+        "boot-installed cluster nfs nfs-move nfs-fence nfs-cut",
+    ),
     (
         "backup-lvm",
-        "boot install cluster backup backup-cut restore backup-timer rollback-cut",
+        "boot-installed cluster backup backup-cut restore backup-timer rollback-cut",
     ),
 ];
 
@@ -239,8 +244,8 @@ pub(super) fn without_guest_boot(lab: &Lab, action: impl FnOnce() -> Result<()>)
     expect(lab.guest_boots()? == boots, "the guest was restarted")
 }
 
-fn boot(lab: &Lab) -> Result<()> {
-    lab.create()?;
+fn boot(lab: &Lab, start: Start) -> Result<()> {
+    lab.create(start)?;
     lab.power_on(&NODES)?;
     let versions = lab.run(KvmA, "aa-enabled --quiet; uname -sr; virsh version")?;
     print!("{versions}");
