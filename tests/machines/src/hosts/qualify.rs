@@ -16,8 +16,11 @@ use super::pauses::longest_pause;
 use super::steps::{expect, without_guest_boot};
 use super::{verdict, wait};
 
-/// What the manual promises for a run without a power cut.
-const TIME_MAX: Duration = Duration::from_secs(600);
+/// An emulated host takes up to 100 s to start a guest.
+const TIMEOUT_SCALE: u64 = 4;
+
+/// What the manual promises for a run without a power cut, at that scale.
+const TIME_MAX: Duration = Duration::from_secs(TIMEOUT_SCALE * 600);
 
 /// By how much two longest pauses under equal load may differ here. A lost lease or peer costs several times as much.
 const NOISE: Duration = Duration::from_secs(1);
@@ -169,11 +172,21 @@ fn settle(lab: &Lab) -> Result<()> {
     })
 }
 
+fn scale_timeouts(lab: &Lab) -> Result<()> {
+    lab.run(
+        KvmA,
+        &format!("twinadm set cluster.timeout-scale {TIMEOUT_SCALE}"),
+    )
+    .map(drop)
+}
+
 pub(super) fn pool(lab: &Lab) -> Result<()> {
+    scale_timeouts(lab)?;
     lab.run_on(&HOSTS, &format!("disk={DATA_DISK}\n{POOL}"))
 }
 
 pub(super) fn remove_pool(lab: &Lab) -> Result<()> {
+    lab.run(KvmA, "twinadm set --unset cluster.timeout-scale")?;
     let script = format!(
         "vgremove vg0; systemctl disable --now pool; losetup -d /dev/loop7; blkdiscard -f {DATA_DISK}; sync"
     );
@@ -208,6 +221,7 @@ pub(super) fn pass(lab: &Lab) -> Result<()> {
 
 /// A step of the story `kvm`. Its cluster has no resource yet, so the daemon is restarted and whole nodes are cut off.
 pub(super) fn pass_under_kvm(lab: &Lab) -> Result<()> {
+    scale_timeouts(lab)?;
     let options = "--pool /var/lib/libvirt/images --only guest,failures";
     let findings = qualify(lab, "kvm", options)?;
     findings.expect_pass()?;
