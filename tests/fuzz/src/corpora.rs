@@ -1,5 +1,5 @@
 //! Runs every target on the inputs that the tree keeps for it: those that reached most of the code in earlier campaigns
-//! (`cargo xtask evidence corpora`). The next campaign begins with them.
+//! (`cargo xtask run fuzz --keep-corpora`). The next campaign begins with them.
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 

@@ -156,7 +156,7 @@ umount "$at"; shift; "$@" "$0""#;
 /// What a guest keeps on the volume.
 #[derive(Clone, Copy)]
 struct Tier {
-    /// Its name in the log of `cargo xtask evidence`.
+    /// Its name in the log of `cargo xtask jobs`.
     name: &'static str,
     /// The command that makes the filesystem.
     make: &'static [&'static str],
@@ -236,7 +236,7 @@ fn survives_power_cuts(tier: Tier) {
     lab.power_on(B);
     let primary = lab.cluster.wait_any_primary();
     check(&lab, primary, last);
-    // `cargo xtask evidence tiers` reads this.
+    // `cargo xtask run power-cuts` reads this.
     println!("tier {} count=1 power_cuts=2 kept={last}", tier.name);
 }
 

@@ -1,5 +1,5 @@
 //! How the inputs of a corpus are packed into one file: one after the other, each behind its length (two bytes,
-//! big-endian). `cargo xtask evidence fuzz` unpacks them for libFuzzer.
+//! big-endian). `cargo xtask run fuzz` unpacks them for libFuzzer.
 
 /// The inputs in `packed`.
 ///

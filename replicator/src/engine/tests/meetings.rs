@@ -9,7 +9,7 @@
 //! A second search adds what operators do: they promote a replica by force, stop nodes in order, hold resyncs, put
 //! disks back to a backup, and choose between two histories. Each copy then has to keep what only it has (`truth.rs`).
 //!
-//! Each test run tries four steps of the first search and two of the second; `cargo xtask evidence meet` tries eight
+//! Each test run tries four steps of the first search and two of the second; `cargo xtask run meet` tries eight
 //! and six.
 
 mod truth;
@@ -700,13 +700,13 @@ fn whatever_operators_do_no_history_is_overwritten_before_one_is_chosen() {
 }
 
 #[test]
-#[ignore = "the same, further: takes minutes, and `cargo xtask evidence meet` runs it"]
+#[ignore = "the same, further: takes minutes, and `cargo xtask run meet` runs it"]
 fn and_after_more_steps() {
     search_faults(8);
 }
 
 #[test]
-#[ignore = "the same, further: takes minutes, and `cargo xtask evidence meet` runs it"]
+#[ignore = "the same, further: takes minutes, and `cargo xtask run meet` runs it"]
 fn and_after_more_orders() {
     search_orders(6);
 }

@@ -11,7 +11,7 @@
 //! a write before it is still under way (`barrier-overtakes-writes` in `tests/zoo`). That write is lost if the flush
 //! ends first and the host then loses its power.
 //!
-//! Each test run tries one event beside a guest; `cargo xtask evidence meet` tries whole ways back, too. Short stories with
+//! Each test run tries one event beside a guest; `cargo xtask run meet` tries whole ways back, too. Short stories with
 //! one write are tried to their end. Longer ones have too many states: `ended` in the printed line counts the others.
 
 mod world;
@@ -218,7 +218,7 @@ fn in_no_order_does_one_fault_cost_an_acknowledged_write() {
 }
 
 #[test]
-#[ignore = "the same to the end: takes a while, and `cargo xtask evidence meet` runs it"]
+#[ignore = "the same to the end: takes a while, and `cargo xtask run meet` runs it"]
 fn and_neither_does_any_order_of_a_way_back() {
     let stories = [
         (ONE_FLUSH, FAULTS),
@@ -229,7 +229,7 @@ fn and_neither_does_any_order_of_a_way_back() {
 }
 
 #[test]
-#[ignore = "the same with more requests: takes minutes, and `cargo xtask evidence meet` runs it"]
+#[ignore = "the same with more requests: takes minutes, and `cargo xtask run meet` runs it"]
 fn and_neither_do_the_shortest_orders_of_more_requests() {
     let stories = GUESTS.map(|guest| [(guest, WAYS_BACK), (guest, LONG_WAYS)]);
     search("orders", stories.as_flattened(), 50_000);

@@ -1,4 +1,4 @@
-//! What the trials of a campaign did and found, counted for `cargo xtask evidence`.
+//! What the trials of a campaign did and found, counted for `cargo xtask jobs`.
 
 use std::collections::BTreeMap;
 
