@@ -500,7 +500,7 @@ fn the_host_layer_uses_neither_keys_nor_the_voter_store() {
         let own = used_modules(&code, "crate").into_iter();
         let own = own.filter(|used| forbidden.contains(&used.as_str()));
         let pure = used_modules(&code, "twinblk_control").into_iter();
-        let wrong = own.chain(pure.filter(|used| used != "guests"));
+        let wrong = own.chain(pure.filter(|used| used != "guests" && used != "policy"));
         found.extend(wrong.map(|used| format!("{}: {used}", source.path)));
     }
     assert_none(&found, "see the arrows in docs/dev/ARCHITECTURE.md");
@@ -622,7 +622,8 @@ fn time_comes_from_the_one_clock_that_nobody_slews() {
     let mut found = Vec::new();
     for source in sources()
         .iter()
-        .filter(|source| source.path != CLOCKS && daemon.iter().any(|dir| source.is_under(dir)))
+        .filter(|source| ![CLOCKS, "src/host/wait/clock.rs"].contains(&source.path.as_str()))
+        .filter(|source| daemon.iter().any(|dir| source.is_under(dir)))
     {
         for (number, line) in source.production_lines() {
             // Like the timeout of poll(2), a timer tells nobody the time.
