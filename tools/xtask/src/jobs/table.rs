@@ -33,14 +33,14 @@ pub(super) const fn job(
 #[rustfmt::skip]
 pub(super) const JOBS: &[Job] = &[
     // The checks that compile none of the product.
-    job("tiers",        "fast tidy", "",       1, Main, Check(testing::check_tiers)),
-    job("feature-set",  "fast tidy", "",       1, Main, Check(testing::check_feature_set)),
-    job("build-rules",  "",          "",       1, Main, BuildTests(Session::build_rules)),
-    job("architecture", "fast tidy", "rules",  1, Main, Tests(|tests| tests.run_tier(Fast, Other))),
-    job("format",       "fast tidy", "",       1, Main, Check(plan::check_format)),
-    job("build-fast",   "",          "",       9, Main, BuildTests(Session::build_fast)),
-    job("fast-unit",    "fast",      "fast",   2, Main, Tests(|tests| tests.run_tier(Fast, Other))),
-    job("fast-process", "fast",      "fast",   2, Main, Tests(|tests| tests.run_tier(Fast, Process))),
+    job("format",       "fast tidy", "",       1, Beside, Check(plan::check_format)),
+    job("tiers",        "fast tidy", "",       1, Main,   Check(testing::check_tiers)),
+    job("feature-set",  "fast tidy", "",       1, Main,   Check(testing::check_feature_set)),
+    job("build-rules",  "",          "",       1, Main,   BuildTests(Session::build_rules)),
+    job("architecture", "fast tidy", "rules",  1, Main,   Tests(|tests| tests.run_tier(Fast, Other))),
+    job("build-fast",   "",          "",       9, Main,   BuildTests(Session::build_fast)),
+    job("fast-unit",    "fast",      "fast",   2, Main,   Tests(|tests| tests.run_tier(Fast, Other))),
+    job("fast-process", "fast",      "fast",   2, Main,   Tests(|tests| tests.run_tier(Fast, Process))),
 
     // `cargo xtask test FILTER`
     job("build-matching", "", "",          9, Main, BuildTests(Session::build_matching)),
