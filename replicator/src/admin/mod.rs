@@ -15,16 +15,17 @@
 //! the connection. Another is `answer-net`, which only daemons send to each other: see [`Verb::AnswerNet`].
 
 mod access;
-mod advice;
 mod apply;
 mod background;
 mod backup;
 mod call;
 mod catalogue;
+mod compat;
 mod compression;
 mod content;
 mod durability;
 mod event;
+mod finding;
 mod guest_check;
 mod guest_state;
 mod history;
@@ -57,16 +58,17 @@ mod what_if;
 mod why;
 
 pub use access::{Access, Caller};
-pub use advice::Trouble;
 pub use apply::{ApplyReport, Delivery, FileChange, FileOffer, FileState, NodeApplied};
 pub use background::{BackgroundRequest, CommandOutput, TASK_RESULT_VARIABLE, TaskResult};
 pub use backup::{BackupEvent, BackupPlan};
 pub use call::{Call, Command, Reply, TunnelStream};
 pub use catalogue::{Code, ErrorId};
+pub use compat::{GuestObstacle, command_spans};
 pub use compression::CompressionStatus;
 pub use content::{ContentQuery, ContentReport, Generations, PoolSpace, ResourceIdentity};
 pub use durability::DurabilityStatus;
 pub use event::{Event, EventKind};
+pub use finding::{Advice, Cause, Finding, Place, Step, Trouble};
 pub use guest_check::{GuestCheckReport, PIVOTED_EXTENSION, UnmetRequirement};
 pub use guest_state::{
     GenerationStep, GuestStateReport, GuestStateStatus, GuestStateStep, KeptState, StateLayout,
@@ -111,7 +113,7 @@ pub use snapshot::{
 };
 pub use status::{
     AilingStore, ArbitratorStatus, ByteSpan, CertificateStatus, ClusterStatus, FailoverStatus,
-    GuestObstacle, GuestStatus, LastResync, LastVerify, LeasesStatus, MappedDevice, MappingState,
+    GuestStatus, LastResync, LastVerify, LeasesStatus, MappedDevice, MappingState,
     NEWEST_ELSEWHERE, NO_SPACE, NOT_FENCED, NodeStatus, OUTSIDE_WRITES, PAUSED_BY_USER, PathStatus,
     PeerStatus, PeerVolumeStatus, PingStatus, PlacementStatus, ResourceStatus,
     ResyncSnapshotStatus, ResyncStatus, SCHEMA, STILL_LEAVING, Status, UNREADABLE_BYTE, UnusedFile,

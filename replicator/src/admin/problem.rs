@@ -1,16 +1,10 @@
-//! The one list of problems from which `status`, `--check`, `--nagios`, the metrics, the log and `doctor` are made.
-
-mod guest_state;
-mod links;
-mod node;
+//! Findings as messages and JSON carry them, and their severities.
 
 use serde::{Deserialize, Serialize};
 
-use super::advice::hidden_problems;
 use super::catalogue::Code;
 use super::report::exit;
-use super::status::{ResourceStatus, Status};
-use crate::types::Role;
+use super::status::Status;
 
 /// How bad a problem is, from harmless to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -132,62 +126,9 @@ impl Problem {
     pub fn is_alarm(&self) -> bool {
         self.severity > Severity::Note
     }
-
-    fn with_severity(self, severity: Severity) -> Self {
-        Self { severity, ..self }
-    }
 }
 
 impl Status {
-    /// All problems: those of the resources that are listed, then [`Self::node_problems`].
-    #[must_use]
-    pub fn problems(&self) -> Vec<Problem> {
-        let of_resources = self.resources.iter().filter_map(of_resource);
-        of_resources.chain(self.node_problems()).collect()
-    }
-
-    /// Whether `cluster stop` is in effect. Its note is then the only problem, since hosts and links are expected to go.
-    #[must_use]
-    pub fn is_cluster_stopped(&self) -> bool {
-        self.cluster_stop().is_some()
-    }
-
-    fn cluster_stop(&self) -> Option<&Problem> {
-        self.cluster
-            .self_check
-            .iter()
-            .find(|it| it.is(Code::ClusterStopped))
-    }
-
-    /// The problems that are not the `problem` of a resource.
-    #[must_use]
-    pub fn node_problems(&self) -> Vec<Problem> {
-        if let Some(note) = self.cluster_stop() {
-            return vec![note.clone()];
-        }
-        let mut all = self.cluster.problems_of(&self.node);
-        if self
-            .resources
-            .iter()
-            .all(|it| it.role != Some(Role::Primary))
-        {
-            // Clients by TCP can still reach their volumes on the other host.
-            let expired = all.iter_mut().filter(|it| it.is(Code::CertificateExpired));
-            expired.for_each(|it| it.severity = Severity::Warning);
-        }
-        all.extend(node::lossy(&self.resources));
-        for resource in &self.resources {
-            all.extend(hidden_problems(&self.node, &self.cluster, resource));
-            all.extend(guest_state::of(&self.node, resource));
-        }
-        // A newer daemon knows problems that this version cannot derive.
-        let sent = self.cluster.node_problems.iter();
-        let unknown = sent.filter(|it| Code::from_code(&it.id).is_none());
-        let unknown: Vec<_> = unknown.filter(|it| !all.contains(it)).cloned().collect();
-        all.extend(unknown);
-        all
-    }
-
     /// Severity of the worst problem; [`Severity::Note`] if there is none.
     #[must_use]
     pub fn severity(&self) -> Severity {
@@ -195,26 +136,3 @@ impl Status {
         all.map(|it| it.severity).fold(Severity::Note, Ord::max)
     }
 }
-
-fn of_resource(resource: &ResourceStatus) -> Option<Problem> {
-    let id = resource.problem.as_deref()?;
-    let severity = match Code::from_code(id) {
-        _ if resource.suspended.is_some() => Severity::Critical,
-        Some(id) => Severity::of(id).max(Severity::Warning),
-        // The id comes from a newer daemon.
-        None if id.starts_with('E') => Severity::Critical,
-        None => Severity::Warning,
-    };
-    let status = resource.status.as_deref().unwrap_or(id);
-    Some(Problem {
-        id: id.to_owned(),
-        severity,
-        resource: Some(resource.name.clone()),
-        what: format!("{}: {status}", resource.name),
-        why: None,
-        next: resource.action.iter().cloned().collect(),
-    })
-}
-
-#[cfg(test)]
-mod tests;

@@ -38,7 +38,7 @@ pub mod exit {
 
 /// An error as users see it. Made from a catalogue entry, so that it always has an id, an exit
 /// code and a next step.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorReport {
     /// Stable id, `E` and four digits.
     pub id: String,
@@ -75,68 +75,24 @@ impl ErrorReport {
         )
     }
 
-    /// Removes the next steps that contain `word`, unless no others are left.
+    /// Adds a next step for this particular case, as [`Self::steps`] does.
     #[must_use]
-    pub fn without_step(mut self, word: &str) -> Self {
-        if self.next.iter().any(|step| !step.contains(word)) {
-            self.next.retain(|step| !step.contains(word));
-        }
-        self
+    pub fn next(self, step: impl Into<String>) -> Self {
+        self.steps([step])
     }
 
-    /// Names `node` in the next steps that are commands for it: this report will be read on another node.
+    /// Adds next steps for this particular case. If there are any, they replace the catalogue's general steps. To keep
+    /// those, pass them and the further ones in one call.
     #[must_use]
-    pub fn read_elsewhere(mut self, node: &str) -> Self {
-        for step in &mut self.next {
-            if step.contains("--node") {
-                continue;
-            }
-            if step.starts_with("twinadm ") {
-                *step = format!("on {node}: {step}");
-            } else if let Some(command) = step.strip_prefix("then: ") {
-                *step = format!("then, on {node}: {command}");
-            }
-        }
-        self
-    }
-
-    /// Adds a next step for this particular case. The first one replaces the catalogue's general steps.
-    #[must_use]
-    pub fn next(mut self, step: impl Into<String>) -> Self {
+    pub fn steps(mut self, steps: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let mut steps = steps.into_iter().map(Into::into).peekable();
         let general = Code::from_code(&self.id).map_or(&[][..], Code::next);
-        if self.next == general && !self.next.iter().any(is_added) {
+        if steps.peek().is_some() && self.next == general {
             self.next.clear();
         }
-        self.next.push(mark_added(step.into()));
+        self.next.extend(steps);
         self
     }
-}
-
-impl Clone for ErrorReport {
-    fn clone(&self) -> Self {
-        let copy = |step: &String| match is_added(step) {
-            true => mark_added(step.clone()),
-            false => step.clone(),
-        };
-        Self {
-            id: self.id.clone(),
-            what: self.what.clone(),
-            why: self.why.clone(),
-            next: self.next.iter().map(copy).collect(),
-            exit: self.exit,
-        }
-    }
-}
-
-/// An added step may have the very words of the catalogue's, and must still survive the next one. The released struct
-/// has no field for that, so the mark is spare capacity, which a string that is copied or parsed does not have.
-fn mark_added(mut step: String) -> String {
-    step.reserve_exact(1);
-    step
-}
-
-fn is_added(step: &String) -> bool {
-    step.capacity() > step.len()
 }
 
 #[cfg(test)]
@@ -146,11 +102,9 @@ mod tests {
     #[test]
     fn added_steps_stay_even_if_they_have_the_words_of_the_catalogue() {
         for code in Code::ALL.iter().copied() {
-            let general = code.next().iter().copied();
-            let report = general.fold(ErrorReport::new(code, "", ""), ErrorReport::next);
             let expected = [code.next(), &["or wait"]].concat();
-            assert_eq!(report.clone().next("or wait").next, expected);
-            assert_eq!(report.next("or wait").next, expected);
+            let report = ErrorReport::new(code, "", "").steps(expected.clone());
+            assert_eq!(report.next, expected);
         }
     }
 

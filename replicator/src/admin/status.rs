@@ -9,7 +9,6 @@ mod node;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::guest::GuestObstacle;
 pub use self::mapping::{MappedDevice, MappingState};
 pub use self::node::{
     AilingStore, ArbitratorStatus, CertificateStatus, LeasesStatus, NodeStatus, PingStatus,

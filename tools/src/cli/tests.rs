@@ -1,5 +1,8 @@
 //! Which command lines are accepted.
 
+mod advice;
+mod statuses;
+
 use std::ffi::OsString;
 
 use clap::{CommandFactory, Parser};

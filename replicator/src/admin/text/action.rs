@@ -1,16 +1,14 @@
 //! Wraps advice without breaking the commands in it, so that each can be pasted into a shell.
 
 use super::status::WIDTH;
+use crate::admin::finding::{Advice, Part};
 
-/// The programs that advice names.
-const PROGRAMS: [&str; 5] = ["twinadm", "virsh", "systemctl", "systemd-run", "qemu-img"];
-
-/// The `action:` lines for `text`. A command is never split, even if its line becomes too long.
-pub(super) fn action_lines(text: &str) -> Vec<String> {
+/// The `action:` lines for `advice`. A command is never split, even if its line becomes too long.
+pub(super) fn action_lines(advice: &Advice, full_stop: &str) -> Vec<String> {
     const HEAD: &str = "action:";
     let mut lines = Vec::new();
     let mut line = HEAD.to_owned();
-    for (nr, unit) in units(text).into_iter().enumerate() {
+    for (nr, unit) in units(advice, full_stop).iter().enumerate() {
         if nr > 0 && line.chars().count() + 1 + unit.chars().count() > WIDTH {
             lines.push(core::mem::replace(&mut line, " ".repeat(HEAD.len())));
         }
@@ -21,48 +19,32 @@ pub(super) fn action_lines(text: &str) -> Vec<String> {
     lines
 }
 
-/// `text` with a full stop, unless that would become part of a command.
-pub(super) fn as_sentence(text: &str) -> String {
-    match units(text).last().copied().is_some_and(is_command) {
-        true => text.to_owned(),
-        false => format!("{text}."),
-    }
-}
-
-fn is_command(text: &str) -> bool {
-    let first = text.trim_start_matches(['`', '(']).split(' ').next();
-    first.is_some_and(|word| PROGRAMS.contains(&word))
-}
-
-/// Splits `text` into words of prose and whole commands.
-fn units(text: &str) -> Vec<&str> {
-    let mut units = Vec::new();
-    let mut rest = text.trim();
-    while !rest.is_empty() {
-        let len = match is_command(rest) {
-            true => command_len(rest),
-            false => rest.find(char::is_whitespace).unwrap_or(rest.len()),
-        };
-        units.push(&rest[..len]);
-        rest = rest[len..].trim_start();
-    }
-    units
-}
-
-/// A command reaches to the first punctuation mark outside of quotes that a space follows.
-fn command_len(text: &str) -> usize {
-    let (mut in_quotes, mut previous) = (false, ' ');
-    for (at, char) in text.char_indices() {
-        match char {
-            '\'' if in_quotes => in_quotes = false,
-            // Not an apostrophe of prose, and not the escaped quote of `'\''`.
-            '\'' => in_quotes = " ':=".contains(previous),
-            ' ' if !in_quotes && ";,.:)`".contains(previous) => return at,
-            _ => {}
+/// Splits `advice` into words of prose, and commands with the rest of their clauses, such as "on both nodes". It gets
+/// the `full_stop`, unless that could be taken for a part of a command.
+fn units(advice: &Advice, full_stop: &str) -> Vec<String> {
+    let (mut units, mut unit, mut has_command) = (Vec::new(), String::new(), false);
+    for part in &advice.0 {
+        match part {
+            Part::Step(step) => {
+                unit.push_str(&step.command);
+                has_command = true;
+            }
+            Part::Prose(text) => {
+                for char in text.chars() {
+                    let is_in_clause =
+                        has_command && !unit.ends_with([';', ',', '.', ':', ')', '`']);
+                    if !char.is_whitespace() || is_in_clause {
+                        unit.push(char);
+                    } else if !unit.is_empty() {
+                        units.push(core::mem::take(&mut unit));
+                        has_command = false;
+                    }
+                }
+            }
         }
-        previous = char;
     }
-    text.len()
+    units.push(if has_command { unit } else { unit + full_stop });
+    units
 }
 
 #[cfg(test)]
@@ -78,17 +60,18 @@ mod tests {
         );
         let text = format!("run on the other node: {command}; then wait for it");
         assert_eq!(
-            action_lines(&text),
+            action_lines(&Advice::parse(&text, &[]), "."),
             [
                 "action: run on the other node:".to_owned(),
                 format!("        {command};"),
-                "        then wait for it".to_owned(),
+                "        then wait for it.".to_owned(),
             ]
         );
     }
 
     #[test]
     fn no_full_stop_follows_a_command() {
+        let as_sentence = |text| units(&Advice::parse(text, &[]), ".").join(" ");
         assert_eq!(as_sentence("then: twinadm adjust"), "then: twinadm adjust");
         assert_eq!(as_sentence("twinadm adjust; wait"), "twinadm adjust; wait.");
     }

@@ -1,13 +1,13 @@
 //! Formats `status` for people: DRBD's indent and `key:value` words, problems in plain sentences.
 
 use crate::admin::{
-    ClusterStatus, GuestStatus, MappedDevice, MappingState, PeerStatus, PeerVolumeStatus, Problem,
-    ResourceStatus, Status,
+    Advice, ClusterStatus, Finding, GuestStatus, MappedDevice, MappingState, PeerStatus,
+    PeerVolumeStatus, ResourceStatus, Status,
 };
 use crate::types::GuestPhase;
 use crate::types::{ConnectionState, DiskState, ReplicationState, Role};
 
-use super::action::{action_lines, as_sentence};
+use super::action::action_lines;
 use super::resync::{resync_line, verify_line};
 use super::size::{duration, size_word};
 
@@ -33,8 +33,8 @@ pub fn status_text(status: &Status, detail: Detail) -> String {
         }
     }
     push_drill(status, &mut lines);
-    for problem in status.node_problems() {
-        push_problem(&problem, &mut lines);
+    for finding in status.further_findings() {
+        push_finding(&finding, &mut lines);
     }
     lines.join("\n") + "\n"
 }
@@ -50,15 +50,15 @@ fn push_drill(status: &Status, lines: &mut Vec<String>) {
     }
 }
 
-fn push_problem(problem: &Problem, lines: &mut Vec<String>) {
-    let Problem { id, what, .. } = problem;
-    let text = match &problem.why {
+fn push_finding(finding: &Finding, lines: &mut Vec<String>) {
+    let (id, what) = (finding.cause.id(), &finding.what);
+    let text = match &finding.why {
         Some(why) => format!("{what} ({id}): {why}."),
         None => format!("{what}."),
     };
     lines.extend(wrapped("status:", &text));
-    for step in &problem.next {
-        lines.extend(action_lines(&as_sentence(step)));
+    for advice in &finding.advice {
+        lines.extend(action_lines(advice, "."));
     }
 }
 
@@ -160,7 +160,7 @@ fn push_resource(resource: &ResourceStatus, detail: Detail, lines: &mut Vec<Stri
             .action
             .as_deref()
             .unwrap_or("none; it continues automatically.");
-        lines.extend(action_lines(action));
+        lines.extend(action_lines(&Advice::parse(action, &[]), ""));
     }
 }
 

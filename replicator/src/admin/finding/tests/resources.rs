@@ -1,9 +1,4 @@
-use super::super::samples::healthy;
 use super::*;
-use crate::admin::{
-    GuestStatus, LastVerify, PAUSED_BY_USER, PathStatus, ResyncStatus, UNREADABLE_BYTE,
-};
-use crate::types::Failover;
 
 fn conclude(change: impl FnOnce(&mut Status)) -> (Option<String>, Option<String>, u32) {
     let mut status = healthy();
@@ -823,4 +818,43 @@ fn a_slow_libvirt_on_the_secondary_is_not_called_a_failed_start() {
         "vm-web: libvirt on kvm-a does not answer, so a failover might not start the guest web there"
     );
     assert!(problem.next[0].contains("virsh domstate web") && !problem.next[0].contains("edit"));
+}
+
+/// Story: the disk of kvm-a failed, and a new one was attached while its guests run.
+#[test]
+fn both_nodes_say_which_disk_guests_depend_on() {
+    let mut status = healthy();
+    let resource = &mut status.resources[0];
+    resource.in_sync = vec!["kvm-b".to_owned()];
+    resource.volumes[0].disk = Some(DiskState::Inconsistent);
+    resource.peers[0].volumes[0].resync = Some(ResyncStatus::new(1, 2, None, None));
+    let here = status.concluded().resources.remove(0);
+    let mut status = healthy();
+    status.node = "kvm-b".to_owned();
+    let resource = &mut status.resources[0];
+    resource.role = Some(Role::Secondary);
+    resource.in_sync = vec!["kvm-b".to_owned()];
+    let primary = &mut resource.peers[0];
+    (primary.node, primary.role) = ("kvm-a".to_owned(), Role::Primary);
+    primary.volumes[0].disk = DiskState::Inconsistent;
+    let mut paused = status.clone();
+    let there = status.concluded().resources.remove(0);
+    for told in [&here, &there] {
+        assert_eq!(told.problem.as_deref(), Some("W0107"));
+        let sentence = told.status.as_deref().unwrap();
+        assert!(
+            sentence.contains("from the disk of kvm-b, the only"),
+            "{sentence}"
+        );
+    }
+    assert!(
+        there
+            .action
+            .unwrap()
+            .ends_with("twinadm status vm-web --node kvm-a")
+    );
+    paused.resources[0].peers[0].sync_paused = true;
+    let paused = paused.concluded().resources.remove(0);
+    let action = paused.action.as_deref();
+    assert_eq!(action, Some("twinadm resume-sync vm-web --node kvm-a"));
 }

@@ -1,9 +1,4 @@
-use super::super::samples::healthy;
-use super::super::text::{Detail, status_text};
 use super::*;
-use crate::admin::ErrorId;
-use crate::admin::{CertificateStatus, GuestStatus, NodeStatus, ResyncStatus, UnusedFile};
-use crate::types::{ConnectionState, DiskState, ReplicationState, Role};
 
 /// The status of a Primary that hears its peer, after `change`.
 fn after(change: impl FnOnce(&mut Status)) -> Status {
@@ -193,8 +188,8 @@ fn a_problem_of_a_resource_hides_no_independent_one() {
     for (changes, expected, severity) in [
         ([blocked_guest, no_peer], "W0145 W0108", Severity::Warning),
         ([blocked_guest, no_disk], "W0109 W0145", Severity::Warning),
-        ([blocked_guest, diverged], "W0145 E0301", Severity::Critical),
-        ([no_disk, diverged], "W0109 E0301", Severity::Critical),
+        ([blocked_guest, diverged], "E0301 W0145", Severity::Critical),
+        ([no_disk, diverged], "E0301 W0109", Severity::Critical),
         ([blocked_guest, no_quorum], "E0503", Severity::Critical),
         ([diverged, no_peer], "E0301", Severity::Critical),
     ] {
@@ -270,4 +265,15 @@ fn names_of_guests_are_quoted_in_every_command() {
         );
         assert_eq!(step.matches(" 'web (old)'").count(), commands, "{step}");
     }
+}
+
+#[test]
+fn a_demotion_does_not_hide_that_the_replicas_differ() {
+    let status = after(|status| {
+        status.resources[0].held = true;
+        let volume = &mut status.resources[0].peers[0].volumes[0];
+        volume.last_verify.get_or_insert_default().differing_bytes = 4096;
+    });
+    assert_eq!(ids(&status), "W0140");
+    assert!(status.problems()[0].what.contains("demoted by hand"));
 }

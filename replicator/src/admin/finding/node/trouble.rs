@@ -1,8 +1,7 @@
-//! Problems of a node or of the cluster that need a sentence of their own.
+//! Rules for voters, keys, certificates and unused files. Their advice is that of the catalogue.
 
-use super::super::catalogue::ErrorId;
-use super::super::status::{
-    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, UnusedFile,
+use crate::admin::{
+    AilingStore, ArbitratorStatus, CertificateStatus, ClusterStatus, ErrorId, Finding, UnusedFile,
 };
 use crate::types::Ailment;
 
@@ -43,6 +42,11 @@ impl ClusterStatus {
             .chain(files)
             .collect()
     }
+}
+
+pub(crate) fn all(node: &str, cluster: &ClusterStatus) -> Vec<Finding> {
+    let finding = |Trouble { id, what, why }| Finding::new(node, id, what).why(why);
+    Vec::from_iter(cluster.described_troubles(node).into_iter().map(finding))
 }
 
 fn file_unused(node: &str, unused: &UnusedFile) -> Trouble {
@@ -129,9 +133,9 @@ fn old_keys_accepted(node: &str, cluster: &ClusterStatus) -> Option<Trouble> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::samples::healthy;
     use super::*;
     use crate::admin::Status;
+    use crate::admin::samples::healthy;
 
     /// The ids of all problems, and the sentences of those that are described.
     fn found(change: impl FnOnce(&mut ClusterStatus)) -> (Vec<&'static str>, String) {

@@ -1,11 +1,10 @@
-//! Problems with the copies of guests' definitions, UEFI variables and TPM states.
+//! Rules for the copies of guests' definitions, UEFI variables and TPM states.
 
-use super::Problem;
-use crate::admin::catalogue::ErrorId;
-use crate::admin::status::ResourceStatus;
+use crate::admin::finding::advice::advice;
 use crate::admin::text::quoted;
+use crate::admin::{Code, Finding, ResourceStatus};
 
-pub(super) fn of(node: &str, resource: &ResourceStatus) -> Vec<Problem> {
+pub(crate) fn of(node: &str, resource: &ResourceStatus) -> Vec<Finding> {
     let guest = resource.guest.as_ref();
     let Some((domain, copy)) = guest.and_then(|it| Some((&it.domain, it.state_copy.as_ref()?)))
     else {
@@ -16,7 +15,7 @@ pub(super) fn of(node: &str, resource: &ResourceStatus) -> Vec<Problem> {
         let what = format!(
             "the definition, UEFI variables and TPM state of {domain} are not replicated: {cause}"
         );
-        Problem::new(ErrorId::GuestStateStale, what)
+        Finding::new(node, Code::GuestStateStale, what)
             .why("a failover would use older ones, and a move is refused")
     });
     let replaced = copy.replaced.iter().map(|directory| {
@@ -24,9 +23,9 @@ pub(super) fn of(node: &str, resource: &ResourceStatus) -> Vec<Problem> {
             "the definition of {domain} was changed on {node}, and the Primary's has replaced it"
         );
         let directory = quoted(directory);
-        Problem::new(ErrorId::DefinitionReplaced, what).steps([
-            format!("repeat the change on the Primary; the old one is in {directory} on {node}"),
-            "remove that directory to end this note".to_owned(),
+        Finding::new(node, Code::DefinitionReplaced, what).advise([
+            advice!("repeat the change on the Primary; the old one is in {directory} on {node}"),
+            advice!("remove that directory to end this note"),
         ])
     });
     let all = stale.into_iter().chain(replaced);

@@ -1,0 +1,131 @@
+//! Every command that a finding or an error suggests is one that twinadm accepts.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+
+use clap::CommandFactory;
+use clap::error::{ContextKind, ErrorKind};
+use replicator::admin::{Code, Problem, Severity, command_spans};
+
+use super::statuses;
+use crate::cli::CommandLine;
+
+/// Stands for a value that the source text does not show.
+const VALUE: &str = "VALUE";
+
+/// The errors of the calls of twinadm in a line for a shell.
+fn errors(parser: &mut clap::Command, line: &str) -> Vec<clap::Error> {
+    let calls = line.split(['&', '|', '>', '<', '#']).map(str::trim);
+    let parse = |call: &str| {
+        let call = call.replace("SIZE", "1GiB");
+        parser
+            .try_get_matches_from_mut(call.split_whitespace().map(OsString::from))
+            .err()
+    };
+    let calls = calls.filter(|call| call.starts_with("twinadm "));
+    calls
+        .filter_map(parse)
+        .filter(clap::Error::use_stderr)
+        .collect()
+}
+
+#[test]
+fn every_step_of_a_finding_is_accepted_and_the_gravest_finding_comes_first() {
+    let mut commands = BTreeSet::new();
+    statuses::for_each(2, &mut |status, faults| {
+        let status = status.clone().concluded();
+        let findings = status.findings();
+        for advice in findings.iter().flat_map(|finding| &finding.advice) {
+            let text = advice.to_string();
+            let read = command_spans(&text, &[])
+                .into_iter()
+                .map(|span| &text[span]);
+            assert!(
+                read.eq(advice.steps().map(|step| &step.command)),
+                "{advice:?}"
+            );
+            commands.extend(advice.steps().map(|step| step.command.clone()));
+        }
+        let own = (findings.iter()).filter(|finding| finding.resource.as_deref() == Some("vm-web"));
+        let severities: Vec<Severity> = own.map(|finding| finding.severity).rev().collect();
+        assert!(severities.is_sorted(), "{faults:?}");
+        assert!(
+            findings
+                .into_iter()
+                .map(Problem::from)
+                .eq(status.problems())
+        );
+    });
+    assert!(commands.len() > 40, "{commands:#?}");
+    let mut parser = CommandLine::command();
+    commands.retain(|command| !errors(&mut parser, command).is_empty());
+    assert!(commands.is_empty(), "{commands:#?}");
+}
+
+/// The string literals of the product, each with the code before it. [`VALUE`] replaces what they format.
+fn literals() -> Vec<(String, String)> {
+    let root = glob::Pattern::escape(env!("CARGO_MANIFEST_DIR"));
+    let files = |dir| glob::glob(&format!("{root}/{dir}/**/*.rs")).unwrap();
+    let mut all = Vec::new();
+    for path in ["src", "../src", "../replicator/src/admin"]
+        .into_iter()
+        .flat_map(files)
+        .flatten()
+    {
+        if path.to_string_lossy()[env!("CARGO_MANIFEST_DIR").len()..].contains("tests") {
+            continue;
+        }
+        let text = fs::read_to_string(&path).unwrap();
+        let lines = text
+            .lines()
+            .map(str::trim_start)
+            .take_while(|line| *line != "mod tests {");
+        let lines = lines.filter(|line| !line.starts_with("//"));
+        let text: String = lines.map(|line| line.trim_end_matches('\\')).collect();
+        let text = text.replace("\\\"", "").replace("'\"'", "");
+        for pair in Vec::from_iter(text.split('"')).chunks_exact(2) {
+            let literal = Vec::from_iter(pair[1].split(['{', '}']).step_by(2)).join(VALUE);
+            all.push((pair[0].to_owned(), literal.replace("\\n", "\n")));
+        }
+    }
+    all
+}
+
+/// Covers the errors and the findings of monitors, too, which no generated status reaches.
+#[test]
+fn every_command_in_a_message_is_accepted() {
+    let (mut parser, mut commands) = (CommandLine::command(), BTreeSet::new());
+    for (code, text) in literals() {
+        let is_general = |id: &Code| id.next() == [&text];
+        let is_lost = code.ends_with(".next(") && Code::ALL.iter().any(is_general);
+        assert!(
+            !is_lost,
+            "a further `next` would drop it; use `steps`: {text}"
+        );
+        for span in command_spans(&text, &[]) {
+            // Elsewhere the program may be the subject of a sentence.
+            let is_step = span.start == 0 || text[..span.start].ends_with(": ");
+            commands.extend(is_step.then(|| text[span].to_owned()));
+        }
+    }
+    assert!(commands.len() > 200, "{}", commands.len());
+    commands.retain(|command| {
+        errors(&mut parser, command).iter().any(|error| {
+            let is_open = |kind| {
+                error
+                    .get(kind)
+                    .is_some_and(|word| word.to_string().contains(char::is_uppercase))
+            };
+            match error.kind() {
+                ErrorKind::InvalidValue | ErrorKind::ValueValidation => {
+                    !is_open(ContextKind::InvalidValue)
+                }
+                ErrorKind::InvalidSubcommand => !is_open(ContextKind::InvalidSubcommand),
+                ErrorKind::UnknownArgument => !is_open(ContextKind::InvalidArg),
+                _ => !command.contains(VALUE),
+            }
+        })
+    });
+    assert!(commands.is_empty(), "{commands:#?}");
+}
