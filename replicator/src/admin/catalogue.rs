@@ -873,6 +873,12 @@ catalogue! {
     CannotQualify = "E0663", exit::REFUSED, ["upgrade both hosts, and run it on either of them"];
     /// `qualify` was interrupted, and its scratch resource is not removed yet.
     ScratchLeft = "W0400", exit::DEGRADED, ["bring both hosts back; the daemon keeps trying"];
+    /// The other host has a problem that only it can see.
+    PeerProblem = "W0420", exit::DEGRADED, ["fix the problem that it reports: twinadm status --node NODE"];
+    /// Requests of clients were answered with I/O errors. This is critical for a minute, and then a note for a day.
+    ClientErrors = "W0421", exit::UNAVAILABLE, [
+        "remove the cause, then check the filesystems of the clients, which may have become read-only",
+    ];
     /// No task has that id.
     NoSuchTask = "E0548", exit::REFUSED, ["twinadm tasks lists them"];
     /// libvirt was about to start, restore or migrate a managed guest in a way that could damage its disks.

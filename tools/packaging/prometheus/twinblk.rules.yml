@@ -151,7 +151,7 @@ groups:
       - alert: NodeProblem
         expr: >-
           max by (job, instance, id)
-          (twinblk_node_problem{id!~"E0124|W013[78]|W014[2349]|W015[46]|W0162|W024[145]"}) == 1
+          (twinblk_node_problem{id!~"E0124|W013[78]|W014[2349]|W015[46]|W0162|W024[145]|W0420"}) == 1
           and on (job, instance) twinblk_health > 0
         for: 5m
         labels: {severity: warning}
@@ -162,7 +162,7 @@ groups:
       - alert: ResourceProblem
         expr: >-
           max by (job, instance, resource, id)
-          (twinblk_problem{id!~"E03.*|E050[34]|W0107|W014[05]|W015[025]", severity!="critical"}) == 1
+          (twinblk_problem{id!~"E03.*|E050[34]|W0107|W014[05]|W015[025]|W0420", severity!="critical"}) == 1
           unless on (job, resource) max by (job, resource) (twinblk_volume_uptodate_copies) < 2
         for: 15m
         labels: {severity: warning}

@@ -16,7 +16,10 @@ export interface Problem {
 }
 
 /** The status gives no severity for the problem of a resource. With these ids, `status --check` exits with 13. */
-const CRITICAL_IDS = ["E0124", "E0301", "E0503", "E0504", "W0150", "W0251", "W0311"];
+const CRITICAL_IDS = ["E0124", "E0301", "E0503", "E0504", "W0150", "W0251", "W0311", "W0421"];
+
+/** A host repeats the problems of its peer under this id. */
+const PEER_PROBLEM = "W0420";
 
 /** Stands for the name in a problem that several resources share, as in `twinadm help`. */
 const ANY_RESOURCE = "RES";
@@ -28,7 +31,9 @@ export function problemsOf(reports: Reports): Problem[] {
     combine(accounts.flatMap(problemOf), (it) => it.id),
   );
   const ofNodes = reports.flatMap(({ node, cluster }) =>
-    (cluster.node_problems ?? []).map((it) => ({ ...it, resources: [], nodes: [node] })),
+    (cluster.node_problems ?? [])
+      .filter(({ id }) => id !== PEER_PROBLEM || reports.length < 2)
+      .map((it) => ({ ...it, resources: [], nodes: [node] })),
   );
   return [...share(ofResources), ...combine(ofNodes, (it) => `${it.id} ${it.what}`)].sort(
     (a, b) => RANK[a.severity] - RANK[b.severity],
