@@ -286,8 +286,7 @@ pub(crate) fn attach_report(
             steps_after_attach(id, failure, resource, name),
         ),
     };
-    let report = ErrorReport::new(id, what, why);
-    steps.into_iter().fold(report, ErrorReport::next)
+    ErrorReport::new(id, what, why).steps(steps)
 }
 
 /// Why a connection between nodes is refused with this `status`.

@@ -357,9 +357,10 @@ fn not_locked(dir: &Path, errno: Errno) -> ErrorReport {
         Errno::EWOULDBLOCK | Errno::EACCES => {
             let what = format!("{} is in use", dir.display());
             let why = "a backup, verify or restore runs there, on this host or another";
-            ErrorReport::new(ErrorId::BackupBusy, what, why)
-                .next("wait for it to end, then run the command again")
-                .next("or end that twinadm; a scheduled backup is repeated later")
+            ErrorReport::new(ErrorId::BackupBusy, what, why).steps([
+                "wait for it to end, then run the command again",
+                "or end that twinadm; a scheduled backup is repeated later",
+            ])
         }
         _ => writing(&dir.join(LOCK))(errno.into()),
     }
