@@ -1,12 +1,8 @@
 //! Finds the commands in printed advice (`next`, `action`), and the nodes that they are for. Pure.
 
+use replicator::admin::command_spans;
+
 use crate::cluster::{A, B, NAMES};
-
-/// The programs with which a further step can begin.
-const PROGRAMS: [&str; 4] = ["twinadm ", "virsh ", "systemctl ", "qemu-img "];
-
-/// Words with which a sentence continues after a command.
-const PROSE: [&str; 4] = [" on ", " says ", " shows ", " goes "];
 
 /// Most words between two commands of a step that `status` has wrapped: "then, on the other data node:".
 const WRAPPED_WORDS_MAX: usize = 6;
@@ -22,11 +18,11 @@ pub struct Step<'a> {
 /// those that follow it in a list or after "then". Alternatives are left out. Empty if there is no such command.
 pub fn steps<'a>(text: &'a str, reader: usize, start: &str) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
-    let (mut rest, mut nodes) = (text, vec![reader]);
-    let starts = || PROGRAMS.into_iter().chain([start]);
-    while let Some(at) = starts().filter_map(|it| rest.find(it)).min() {
-        let (lead, from_command) = rest.split_at(at);
-        let (command, after) = from_command.split_at(command_len(from_command));
+    let (mut end, mut nodes) = (0, vec![reader]);
+    for span in command_spans(text, &[start]) {
+        let (lead, after) = (&text[end..span.start], &text[span.end..]);
+        end = span.end;
+        let command = &text[span];
         let is_sequel = continues(lead);
         // `status` wraps its lines; in an error, each line is a step that names its own node.
         let is_same_step = !lead.contains('\n') || lead.starts_with([';', ',']);
@@ -35,7 +31,6 @@ pub fn steps<'a>(text: &'a str, reader: usize, start: &str) -> Vec<Step<'a>> {
             None if is_sequel && is_same_step => {}
             None => nodes = vec![reader],
         }
-        rest = after;
         match steps.is_empty() {
             true if !command.starts_with(start) => {}
             false if !is_sequel => break,
@@ -43,26 +38,6 @@ pub fn steps<'a>(text: &'a str, reader: usize, start: &str) -> Vec<Step<'a>> {
         }
     }
     steps
-}
-
-/// A command reaches to the end of its line, or to punctuation or prose outside of quotes.
-fn command_len(text: &str) -> usize {
-    let (mut in_quotes, mut previous) = (false, ' ');
-    for (at, char) in text.char_indices() {
-        let next = text[at..].chars().nth(1);
-        let is_stop = ";,.:)".contains(char) && next.is_none_or(char::is_whitespace);
-        let is_prose = |word: &&str| {
-            let more = text[at..].strip_prefix(word);
-            more.is_some_and(|it| it.starts_with(char::is_alphabetic))
-        };
-        if char == '\'' && previous != '\\' {
-            in_quotes = !in_quotes;
-        } else if !in_quotes && (is_stop || "\n`".contains(char) || PROSE.iter().any(is_prose)) {
-            return at;
-        }
-        previous = char;
-    }
-    text.len()
 }
 
 fn words(text: &str) -> Vec<&str> {

@@ -1,6 +1,6 @@
 //! Turns the problems that `status` lists on each node into findings.
 
-use replicator::admin::{ErrorId, ErrorReport, Problem, Status};
+use replicator::admin::{Code, ErrorId, ErrorReport, Problem, Status};
 
 use super::judge::{Check, Facts};
 
@@ -26,31 +26,28 @@ pub(super) fn cluster(facts: &Facts) -> Check {
 
 /// The problems that are `wanted`. One that several nodes report in the same words is listed once.
 pub(super) fn findings(facts: &Facts, wanted: impl Fn(&Problem) -> bool) -> Vec<ErrorReport> {
+    let is_host = |status: &&Status| {
+        (status.cluster.arbitrator.iter()).all(|voter| voter.node != status.node)
+    };
+    let has_both_hosts = facts.statuses().filter(is_host).count() > 1;
     let mut found: Vec<ErrorReport> = Vec::new();
-    for status in facts.statuses() {
-        for problem in status.problems().into_iter().filter(&wanted) {
-            let is_same = |it: &ErrorReport| it.id == problem.id && it.what == problem.what;
-            if !found.iter().any(is_same) {
-                found.push(finding(facts, status, problem));
-            }
+    for finding in facts.statuses().flat_map(Status::findings) {
+        let node = finding.node.clone();
+        let problem = Problem::from(match node == facts.status.node {
+            true => finding,
+            false => finding.read_elsewhere(),
+        });
+        let is_same = |known: &ErrorReport| known.id == problem.id && known.what == problem.what;
+        let is_repeated = has_both_hosts && problem.is(Code::PeerProblem);
+        if wanted(&problem) && !is_repeated && !found.iter().any(is_same) {
+            found.push(report(&node, problem));
         }
     }
     found
 }
 
-fn finding(facts: &Facts, status: &Status, problem: Problem) -> ErrorReport {
-    let node = &status.node;
-    let names_its_place = |step: &str| {
-        let mut names = facts.nodes.iter().map(|it| &it.name);
-        step.contains("--node") || names.any(|name| step.contains(&format!("on {name}")))
-    };
-    let is_remote = *node != facts.status.node;
-    let placed =
-        |step: String| match is_remote && step.contains("twinadm ") && !names_its_place(&step) {
-            true => format!("on {node}: {step}"),
-            false => step,
-        };
-    let mut next: Vec<_> = problem.next.into_iter().map(placed).collect();
+fn report(node: &str, problem: Problem) -> ErrorReport {
+    let mut next = problem.next;
     if next.is_empty() {
         next.push("none; it continues automatically".to_owned());
     }
