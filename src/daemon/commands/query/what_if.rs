@@ -240,7 +240,9 @@ fn tell(fate: &Fate, names: &Names<'_>, dead: &str, now: Option<&str>) -> Told {
         Fate::NobodyServes { blockers } => {
             let text = match now {
                 Some(_) => format!("no node would serve it: {node} may not"),
-                None => "no node serves it, and this would not change".to_owned(),
+                None => {
+                    format!("as far as {node} knows, no node serves it, and this would not change")
+                }
             };
             let first = Blocker::first_of(blockers.iter().copied());
             Told {

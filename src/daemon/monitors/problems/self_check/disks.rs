@@ -8,7 +8,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, Problem};
 use replicator::io::DiskNumber;
 use replicator::meta::layout::BITMAP_OFFSET;
-use replicator::types::{BlockCount, Role};
+use replicator::types::{BlockCount, DiskState, Role};
 
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -58,9 +58,20 @@ pub(super) fn unlinked(settings: &Settings, board: &Board, files: Option<&Config
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     "was deleted or renamed".to_owned()
                 }
-                Err(error) => format!("became inaccessible ({error})"),
+                Err(error) => {
+                    let fate = format!("became inaccessible ({error})");
+                    let why = "its filesystem may have failed, and a restart would not find it";
+                    found.push(problem(settings, &resource, path, &fate).why(why));
+                    continue;
+                }
             };
-            found.push(problem(settings, &resource, path, &fate));
+            let why = match shard.engine.disk {
+                DiskState::UpToDate if shard.disk_failure.is_none() => {
+                    "this copy still works, but is lost when the daemon stops or the resource is detached"
+                }
+                _ => "this copy is not up to date, and a restart would not find it",
+            };
+            found.push(problem(settings, &resource, path, &fate).why(why));
         }
     }
     found
@@ -103,7 +114,6 @@ fn problem(settings: &Settings, resource: &ResourceConfig, path: &Path, fate: &s
     let uri = format!("nbd+unix:///{name}?socket={}", socket.display());
     Problem::new(ErrorId::DiskUnlinked, what)
         .about(name)
-        .why("this copy still works, but is lost when the daemon stops or the resource is detached")
         .steps([
             "if it was renamed, rename it back".to_owned(),
             format!(
