@@ -63,6 +63,7 @@ pub(super) fn cluster_status(
             .chain(readiness::problems(board))
             .cloned()
             .chain(context.resources.iter().filter_map(stays_off))
+            .chain(super::unjoined::problems(context, board))
             .chain(super::power::unagreed(context, board))
             .chain(super::power::cluster_stop(&board.power))
             .collect(),

@@ -6,6 +6,7 @@ pub(crate) mod compression;
 pub(crate) mod durability;
 mod guest;
 pub(crate) mod power;
+mod unjoined;
 mod votes;
 
 use std::num::NonZeroU64;

@@ -749,3 +749,36 @@ fn a_disk_in_use_names_its_user_and_what_ends_that() {
     assert!(report.why.starts_with("/d/a is in use: "), "{report:?}");
     assert_eq!(report.next.last().unwrap(), "then: twinadm up vm");
 }
+
+#[test]
+fn only_a_node_that_was_never_met_is_told_to_join() {
+    let advice = |last_seen, recorded| {
+        let mut board = BoardState::default();
+        let mut voters: [controller::VoterSnapshot; 3] = Default::default();
+        voters[NodeId::ARBITRATOR.index()].last_seen = last_seen;
+        board.node = Some(controller::NodeSnapshot {
+            voters,
+            voters_seen: 1,
+            voters_total: 3,
+            quorum: false,
+        });
+        let mut known = known_to_the_controller(false);
+        known.view.as_mut().unwrap().voters.0[NodeId::ARBITRATOR.index()] = recorded;
+        board.resources.entry(vm()).or_default().controller = Some(known);
+        let status = status_with(&CONFIG.replace("off", "required"), NodeId::A, &board);
+        format!("{:?}", status.problems())
+    };
+    let new = advice(None, None);
+    assert!(new.contains("on kvm-b: twinadm join") && new.contains("on arb: twinadm join"));
+    assert!(!new.contains("replace"), "{new}");
+    let (ago, id) = (
+        std::time::Duration::from_secs(60),
+        replicator::types::VoterId(1),
+    );
+    for lost in [advice(Some(ago), None), advice(None, Some(id))] {
+        assert!(
+            lost.contains("node replace arb") && !lost.contains("on arb:"),
+            "{lost}"
+        );
+    }
+}

@@ -1,0 +1,41 @@
+//! Reports nodes that this one has never met. Between `init` and `join` there is nothing to bring back or replace.
+
+use replicator::admin::{Code, Problem};
+use replicator::types::NodeId;
+
+use super::StatusContext;
+use crate::daemon::state::board::BoardState;
+use twinblk_host::config::Tls;
+
+pub(super) fn problems(context: StatusContext<'_>, board: &BoardState) -> Vec<Problem> {
+    let (config, here) = (context.config, context.config.node_name(context.node));
+    if config.net.tls == Tls::Off || !context.node.is_data() {
+        return Vec::new();
+    }
+    let describe = |id: NodeId| {
+        let name = &config.node(id).filter(|_| id != context.node)?.name;
+        let (voter, probed) = (
+            board.node.as_ref()?.voters[id.index()],
+            &board.probed[id.index()],
+        );
+        let runs = voter.seen || voter.from_copy || probed.udp_blocked || probed.ignores_this_node;
+        let mut views =
+            (board.resources.values()).filter_map(|known| known.controller.as_ref()?.view);
+        if runs
+            || voter.last_seen.is_some()
+            || views.any(|view| view.voters.0[id.index()].is_some())
+        {
+            return None;
+        }
+        let cause = match id.is_data() {
+            true => Code::PeerAway,
+            false => Code::ArbitratorLost,
+        };
+        let what = format!("{name} has not joined yet, or has not answered since {here} started");
+        Some(Problem::new(cause, what).steps([
+            format!("on {name}: twinadm join TOKEN; for a new token, on the first node: twinadm init --token {name}"),
+            format!("once {name} has joined, start its daemon, and check the link to it"),
+        ]))
+    };
+    NodeId::ALL.into_iter().filter_map(describe).collect()
+}
