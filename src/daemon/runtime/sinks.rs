@@ -4,8 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::engine::Event;
-use replicator::types::{Compression, CompressionState, QuiesceId, ResourceId, Savings, VolumeId};
+use replicator::engine::{Event, GuestError};
+use replicator::types::{
+    Compression, CompressionState, Instant, QuiesceId, ResourceId, Savings, VolumeId,
+};
 
 use super::handles::Handles;
 use crate::daemon::net::security::LogRateLimiter;
@@ -155,6 +157,13 @@ impl ShardSink for NodeSink {
 
     fn compression(&self) -> Compression {
         self.node.settings.extensions().compression
+    }
+
+    fn tell_client_error(&self, resource: ResourceId, at: Instant, error: GuestError) {
+        self.node
+            .shards
+            .engines
+            .note_client_error(resource, at, error);
     }
 
     fn tell_compression(&self, resource: ResourceId, state: CompressionState, saved: Savings) {

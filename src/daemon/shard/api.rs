@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, OnceLock};
 
-use replicator::engine::{AdminRequest, Event, Input, ReplicaMark};
+use replicator::engine::{AdminRequest, Event, GuestError, Input, ReplicaMark};
 use replicator::io::{Disk, OpenError};
 use replicator::meta::MetaOptions;
 use replicator::types::{
-    AheadTerms, ByteLen, Compression, CompressionState, NodeId, OpId, ReplicationProtocol,
+    AheadTerms, ByteLen, Compression, CompressionState, Instant, NodeId, OpId, ReplicationProtocol,
     ResourceId, ResyncRate, Savings, VolumeId, VolumeRow,
 };
 
@@ -478,6 +478,8 @@ pub trait ShardSink: Send {
     }
     /// Takes the state of a resource's link, and what it has saved since the last call.
     fn tell_compression(&self, _resource: ResourceId, _state: CompressionState, _saved: Savings) {}
+    /// A client has got an I/O error. Of many, one is reported with each snapshot.
+    fn tell_client_error(&self, _resource: ResourceId, _at: Instant, _error: GuestError) {}
 }
 
 /// How the rest of the daemon reaches a shard.

@@ -21,6 +21,15 @@ impl Frontends<'_> {
         let Some((requester, result)) = self.cx.requests.answer(request, result) else {
             return;
         };
+        // The other errors are the client's own: it has left, or asked for bytes outside the volume.
+        if let Err(error @ (GuestError::Io(_) | GuestError::NoQuorum)) = result
+            && let Some(client) = self.cx.clients.get(requester.client)
+            && let Some(resource) = client
+                .resource
+                .and_then(|key| self.cx.resources.get_mut(key))
+        {
+            resource.note_client_error(error);
+        }
         match requester.frontend {
             Frontend::Nbd => self.nbd.reply(&mut self.cx, requester, result),
             Frontend::Vhost => self.vhost.reply(&mut self.cx, requester, &result),

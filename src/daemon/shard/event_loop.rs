@@ -411,6 +411,9 @@ impl Shard {
     fn next_snapshot(&mut self, key: Key) -> Option<(ResourceId, ShardSnapshot)> {
         let (resource, now) = (self.resources.get_mut(key)?, self.io.now());
         let is_regular = resource.begin_publication(now);
+        if let Some(error) = resource.take_client_error() {
+            self.io.tell_client_error(resource.setup().resource, error);
+        }
         let (nbd_clients, nbd_returns) = self.clients.publish(key, resource, is_regular);
         let disks = self
             .disks

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use replicator::engine::GuestError;
 use replicator::io::fua::FlushReason;
 use replicator::types::{
     CompressionState, Instant, LatencyCounts, NodeId, Savings, View, ViewCause, VolumeId,
@@ -26,6 +27,8 @@ pub struct Tally {
     pub failovers: BTreeMap<&'static str, LatencyCounts>,
     /// Whether its link compresses if it is configured to.
     pub(crate) compression: CompressionState,
+    /// The last I/O error that a client has got.
+    pub(crate) client_error: Option<(Instant, GuestError)>,
     /// What its links have saved.
     pub(crate) saved: Savings,
     /// Of the disks that were attached last.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use replicator::engine::GuestError;
 use replicator::types::{CompressionState, Instant, ResourceId, Savings, View};
 
 use super::board::{Publisher, Step, subject};
@@ -74,6 +75,11 @@ impl EngineStatus {
             tally.compression = state;
             tally.saved += saved;
         });
+    }
+
+    pub(crate) fn note_client_error(&self, id: ResourceId, at: Instant, error: GuestError) {
+        self.0
+            .publish(|step| step.tally(id).client_error = Some((at, error)));
     }
 
     pub(crate) fn note_flush_reasons(&self, id: ResourceId, reasons: FlushReasons) {

@@ -64,6 +64,7 @@ pub(super) fn cluster_status(
             .cloned()
             .chain(context.resources.iter().filter_map(stays_off))
             .chain(super::unjoined::problems(context, board))
+            .chain(super::client_errors::problems(context, board, moment))
             .chain(super::power::unagreed(context, board))
             .chain(super::power::cluster_stop(&board.power))
             .collect(),

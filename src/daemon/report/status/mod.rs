@@ -1,5 +1,6 @@
 //! Assembles `status` from what the controller, the shard and the configuration say. Pure.
 
+mod client_errors;
 pub(crate) mod cluster;
 mod compared;
 pub(crate) mod compression;

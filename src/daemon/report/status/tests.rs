@@ -782,3 +782,16 @@ fn only_a_node_that_was_never_met_is_told_to_join() {
         );
     }
 }
+
+#[test]
+fn an_error_of_a_client_is_an_alarm_and_then_a_note() {
+    use replicator::admin::Severity;
+    for (seconds, severity) in [(59, Severity::Critical), (60, Severity::Note)] {
+        let mut board = BoardState::default();
+        let at = Instant(NOW.now.0 - seconds * 1_000_000_000);
+        let error = replicator::engine::GuestError::NoQuorum;
+        board.resources.entry(vm()).or_default().tally.client_error = Some((at, error));
+        let found = status_of(NodeId::A, &board).cluster.self_check.remove(0);
+        assert_eq!((found.id.as_str(), found.severity), ("W0421", severity));
+    }
+}

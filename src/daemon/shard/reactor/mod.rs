@@ -15,6 +15,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use nix::errno::Errno;
+use replicator::engine::GuestError;
 use replicator::io::{
     Backend, BackendKind, Completion, Op, OpKey, Polled, Socket, Wait, clock, realtime,
 };
@@ -182,6 +183,10 @@ impl Reactor {
 
     pub(super) fn compression(&self) -> Compression {
         self.sink.compression()
+    }
+
+    pub(super) fn tell_client_error(&self, resource: ResourceId, error: GuestError) {
+        self.sink.tell_client_error(resource, self.now(), error);
     }
 
     pub(super) fn tell_compression(

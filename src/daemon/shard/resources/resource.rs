@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use core::time::Duration;
 
-use replicator::engine::{Action, Counters, GuestKind, HeldReason, Input, Outbox, Snapshot};
+use replicator::engine::{
+    Action, Counters, GuestError, GuestKind, HeldReason, Input, Outbox, Snapshot,
+};
 use replicator::io::clock;
 use replicator::meta::evidence::Evidence;
 use replicator::protocol::Message;
@@ -32,6 +34,8 @@ pub(crate) struct Resource {
     was_primary: bool,
     secondary_since: Duration,
     removing: bool,
+    /// The last error that a client has got since the last publication.
+    client_error: Option<GuestError>,
 }
 
 impl Resource {
@@ -54,6 +58,7 @@ impl Resource {
             was_primary: false,
             secondary_since: clock::since_boot(),
             removing: false,
+            client_error: None,
         }
     }
 
@@ -207,6 +212,15 @@ impl Resource {
     /// Notes a change that can wait for the next regular publication.
     pub(crate) fn note_minor_change(&mut self) {
         self.publication.note_activity(false);
+    }
+
+    pub(crate) fn note_client_error(&mut self, error: GuestError) {
+        self.client_error = Some(error);
+        self.note_minor_change();
+    }
+
+    pub(crate) fn take_client_error(&mut self) -> Option<GuestError> {
+        self.client_error.take()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {

@@ -1,0 +1,44 @@
+//! Reports I/O errors that have reached clients. A full disk may have space again a second later, but the guest's
+//! filesystem stays read-only.
+
+use replicator::admin::{Code, Problem, Severity};
+use replicator::engine::GuestError;
+use replicator::types::DiskError;
+
+use super::{Moment, StatusContext};
+use crate::daemon::state::board::BoardState;
+
+/// How long an error is an alarm: twice the usual `[notify] delay`, so that a single one is sent.
+const ALARM_SECONDS: u64 = 60;
+
+/// How long an error is shown at all.
+const NOTE_SECONDS: u64 = 86_400;
+
+pub(super) fn problems(
+    context: StatusContext<'_>,
+    board: &BoardState,
+    moment: Moment,
+) -> Vec<Problem> {
+    let node = context.config.node_name(context.node);
+    let all = context.resources.iter().filter_map(|resource| {
+        let (at, error) = board.resources.get(&resource.id())?.tally.client_error?;
+        let severity = match moment.now.since(at).as_secs() {
+            ..ALARM_SECONDS => Severity::Critical,
+            ALARM_SECONDS..NOTE_SECONDS => Severity::Note,
+            NOTE_SECONDS.. => return None,
+        };
+        let why = match error {
+            GuestError::NoQuorum => "there was no quorum, and `on-no-quorum` asks for errors",
+            GuestError::Io(DiskError::NoSpace) => "no up-to-date disk had space",
+            _ => "no up-to-date disk could complete the request",
+        };
+        let (name, date) = (&resource.name, moment.date_of(at));
+        let what = format!("{name}: clients got I/O errors from {node}, last at {date}");
+        let problem = Problem::new(Code::ClientErrors, what).about(name).why(why);
+        Some(Problem {
+            severity,
+            ..problem
+        })
+    });
+    all.collect()
+}
