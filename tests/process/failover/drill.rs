@@ -143,4 +143,5 @@ fn without_a_quorum_guests_get_errors_if_that_is_wanted() {
     cluster.wait_field(A, "/suspended", "io-error");
     cluster.rejoin(B);
     nbd.write(4096, &[3; 4096]).unwrap();
+    cluster.wait_problem(A, "W0421", "clients got I/O errors");
 }

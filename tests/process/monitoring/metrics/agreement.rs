@@ -286,6 +286,7 @@ fn an_image_that_was_deleted_is_replaced_as_advised() {
     let len = fs::metadata(cluster.disk(A)).unwrap().len();
     fs::remove_file(cluster.disk(A)).unwrap();
     let advice = watched.expect(A, "W0248", WARNING, "kvm-a.img was deleted");
+    cluster.wait_problem(B, "W0420", "kvm-a.img was deleted");
     wait_for("doctor on kvm-b names it, too", DEADLINE, || {
         let doctor = cluster.adm(B, &["doctor"]);
         doctor
