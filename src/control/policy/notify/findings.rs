@@ -148,8 +148,8 @@ fn urgency_of(problem: &Problem, is_alone: bool, task: Option<&OperationKind>) -
         Code::Standby | Code::Maintenance | Code::AutomationFrozen | Code::EqualityAssumed => {
             return None;
         }
-        // A lost arbitrator has its own topic. The peer reports the cause of `NoFailover`.
-        Code::ArbitratorLost | Code::NoFailover => return None,
+        // A lost arbitrator has its own topic. The peer reports the causes of the others.
+        Code::ArbitratorLost | Code::NoFailover | Code::PeerProblem => return None,
         // Neither the setup of a receiver, node by node, nor its short outage is worth a message.
         Code::NotificationFailed | Code::OtherNodeCannotNotify => Urgency::Planned,
         Code::Resyncing | Code::LocalDiskAway | Code::PeerDiskAway if problem.next.is_empty() => {

@@ -5,6 +5,7 @@
 //! It also has the peer asked where the newest data of its guests are. That decides whether they are started here.
 
 pub(crate) mod probe;
+mod shared_findings;
 
 use std::sync::Arc;
 use std::time::Duration;

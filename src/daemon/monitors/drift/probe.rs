@@ -6,10 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, Problem, Status};
+use replicator::admin::{ErrorId, Status};
 use replicator::io::clock;
-use replicator::types::{Failover, Instant, NodeId, Role};
+use replicator::types::{Instant, NodeId, Role};
 
+use super::shared_findings;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::role::accept_loss::{AcceptedLosses, follow_accepted_losses};
 use crate::daemon::monitors::scheduler::Monitor;
@@ -47,7 +48,7 @@ struct Series {
 impl Series {
     /// Adds a result, and returns whether it is to be published. The end of all findings needs no confirmation.
     fn confirms(&mut self, probed: Probed) -> bool {
-        self.count = match self.newest == probed {
+        self.count = match without_words(&self.newest) == without_words(&probed) {
             true => self.count.saturating_add(1),
             false => 1,
         };
@@ -58,6 +59,18 @@ impl Series {
     fn is_clean(&self) -> bool {
         self.newest == Probed::default()
     }
+}
+
+/// The same finding may have other words each time, such as the time of the last error.
+fn without_words(probed: &Probed) -> Probed {
+    let mut probed = probed.clone();
+    for problem in (probed.alarms.iter_mut())
+        .chain(&mut probed.takeover_blockers)
+        .chain(&mut probed.readiness)
+    {
+        (problem.what, problem.why, problem.next) = Default::default();
+    }
+    probed
 }
 
 /// Probes each other node when that is due.
@@ -209,25 +222,11 @@ fn compare(own: &Status, theirs: &Status, seen: bool, is_mismatched: bool) -> Pr
         ignores_this_node,
         tcp_error: None,
         tcp_error_there: this_node.and_then(|it| it.tcp_error.clone()),
-        takeover_blockers: takeover_blockers(own, theirs),
-        readiness: readiness_problems(own, theirs),
-        notify_failures: notify_failures(theirs),
         serves: (served.map(|it| it.name.clone()))
             .filter(|name| own.cluster.without_file.contains(name))
             .collect(),
+        ..shared_findings::of(own, theirs)
     }
-}
-
-/// The receivers that another node cannot notify. These get an id of their own, so they do not come back.
-fn notify_failures(theirs: &Status) -> Vec<Problem> {
-    let found = theirs.cluster.self_check.iter();
-    let repeat = |problem: &Problem| Problem {
-        id: Code::OtherNodeCannotNotify.code().to_owned(),
-        ..problem.clone()
-    };
-    (found.filter(|problem| problem.is(Code::NotificationFailed)))
-        .map(repeat)
-        .collect()
 }
 
 /// Whether the mismatch that another node reports is one with this node. Its status names the sender only in words, but
@@ -239,76 +238,6 @@ fn refuses_this_node(own: &Status, theirs: &Status) -> bool {
     let mut third = others.filter(|node| *node != theirs.node);
     (theirs.cluster.tls_mismatch.is_some() || theirs.cluster.version_mismatch.is_some())
         && third.all(|node| sees(own, node) || sees(theirs, node))
-}
-
-/// What only the peer knows: as a standby what it lacks, and as a Primary which disks are plugged into its guest, and
-/// that it could not send the guest's state. From the arbitrator: what its start lacks. Each kind travels in one
-/// direction, so nothing comes back.
-fn readiness_problems(own: &Status, theirs: &Status) -> Vec<Problem> {
-    let serves = |status: &Status, problem: &Problem| {
-        (status.resources.iter())
-            .any(|it| it.role == Some(Role::Primary) && Some(&it.name) == problem.resource.as_ref())
-    };
-    let is_arbitrator = (own.cluster.arbitrator.as_ref()).is_some_and(|it| it.node == theirs.node);
-    let travels = |it: &Problem| match (serves(own, it), serves(theirs, it)) {
-        // Few people watch the status of an arbitrator.
-        _ if is_arbitrator => {
-            let ids = [
-                Code::RestartUnsafe,
-                Code::ServiceDisabled,
-                Code::ListenerClosed,
-            ];
-            it.is_alarm() && ids.iter().any(|id| it.is(*id))
-        }
-        (true, false) => it.is(Code::HostNotReady) || it.is(Code::MigrationBlocked),
-        (false, true) => [
-            Code::DiskNotReplicated,
-            Code::GuestStateStale,
-            Code::GuestGetsErrors,
-            Code::GuestUnprotected,
-        ]
-        .iter()
-        .any(|id| it.is(*id)),
-        _ => false,
-    };
-    let of_state = theirs.node_problems().into_iter();
-    let of_state = of_state.filter(|it| it.is(Code::GuestStateStale));
-    let all = theirs.cluster.self_check.iter().cloned().chain(of_state);
-    all.filter(travels).collect()
-}
-
-/// The problems of the peer that would keep it from taking over a resource that is served here. Those that this node
-/// has, too, are left out: it reports them itself.
-fn takeover_blockers(own: &Status, theirs: &Status) -> Vec<Problem> {
-    let served = own.resources.iter().filter(|it| {
-        let is_peer = it.peers.iter().any(|peer| peer.node == theirs.node);
-        is_peer && it.role == Some(Role::Primary) && it.failover != Failover::Manual
-    });
-    let served: Vec<_> = served.map(|it| &it.name).collect();
-    let own_ids = own.cluster.troubles();
-    let blocks = |problem: &Problem| {
-        let Some(id) = Code::from_code(&problem.id) else {
-            return false;
-        };
-        let is_blocker = match id {
-            Code::Standby
-            | Code::Maintenance
-            | Code::AutomationFrozen
-            | Code::NoWatchdog
-            | Code::HookUnusable
-            | Code::GuestTrouble => true,
-            Code::ArbitratorLost | Code::ArbitratorCopied | Code::UdpBlocked => {
-                own.cluster.voters_seen == own.cluster.voters
-            }
-            _ => false,
-        };
-        let concerns = match &problem.resource {
-            Some(name) => served.contains(&name),
-            None => !served.is_empty(),
-        };
-        is_blocker && concerns && problem.is_alarm() && !own_ids.iter().any(|it| problem.is(*it))
-    };
-    theirs.problems().into_iter().filter(blocks).collect()
 }
 
 #[cfg(test)]
@@ -332,27 +261,6 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_notification_is_repeated_once() {
-        let [mut own, mut theirs] = [(); 2].map(|()| of_a_serving_primary());
-        let failure = Problem::new(Code::NotificationFailed, "kvm-b cannot notify by mail");
-        theirs.cluster.self_check = vec![failure];
-        own.cluster.self_check = notify_failures(&theirs);
-        assert!(matches!(&own.cluster.self_check[..], [problem] if problem.id == "W0365"));
-        assert_eq!(notify_failures(&own), []);
-    }
-
-    #[test]
-    fn the_hosts_repeat_that_the_arbitrator_would_not_start_but_not_that_the_peer_would_not() {
-        let own = of_a_serving_primary();
-        let mut theirs = own.clone();
-        theirs.cluster.self_check = vec![Problem::new(Code::RestartUnsafe, "it would not start")];
-        theirs.node = "kvm-b".to_owned();
-        assert_eq!(readiness_problems(&own, &theirs), []);
-        theirs.node = own.cluster.arbitrator.clone().unwrap().node;
-        assert_eq!(readiness_problems(&own, &theirs), theirs.cluster.self_check);
-    }
-
-    #[test]
     fn a_mismatch_with_one_node_does_not_explain_the_silence_of_another() {
         let is_blocked = |peer_is_seen: bool, is_mismatched: bool, arbitrator_reports: bool| {
             let mut own = of_a_serving_primary();
@@ -373,35 +281,5 @@ mod tests {
         assert!(is_blocked(false, false, false) && is_blocked(false, false, true));
         assert!(!is_blocked(true, false, true), "it refuses this node");
         assert!(!is_blocked(false, true, false), "this node refuses it");
-    }
-
-    #[test]
-    fn only_what_the_peer_alone_reports_blocks_a_takeover() {
-        type Change = fn(&mut Status);
-        let blockers = |here: Change, there: Change| {
-            let mut own = of_a_serving_primary();
-            own.cluster.voters_seen = 3;
-            own.cluster.arbitrator.as_mut().unwrap().seen = true;
-            let mut theirs = own.clone();
-            theirs.node = "kvm-b".to_owned();
-            here(&mut own);
-            there(&mut theirs);
-            let found = takeover_blockers(&own, &theirs).into_iter();
-            found.map(|it| it.id).collect::<Vec<_>>().join(" ")
-        };
-        let maintenance: Change = |it| it.cluster.maintenance = true;
-        let no_arbitrator: Change = |it| {
-            it.cluster.voters_seen = 2;
-            it.cluster.arbitrator.as_mut().unwrap().seen = false;
-        };
-        let no_guest: Change = |it| it.resources[0].problem = Some("W0145".to_owned());
-        assert_eq!(blockers(|_| (), |_| ()), "");
-        assert_eq!(blockers(|_| (), maintenance), "W0143");
-        assert_eq!(blockers(|_| (), no_arbitrator), "W0137");
-        assert_eq!(blockers(|_| (), no_guest), "W0145");
-        assert_eq!(blockers(maintenance, maintenance), "");
-        assert_eq!(blockers(no_arbitrator, no_arbitrator), "");
-        let secondary: Change = |it| it.resources[0].role = Some(Role::Secondary);
-        assert_eq!(blockers(secondary, maintenance), "");
     }
 }

@@ -130,7 +130,10 @@ fn is_unexpected(problem: &Problem) -> bool {
         ErrorId::Maintenance,
         ErrorId::AutomationFrozen,
     ];
-    problem.is_alarm() && !ordered.into_iter().any(|id| problem.is(id))
+    // The peer logs its own problems, and calls its hooks for them.
+    problem.is_alarm()
+        && !problem.is(Code::PeerProblem)
+        && !ordered.into_iter().any(|id| problem.is(id))
 }
 
 /// Chooses the problems that hooks are called for.

@@ -61,6 +61,7 @@ pub(super) fn cluster_status(
                     .flat_map(|it| it.snapshots.problems()),
             )
             .chain(readiness::problems(board))
+            .chain(alarms_of_peer(board))
             .cloned()
             .chain(context.resources.iter().filter_map(stays_off))
             .chain(super::unjoined::problems(context, board))
@@ -116,6 +117,13 @@ pub(super) fn cluster_status(
         nbd_certificate: (board.certificate_valid.as_ref())
             .map(|valid| CertificateStatus::new(valid, moment.unix_millis)),
     }
+}
+
+/// They end with its heartbeats, since nothing is known about a silent host.
+fn alarms_of_peer(board: &BoardState) -> impl Iterator<Item = &Problem> {
+    let voters = board.node.iter().flat_map(|node| &node.voters);
+    let seen = voters.zip(&board.probed).filter(|(voter, _)| voter.seen);
+    seen.flat_map(|(_, probed)| &probed.alarms)
 }
 
 /// Whether the problem is the lock of a removed resource. No resync or restore ends that, only the removal of the copy.

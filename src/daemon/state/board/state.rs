@@ -283,6 +283,8 @@ pub(crate) struct Probed {
     pub(crate) tcp_error: Option<String>,
     pub(crate) tcp_error_there: Option<String>,
     pub(crate) takeover_blockers: Vec<Problem>,
+    /// Its other alarms, of which this node would not know.
+    pub(crate) alarms: Vec<Problem>,
     /// Its findings about readiness that this node repeats.
     pub(crate) readiness: Vec<Problem>,
     /// One for each receiver that it cannot notify.

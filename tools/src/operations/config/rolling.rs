@@ -366,6 +366,8 @@ fn new_problem(before: &[Status], now: &[Status], is_upgrade: bool) -> Option<Tr
         let counts = |it: &Problem| {
             it.is_alarm()
                 && !it.is(ErrorId::OtherTiming)
+                // The original counts on its own node.
+                && !it.is(Code::PeerProblem)
                 && !is_older(it)
                 && !OF_GUESTS.iter().any(|id| it.is(*id))
         };
