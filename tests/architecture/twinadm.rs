@@ -7,6 +7,7 @@ use crate::{assert_none, sources};
 
 /// From the bottom up.
 const LAYERS: &[&str] = &[
+    "compat",
     "drbd",
     "render",
     "cli",

@@ -3,20 +3,18 @@
 
 use std::path::Path;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::ErrorReport;
 use twinblk_host::config::IGNORED_BECAUSE;
 
+use crate::compat;
 use crate::context::Context;
-
-/// The reason that the files may replace by a better one.
-pub(crate) const NOT_CONFIGURED: &str = "it is not configured";
 
 /// Most names that are listed. Among more, `twinadm status` is easier to read.
 const NAMES_MAX: usize = 8;
 
 /// Completes the daemon's report that there is no resource `name`. Other reports stay as they are.
 pub(crate) fn explained(context: &Context, name: &str, report: ErrorReport) -> ErrorReport {
-    if report.id != ErrorId::NoSuchResource.code() || report.why != NOT_CONFIGURED {
+    if !compat::is_unconfigured(&report) {
         return report;
     }
     let Ok(usable) = context.load_usable() else {
@@ -88,7 +86,10 @@ fn completed(name: &str, names: &[&str], node: Option<&str>, report: ErrorReport
 
 #[cfg(test)]
 mod tests {
+    use replicator::admin::ErrorId;
+
     use super::*;
+    use crate::compat::NOT_CONFIGURED;
 
     fn told(name: &str, names: &[&str], node: Option<&str>) -> ErrorReport {
         let what = format!("there is no resource {name}");

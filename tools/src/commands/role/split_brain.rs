@@ -5,12 +5,13 @@
 
 use std::fmt::Write;
 
-use replicator::admin::{ErrorId, ErrorReport, OUTSIDE_WRITES, ResourceStatus, Verb, exit};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb, exit};
 use replicator::types::Role;
 use serde_json::{Value, json};
 
 use crate::cli;
 use crate::client::orders::{give_one, snapshot};
+use crate::compat;
 use crate::context::{Context, Failure, Output};
 use replicator::admin::text::size;
 
@@ -40,7 +41,7 @@ impl Side {
     fn is_diverged(&self) -> bool {
         let has_outside_writes = |said: &ResourceStatus| {
             let mut errors = said.volumes.iter().filter_map(|it| it.disk_error.as_ref());
-            errors.any(|it| it == OUTSIDE_WRITES)
+            errors.any(|error| compat::is_outside_write(error))
         };
         self.said.as_ref().is_ok_and(|said| {
             has_outside_writes(said) || said.peers.iter().any(|peer| peer.diverged)
@@ -271,11 +272,7 @@ fn in_own_words(failure: Failure, name: &str, keep: &str) -> Failure {
     let Failure::Report(mut report) = failure else {
         return failure;
     };
-    let typed = report
-        .next
-        .iter()
-        .find_map(|step| step.split_once("--yes-discard="));
-    if let Some((_, size)) = typed {
+    if let Some(size) = compat::size_to_discard(&report) {
         let resolve = format!("twinadm split-brain resolve {name} --keep {keep}");
         report.next = vec![
             format!("look first: twinadm split-brain show {name}"),

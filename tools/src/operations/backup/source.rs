@@ -19,6 +19,7 @@ use super::error::{Result, refused};
 use super::pull::{self, Pull};
 use crate::client::nbd::Nbd;
 use crate::client::{self, orders};
+use crate::compat;
 use crate::context::Context;
 use crate::context::clock::unix_millis;
 use crate::operations::guest::settle;
@@ -173,7 +174,7 @@ impl<'a> Snapshots<'a> {
         let base = self.prune(base)?;
         let snapshot = |freeze| self.snapshot(base.as_ref(), status, options.snapshot_size, freeze);
         let report = match snapshot(options.freeze != Freeze::Never) {
-            Err(report) if snapshot::is_freeze_failure(&report) => {
+            Err(report) if compat::is_freeze_failure(&report) => {
                 return self
                     .without_freeze(report, options.freeze)
                     .and_then(|_| snapshot(false));

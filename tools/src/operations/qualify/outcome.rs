@@ -257,16 +257,7 @@ impl Check {
 
     /// Converts a check that version 0.4.0 has stored. Only its sentences tell why it was skipped.
     fn upgrade(&mut self) {
-        const UNREQUESTED: [&str; 4] = [
-            "only a power cut shows",
-            "it would pause the I/O",
-            "the guest's memory travels within TLS",
-            // The check of the first migration says why, and decides.
-            "the guest has not migrated",
-        ];
-        self.optional = UNREQUESTED
-            .iter()
-            .any(|start| self.message.starts_with(start));
+        self.optional = crate::compat::is_unrequested_check(&self.message);
         if let Some(next) = &mut self.next {
             *next = next.replace("node resume --node ", "node resume ");
         }

@@ -1,8 +1,6 @@
 //! Has the Primary take a snapshot that holds what the guest would have read.
 
-use replicator::admin::{
-    ErrorId, ErrorReport, NOT_FROZEN, NewSnapshot, SnapshotHosts, SnapshotStep,
-};
+use replicator::admin::{ErrorReport, NewSnapshot, SnapshotHosts, SnapshotStep};
 
 use super::scrub::{self, Verdict};
 use super::{Listing, Nodes, ask, list, remove, remove_on};
@@ -92,9 +90,4 @@ fn take(context: &Context, resource: &str, new: NewSnapshot) -> Result<Listing, 
     let mut listing = list(context, resource)?;
     listing.copies.retain(|(_, it)| it.name == name);
     Ok(listing)
-}
-
-/// Whether a snapshot without a freeze could succeed.
-pub(crate) fn is_freeze_failure(report: &ErrorReport) -> bool {
-    report.id == ErrorId::SnapshotFailed.code() && report.what.ends_with(NOT_FROZEN)
 }

@@ -27,7 +27,7 @@ use replicator::admin::{
     ResourceIdentity, SnapshotReport, SnapshotStep, Verb, exit, snapshot_order,
 };
 
-pub(crate) use self::create::{create, is_freeze_failure};
+pub(crate) use self::create::create;
 pub(crate) use self::listing::Listing;
 use self::nodes::Nodes;
 pub(crate) use self::omissions::{omissions, warn_of_omissions};

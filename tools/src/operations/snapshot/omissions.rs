@@ -5,6 +5,7 @@ use replicator::admin::{Code, ErrorReport, GuestStateReport, Status};
 use twinblk_control::guests::definition::{Inventory, Source, WritableDisk};
 
 use crate::client::orders;
+use crate::compat;
 use crate::context::Context;
 
 /// A sentence for each such disk of the resource in `status`. `state` is that of the snapshot, if it has one.
@@ -29,10 +30,12 @@ pub(crate) fn omissions(
     let reported = problems
         .into_iter()
         .filter(|it| it.is(Code::DiskNotReplicated));
-    let is_named = |word: &str| disks.iter().any(|it| it.target == word);
-    let further = reported
-        .map(|it| it.what)
-        .filter(|what| !what.split([' ', ',', ':']).any(is_named));
+    let is_named = |what: &str| {
+        disks
+            .iter()
+            .any(|disk| compat::names_disk(what, &disk.target))
+    };
+    let further = reported.map(|it| it.what).filter(|what| !is_named(what));
     let describe = |disk: &WritableDisk| {
         let place = match &disk.source {
             Some(Source::Path(path)) => format!(" ({path})"),

@@ -23,6 +23,7 @@ pub(crate) use self::schema::is_key;
 use super::apply::{self, Outcome};
 use super::reexec::version;
 use crate::cli::Set;
+use crate::compat;
 use crate::context::{Context, Failure};
 use crate::operations::guest::vhost_user::check_unused;
 use crate::operations::task::{self, Intent};
@@ -297,15 +298,7 @@ fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> E
         Ok(editor) if edits.iter().all(|it| restore(&editor, it)) => ErrorReport {
             what: format!("no key is changed: {}", refusal.what),
             // The daemon advises on files that still have the edits.
-            next: Vec::from_iter(refusal.next.iter().map(|step| {
-                match step.strip_suffix("then: twinadm apply") {
-                    Some(first) => format!(
-                        "{}then run the command again",
-                        first.replace("the file", "the value")
-                    ),
-                    None => step.clone(),
-                }
-            })),
+            next: Vec::from_iter(refusal.next.iter().map(|step| compat::step_for_set(step))),
             ..refusal
         },
         _ => left_edited(refusal),

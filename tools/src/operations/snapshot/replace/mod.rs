@@ -30,6 +30,7 @@ pub(crate) use self::plan::{Facts, Pair, Plan, Refusal, plan};
 pub(crate) use self::target::Target;
 use super::{Source, scrub};
 use crate::client::nbd::Nbd;
+use crate::compat;
 use crate::context::Failure;
 use crate::operations::task::{self, Executed};
 
@@ -50,12 +51,16 @@ impl task::Step for Described {
     }
 }
 
-/// The last step that a record names, since the later ones have no text.
-const WRITE_STEP: &str = "write what differs from the saved volume";
+/// A key in the data of the task, from the first write until the volumes are unlocked.
+const WRITING: &str = "writing";
+
+fn forget_writing(task: &task::Task) -> Result<(), ErrorReport> {
+    (task.data::<bool>(WRITING)?).map_or(Ok(()), |_| task.clear_data(WRITING))
+}
 
 /// For an operation whose volumes have no marker: whether it has removed them, rather than never written them.
 pub(super) fn has_begun_to_write(operation: &Operation) -> bool {
-    operation.step.iter().any(|it| it.contains(WRITE_STEP))
+    operation.data.contains_key(WRITING) || compat::is_at_write_step(operation)
 }
 
 impl Replacement<'_> {
@@ -102,7 +107,10 @@ impl Replacement<'_> {
             let text = match &step {
                 Step::Lock(_) => summary.to_owned(),
                 Step::Write(it) => {
-                    format!("{name}/{}: {WRITE_STEP} {}", it.target, it.saved.volume)
+                    format!(
+                        "{name}/{}: write what differs from the saved volume {}",
+                        it.target, it.saved.volume
+                    )
                 }
                 _ => String::new(),
             };
@@ -153,12 +161,15 @@ impl Replacement<'_> {
             Step::Lock(ref volumes) => self.lock(volumes, guest),
             Step::Mark(pair) => mark(reservation.open_for_writing(pair.target)?)
                 .map_err(|it| reservation.failed(it)),
-            Step::Write(pair) => VolumeCopy {
-                replacement: self,
-                reservation,
-                pair,
+            Step::Write(pair) => {
+                self.target.task.set_data(WRITING, &true)?;
+                VolumeCopy {
+                    replacement: self,
+                    reservation,
+                    pair,
+                }
+                .write(tally)
             }
-            .write(tally),
             Step::RestoreGuest => self.restore_guest(guest),
             Step::Unmark(pair) => {
                 let mut chunk = self.first_chunk(pair)?;
@@ -174,6 +185,8 @@ impl Replacement<'_> {
 
     fn lock(&self, volumes: &[u16], guest: Option<&GuestStateReport>) -> Result<(), ErrorReport> {
         let reservation = self.target.reservation()?;
+        // An interrupted predecessor may have written other content.
+        forget_writing(self.target.task)?;
         let resumes = reservation.is_half_written();
         let begin = SnapshotStep::Begin {
             origin: self.origin.clone(),
@@ -269,6 +282,7 @@ pub(super) fn unlock(target: &Target<'_>) -> Result<(), ErrorReport> {
     let reservation = target.reservation()?;
     reservation.ask(SnapshotStep::Sync)?;
     target.task.set_incomplete(&[])?;
+    forget_writing(target.task)?;
     reservation.ask(SnapshotStep::End)
 }
 
