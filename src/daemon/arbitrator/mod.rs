@@ -37,9 +37,10 @@ use crate::daemon::Program;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::threads::are_gone;
 use crate::daemon::runtime::args::Flags;
-use crate::daemon::runtime::running::{ENDING_PATIENCE, End, failed, tell_ready};
+use crate::daemon::runtime::running::{End, failed, tell_ready};
 use crate::daemon::runtime::start::{Failure, NodeFiles, begin_process, program_path};
 use twinblk_host::config::{FurtherCluster, LogConfig, LogTarget};
+use twinblk_host::wait::Timeout;
 
 /// Runs the arbitrator until a signal or an order ends it, or until it can vote in no cluster.
 pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
@@ -86,7 +87,7 @@ pub(super) fn run(flags: &Flags) -> Result<End, Failure> {
         gone(why)
     })?;
     tracing::info!("stopping");
-    let ended = are_gone(shared.stop(), ENDING_PATIENCE);
+    let ended = are_gone(shared.stop(), Timeout::Disk.get());
     tracing::info!("stopped");
     match again {
         false => Ok(End::Stopped),

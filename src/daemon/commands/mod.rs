@@ -14,9 +14,4 @@ pub(crate) mod role;
 pub(crate) mod snapshot;
 pub(crate) mod volume;
 
-use std::time::Duration;
-
 pub(crate) use crate::daemon::report::outcome::{Outcome, done};
-
-/// How long an order waits by default: for a commit and a few disk operations.
-pub(crate) const ORDER_TIMEOUT: Duration = Duration::from_secs(15);

@@ -25,15 +25,13 @@ use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, READS_TO_CONNECT, exports_without_delay, names_without_delay, nbd_nodes, read_node,
 };
+use twinblk_host::wait::Timeout;
 
 /// A QEMU that exits closes its connections first. It is asked nothing in this time.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 
 /// The delay doubles with each attempt that fails, up to this.
 const DELAY_MAX: Duration = Duration::from_secs(60);
-
-/// Time for QEMU to connect once it has begun to.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Guests that are reconnected at the same time. Each takes a thread and a `virsh`.
 const PARALLEL_MAX: usize = 8;
@@ -216,7 +214,7 @@ impl ReconnectMonitor {
         let is_done = |board: &BoardState| nodes.iter().all(|(place, _)| !is_lacking(board, place));
         let done = self
             .board
-            .wait(CONNECT_TIMEOUT, |board| is_done(board).then_some(()));
+            .wait(Timeout::Brief, |board| is_done(board).then_some(()));
         Ok(done.is_some())
     }
 }

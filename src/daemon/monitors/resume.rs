@@ -11,7 +11,7 @@ use replicator::admin::{Code, Problem, Severity};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, Instant, Role, VolumeId};
 
-use super::reconnect::{CONNECT_TIMEOUT, may_reconnect};
+use super::reconnect::may_reconnect;
 use super::scheduler::Monitor;
 use crate::daemon::operations::guest_pause::PARALLEL_MAX;
 use crate::daemon::operations::guest_pause::record::{Pause, Pauses};
@@ -23,6 +23,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::{READS_TO_CONNECT, nbd_nodes, read_node};
+use twinblk_host::wait::Timeout;
 
 /// Finds the pauses of a refused `reexec`, and retries those that are overdue.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,9 +32,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// After this time a pause is a warning.
 const OVERDUE_AFTER: Duration = Duration::from_secs(20);
-
-/// Time for the supervisor to see that a guest runs again.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) struct ResumeMonitor {
     settings: Arc<Settings>,
@@ -177,7 +175,7 @@ impl ResumeMonitor {
         };
         (0..READS_TO_CONNECT).try_for_each(|_| read_all())?;
         self.board
-            .wait(CONNECT_TIMEOUT, |board| is_connected(board).then_some(()))
+            .wait(Timeout::Brief, |board| is_connected(board).then_some(()))
             .ok_or(Obstacle::NotConnected)?;
         if !forwarded
             .iter()
@@ -207,7 +205,7 @@ impl ResumeMonitor {
                 pause.name
             );
             // A move would take this pause for the administrator's, and keep it.
-            self.board.wait(PROBE_TIMEOUT, |board| {
+            self.board.wait(Timeout::Thread, |board| {
                 let mut conditions = resources
                     .iter()
                     .map(|resource| board.known(resource.id()).guest.condition);

@@ -8,11 +8,13 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
+use twinblk_host::wait::fixed;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::message::{Message, one_line};
-use super::receiver::{ATTEMPT_TIMEOUT, DeliveryError, OUTPUT_LEN_MAX, run};
+use super::receiver::{DeliveryError, OUTPUT_LEN_MAX, run};
 
 const SOCKET_VARIABLE: &str = "TWINBLK_SENDMAIL_SOCKET";
 
@@ -50,8 +52,8 @@ fn submit(socket: &Path, from: &str, text: &str) -> Result<(), DeliveryError> {
         _ => DeliveryError::MailSocket(error),
     };
     let mut stream = UnixStream::connect(socket).map_err(failed)?;
-    stream.set_read_timeout(Some(ATTEMPT_TIMEOUT))?;
-    stream.set_write_timeout(Some(ATTEMPT_TIMEOUT))?;
+    stream.set_read_timeout(Some(fixed::HOOK))?;
+    stream.set_write_timeout(Some(fixed::HOOK))?;
     stream
         .write_all(format!("{from}\n{text}").as_bytes())
         .map_err(failed)?;

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use replicator::admin::{
     Code, ErrorReport, NodeIntent, NotifyDigest, Problem, Reply, TestDelivery,
@@ -37,14 +36,12 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::notify::incidents::{Incidents, Ledger, Notice, Observation};
 use twinblk_control::policy::notify::outbox::{Attempt, Failure, Outbox};
 use twinblk_host::rpc;
+use twinblk_host::wait::Timeout;
 
 const STATE_FILE: &str = "notifications";
 
 /// With `off`, an arbitrator has no receivers. Its container image sets that, since it has neither sendmail nor curl.
 const SWITCH_VARIABLE: &str = "TWINBLK_NOTIFY";
-
-/// How long a clean stop waits until the other nodes know of it.
-const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Most deliveries of this process at a time: an arbitrator may lose hundreds of clusters at once.
 const DELIVERIES_MAX: usize = 32;
@@ -212,7 +209,7 @@ impl Notifier {
         let threads = [self.settings.peer(), NodeId::ARBITRATOR]
             .into_iter()
             .filter_map(announce);
-        are_gone(threads.collect(), ANNOUNCE_TIMEOUT);
+        are_gone(threads.collect(), Timeout::Brief.get());
     }
 
     /// Decides on the findings of `observe`, which is not called without receivers, and starts the due deliveries.

@@ -1,7 +1,6 @@
 //! The receivers of `[notify]`, and why a delivery fails.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fmt, io};
 
 use super::format::FormatAdvice;
@@ -13,8 +12,8 @@ use twinblk_control::policy::notify::outbox::Failure;
 use twinblk_host::config::NotifyTable;
 use twinblk_host::input_file::ReadError;
 use twinblk_host::program::{Output, Program, ProgramError};
+use twinblk_host::wait::fixed;
 
-pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const OUTPUT_LEN_MAX: usize = 4096;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -28,7 +27,7 @@ pub(super) enum Receiver {
 pub(super) enum DeliveryError {
     #[error("{0} is not installed")]
     NotInstalled(&'static str),
-    #[error("no answer within {} s", ATTEMPT_TIMEOUT.as_secs())]
+    #[error("no answer within {} s", fixed::HOOK.as_secs())]
     TimedOut,
     #[error("sendmail failed: {0}")]
     Sendmail(String),
@@ -132,7 +131,7 @@ pub(super) fn run(
     program
         .keep_tail(OUTPUT_LEN_MAX)
         .process_group()
-        .run(ATTEMPT_TIMEOUT)
+        .run(fixed::HOOK)
         .map_err(|error| match error {
             ProgramError::TimedOut { .. } => DeliveryError::TimedOut,
             error => io::Error::other(error).into(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use replicator::admin::{ErrorReport, Operation, OperationKind, Response};
 use replicator::io::clock;
 use replicator::types::NodeId;
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::reconcile::{self, PeerError};
 use super::{Operations, store, text};
@@ -15,19 +16,10 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::operations::exclusion::{Obstacle, obstacle};
 use twinblk_control::policy::operations::lifecycle;
 
-/// How long to wait for a conflicting operation, unless the client names a timeout.
-pub(super) const WAIT: Duration = Duration::from_secs(5);
-
-/// The same for one that only cleans up after a command that was killed.
-const WAIT_FOR_RECOVERY: Duration = Duration::from_secs(60);
-
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// When both nodes have backed off, the first one retries sooner, and wins.
 const RETRY_INTERVAL_FIRST: Duration = Duration::from_millis(10);
-
-/// How long to retry a peer that sends beacons but does not answer, or that is admitting an operation itself.
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What happens once nothing is in the way.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,9 +71,9 @@ pub(super) fn admit<'a>(
             (Obstacle::Incomplete, _) => return Err(text::half_written(new, &other)),
             (Obstacle::Running, _) => (wait, RETRY_INTERVAL),
             (Obstacle::Starting, NodeId::A) if other.kind != OperationKind::Move => {
-                (wait.max(PEER_TIMEOUT), RETRY_INTERVAL_FIRST)
+                (wait.max(Timeout::Brief.get()), RETRY_INTERVAL_FIRST)
             }
-            (Obstacle::Starting, _) => (wait.max(PEER_TIMEOUT), RETRY_INTERVAL),
+            (Obstacle::Starting, _) => (wait.max(Timeout::Brief.get()), RETRY_INTERVAL),
         };
         let message = format!("waiting for {}", text::name(&other));
         if clock::now().since(began) >= wait
@@ -107,8 +99,8 @@ pub(crate) fn check_unpinned(board: &Board, resource: &str) -> Result<(), ErrorR
 fn default_wait(new: &Operation, other: &Operation) -> Duration {
     let has_ended = |pid| !ProcessStat::of(pid).is_ok_and(|it| !it.is_ending);
     match other.is_recovery || other.node == new.node && other.pid.is_some_and(has_ended) {
-        true => WAIT_FOR_RECOVERY,
-        false => WAIT,
+        true => Timeout::Change.get(),
+        false => Timeout::Thread.get(),
     }
 }
 
@@ -122,7 +114,7 @@ fn attempt(it: Operations<'_>, new: &Operation, mode: Mode) -> Option<(Obstacle,
             Vec::new()
         }
         Mode::AnnounceOnly => starting_on_peer(it, Duration::ZERO),
-        Mode::Record | Mode::CheckOnly => starting_on_peer(it, PEER_TIMEOUT),
+        Mode::Record | Mode::CheckOnly => starting_on_peer(it, Timeout::Brief.get()),
     };
     store::reap(it.settings, it.board);
     store::note(it.settings, it.board, |records| {
@@ -138,13 +130,11 @@ fn attempt(it: Operations<'_>, new: &Operation, mode: Mode) -> Option<(Obstacle,
 
 /// Also merges the peer's records. Without an answer, those that this node has already decide.
 fn starting_on_peer(it: Operations<'_>, patience: Duration) -> Vec<Operation> {
-    let deadline = clock::now().plus(patience);
+    let mut wait = Wait::new(patience).slow();
     loop {
         match reconcile::pull(it) {
             Ok(list) => return list.starting,
-            Err(PeerError::NoAnswer(_)) if clock::now() < deadline => {
-                it.board.wait(RETRY_INTERVAL, |_| None::<()>);
-            }
+            Err(PeerError::NoAnswer(_)) if wait.pause().is_ok() => {}
             Err(_) => return Vec::new(),
         }
     }

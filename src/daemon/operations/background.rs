@@ -21,6 +21,7 @@ use super::{Operations, store, text, worker};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::settings::Settings;
+use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
 
 const DIRECTORY: &str = "tasks";
@@ -38,12 +39,6 @@ const LOG_LEN_MAX: u64 = 64 << 10;
 
 /// The answer must fit a relayed line, with its escapes.
 const QUERY_LEN_MAX: usize = 2 << 20;
-
-/// Less than the client waits.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// The longest probe of `qualify` waits for a cold libvirt.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(150);
 
 pub(super) fn answer(
     it: Operations<'_>,
@@ -90,7 +85,7 @@ pub(super) fn answer(
             list.operations.push(task);
         }
         BackgroundRequest::Query { words, json } => {
-            let output = query(settings, &job(words, true, json), QUERY_TIMEOUT);
+            let output = query(settings, &job(words, true, json), Timeout::Storage.get());
             return output.map(Reply::CommandOutput).map_err(failed);
         }
         BackgroundRequest::Log { id } => {
@@ -114,8 +109,13 @@ pub(super) fn answer(
 
 /// Has a worker answer a probe of `qualify`.
 pub(super) fn probe(settings: &Settings, payload: String) -> Result<Reply, ErrorReport> {
-    let output = std::path::absolute(settings.state_dir())
-        .and_then(|state_dir| query(settings, &Job::Probe { payload, state_dir }, PROBE_TIMEOUT));
+    let output = std::path::absolute(settings.state_dir()).and_then(|state_dir| {
+        query(
+            settings,
+            &Job::Probe { payload, state_dir },
+            Timeout::Storage + Timeout::Cluster,
+        )
+    });
     output.map(Reply::CommandOutput).map_err(|error| {
         let what = format!("{} cannot do its part of qualify", settings.name());
         ErrorReport::new(ErrorId::PartFailed, what, error.to_string())

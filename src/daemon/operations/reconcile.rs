@@ -3,8 +3,6 @@
 //! Invariant: a node that may be promoted without force knows the incomplete volumes of its replica. The Primary waits
 //! for it before it writes to them, before the peer joins `in_sync`, and before a replaced peer gets its vote.
 
-use std::time::Duration;
-
 use replicator::admin::{
     ErrorId, ErrorReport, Operation, OperationKind, OperationList, OperationRequest,
 };
@@ -17,10 +15,7 @@ use twinblk_control::controller::EngineReport;
 use twinblk_control::policy::operations::lifecycle;
 use twinblk_control::policy::operations::merge::{Authority, Standing, covers, merge};
 use twinblk_host::rpc::{self, RpcError};
-
-/// How long to wait until a peer has stored a lock, or has left the view.
-const SHARE_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+use twinblk_host::wait::{Timeout, Wait};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
@@ -170,17 +165,17 @@ pub(crate) fn send_lock(it: Operations<'_>, name: &str) -> Result<(), PeerError>
 
 /// Waits until the peer knows the incomplete volumes of a resource, or can rejoin only past [`defer_add`].
 pub(super) fn share_lock(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
-    let (id, now) = (ResourceId::of_name(name), replicator::io::clock::now);
-    let deadline = now().plus(SHARE_TIMEOUT);
+    let id = ResourceId::of_name(name);
+    let mut wait = Wait::new(Timeout::Peer + Timeout::Disk).slow();
     let is_out = |board: &BoardState| {
         let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
         (!is_connected && !may_peer_take_over(it.settings, board, id)).then_some(())
     };
     while let Err(error) = send_lock(it, name) {
-        if it.board.wait(RETRY_INTERVAL, is_out).is_some() {
+        if it.board.read(is_out).is_some() {
             break;
         }
-        if now() >= deadline {
+        if wait.pause().is_err() {
             let peer = it.settings.peer_name();
             let what = format!("{peer} has not recorded that {name} is being overwritten");
             return Err(

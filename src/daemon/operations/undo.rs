@@ -10,7 +10,7 @@ use replicator::admin::{
 use replicator::types::Role;
 
 use super::store::{self, Hold};
-use super::{admission, text};
+use super::text;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file;
 use crate::daemon::report::errors::guest_fault;
@@ -21,6 +21,7 @@ use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 use twinblk_control::policy::operations::exclusion::is_freezing;
 use twinblk_host::qemu_disks::QemuMonitor;
+use twinblk_host::wait::Timeout;
 
 const SETTLED: [OperationChange; 2] = [OperationChange::Undo(Vec::new()), OperationChange::Discard];
 
@@ -77,7 +78,7 @@ pub(crate) fn wait_until_thawed(
     resource: &str,
 ) -> Result<(), ErrorReport> {
     let mut other = None;
-    board.wait(admission::WAIT, |board| {
+    board.wait(Timeout::Thread, |board| {
         let mut all = board.operations.records.iter();
         other = all
             .find(|it| it.resource == resource && it.node == settings.name() && is_freezing(it))

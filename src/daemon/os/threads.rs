@@ -4,7 +4,8 @@ use std::io;
 use std::sync::mpsc::channel;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use twinblk_host::wait::{Wait, detached, inherit};
+
+use twinblk_host::wait::Wait;
 
 /// Stack of a thread that carries out orders, answers clients or builds a status: nothing there is recursive.
 pub(crate) const STACK_LEN: usize = 256 * 1024;
@@ -24,7 +25,7 @@ pub(crate) fn spawn_named<T: Send + 'static>(
     thread::Builder::new()
         .name(name.to_owned())
         .stack_size(stack_len)
-        .spawn(detached(|| inherit(run)))
+        .spawn(run)
 }
 
 /// Waits until all these threads are gone, also for the kernel. `false`: that took longer than `patience`.

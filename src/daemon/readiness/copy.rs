@@ -34,7 +34,6 @@ const DIRTY_LEN_MAX: u64 = 16 << 20;
 /// Space that a copy leaves free, for the same reason.
 const RESERVE_LEN: u64 = 64 << 20;
 
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// `None` unless it is a regular file.
@@ -176,7 +175,7 @@ fn receive(wire: &mut Wire, file: &File, len: u64, voice: &mut Voice<'_>) -> io:
         }
         let chunk =
             &mut buffer[..usize::try_from(len - offset).map_or(CHUNK_LEN, |it| it.min(CHUNK_LEN))];
-        wire.read_until(chunk, clock::now().plus(CHUNK_TIMEOUT))?;
+        wire.read_until(chunk, clock::now().plus(Timeout::Cluster.get()))?;
         if chunk.iter().any(|it| *it != 0) {
             file.write_all_at(chunk, offset)?;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Request, Response, Verb};
 use replicator::protocol::ForwardPreamble;
 use replicator::types::NodeId;
+use twinblk_host::wait::{fixed, within};
 
 use super::access::authorize;
 use super::control_socket::ControlHandler;
@@ -81,9 +82,6 @@ use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shutdown::Shutdown;
 use crate::daemon::state::snapshot_board::SnapshotWork;
-
-/// Longest timeout that a client may ask for, so that its connection slot becomes free some day.
-const TIMEOUT_MAX: Duration = Duration::from_secs(3600);
 
 /// Routes a request, and gives each command the handles that it needs.
 pub(crate) struct Dispatcher {
@@ -195,7 +193,9 @@ impl Dispatcher {
             shutdown,
             ..
         } = self;
-        await_first_look(board, &request.verb);
+        if let Err(report) = await_first_look(board, &request.verb) {
+            return answers.send(&Response::Error(report));
+        }
         match &request.verb {
             Verb::Events2 { resource, now } => {
                 return stream_events(
@@ -248,7 +248,7 @@ impl Dispatcher {
         }
         let timeout = request
             .timeout_ms
-            .map(|millis| Duration::from_millis(millis).min(TIMEOUT_MAX));
+            .map(|millis| Duration::from_millis(millis).min(fixed::REQUEST_MAX));
         let resource = request.verb.resource().map(str::to_owned);
         let order = request.verb.words();
         let response = self.carry_out_and_place(request.verb, timeout, asker, answers);
@@ -531,13 +531,16 @@ impl Dispatcher {
                 };
                 answer_generation(&handles, &resource, &step)
             }
-            Command::LibvirtHook(action) => answer_hook(
-                &self.settings,
-                &self.board,
-                &self.peers,
-                &self.history,
-                &action,
-            )
+            // The rest of the hook's time is for the answer.
+            Command::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
+                answer_hook(
+                    &self.settings,
+                    &self.board,
+                    &self.peers,
+                    &self.history,
+                    &action,
+                )
+            })
             .map(Reply::Response),
             Command::Power(request) => {
                 let it = Power {
@@ -552,7 +555,7 @@ impl Dispatcher {
                 drill_scratch(&self.settings, &self.peers, time, asker).map(Reply::Response)
             }
             Command::DrainRestarting => {
-                await_guests(&self.board, None);
+                await_guests(&self.board, None)?;
                 let outcome = self.drain().run(Unmigratable::Restarts, timeout, answers);
                 for resource in self.settings.resources().all() {
                     let order = "node drain --restart";

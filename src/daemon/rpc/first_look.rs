@@ -3,17 +3,13 @@
 //! `reexec` returns before libvirt has answered for the first time. A `node drain` right after it would take a running
 //! guest for one that is off, and reboot it instead of migrating it; a snapshot would not freeze it.
 
-use std::time::Duration;
-
-use replicator::admin::Verb;
+use replicator::admin::{ErrorId, ErrorReport, Verb};
 use replicator::types::ResourceId;
+use twinblk_host::wait::Timeout;
 
 use crate::daemon::state::board::{Board, BoardState};
 
-/// The first look ends by itself, also if libvirt hangs.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(super) fn await_first_look(board: &Board, verb: &Verb) {
+pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorReport> {
     let depends_on_guests = matches!(
         verb,
         Verb::Move { .. }
@@ -22,14 +18,30 @@ pub(super) fn await_first_look(board: &Board, verb: &Verb) {
             | Verb::Snapshot { .. }
             | Verb::Reserve { .. }
     );
-    if depends_on_guests {
-        await_guests(board, verb.resource().map(ResourceId::of_name));
+    if !depends_on_guests {
+        return Ok(());
+    }
+    match await_guests(board, verb.resource().map(ResourceId::of_name)) {
+        // The host shuts down anyway, which would kill the guests.
+        Err(_) if matches!(verb, Verb::NodeEvacuate) => Ok(()),
+        result => result,
     }
 }
 
 /// Waits until the guest of this resource is known, or else every guest.
-pub(super) fn await_guests(board: &Board, resource: Option<ResourceId>) {
-    board.wait(TIMEOUT, |board| has_looked(board, resource).then_some(()));
+pub(super) fn await_guests(board: &Board, resource: Option<ResourceId>) -> Result<(), ErrorReport> {
+    let looked = board.wait(Timeout::Cluster, |board| {
+        has_looked(board, resource).then_some(())
+    });
+    looked.ok_or_else(|| {
+        let why = "the hypervisor has not answered since the daemon started";
+        ErrorReport::new(
+            ErrorId::TimedOut,
+            "it is not known yet which guests run",
+            why,
+        )
+        .next("check libvirt, then run the command again")
+    })
 }
 
 fn has_looked(board: &BoardState, resource: Option<ResourceId>) -> bool {
@@ -41,8 +53,27 @@ fn has_looked(board: &BoardState, resource: Option<ResourceId>) -> bool {
 
 #[cfg(test)]
 mod tests {
+
+    use twinblk_host::wait::simulated;
+
     use super::*;
     use crate::daemon::state::board::GuestShown;
+
+    #[test]
+    fn a_guest_in_an_unknown_state_blocks_a_drain_but_no_shutdown() {
+        let board = Board::default();
+        board.update(|state| {
+            let web = state
+                .resources
+                .entry(ResourceId::of_name("web"))
+                .or_default();
+            web.guest.shown = Some(GuestShown::default());
+        });
+        simulated(|| {
+            await_first_look(&board, &Verb::NodeDrain).unwrap_err();
+            await_first_look(&board, &Verb::NodeEvacuate).unwrap();
+        });
+    }
 
     #[test]
     fn a_drain_waits_for_every_guest_and_a_move_for_its_own() {

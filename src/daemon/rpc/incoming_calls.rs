@@ -35,6 +35,7 @@ use crate::daemon::net::wire::Wire;
 use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::peer::relay::SERVED_MAX;
 use twinblk_host::identity::message::ANY_CLUSTER;
+use twinblk_host::wait::scaled;
 
 /// How many connections may be waiting to be judged, each on its own thread. More are closed. The addresses of the
 /// other nodes have as many permits of their own, so that a flood cannot keep their orders out.
@@ -290,7 +291,7 @@ fn shake_hands(wire: Wire, opening: &SecurePreamble, policy: &CallPolicy) -> io:
         .ok_or_else(|| io::Error::other("TLS is not available here"))?
         .peers(opening.from);
     let server = Connection::Server(peers.accept().map_err(io::Error::other)?);
-    let deadline = clock::now().plus(GREETING_TIMEOUT);
+    let deadline = clock::now().plus(scaled(GREETING_TIMEOUT));
     let wire = wire.secure(server, deadline).inspect_err(|error| {
         static TOLD: LogRateLimiter = LogRateLimiter::new();
         if TOLD.may_log_unknown_caller() {
@@ -327,7 +328,7 @@ fn answer(
 
 fn read_call(wire: &mut Wire) -> io::Result<Call> {
     let mut bytes = [0; PREAMBLE_LEN];
-    wire.read_until(&mut bytes, clock::now().plus(GREETING_TIMEOUT))?;
+    wire.read_until(&mut bytes, clock::now().plus(scaled(GREETING_TIMEOUT)))?;
     match Opening::parse(&bytes) {
         Ok(Opening::Relay(preamble)) => Ok(Call::Relay(preamble)),
         Ok(Opening::Forward(preamble)) => Ok(Call::Forward(preamble)),

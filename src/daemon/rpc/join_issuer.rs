@@ -29,12 +29,10 @@ use twinblk_host::identity::message::{
 use twinblk_host::identity::peers::join_server;
 use twinblk_host::identity::stream::SecureStream;
 use twinblk_host::identity::tokens::{Redeemed, present};
+use twinblk_host::wait::Timeout;
 
 /// Most nodes that may join at the same time: a cluster has only two others.
 const JOINS_MAX: usize = 4;
-
-/// Time for all of it, from the first byte of TLS on.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Refusals are logged at most this often.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
@@ -79,7 +77,7 @@ impl Issuer {
 
     /// Serves a node that has a permit and was asked to begin TLS.
     pub(crate) fn serve(&self, socket: TcpStream, policy: &CallPolicy) -> io::Result<()> {
-        let deadline = clock::now().plus(JOIN_TIMEOUT);
+        let deadline = clock::now().plus(Timeout::Thread.get());
         let left = || deadline.since(clock::now());
         let keys = NodeKeys::open_newest(&self.state_dir).map_err(io::Error::other)?;
         let authority = keys.authority(&self.state_dir).map_err(io::Error::other)?;

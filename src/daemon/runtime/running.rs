@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
@@ -97,9 +96,7 @@ use crate::daemon::{Program, shard};
 use twinblk_control::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
 use twinblk_host::config::Config;
 use twinblk_host::voter_store::VoterStore;
-
-/// How long an orderly stop waits for its last threads, all together. The end of an io_uring alone may take 2 s.
-pub(crate) const ENDING_PATIENCE: Duration = Duration::from_secs(10);
+use twinblk_host::wait::{Timeout, set_scale};
 
 /// Environment variable by which a test sets the number of shards.
 const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
@@ -330,6 +327,8 @@ impl Running {
                 return Err(ErrorReport::new(ErrorId::DaemonGone, what, why).into());
             }
         };
+        // Neither systemd nor the peer waits longer for a slow host.
+        set_scale(1);
         if !again {
             // First of all: the other host may be shutting down, too, and hand over at any moment.
             self.node.quorum.tell(Input::Stopping);
@@ -535,7 +534,7 @@ impl Running {
         self.node.shards.send(ShardCommand::Stop);
         let mut threads = vec![self.store];
         threads.extend(shards);
-        let ended = are_gone(threads, ENDING_PATIENCE);
+        let ended = are_gone(threads, Timeout::Disk.get());
         if !ended {
             tracing::error!("a disk does not answer: this process can only end when it does");
             // The next process needs the ports.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
-use twinblk_control::policy::evidence::Fact;
 
 use super::SCALE_KEY;
 
@@ -80,11 +79,5 @@ impl<T, Cause> Answer<T, Cause> {
 impl<T, Cause> From<Result<T, Cause>> for Answer<T, Cause> {
     fn from(result: Result<T, Cause>) -> Self {
         result.map_or_else(Self::Unknown, Self::Known)
-    }
-}
-
-impl<Cause> From<Answer<bool, Cause>> for Fact {
-    fn from(answer: Answer<bool, Cause>) -> Self {
-        answer.known().into()
     }
 }

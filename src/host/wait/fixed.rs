@@ -40,6 +40,9 @@ pub const EXIT_STEP: Duration = Duration::from_millis(500);
 /// A step of the rehearsal for `reexec`. A daemon of an older release gives all of it 4 s.
 pub const REHEARSAL_STEP: Duration = Duration::from_millis(3300);
 
+/// A rehearsal retries one address, which another rehearsal may have for a moment.
+pub const REHEARSAL_BIND: Duration = Duration::from_millis(100);
+
 /// A daemon of an older release has certainly decided on its restart.
 pub const REHEARSAL_VERDICT: Duration = seconds(8);
 

@@ -18,9 +18,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 pub use self::answer::{Answer, Unknown};
-pub use self::clock::{
-    Clock, Deadline, SimulatedClock, detached, inherit, now, sleep, with_clock, within,
-};
+pub use self::clock::{Deadline, detached, simulated, sleep, within};
 pub use self::timeout::{SCALE_KEY, Timeout, scaled, set_scale};
 
 /// The limit of a wait that ends only with its result, or by cancellation.

@@ -1,4 +1,3 @@
-use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use replicator::types::Instant;
@@ -7,11 +6,11 @@ use super::*;
 
 /// The result of `work`, and the simulated time that it took.
 fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
-    with_clock(Arc::new(SimulatedClock::default()), || (work(), elapsed()))
+    simulated(|| (work(), elapsed()))
 }
 
 fn elapsed() -> Duration {
-    now().since(Instant::ZERO)
+    clock::now().since(Instant::ZERO)
 }
 
 fn in_vain(class: Timeout) -> Option<Unknown> {
@@ -29,10 +28,9 @@ fn a_result_at_the_deadline_counts_and_a_timeout_names_the_key() {
 }
 
 #[test]
-fn inner_waits_and_threads_share_a_deadline_that_cleanup_escapes() {
+fn inner_waits_share_a_deadline_that_cleanup_escapes() {
     let command = || {
-        let thread = std::thread::spawn(inherit(|| in_vain(Timeout::Guest)));
-        thread.join().unwrap();
+        in_vain(Timeout::Brief);
         within(Timeout::Guest, || in_vain(Timeout::Guest));
         assert_eq!(elapsed(), Timeout::Peer.get());
         detached(|| in_vain(Timeout::Change));

@@ -33,7 +33,7 @@ pub enum Timeout {
     Change,
     /// LVM, ZFS or a guest's agent, which wait for queued I/O.
     Storage,
-    /// A guest starts. Also the longest stall of a copy.
+    /// A guest starts. Also the longest stall of throttled work, such as a verify.
     Guest,
 }
 

@@ -22,10 +22,10 @@ use replicator::admin::{
 };
 
 pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
-use crate::context::clock::{Deadline, POLL, pause};
+use crate::context::clock::POLL;
 use crate::context::{Context, liveness, slow_host_advice};
 use twinblk_host::rpc::{RpcError, Silence};
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Timeout, Wait};
 
 /// How long to retry while the socket is missing or refuses: a daemon that restarts is back by then.
 pub const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
@@ -266,14 +266,9 @@ pub(crate) fn check_socket(run_dir: &Path) -> Result<(), ErrorReport> {
 }
 
 fn connect(socket: &Path, patience: Duration) -> Result<UnixStream, ErrorReport> {
-    let deadline = Deadline::after(Some(patience));
-    loop {
-        match UnixStream::connect(socket) {
-            Ok(stream) => return Ok(stream),
-            Err(error) if may_come(&error) && !deadline.is_over() => pause(POLL),
-            Err(error) => return Err(unreachable_daemon(socket, &error)),
-        }
-    }
+    Wait::new(patience)
+        .retry(may_come, || UnixStream::connect(socket))
+        .map_err(|error| unreachable_daemon(socket, &error))
 }
 
 /// Whether a daemon that is starting or restarting causes this error.

@@ -11,6 +11,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use twinblk_host::wait::Timeout;
+
 use nbd_frontend::proto::constants::status;
 use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{Client, ClientCommand, ClientReply, NbdError};
@@ -29,11 +31,6 @@ const STATUS_LEN_MAX: u64 = 64 << 30;
 
 /// A busy server reports the rest of a range as data, so it is asked again after this many bytes.
 const DATA_LEN_MAX: u64 = 256 << 20;
-
-/// A timeout that outlasts a peer's removal from the view, during which twinblkd holds requests.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
-
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Nbd {
     stream: UnixStream,
@@ -264,7 +261,7 @@ impl Nbd {
 impl Drop for Nbd {
     /// Waits for the server to close, so that the next command does not find this client attached.
     fn drop(&mut self) {
-        self.timeout = self.timeout.min(CLOSE_TIMEOUT);
+        self.timeout = self.timeout.min(Timeout::Brief.get());
         // After a failed send, the server would take the disconnect for the rest of a payload.
         if self.in_flight == 0 {
             self.client.disconnect();

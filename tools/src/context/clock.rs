@@ -1,4 +1,4 @@
-//! The only place in the tools that reads a clock or sleeps.
+//! The only place in the tools that reads a clock. Waits are in [`twinblk_host::wait`].
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,34 +8,10 @@ pub(crate) const POLL: Duration = Duration::from_millis(100);
 /// Now, on the monotonic clock.
 #[allow(
     clippy::disallowed_methods,
-    reason = "deadlines of people, and the demo's stop-watch"
+    reason = "measurements, and the demo's stop-watch"
 )]
 pub(crate) fn now() -> Instant {
     Instant::now()
-}
-
-/// A point in time to wait for.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Deadline(Option<Instant>);
-
-impl Deadline {
-    /// The time `wait` from now; with `None` it never comes.
-    pub(crate) fn after(wait: Option<Duration>) -> Self {
-        // A wait beyond the clock's range never ends either.
-        Self(wait.and_then(|wait| now().checked_add(wait)))
-    }
-
-    /// Whether it is over.
-    pub(crate) fn is_over(self) -> bool {
-        self.0.is_some_and(|end| now() >= end)
-    }
-}
-
-/// Sleeps, between two checks of a state or until a deadline; never in the hope that something happens
-/// meanwhile.
-#[allow(clippy::disallowed_methods, reason = "the pause between two looks")]
-pub(crate) fn pause(duration: Duration) {
-    std::thread::sleep(duration);
 }
 
 /// Milliseconds since 1970-01-01 UTC.

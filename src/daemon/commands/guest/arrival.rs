@@ -18,10 +18,7 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Stop;
 use twinblk_control::policy::workloads::START_TIME_MAX;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
-
-/// How long guests are waited for. The other node tries five times in a quarter of a minute; if it gives the resource
-/// back, the guest is started here after that. libvirt may be slow each time.
-const PATIENCE: Duration = Duration::from_secs(120);
+use twinblk_host::wait::Timeout;
 
 /// How often the other node is asked.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -260,7 +257,8 @@ pub(crate) fn see_guests_start(
     voice: &mut Voice<'_>,
 ) -> Absent {
     let peer = settings.peer_name();
-    let (began, mut timeout) = (clock::now(), PATIENCE);
+    // If the other node cannot start a guest, it gives the resource back, and the guest starts here.
+    let (began, mut timeout) = (clock::now(), Timeout::Change + Timeout::Change);
     let mut absent = Absent::default();
     while !awaited.is_empty() {
         let said = peers.view(None);
@@ -310,7 +308,7 @@ fn arrival_timeout(
     mut phases: impl Iterator<Item = GuestPhase>,
 ) -> Duration {
     match phases.any(|it| it == GuestPhase::Starting) {
-        true => PATIENCE + waited.min(START_TIME_MAX),
+        true => Timeout::Change + Timeout::Change + waited.min(START_TIME_MAX),
         false => timeout,
     }
 }
@@ -321,7 +319,7 @@ mod tests {
 
     /// After how many seconds the wait ends, if the guest is being created for `starts_for` and then never runs.
     fn gives_up_after(starts_for: u64) -> Option<u64> {
-        let mut timeout = PATIENCE;
+        let mut timeout = Timeout::Change + Timeout::Change;
         (0..7200).find(|second| {
             let phase = match *second < starts_for {
                 true => GuestPhase::Starting,

@@ -50,8 +50,9 @@ use twinblk_control::guests::condition::{Action, Condition, Transfer, Treatment,
 use twinblk_control::guests::{Fault, Stop};
 use twinblk_host::config::migration_address;
 use twinblk_host::config::{GuestConfig, MigrationConfig, ResourceConfig};
+use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
-/// How often a migration is checked, and a step after it that has failed is repeated.
+/// How often a migration is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// How often the client hears how far it is.
@@ -59,16 +60,14 @@ const SPEAKS_AFTER: Duration = Duration::from_secs(2);
 
 /// Time for each step while the guest is paused: for its process to begin to exit, and for the volume to move. If one
 /// takes longer, the guest boots. That takes about as long, and costs its memory.
-const STEP_PATIENCE: Duration = Duration::from_secs(20);
+fn paused_step_timeout() -> Duration {
+    Timeout::Query + Timeout::Disk
+}
 
-/// Time to resume or wake a guest, whose state machine may first need its next probe to notice the pause.
-const WAKE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How often the process is checked until it begins to exit.
-const EXIT_INTERVAL: Duration = Duration::from_millis(5);
-
-/// How long a finished move waits for libvirt to clean up here. A large guest takes longer, which delays no other move.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// A wait that ends early when the daemon stops.
+fn while_running(board: &Board, limit: Duration) -> Wait<'_> {
+    Wait::new(limit).unless(move || board.read(|board| board.stopping))
+}
 
 /// A guest on its way to the other node. While this value lives, no other guest gets the volume on either node.
 struct Departure<'a> {
@@ -183,7 +182,7 @@ impl Migrate<'_> {
             (false, true) => "runs there although it was paused: the daemon there is older",
             (false, false) => "runs there",
         };
-        confirmed.finish(CLEANUP_TIMEOUT);
+        confirmed.finish(Timeout::Brief.get());
         let mut outcome = see_successor_serve(self.settings, self.board, resource, &handed);
         if let Ok(Response::Done { message, .. }) = &mut outcome {
             *message += &format!("; {} was migrated live, and {there}", guest.domain);
@@ -309,8 +308,8 @@ pub(crate) fn await_old_process(
             .pid
             .filter(|_| there.node.as_deref() == Some(settings.name()))
     };
-    let deadline = clock::now().plus(memory_timeout(memory_of(board, resource)));
-    while lingers().is_some() && clock::now() < deadline && !rest(board) {
+    let mut wait = while_running(board, memory_timeout(memory_of(board, resource))).slow();
+    while lingers().is_some() && wait.pause().is_ok() {
         voice.remind_after(SPEAKS_AFTER, || {
             let (domain, peer) = (&guest.domain, settings.peer_name());
             format!("waiting until {peer} has freed the memory that {domain} had there")
@@ -323,12 +322,6 @@ fn memory_of(board: &Board, resource: &ResourceConfig) -> Option<u64> {
         let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
         shown.build.memory_bytes
     })
-}
-
-/// Waits before a step is repeated. Returns whether the daemon is stopping.
-fn rest(board: &Board) -> bool {
-    let stops = board.wait(CHECK_EVERY, |board| board.stopping.then_some(()));
-    stops.is_some()
 }
 
 pub(crate) fn tell_of_migration(
@@ -371,7 +364,7 @@ fn wait_until_ready(
                 settings
                     .workloads()
                     .send(resource.id(), WorkloadRequest::Resume);
-                *timeout = WAKE_TIMEOUT.max(*timeout);
+                *timeout = (Timeout::Query + Timeout::Query).max(*timeout);
             }
             _ => {}
         }
@@ -382,9 +375,10 @@ fn wait_until_ready(
         await_connections(board, resource.id());
     }
     let (began, mut timeout) = (clock::now(), timeout / 2);
+    let mut wait = while_running(board, FOREVER).slow();
     loop {
         let result = ready(&mut timeout);
-        if result.is_ok() || clock::now().since(began) >= timeout || rest(board) {
+        if result.is_ok() || clock::now().since(began) >= timeout || wait.pause().is_err() {
             return result;
         }
     }
@@ -542,12 +536,10 @@ impl Departure<'_> {
     /// Waits until the process of the guest, which the other host has, can neither run nor write any more. libvirt
     /// kills one that ignores SIGTERM for 10 s.
     fn await_exit(&self) -> Result<(), String> {
-        let deadline = clock::now().plus(STEP_PATIENCE);
+        let mut wait = Wait::new(paused_step_timeout()).fast();
         while self.is_here() {
-            if clock::now() >= deadline {
-                return Err("libvirt does not end its process".to_owned());
-            }
-            self.board.wait(EXIT_INTERVAL, |_| None::<()>);
+            wait.pause()
+                .map_err(|_| "libvirt does not end its process")?;
         }
         let workloads = self.settings.workloads();
         workloads.send(self.resource.id(), WorkloadRequest::Departed);
@@ -607,7 +599,7 @@ impl Departure<'_> {
     /// Moves the volume of the guest, which has left. What is in the way may pass, so this is repeated.
     fn hand_over(&self, timeout: Duration, voice: &mut Voice<'_>) -> Result<HandedOver, String> {
         let resource = self.resource;
-        let deadline = clock::now().plus(STEP_PATIENCE);
+        let mut wait = Wait::new(paused_step_timeout());
         loop {
             self.board.read(|board| self.check_still_wanted(board))?;
             self.target.check_awaits()?;
@@ -630,13 +622,12 @@ impl Departure<'_> {
                 blocker.is_none_or(|it| it.may_pass())
             });
             let serves = self.board.engine(resource, |it| it.role == Role::Primary);
-            if !(serves && may_pass) || clock::now() >= deadline {
+            if !(serves && may_pass) || wait.pause().is_err() {
                 return Err(format!("{}: {}", report.what, report.why));
             }
             voice.remind_after(SPEAKS_AFTER, || {
                 format!("{} is paused until its volume has moved", self.guest.domain)
             });
-            rest(self.board);
         }
     }
 
@@ -657,11 +648,12 @@ impl Departure<'_> {
         let disks = board.read(|board| self.vhost_disks.check(board, resource));
         disks.map_err(Unreleased::Lost)?;
         let (domain, peer) = (&self.guest.domain, self.settings.peer_name());
+        let mut wait = while_running(board, FOREVER);
         self.target.release(view, is_paused, || {
             voice.remind_after(SPEAKS_AFTER, || {
                 format!("waiting until {domain} continues on {peer}")
             });
-            if rest(board) {
+            if wait.pause().is_err() {
                 return Err(Unreleased::Unknown("the daemon is stopping".to_owned()));
             }
             match is_taken() {

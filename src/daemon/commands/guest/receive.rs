@@ -27,22 +27,7 @@ use crate::daemon::state::workload_handle::WorkloadHandle;
 use twinblk_control::controller::Automation;
 use twinblk_control::guests::{Arrival, Stop};
 use twinblk_host::config::ResourceConfig;
-
-/// How long the answer to one release may take: this node has to serve, and libvirt to resume the guest.
-pub(crate) const RELEASE_PATIENCE: Duration = Duration::from_secs(10);
-
-/// How long a released guest is waited for. It is not given up then, since a boot would need the same libvirt.
-pub(crate) const RESUME_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// How long a guest waits for its release once this node serves: longer than the source tries to give it. Then it
-/// is killed, and boots.
-const UNRELEASED_MAX: Duration = Duration::from_secs(30);
-
-/// How long the process of a released guest may take to be found. Each probe may first wait for a libvirt that hangs.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long the thread of the guests may take to note that one is awaited.
-const NOTE_PATIENCE: Duration = Duration::from_secs(2);
+use twinblk_host::wait::{Deadline, Timeout};
 
 /// How often to check that the source is still there.
 const SOURCE_LOOK: Duration = Duration::from_millis(100);
@@ -151,14 +136,14 @@ fn begin_reception<'a>(
     }
     // What is left of a migration that has just failed may take a moment to end.
     let is_free = |board: &BoardState| check_free(&board.known(id).guest).ok();
-    board.wait(NOTE_PATIENCE, is_free);
+    board.wait(Timeout::Brief, is_free);
     workloads.expect_incoming(id, ticket, check_free)?;
     let reception = Reception {
         workloads,
         shards,
         resource,
     };
-    let noted = board.wait(NOTE_PATIENCE, |board| {
+    let noted = board.wait(Timeout::Brief, |board| {
         let shown = board.known(id).guest.shown.as_ref()?;
         shown.awaits_incoming.then_some(())
     });
@@ -179,8 +164,7 @@ pub(crate) fn release_guest(
 ) -> Outcome {
     let id = resource.id();
     let refused = |why: &str| not_received(settings, &resource.name, why.to_owned());
-    let deadline = clock::now().plus(RELEASE_PATIENCE);
-    let left = || deadline.since(clock::now());
+    let deadline = Deadline::after(Timeout::Query);
     let pending = |why: &str| {
         let what = format!(
             "the guest of {} does not continue on {} yet",
@@ -191,7 +175,7 @@ pub(crate) fn release_guest(
     };
     let fate = |board: &BoardState| fate_of(&board.known(id).guest, ticket);
     let activation = |board: &BoardState| activation_for(&board.known(id).guest, ticket, view);
-    match board.wait(left(), activation) {
+    match board.wait(deadline, activation) {
         Some(Ok(number)) => settings.workloads().release_incoming(id, ticket, number),
         Some(Err(why)) if board.read(|board| !was_taken(&board.known(id).guest, ticket)) => {
             return Err(refused(why));
@@ -200,7 +184,7 @@ pub(crate) fn release_guest(
         Some(Err(_)) => {}
         None => return Err(pending("that node does not serve the volume")),
     }
-    match board.wait(left(), fate) {
+    match board.wait(deadline, fate) {
         Some(Fate::Continues) => {
             activate_if_paused(settings, board, resource);
             done(true, "the guest continues")
@@ -336,15 +320,17 @@ impl Watch {
             _ if activation.lossy => true,
             Arrival::Released { .. } => {
                 let is_found = received_process(guest, incoming.ticket).is_some();
+                // A guest that was found gets long to resume, since a boot would need the same libvirt.
                 let timeout = if is_found {
-                    RESUME_TIMEOUT
+                    Timeout::Guest.get()
                 } else {
-                    SEARCH_TIMEOUT
+                    Timeout::Change.get()
                 };
                 fate_of(guest, incoming.ticket).is_some() || waited >= timeout
             }
             // If the source has died, nobody is left to release the guest, and a new one should boot at once.
-            Arrival::None | Arrival::Awaited => !is_heard || waited >= UNRELEASED_MAX,
+            // A source that lives has given up by this time.
+            Arrival::None | Arrival::Awaited => !is_heard || waited >= Timeout::Cluster.get(),
         }
     }
 }

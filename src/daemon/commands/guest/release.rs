@@ -4,21 +4,16 @@
 //! A timeout is no outcome. If the target's libvirt takes a minute to resume the guest, the guest still has its memory.
 //! So the release is repeated, which the target answers by what has become of the process.
 
-use std::time::Duration;
-
 use replicator::admin::{Command, ErrorId, Verb};
 use replicator::io::clock;
 use replicator::types::ViewNumber;
 
-use super::receive::RESUME_TIMEOUT;
 use crate::daemon::net::request::ClientStream;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::rpc::{self, Done, RpcError};
-
-/// The release is given up when the other node has not answered for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+use twinblk_host::wait::Timeout;
 
 /// The other node, while it awaits a guest.
 pub(super) struct Target<'a> {
@@ -119,10 +114,10 @@ impl<'a> Target<'a> {
                 Answer::Pending => heard_at = clock::now(),
                 Answer::Silent => {}
             }
-            if clock::now().since(heard_at) >= SILENCE_MAX {
+            if clock::now().since(heard_at) >= Timeout::Cluster.get() {
                 return Err(Unreleased::Unknown(format!("{peer} does not answer")));
             }
-            if clock::now().since(began) >= RESUME_TIMEOUT {
+            if clock::now().since(began) >= Timeout::Guest.get() {
                 let why = format!("libvirt on {peer} has not resumed it yet");
                 return Err(Unreleased::Unknown(why));
             }

@@ -17,7 +17,7 @@ use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::role::move_resource::{
     Mover, clients_left_behind, guest_left_off, starts_by_hand,
 };
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::check_unpinned;
 use crate::daemon::peer::relay::PeerClient;
@@ -31,6 +31,7 @@ use twinblk_control::guests::exit::Kill;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::wait::{FOREVER, Timeout};
 
 /// What happened to the resources that were served.
 #[derive(Default)]
@@ -92,7 +93,7 @@ impl Drain<'_> {
             }
             return Err(nobody_left(self.settings));
         }
-        let each = timeout.unwrap_or(ORDER_TIMEOUT).min(ORDER_TIMEOUT);
+        let each = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
         let drained = self.move_all(unmigratable, each, &mut Voice::new(answers));
         changed |= drained.moved > 0;
         name_kills(self.report(&drained, changed), &drained.kills)

@@ -15,7 +15,6 @@ use std::time::Duration;
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use replicator::admin::{ErrorId, ErrorReport, Response, exit};
-use replicator::io::clock;
 use replicator::types::{Role, VoterSet};
 
 use super::adjust::{self, config_in_force, is_away, load_usable};
@@ -49,6 +48,7 @@ use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::program::{Program, ProgramError};
+use twinblk_host::wait::{Deadline, Timeout, Wait, within};
 
 /// First argument of a program that should only report whether it would start.
 pub(crate) const REHEARSAL: &str = "--rehearse";
@@ -60,14 +60,8 @@ pub(crate) const WOULD_START: &str = "would start\n";
 /// Printed in its place for a daemon that pauses guests. Older programs never print it, and resume none.
 pub(crate) const WOULD_RESUME: &str = "would start, and resume guests\n";
 
-/// How long the rehearsal may take. The client that gave the order waits a little longer.
-const REHEARSAL_PATIENCE: Duration = Duration::from_secs(4);
-
 /// The longest silence before the rehearsal.
 const SPEAKS_AFTER: Duration = Duration::from_secs(3);
-
-/// How long writing the voter store may take, counted from the start of the rehearsal.
-const STORE_PATIENCE: Duration = Duration::from_secs(4);
 
 const STORE_HANGS: &str = "the disk of the state directory does not answer";
 
@@ -149,12 +143,14 @@ fn check_reexec<'a>(
     check_disks(settings, board)?;
     check_served_again(settings, board)?;
     let refused = |why| ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
-    let begun = clock::now();
+    // The client that gave the command waits a little longer.
+    let deadline = Deadline::after(Timeout::Brief + Timeout::Brief);
     let written = begin_writing_votes(quorum).map_err(refused)?;
-    let scope =
-        rehearse(settings.program_path(), &Predecessor::of(settings, board)).map_err(refused)?;
-    let left = STORE_PATIENCE.saturating_sub(clock::now().since(begun));
-    await_votes(&written, left).map_err(refused)?;
+    let scope = within(deadline, || {
+        rehearse(settings.program_path(), &Predecessor::of(settings, board))
+    })
+    .map_err(refused)?;
+    await_votes(&written, deadline.left()).map_err(refused)?;
     check_changes(settings, board)?;
     check_no_stop(settings, board)?;
     Ok((passings, scope))
@@ -375,7 +371,7 @@ fn check_own_disk_serves(
 }
 
 fn await_votes(written: &Receiver<io::Result<()>>, patience: Duration) -> Result<(), String> {
-    match written.recv_timeout(patience) {
+    match Wait::new(patience).recv(written).result() {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(format!("the voter store could not be written: {error}")),
         Err(_) => Err(STORE_HANGS.to_owned()),
@@ -413,7 +409,7 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, String> 
         .arg(REHEARSAL)
         .args(std::env::args_os().skip(1))
         .output_limit(REHEARSAL_WORDS_MAX)
-        .run(REHEARSAL_PATIENCE);
+        .run(Timeout::Thread);
     let mut output = output.map_err(|error| match error {
         ProgramError::TimedOut { .. } => format!("{shown} does not say whether it would start"),
         ProgramError::NotInstalled => format!("{shown}: No such file or directory"),

@@ -9,7 +9,7 @@ use replicator::types::{ReplicationState, Role};
 use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource, require};
 use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::volume::delete::has_left;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
@@ -19,6 +19,7 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::preconditions;
 use twinblk_host::config::ResourceConfig;
+use twinblk_host::wait::Timeout;
 
 /// What a `verify` order asks for.
 pub(crate) enum Compare {
@@ -189,7 +190,7 @@ fn await_verify(
     timeout: Option<Duration>,
     is_so: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
-    if board.wait_engine(resource, timeout.unwrap_or(ORDER_TIMEOUT), is_so) {
+    if board.wait_engine(resource, timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
         return Ok(());
     }
     Err(no_answer(resource))

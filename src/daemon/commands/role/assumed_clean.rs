@@ -2,8 +2,6 @@
 //! have been declared so, for the same data. Otherwise everything would be copied although the operator was promised
 //! that nothing is.
 
-use std::time::Duration;
-
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::Equality;
 use replicator::types::ConnectionState;
@@ -11,12 +9,7 @@ use replicator::types::ConnectionState;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
-
-/// How long a new resource waits for the peer's replica to connect, if the resource is up there.
-const MEETING_PATIENCE: Duration = Duration::from_secs(5);
-
-/// How long to wait for the peer's word that the resource is up there: the last beacon may be older than the order.
-pub(crate) const WORD_PATIENCE: Duration = Duration::from_secs(1);
+use twinblk_host::wait::Timeout;
 
 /// What is known of the peer of a new resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,11 +105,12 @@ fn meet(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option
         Meeting::Over(equality) => Some(equality),
         Meeting::Awaited | Meeting::Unlikely => None,
     };
-    let soon = board.wait(WORD_PATIENCE, over);
+    // The last beacon may be older than the command.
+    let soon = board.wait(Timeout::Brief.get() / 2, over);
     let patient = || match board.read(|board| meeting(settings, board, resource)) {
         // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
         Meeting::Unlikely if !board.engine(resource, |it| it.equality == Equality::Assumed) => None,
-        _ => board.wait(MEETING_PATIENCE, over),
+        _ => board.wait(Timeout::Thread, over),
     };
     soon.or_else(patient)
 }

@@ -1,6 +1,5 @@
 //! Examines the disks of both nodes before the first `primary` of a resource, for [`twinblk_control::policy::first_promotion`].
 
-use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::mpsc;
 
@@ -10,7 +9,6 @@ use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::{ByteLen, NodeId};
 
-use super::assumed_clean::WORD_PATIENCE;
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
@@ -25,13 +23,7 @@ use twinblk_host::disk_owner::{
     Content, content_of, is_blank, is_still_zero, likeness_of, superblock_in,
 };
 use twinblk_host::rpc::{self, RpcError};
-
-/// How long the disks of this node are examined. A hard disk that is busy with a resync needs some seconds for a few
-/// dozen reads.
-const LOOK_PATIENCE: Duration = Duration::from_secs(8);
-
-/// How much longer than usual a peer that did not answer may take to count as lost.
-const LOSS_GRACE: Duration = Duration::from_secs(1);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// Reads the peer's answer. `is_alive`: whether the peer is still heard. Asked only if it did not answer.
 fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool) -> PeerDisks {
@@ -67,7 +59,7 @@ pub(crate) fn check_first_primary(
     if is_founded || check_running(settings, board, resource).is_err() {
         return Ok(());
     }
-    let heard = board.wait(WORD_PATIENCE, |board| {
+    let heard = board.wait(Timeout::Brief.get() / 2, |board| {
         hears_peer(settings, board).then_some(())
     });
     let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(&resource.name, None, gives_way));
@@ -94,7 +86,7 @@ fn hears_peer(settings: &Settings, board: &BoardState) -> bool {
 /// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
 /// this waits until it would be lost.
 fn still_hears_peer(settings: &Settings, board: &Board) -> bool {
-    let patience = timing(settings.config().quorum.timing).suspicion + LOSS_GRACE;
+    let patience = timing(settings.config().quorum.timing).suspicion + Timeout::Brief.get();
     let lost = board.wait(patience, |board| {
         (!hears_peer(settings, board)).then_some(())
     });
@@ -167,7 +159,7 @@ pub(crate) fn new_disks(settings: &Settings, resource: &ResourceConfig) -> Optio
     let look = move || found.send(look_at(&meta, &disks)).unwrap_or_default();
     let thread = std::thread::Builder::new().name("look".to_owned());
     thread.spawn(look).ok()?;
-    told.recv_timeout(LOOK_PATIENCE).ok()
+    Wait::new(Timeout::Disk).recv(&told).known()
 }
 
 fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> ErrorReport {

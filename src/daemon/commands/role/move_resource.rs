@@ -59,9 +59,6 @@ use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig, Workloads};
 use twinblk_host::wait::{self, Timeout};
 
-/// How long news of a change may take from a beacon to the board.
-const NEWS_PATIENCE: Duration = Duration::from_millis(500);
-
 /// Divisor of the order's timeout: at least half of it is for the time until the Primary steps down. What follows
 /// is bounded by the deadlines of the cluster.
 const LEAVE_SHARE: u32 = 2;
@@ -414,7 +411,7 @@ pub(crate) fn node_that_moves(
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
 fn who_serves(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
-    board.wait(wait::scaled(NEWS_PATIENCE), |board| {
+    board.wait(wait::scaled(Timeout::Brief.get() / 4), |board| {
         let shard = board.shard_state(resource.id());
         if shard.is_some_and(|it| it.engine.role == Role::Primary) {
             return Some(settings.node());
@@ -632,9 +629,8 @@ pub(crate) fn see_successor_serve(
     if ended.already {
         return done(false, format!("{name} is Primary on {to} already"));
     }
-    let serves = board.wait_engine(resource, Timeout::Brief.get(), |it| {
-        it.peer_role == Role::Primary
-    }) || peer_claim(board, resource).is_some_and(|claim| claim.active);
+    let serves = board.wait_engine(resource, Timeout::Brief, |it| it.peer_role == Role::Primary)
+        || peer_claim(board, resource).is_some_and(|claim| claim.active);
     // Operators move a resource to choose the other copy. One who did not intend that should know.
     let other = match differs {
         true => format!("; the two copies differ, and guests now use that of {to}"),

@@ -25,7 +25,7 @@ use crate::daemon::commands::resource::suspend_io::{
     pass, resume_io, suspend_io, withdraw_suspension,
 };
 use crate::daemon::commands::resync::verify::newest;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations;
 use crate::daemon::report::progress::Voice;
@@ -34,7 +34,7 @@ use crate::daemon::state::replicas::differs;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 use twinblk_control::guests::condition::Action;
 use twinblk_host::config::vhost_path;
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Timeout, fixed};
 
 /// `timeout`: for each step that the guest waits for.
 pub(super) fn create(
@@ -53,7 +53,7 @@ pub(super) fn create(
     let mut creation = Creation {
         it,
         new,
-        timeout: timeout.unwrap_or(ORDER_TIMEOUT),
+        timeout: timeout.unwrap_or(fixed::WRITES_HELD),
         freeze_timeout: timeout.unwrap_or(Timeout::Storage.get()),
         prepared: Vec::new(),
     };

@@ -19,10 +19,8 @@ use crate::daemon::net::request::Asker;
 use crate::daemon::operations::{store, worker};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::duration_text;
+use twinblk_host::wait::Timeout;
 use twinblk_host::{files, rpc};
-
-/// Time to reflink files with millions of extents.
-pub(super) const STAGE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// All copies with their present state.
 pub(crate) fn inspect(
@@ -82,7 +80,14 @@ pub(super) fn prepare(
     let mut volumes = planned.iter().flat_map(|it| &it.volumes);
     if volumes.any(|it| it.kind == SnapshotKind::Reflink) {
         let step = StorageStep::Stage;
-        let staged = run(it.settings, resource, step, planned, None, STAGE_TIMEOUT);
+        let staged = run(
+            it.settings,
+            resource,
+            step,
+            planned,
+            None,
+            Timeout::Storage + Timeout::Change,
+        );
         staged.inspect_err(|_| drop(remove(it, &name, Some(&id), timeout)))?;
     }
     step_done()

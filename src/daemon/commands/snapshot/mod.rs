@@ -45,9 +45,7 @@ use crate::daemon::state::snapshot_board::{SnapshotBoard, SnapshotWork};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
 use twinblk_host::wait;
-
-/// Time for LVM where no guest waits for it.
-pub(crate) const STORAGE_TIMEOUT: Duration = Duration::from_secs(60);
+use twinblk_host::wait::Timeout;
 
 /// A resource, and the handles that its snapshots need.
 #[derive(Clone, Copy)]
@@ -70,7 +68,7 @@ pub(crate) fn snapshot(
     answers: &mut dyn Answers,
 ) -> Outcome {
     check(it, &step, asker)?;
-    let patience = timeout.unwrap_or(STORAGE_TIMEOUT);
+    let patience = timeout.unwrap_or(Timeout::Change.get());
     match step {
         SnapshotStep::Show => Ok(Response::Snapshots(Box::new(it.report()))),
         SnapshotStep::List => Ok(Response::Snapshots(Box::new(SnapshotReport {

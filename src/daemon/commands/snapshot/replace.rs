@@ -6,6 +6,7 @@ use std::path::Path;
 use replicator::admin::{
     ContentOrigin, ContentQuery, ErrorId, ErrorReport, GuestStateReport, SnapshotStep,
 };
+use twinblk_host::wait::Timeout;
 
 use super::reserve::{is_replacing, refusal};
 use super::{Subject, compat, step_done};
@@ -72,7 +73,7 @@ fn prepare_peer(it: Subject<'_>, needs_lock: bool) -> Outcome {
 
 /// A FLUSH is not enough: with `flush-sync = false` it does not wait for the peer. An operator's `suspend-io` stays.
 pub(super) fn sync(it: Subject<'_>) -> Outcome {
-    let timeout = Some(super::STORAGE_TIMEOUT);
+    let timeout = Some(Timeout::Change.get());
     let is_operators = it.board.engine(it.resource, |it| it.suspension.is_some());
     suspend_io(
         it.settings,

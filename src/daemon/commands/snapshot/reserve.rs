@@ -2,17 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Response};
-use replicator::io::clock;
 use replicator::types::Role;
 
 use super::{Subject, step_done};
+use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::stop::{ask_guest, has_guest, stop_guest};
 use crate::daemon::commands::resource::idle_clients::{forget_idle_clients, idle_clients};
 use crate::daemon::commands::role::change_role::client_names;
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::{incomplete, store};
 use crate::daemon::os::process_activity::MainThread;
@@ -21,10 +19,7 @@ use crate::daemon::shard::api::ShardCommand;
 use crate::daemon::state::board::BoardState;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::service_of;
-
-/// How long to wait for a guest or a client that has just ended to be seen as gone.
-pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+use twinblk_host::wait::{Answer, FOREVER, Timeout, Wait};
 
 /// Reserves the resource for the asking process, until that closes its connection or is killed.
 pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) -> Outcome {
@@ -90,11 +85,11 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
             .next("run the command again"));
     }
     let guest = ask_guest(it.settings, board, it.resource, Stop::KeptOff);
-    if !guest.is_off_within(ORDER_TIMEOUT) {
+    if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
         return Err(refusal(it, ErrorId::NotReplaced, why));
     }
-    if !it.snapshots.reserve(id, pid, LEAVE_TIMEOUT) {
+    if !it.snapshots.reserve(id, pid, Timeout::Peer.get()) {
         let why = "another process has reserved it, for a rollback, a restore or a backup";
         return Err(refusal(it, ErrorId::NotReplaced, why).next(format!("twinadm status {name}")));
     }
@@ -103,9 +98,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
     if is_reserved && answers.send(&Response::Progress { message }).is_ok() {
         // A killed process keeps its connections for as long as it waits for a hung file server.
         let is_killed = || MainThread::of(pid).is_some_and(|it| it.is_dying());
-        while !answers.is_gone() && !is_killed() {
-            board.wait(POLL_INTERVAL, |_| None::<()>);
-        }
+        Wait::new(FOREVER).until(|| answers.is_gone() || is_killed());
         if is_killed() {
             disconnect(it, pid);
         }
@@ -140,20 +133,19 @@ fn disconnect(it: Subject<'_>, pid: i32) {
 }
 
 fn reserve_shard(it: Subject<'_>, pid: i32) -> bool {
-    let deadline = clock::now().plus(LEAVE_TIMEOUT);
-    while clock::now() < deadline {
+    let mut wait = Wait::new(Timeout::Peer);
+    loop {
         let (resource, (answer, answered)) = (it.resource.id(), sync_channel(1));
         it.shards.send(ShardCommand::Reserve {
             resource,
             pid,
             answer,
         });
-        match answered.recv_timeout(LEAVE_TIMEOUT) {
-            Ok(false) => it.board.wait(POLL_INTERVAL, |_| None::<()>),
-            answer => return answer.is_ok(),
-        };
+        match Wait::new(Timeout::Thread).recv(&answered) {
+            Answer::Known(false) if wait.pause().is_ok() => {}
+            answer => return answer == Answer::Known(true),
+        }
     }
-    false
 }
 
 /// Refuses if a process of this host has the resource, although it may have no connection now.
@@ -161,7 +153,7 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
     let (id, node) = (it.resource.id(), it.settings.name());
     let is_off = |board: &BoardState| (!has_guest(board, id)).then_some(());
     if let Some(guest) = &it.resource.guest
-        && it.board.wait(LEAVE_TIMEOUT, is_off).is_none()
+        && it.board.wait(Timeout::Peer, is_off).is_none()
     {
         let why = match guest.service {
             Some(_) => format!("its service runs on {node}"),

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use replicator::admin::{Code, ErrorId, ErrorReport, Response, VolumeUse};
 use replicator::engine::{AdminRequest, Snapshot};
-use replicator::io::clock;
 use replicator::types::{
     BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Role, View, VolumeId, VolumeRow,
 };
@@ -25,7 +24,7 @@ use crate::daemon::commands::node::adjust::{adjust, read_files};
 use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::resync::verify::until_in_sync;
 use crate::daemon::commands::snapshot::{Subject, generations};
-use crate::daemon::commands::{ORDER_TIMEOUT, Outcome, done};
+use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
@@ -42,13 +41,7 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, reported};
 use twinblk_host::libvirt::{LibvirtError, Xml};
 use twinblk_host::rpc;
-
-/// How long to wait until both nodes have recorded the view, which every beacon repeats.
-const RECORD_PATIENCE: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
-
-/// How long to wait for the connection between the nodes, which is made again after a demotion.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// The volume that an order removes from its resource.
 struct Leaving<'a> {
@@ -108,7 +101,7 @@ impl DeleteVolume<'_> {
     ) -> Outcome {
         let resource = &*find_resource(self.settings, name)?;
         let leaving = leaving(self.settings, resource, volume)?;
-        let timeout = timeout.unwrap_or(ORDER_TIMEOUT);
+        let timeout = timeout.unwrap_or(Timeout::Cluster.get());
         let claim = Claim::take(self.settings, self.claims, resource, timeout)?;
         check_attached(self.settings, self.board, resource)?;
         // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
@@ -352,7 +345,7 @@ fn check_may_leave(
     let is_connected = |it: &Snapshot| {
         it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
     };
-    if !board.wait_engine(resource, CONNECT_PATIENCE, is_connected) {
+    if !board.wait_engine(resource, Timeout::Thread, is_connected) {
         let why = format!("{peer} is not connected, and both nodes must agree");
         let report = ErrorReport::new(ErrorId::NodeUnreachable, leaving.stays(), why);
         return Err(report
@@ -625,7 +618,7 @@ fn await_records<'a>(
     leaving: &Leaving<'_>,
     asker: Asker,
 ) -> Result<Vec<&'a str>, ErrorReport> {
-    let until = clock::now().plus(RECORD_PATIENCE);
+    let mut wait = Wait::new(Timeout::Disk).slow();
     loop {
         let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
         let why = match uses(settings, board, peers, leaving, false, asker) {
@@ -633,7 +626,7 @@ fn await_records<'a>(
             Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
             Err(report) => report.why,
         };
-        if clock::now() >= until {
+        if wait.pause().is_err() {
             let what = format!(
                 "{} was removed, but its disks are not free yet",
                 leaving.label
@@ -642,7 +635,6 @@ fn await_records<'a>(
                 .next("do not change the files until both nodes are up and connected")
                 .next(leaving.again()));
         }
-        board.wait(LOOK_EVERY, |_| None::<()>);
     }
 }
 

@@ -3,10 +3,7 @@
 //! That takes a new connection. A QEMU without `reconnect-delay` fails the requests that meet the old one's end, so the
 //! guest is paused meanwhile. The pause is recorded first, so a daemon that dies in it resumes the guest when it starts.
 
-use std::time::Duration;
-
 use replicator::admin::{ErrorId, ErrorReport, Undo, UndoAction};
-use replicator::io::clock;
 use replicator::types::{BlockCount, VolumeId};
 
 use super::resize::snapshot_of;
@@ -27,10 +24,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::QemuMonitor;
-
-/// How long QEMU may take to connect again.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// Does nothing unless the resource's guest runs here and sees less of the volume. A vhost-user disk follows by itself.
 pub(crate) fn refresh_guest(
@@ -99,15 +93,14 @@ pub(crate) fn refresh_guest(
             pid,
         });
         // The old connection may still serve the first try.
-        (nodes.iter())
-            .try_for_each(|node| retry(board, has_ended, || resize_node(&monitor, node, size)))
+        (nodes.iter()).try_for_each(|node| retry(has_ended, || resize_node(&monitor, node, size)))
     };
     let shown = show_size();
     // A guest without its connection stays paused, and a monitor takes the debt over.
     if let Some(debt) =
         debt.filter(|_| shown.is_ok() || !board.read(|board| is_disconnected(board, resource.id())))
     {
-        retry(board, has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
+        retry(has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");
             ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault))
                 .next(format!("the daemon keeps trying: twinadm status {name}"))
@@ -122,17 +115,7 @@ pub(crate) fn refresh_guest(
 }
 
 /// Repeats a `step` until it succeeds, or the guest has ended.
-fn retry(
-    board: &Board,
-    has_ended: impl Fn() -> bool,
-    step: impl Fn() -> Result<(), Fault>,
-) -> Result<(), Fault> {
-    let until = clock::now().plus(RECONNECT_TIMEOUT);
-    loop {
-        match step() {
-            Err(_) if has_ended() => return Ok(()),
-            Err(_) if clock::now() < until => board.wait(RETRY_INTERVAL, |_| None::<()>),
-            result => return result,
-        };
-    }
+fn retry(has_ended: impl Fn() -> bool, step: impl Fn() -> Result<(), Fault>) -> Result<(), Fault> {
+    let result = Wait::new(Timeout::Query).retry(|_| !has_ended(), step);
+    if has_ended() { Ok(()) } else { result }
 }

@@ -4,11 +4,11 @@
 //! Invariant: the hook runs only for a guest whose volume is served here. No volume waits for it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use replicator::admin::Status;
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId};
+use twinblk_host::wait::fixed;
 
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
@@ -25,9 +25,6 @@ use twinblk_control::policy::fencing::{ArbitratorReport, Contact, Method, Step};
 
 /// Name of its file.
 const NAME: &str = FENCE;
-
-/// How long it may run: an agent asks for the host's power and then switches it, and has a minute for each.
-const PATIENCE: Duration = Duration::from_secs(180);
 
 impl BoardState {
     fn guests_that_wait(&self) -> Vec<Waiting> {
@@ -133,7 +130,7 @@ impl Fencer {
         };
         tracing::warn!(peer, "guests wait for the hook {NAME}");
         self.fences.begin_hook(waiting);
-        let why = match ask_hook(&self.settings, subject, status, PATIENCE) {
+        let why = match ask_hook(&self.settings, subject, status, fixed::FENCE_HOOK) {
             Said::No(why) | Said::Nothing(why) => format!("the hook {NAME} failed: {why}"),
             Said::Yes => {
                 self.fences
@@ -214,6 +211,8 @@ fn lacks_guest(status: &Status, resource: &str, successor: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use replicator::admin::GuestStatus;
     use replicator::types::{ResourceId, ViewNumber};
 

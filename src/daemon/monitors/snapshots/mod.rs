@@ -32,15 +32,10 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::state::snapshots::{Kept, KeptFile, Question, open_kept};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::program::Running;
+use twinblk_host::wait::{Deadline, Timeout};
 
 /// How often to check whether snapshots are still needed and usable.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-
-/// How long LVM may take. The resync waits meanwhile, and only the other node has a good copy.
-const PATIENCE: Duration = Duration::from_secs(30);
-
-/// How long an engine may take to confirm that it waited for the answer.
-const ACCEPT_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Why a step on a snapshot has failed.
 #[derive(Debug, thiserror::Error)]
@@ -153,7 +148,7 @@ impl SnapshotMonitor {
     }
 
     fn is_accepted(&self, id: ResourceId, question: Question) -> bool {
-        let accepted = self.board.wait(ACCEPT_PATIENCE, |board| {
+        let accepted = self.board.wait(Timeout::Thread, |board| {
             let engine = &board.shard_state(id)?.engine;
             (engine.snapshot_accepted == question.asked).then_some(())
         });
@@ -267,13 +262,14 @@ impl SnapshotMonitor {
         });
     }
 
-    /// Runs this node's own `twinadm` for one step, and returns its answer within [`PATIENCE`].
+    /// Runs this node's own `twinadm` for one step, and returns its answer within [`Timeout::Cluster`].
     fn errand(&mut self, resource: &ResourceConfig, step: Step) -> Result<String, StepError> {
-        let end = clock::now().plus(PATIENCE);
+        // Less than LVM gets elsewhere: the resync waits meanwhile, and only the other node has a good copy.
+        let end = Deadline::after(Timeout::Cluster);
         if let Some(late) = &mut self.late {
             // Other steps are tried again later. A resync asks only once for its snapshot, which takes time, too.
             if matches!(step, Step::Take { .. }) && !self.hangs {
-                self.hangs = !late.ends_within(PATIENCE / 2);
+                self.hangs = !late.ends_within(Timeout::Cluster.get() / 2);
             }
             match late.ends_within(Duration::ZERO) {
                 false => return Err(StepError::Busy),
@@ -285,9 +281,9 @@ impl SnapshotMonitor {
         let disks = volumes.map(|it| &it.replica(self.settings.node()).disk);
         let disks = disks.cloned().collect();
         let mut child = worker::start(&self.settings, &Job::ResyncSnapshot { step, disks })?;
-        if !child.ends_within(end.since(clock::now())) {
+        if !child.ends_within(end.left()) {
             self.late = Some(child);
-            return Err(StepError::TimedOut(PATIENCE));
+            return Err(StepError::TimedOut(Timeout::Cluster.get()));
         }
         match worker::answer_of(child)? {
             Response::Done { message, .. } => Ok(message),

@@ -5,14 +5,12 @@
 
 use std::fs::File;
 use std::io;
-use std::time::Duration;
 
 use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Response};
-use replicator::io::clock;
 use replicator::types::{ConnectionState, Role};
 
 use super::record::Pauses;
-use super::{Cause, NotPaused, PAUSE_TIMEOUT, POLL_INTERVAL, Scope, VolumeUse, pause_all};
+use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use crate::daemon::net::dial::words;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
@@ -21,9 +19,7 @@ use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::libvirt::Libvirt;
-
-/// The longest silence of a Secondary that is pausing guests.
-const LINE_TIMEOUT: Duration = Duration::from_secs(3);
+use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait, fixed};
 
 /// Keeps forwarded guests paused until it is dropped, even if others could not be paused.
 pub(crate) struct ForwardedPause<'a> {
@@ -120,7 +116,7 @@ impl<'a> ForwardedPause<'a> {
                     &libvirt,
                     uses,
                     Scope::Forwarded,
-                    PAUSE_TIMEOUT,
+                    fixed::STOP_PAUSE,
                     &mut on_wait,
                 )
             })
@@ -155,9 +151,9 @@ impl<'a> ForwardedPause<'a> {
             .call(self.settings.peer(), &call, Asker::DAEMON)
             .map_err(|report| io::Error::other(report.why))?;
         let wire = self.request.insert(wire);
-        let deadline = clock::now().plus(PAUSE_TIMEOUT + LINE_TIMEOUT);
-        while clock::now() < deadline {
-            match wire.first_answer(LINE_TIMEOUT)? {
+        let deadline = Deadline::after(fixed::STOP_PAUSE + Timeout::Peer);
+        while !deadline.is_over() {
+            match wire.first_answer(Timeout::Peer.get())? {
                 Response::Progress { message } => voice.tell(message),
                 answer => return Ok(answer),
             }
@@ -192,11 +188,8 @@ pub(crate) fn pause_for_peer(
         changed: !pause.holds.is_empty(),
         message: "the guests that need it are paused".to_owned(),
     }))?;
-    while !pause.holds.is_empty()
-        && !answers.is_gone()
-        && board
-            .wait(POLL_INTERVAL, |board| board.stopping.then_some(()))
-            .is_none()
-    {}
+    Wait::new(FOREVER).until(|| {
+        pause.holds.is_empty() || answers.is_gone() || board.read(|board| board.stopping)
+    });
     Ok(())
 }

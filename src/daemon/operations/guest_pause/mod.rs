@@ -14,7 +14,6 @@ use std::time::Duration;
 use std::{fs, io};
 
 use replicator::admin::{Code, ErrorReport};
-use replicator::io::clock;
 
 use self::record::{Pause, Pauses};
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
@@ -28,11 +27,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::risk::Management;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::libvirt::Libvirt;
-
-/// Time for all guests to pause. It leaves most of the unit's `TimeoutStopSec` for the stop itself.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(25);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use twinblk_host::wait::{Deadline, Wait, fixed};
 
 /// Guests that are paused or resumed at the same time. Each takes a thread and a `virsh`.
 pub(crate) const PARALLEL_MAX: usize = 16;
@@ -151,7 +146,7 @@ pub(crate) fn pause_guests(
         &libvirt,
         VolumeUse::all(settings, board),
         scope,
-        PAUSE_TIMEOUT,
+        fixed::STOP_PAUSE,
         on_wait,
     )
 }
@@ -167,17 +162,13 @@ fn pause_all(
     if uses.is_empty() {
         return Ok(None);
     }
-    let deadline = clock::now().plus(timeout);
-    let mut may_wait = || {
-        on_wait();
-        clock::now() < deadline
-    };
+    let deadline = Deadline::after(timeout);
     let failed = |uses: &[VolumeUse], cause| NotPaused {
         resource: uses[0].resource.name.clone(),
         cause,
     };
     let lock = Pauses::of(run_dir)
-        .lock_to_pause(&mut may_wait)
+        .lock_to_pause(Wait::new(deadline).reporting(&mut *on_wait))
         .map_err(|error| failed(&uses, Cause::System(error)))?;
     uses.sort_by_key(|used| used.pid);
     let guests = Vec::from_iter(uses.chunk_by(|one, next| one.pid == next.pid));
@@ -189,13 +180,9 @@ fn pause_all(
                 begin_pause(run_dir.to_owned(), libvirt.clone(), uses.to_vec(), scope)
             }));
         for (uses, result) in batch.iter().zip(results) {
-            may_wait();
-            let result = loop {
-                match result.recv_timeout(POLL_INTERVAL) {
-                    Err(mpsc::RecvTimeoutError::Timeout) if may_wait() => {}
-                    received => break received.unwrap_or(Err(Cause::TimedOut)),
-                }
-            };
+            on_wait();
+            let answer = Wait::new(deadline).reporting(&mut *on_wait).recv(&result);
+            let result = answer.known().unwrap_or(Err(Cause::TimedOut));
             // A guest that has ended meanwhile needs nothing.
             let cause = result.err().filter(|_| shard::is_guest(uses[0].pid));
             failure = failure.or(cause.map(|cause| failed(uses, cause)));

@@ -8,17 +8,15 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use replicator::io::clock;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::POLL_INTERVAL;
-use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::state_file::{Format, Kind, StateFile};
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
+use twinblk_host::wait::Wait;
 
 /// A guest whose disks have to be connected before it runs again. The next version reads this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,18 +90,12 @@ impl Pauses {
     }
 
     /// Waits for resumes that are under way, and prevents others until the file is closed.
-    pub(super) fn lock_to_pause(&self, may_wait: &mut dyn FnMut() -> bool) -> io::Result<File> {
+    pub(super) fn lock_to_pause(&self, wait: Wait<'_>) -> io::Result<File> {
         self.create()?;
         let lock = File::open(&self.0)?;
-        loop {
-            match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-                Ok(()) => return Ok(lock),
-                Err(Errno::WOULDBLOCK) if may_wait() => {
-                    poll_until(&mut [], Some(clock::now().plus(POLL_INTERVAL)))
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
+        let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive);
+        wait.retry(|errno| *errno == Errno::WOULDBLOCK, take)?;
+        Ok(lock)
     }
 
     /// Ends the pause of a process, unless guests are being paused, or `may_run` says no. Returns whether it has ended.
@@ -186,7 +178,9 @@ mod tests {
             )
             .unwrap()
         };
-        let lock = pauses.lock_to_pause(&mut || false).unwrap();
+        let lock = pauses
+            .lock_to_pause(Wait::new(std::time::Duration::ZERO))
+            .unwrap();
         pauses.add(&pause(true)).unwrap();
         // A second restart finds the guest paused.
         pauses.add(&pause(false)).unwrap();

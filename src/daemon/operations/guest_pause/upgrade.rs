@@ -10,30 +10,22 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fs, io};
 
 use replicator::admin::exit;
-use replicator::io::clock;
 use replicator::types::NodeId;
 
 use super::record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
-use crate::daemon::os::polling::poll_until;
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::wait::{fixed, sleep};
 
 /// First argument of the process that stays behind.
 pub(crate) const RESUMER: &str = "--resume-unless-restarted";
 
 /// File in the run directory with the process id of the last rehearsal. Only its resumer may act.
 const LAST_REHEARSAL: &str = "rehearsal";
-
-/// An older daemon decides within 4 s of the start of its rehearsal.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Ends before the daemon gives the rehearsal up, so that its refusal names the cause.
-const PAUSE_TIMEOUT: Duration = Duration::from_millis(3300);
 
 const ATTEMPTS_MAX: usize = 100;
 
@@ -60,7 +52,7 @@ pub(crate) fn pause_for_older(
         &Libvirt::of(config.node(node)),
         uses,
         Scope::Fragile,
-        PAUSE_TIMEOUT,
+        fixed::REHEARSAL_STEP,
         &mut || (),
     )
     .map(drop)
@@ -98,7 +90,7 @@ pub(crate) fn main(arguments: &[OsString]) -> ExitCode {
     let has_stayed =
         || attempt_id(run_dir.as_ref(), control_socket.as_ref()).is_ok_and(|id| id == *attempt);
     for _ in 0..ATTEMPTS_MAX {
-        poll_until(&mut [], Some(clock::now().plus(DECISION_TIMEOUT)));
+        sleep(fixed::REHEARSAL_VERDICT);
         let mut left = pauses.all();
         left.retain(|pause| pauses.end(pause.pid, has_stayed) != Ok(true));
         if left.is_empty() || !has_stayed() {

@@ -5,7 +5,7 @@
 //! last one, and to name the other node in an error. The receiving side is [`crate::daemon::rpc::incoming_calls`].
 //!
 //! Invariant: whatever the other node does, the client gets a final line or its connection ends, and setting up
-//! takes no longer than [`SET_UP_TIMEOUT`].
+//! takes no longer than [`Timeout::Peer`].
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::hook_state::PRE_PROMOTE;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::rpc::{self, Rpc, RpcError, Silence};
-use twinblk_host::wait::{Deadline, Timeout, Unknown, scaled};
+use twinblk_host::wait::{Deadline, Timeout, Unknown};
 
 /// How many requests of clients are passed on at once. Scripts ask one question at a time, and this many remote watchers
 /// are plenty. A line of an answer is held in memory as a whole, so this bounds memory, too.
@@ -46,10 +46,6 @@ const REQUESTS_MAX: usize = 2 * RELAYS_MAX;
 
 /// How many are served at once for other nodes: the peer's, the streams of its migrations, and the third node's clients.
 pub(crate) const SERVED_MAX: usize = REQUESTS_MAX + 2 * RELAYS_MAX;
-
-/// Time until the other node has taken the request, all its addresses together: less than `twinadm`
-/// waits for an answer (5 s).
-const SET_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longest line that is handed on, in bytes: the status of well over a thousand resources. Each forwarded request
 /// holds one line at most, so all of them together take 128 MiB.
@@ -335,7 +331,8 @@ impl PeerClient {
             let why = format!("the drill ends automatically in {left:.1} s");
             return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why));
         }
-        let deadline = clock::now().plus(scaled(SET_UP_TIMEOUT));
+        // For all addresses together. The rest of the round trip is for the answer.
+        let deadline = clock::now().plus(Timeout::Peer.get() * 3 / 4);
         let mut reasons = Vec::new();
         // Prefer the path that carries data. On another one a switch may drop large frames, which a greeting does
         // not show.

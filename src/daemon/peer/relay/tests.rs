@@ -262,7 +262,7 @@ fn a_node_that_is_stopped_or_another_program_is_given_up() {
 fn who_may_change_things_comes_from_a_privileged_port_if_that_can_be() {
     let port_of = |privileged| {
         let (listener, address) = listener();
-        let deadline = clock::now().plus(SET_UP_TIMEOUT);
+        let deadline = clock::now().plus(Timeout::Peer.get());
         let own = SocketAddr::from((Ipv4Addr::LOCALHOST, 7));
         let _stream = dial(Some(own), address, privileged, deadline).unwrap();
         listener.accept().unwrap().1.port()

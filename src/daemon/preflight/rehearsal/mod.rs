@@ -5,7 +5,6 @@
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::path::Path;
-use std::time::Duration;
 use std::{fs, io};
 
 use replicator::admin::{ErrorId, ErrorReport};
@@ -29,9 +28,6 @@ const PREDECESSOR: &str = "TWINBLK_PREDECESSOR";
 
 /// The same for versions up to 0.3.0, which pass and read only the numbers of the ports.
 const HELD_PORTS: &str = "TWINBLK_HELD_PORTS";
-
-/// How long to retry an address: another rehearsal may have it for a moment.
-const BIND_PATIENCE: Duration = Duration::from_millis(100);
 
 /// What a rehearsal needs to know of the daemon that runs.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -277,7 +273,7 @@ fn try_bind(
     mut bind: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let is_held = held.is_none_or(|held| held.iter().any(|it| binding::overlap(*it, address)));
-    prepare::patiently(BIND_PATIENCE, || match bind() {
+    prepare::patiently(fixed::REHEARSAL_BIND, || match bind() {
         Err(error) if is_held && error.kind() == io::ErrorKind::AddrInUse => Ok(()),
         result => result,
     })

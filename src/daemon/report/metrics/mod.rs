@@ -21,11 +21,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags};
 use replicator::admin::{Status, StatusReport};
 use replicator::io::clock;
+use twinblk_host::wait::Timeout;
 
 use crate::daemon::net::accept::{ACCEPT_PAUSE, ConnectionPermit};
 use crate::daemon::os::mailbox::Mailbox;
@@ -36,8 +36,6 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 const CONNECTIONS_MAX: usize = 16;
 /// Longest request head in bytes. A browser also sends its cookies for other ports of this host.
 const HEAD_LEN_MAX: usize = 16 << 10;
-/// Time limit for the request, and for taking the answer.
-const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Provides the data for the answers.
 pub(crate) trait Source: Send + Sync + 'static {
@@ -133,7 +131,7 @@ fn accept_until_told(listener: &TcpListener, stop: &Mailbox<()>, source: &Arc<dy
 
 fn serve(mut stream: TcpStream, source: &dyn Source) -> io::Result<()> {
     stream.set_nonblocking(false)?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(Timeout::Brief.get()))?;
     let head = read_head(&mut stream)?;
     let answer = answer(&head, source);
     stream.write_all(answer.head().as_bytes())?;
@@ -145,7 +143,7 @@ fn serve(mut stream: TcpStream, source: &dyn Source) -> io::Result<()> {
 
 /// Reads the request up to its empty line, or up to `HEAD_LEN_MAX`.
 fn read_head(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let deadline = replicator::io::clock::now().plus(PATIENCE);
+    let deadline = replicator::io::clock::now().plus(Timeout::Brief.get());
     let mut head = Vec::new();
     let mut buffer = [0; 2048];
     while head.len() < HEAD_LEN_MAX && !head.windows(4).any(|four| four == b"\r\n\r\n") {

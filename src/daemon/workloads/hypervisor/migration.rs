@@ -6,7 +6,7 @@ mod record;
 pub(crate) mod sockets;
 mod watch;
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 use std::time::Duration;
 
 use replicator::admin::ResyncStatus;
@@ -21,7 +21,7 @@ use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use twinblk_control::guests::{DomainState, Fault, PauseReason};
 use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, LibvirtError, MigrationProgress, Pending};
 use twinblk_host::qemu_disks::QemuMonitor;
-use twinblk_host::wait::{Deadline, Timeout, detached};
+use twinblk_host::wait::{Deadline, Timeout, Wait, detached};
 
 /// How often libvirt is asked how far it is.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ impl LiveMigration {
 
     /// Waits until libvirt has confirmed the migration or virsh has ended, at most `timeout`. Returns whether it has.
     pub(crate) fn ends_within(&mut self, timeout: Duration) -> bool {
-        let deadline = clock::now().plus(timeout);
+        let deadline = Deadline::after(timeout);
         loop {
             let has_ended = self.call.ends_within(RECORD_INTERVAL);
             self.is_confirmed = self.is_confirmed || self.record.is_confirmed();
@@ -101,7 +101,7 @@ impl LiveMigration {
                 self.watch.note(clock::now(), report);
             }
             let is_over = has_ended || self.is_confirmed;
-            if is_over || clock::now() >= deadline {
+            if is_over || deadline.is_over() {
                 return is_over;
             }
         }
@@ -191,7 +191,7 @@ fn keep_asking(domain: Domain) -> Result<(Sender<()>, Receiver<Report>), Fault> 
     let (tell, reports) = sync_channel(1);
     let ask = move || {
         let (mut pause, mut state) = (ASK_EVERY, None);
-        while is_wanted.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        while Wait::new(pause).recv(&is_wanted).is_timeout() {
             let began = clock::now();
             let report = report_on(&domain);
             let has_changed = core::mem::replace(&mut state, report.state) != report.state;

@@ -20,6 +20,7 @@ use crate::daemon::workloads::backend::Answer;
 use twinblk_control::guests::condition::DomainStatus;
 use twinblk_control::guests::{DomainState, PauseReason};
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::wait::Wait;
 
 /// Time for `virsh event` to begin to wait, which usually takes some hundredths of a second. In case it took longer,
 /// libvirt is asked a second time soon after the first one.
@@ -127,10 +128,11 @@ impl Overview {
 
     /// Whether the thread has to end, now or within this time.
     fn stops_within(&self, time: Duration) -> bool {
-        let goes_on = |state: &mut State| !state.stopped;
-        let waited = self.stopping.wait_timeout_while(self.lock(), time, goes_on);
-        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        state.stopped
+        Wait::new(time)
+            .watch(&self.state, &self.stopping, |state| {
+                state.stopped.then_some(())
+            })
+            .is_known()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use nbd_frontend::ClientCommand;
 use replicator::types::Histogram;
+use twinblk_host::wait::Timeout;
 
 use super::load::{Job, Kind, Measured};
 use crate::client::nbd::Nbd;
@@ -14,10 +15,6 @@ use crate::context::clock::now;
 
 /// Size of the region at the beginning of the volume that is read, kept in memory and written again.
 pub(crate) const REGION_LEN: u64 = 64 << 20;
-
-/// How long the server may stay silent: after that it is gone, or holds writes for longer than a measurement
-/// can wait.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// The only NBD client of a volume, with a copy of the region at its beginning.
 pub(crate) struct Export {
@@ -45,7 +42,7 @@ impl Export {
 
     /// Like [`Self::open`], with a region of at most `len_max` bytes.
     pub(crate) fn open_first(socket: &Path, name: &str, len_max: u64) -> io::Result<Self> {
-        let mut nbd = Nbd::connect(socket, name, SILENCE_MAX)?;
+        let mut nbd = Nbd::connect(socket, name, Timeout::Commit + Timeout::Thread)?;
         let len = usize::try_from(nbd.size().min(len_max)).map_err(io::Error::other)?;
         let mut region = vec![0; len];
         nbd.read_at(0, &mut region)?;

@@ -20,11 +20,11 @@ use crate::client::bench::export::{Export, REGION_LEN};
 use crate::client::bench::load::{Job, Kind, Measured, Target};
 use crate::client::bench::{bottleneck, export_of, reserve};
 use crate::client::orders::{missing, only_resource, put_plan, snapshot, status_report};
-use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure};
 use crate::{cli, client};
 use replicator::admin::text::size;
 use twinblk_host::rpc;
+use twinblk_host::wait::{Timeout, Wait};
 
 /// The cases measured on each [`Leg`], at the same places in the same order.
 const JOBS: [Job; 7] = [
@@ -60,9 +60,6 @@ impl Leg {
         }
     }
 }
-
-/// How long the peer may take to be in sync again: only what was written meanwhile is copied.
-const RETURN_MAX: Duration = Duration::from_secs(60);
 
 /// How long the link to the peer is measured.
 const LINK_TIME: Duration = Duration::from_secs(2);
@@ -214,14 +211,14 @@ fn case(leg: Leg, job: &Job, measured: &Measured) -> Case {
 }
 
 fn await_peer(context: &Context, name: &str) -> Result<(), ErrorReport> {
-    let deadline = Deadline::after(Some(RETURN_MAX));
+    let mut wait = Wait::new(Timeout::Change);
     loop {
         let status = snapshot(context, Some(name))?;
         let resource = only_resource(&status)?;
         match check(resource, &status.node) {
             Ok(_) => return Ok(()),
-            Err(report) if deadline.is_over() => return Err(report),
-            Err(_) => pause(POLL),
+            Err(report) if wait.pause().is_err() => return Err(report),
+            Err(_) => {}
         }
     }
 }

@@ -15,15 +15,12 @@ use serde::Serialize;
 
 use crate::client::drill::shortest_drill;
 use crate::client::orders::put_plan;
-use crate::context::clock::{Deadline, POLL, now, pause};
+use crate::context::clock::now;
 use crate::context::{Context, Failure, Output};
 use crate::render::what_if::what_if_text;
 use crate::{cli, client};
 use twinblk_host::rpc;
-
-/// How long the replicas may take to be equal again, unless `--timeout` is given. After that they are reported as not
-/// equal.
-const RESYNC_PATIENCE: Duration = Duration::from_secs(60);
+use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
 /// Entries of the history that are read for each resource: a drill makes about ten.
 const DECISIONS: u32 = 50;
@@ -74,9 +71,9 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
         time_ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
     };
     context.tell(&client::send(context, Some(node), rpc::verb(verb))?.message);
-    pause(DRILL_DELAY + time);
+    sleep(DRILL_DELAY + time);
     let over = now();
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(RESYNC_PATIENCE)));
+    let deadline = Deadline::after(context.timeout.unwrap_or(Timeout::Change.get()));
     let in_sync = wait_until_equal(&left, &outlook, over, deadline);
     let after = guests::wait_until_settled(&nodes, &before, deadline);
     let mut told = Vec::new();
@@ -164,6 +161,7 @@ fn wait_until_equal(
     deadline: Deadline,
 ) -> Vec<(String, Option<Duration>)> {
     let mut in_sync: Vec<(String, Option<Duration>)> = Vec::new();
+    let mut wait = Wait::new(deadline);
     loop {
         // The remaining node cannot be reached yet if this machine is the one that was cut off.
         if let Ok(status) = client::query(left, rpc::status(None)) {
@@ -178,10 +176,9 @@ fn wait_until_equal(
                 }
             }
         }
-        if in_sync.len() >= outlook.resources.len() || deadline.is_over() {
+        if in_sync.len() >= outlook.resources.len() || wait.pause().is_err() {
             return in_sync;
         }
-        pause(POLL);
     }
 }
 

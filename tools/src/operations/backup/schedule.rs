@@ -14,10 +14,10 @@ use twinblk_control::policy::operations::stall::STALL_TIMEOUT;
 use twinblk_host::config::{Configuration, parse_zone};
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
+use twinblk_host::wait::Deadline;
 
 use super::error::{Result, writing};
 use crate::client::orders::{self, put_plan};
-use crate::context::clock::Deadline;
 use crate::context::{Context, Failure};
 use crate::operations::task::with_preamble;
 use crate::{cli, client};
@@ -32,7 +32,7 @@ pub(crate) fn run_due(
     let arguments = arguments_of(plan);
     let run = || -> std::result::Result<bool, Failure> {
         let context = &super::here(context, "backup")?;
-        let deadline = Deadline::after(Some(STALL_TIMEOUT));
+        let deadline = Deadline::after(STALL_TIMEOUT);
         let _mounted = hold_mount(&plan.mount_point)?;
         // The daemon has started other backups meanwhile. They must not all begin at once when their server returns.
         if deadline.is_over() {

@@ -1,8 +1,6 @@
 //! `reexec`: lets the daemon restart its program in place, and waits until it serves again, and checks that every
 //! resource and guest has stayed.
 
-use std::time::Duration;
-
 use replicator::admin::{
     Code, ErrorId, ErrorReport, ResourceStatus, Status, Verb, VersionInfo, exit,
 };
@@ -13,16 +11,10 @@ use super::disruption::{Disruption, are_guests_known, still_paused};
 use super::rolling::on;
 use crate::client;
 use crate::client::orders::{put_plan, snapshot};
-use crate::context::clock::{Deadline, POLL, now, pause};
+use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure, Output};
 use twinblk_host::rpc;
-
-/// How long a restart may take. By then the peer has taken over what the daemon does not serve: it waits for 45 s of
-/// silence, and for 30 s more while the new daemon opens its disks.
-const START_WAIT: Duration = Duration::from_secs(90);
-
-/// The longest pause between two requests for the status.
-const POLL_MAX: Duration = Duration::from_secs(1);
+use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 /// Restarts the daemon and waits.
 ///
@@ -63,7 +55,12 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     client::query(context, rpc::verb(Verb::Reexec))?;
     // Only now: with large guests the daemon prepares for a minute, while it still serves.
     let begun = now();
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(START_WAIT)));
+    // By then the peer has taken over: it waits for 45 s of silence, and for 30 s more while disks are opened.
+    let deadline = Deadline::after(
+        context
+            .timeout
+            .unwrap_or(Timeout::Change + Timeout::Cluster),
+    );
     let VersionInfo {
         program,
         version,
@@ -178,19 +175,19 @@ fn wait_for_the_next(
     before: &VersionInfo,
     deadline: Deadline,
 ) -> Result<VersionInfo, ErrorReport> {
+    let mut wait = Wait::new(deadline);
     loop {
         let failure = match client::query_within(context, POLL, rpc::version()) {
             Ok(after) if is_next(before, &after) => return Ok(after),
             Ok(_) => None,
             Err(error) => Some(ErrorReport::from(error)),
         };
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             let what = format!("{} is not back on {}", before.program, before.node);
             let why = failure.map_or("it has not ended yet".to_owned(), |it| it.why);
             let report = ErrorReport::new(ErrorId::DaemonGone, what, why);
             return Err(report.next("read its log, and start it if it is not running"));
         }
-        pause(POLL);
     }
 }
 
@@ -202,19 +199,18 @@ fn wait_until_served(
     deadline: Deadline,
 ) -> Result<Status, ErrorReport> {
     let served = &served_by(before);
+    // The status of hundreds of resources takes processor time that the start needs.
+    let mut wait = Wait::new(deadline).slow();
     loop {
-        let asked = now();
         let status = client::query_within(context, POLL, rpc::status(None)).ok();
         let missing = (status.as_ref()).map_or_else(|| served.clone(), |it| unserved(it, served));
         if let Some(status) = status.filter(|it| missing.is_empty() && are_guests_known(before, it))
         {
             return Ok(status);
         }
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             return Err(not_served(&missing));
         }
-        // The status of hundreds of resources takes processor time that the start needs.
-        pause(asked.elapsed().saturating_mul(2).clamp(POLL, POLL_MAX));
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use replicator::admin::{
     ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION, Verb,
@@ -11,6 +10,7 @@ use replicator::types::GuestPhase;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Source, with_snapshots};
 use twinblk_host::config::MigrationConfig;
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::checkpoint::{Checkpoint, Direction, KEY};
 use super::domain::Domain;
@@ -21,19 +21,15 @@ use super::survey::Hosts;
 use super::switchover::Transfer;
 use crate::cli::selector::Selector;
 use crate::cli::{Pool, Selected};
-use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
+use crate::client::nbd::Nbd;
 use crate::client::orders::snapshot;
 use crate::client::wait::{Goal, wait};
-use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure};
 use crate::operations::config::apply::{self, apply_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::{self, NewResource, NewVolume};
 use crate::operations::replica::create_md::failed;
 use crate::operations::task::Task;
-
-/// How long the daemons may take to follow a new table, or its removal.
-const TABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A flag, and the refusals that it can avoid.
 type Advice = (&'static str, &'static [ErrorId]);
@@ -296,8 +292,9 @@ impl<'a> Executor<'a> {
         let volumes = status.resources.iter().flat_map(|it| &it.volumes);
         // On a Primary, only a volume that has not joined yet has no size.
         let joined = volumes.filter_map(|volume| volume.size_bytes.map(|_| volume.volume));
-        let is_blank =
-            |volume| Nbd::connect(&socket, &format!("{name}/{volume}"), REPLY_TIMEOUT)?.is_blank();
+        let is_blank = |volume| {
+            Nbd::connect(&socket, &format!("{name}/{volume}"), Timeout::Storage.get())?.is_blank()
+        };
         if !are_blank(joined, is_blank).map_err(|error| failed(&socket, &error))? {
             self.task.clear_data(KEY)?;
             return Err(Refusal::NameTaken(name.clone()).report(self.facts.domain.name()));
@@ -377,7 +374,7 @@ impl<'a> Executor<'a> {
             ..self.hosts.context.clone()
         };
         let resource = &self.checkpoint.resource;
-        let deadline = Deadline::after(there.timeout.or(Some(TABLE_TIMEOUT)));
+        let mut wait = Wait::new(there.timeout.unwrap_or(Timeout::Change.get()));
         loop {
             let guest = snapshot(&there, Some(resource))?
                 .resources
@@ -386,7 +383,7 @@ impl<'a> Executor<'a> {
             if is_wanted(guest.as_ref())? {
                 return Ok(());
             }
-            if deadline.is_over() {
+            if wait.pause().is_err() {
                 let what =
                     format!("{node} has not followed the change of [resource.{resource}.guest]");
                 let why = guest.map_or("it knows no guest".to_owned(), |it| {
@@ -395,7 +392,6 @@ impl<'a> Executor<'a> {
                 });
                 return Err(ErrorReport::new(ErrorId::TimedOut, what, why));
             }
-            pause(POLL);
         }
     }
 }

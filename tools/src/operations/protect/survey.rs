@@ -15,6 +15,7 @@ use twinblk_host::libvirt::Libvirt;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{self, Volume};
 use twinblk_host::rpc::{self, Done};
+use twinblk_host::wait::Timeout;
 
 use super::checkpoint::Direction;
 use super::domain::Domain;
@@ -22,7 +23,7 @@ use super::image::Image;
 use super::intake::further_disks;
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
 use crate::cli::{Protect, Release};
-use crate::client::nbd::{self, Nbd};
+use crate::client::nbd::Nbd;
 use crate::client::orders::snapshot;
 use crate::client::{self, local};
 use crate::context::{Context, Failure};
@@ -186,7 +187,7 @@ impl<'a> Hosts<'a> {
             let export = Nbd::connect(
                 facts.socket(name).as_ref(),
                 &format!("{name}/{volume}"),
-                nbd::REPLY_TIMEOUT,
+                Timeout::Storage.get(),
             );
             export.and_then(|mut it| it.is_blank()).unwrap_or(false)
         };

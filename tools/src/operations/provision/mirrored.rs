@@ -4,8 +4,6 @@
 //! Invariant: what is written into the files about existing volumes comes from the view. A file that puts a volume
 //! elsewhere keeps its replica from being attached.
 
-use std::time::Duration;
-
 use replicator::admin::{
     Allocation, DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse, exit,
 };
@@ -15,19 +13,16 @@ use replicator::types::{
 };
 use serde_json::json;
 use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
+use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, wait};
 
 use super::{at, order_disks};
 use crate::cli::selector::Selector;
 use crate::client;
 use crate::client::orders::snapshot;
-use crate::context::clock::{Deadline, POLL, pause};
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
-
-/// How long the Secondary may take to hear of the Primary's view, which every beacon repeats.
-const AGREE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// In the record: the number of the volume, from the first change of the files on. A failure then leaves work to resume.
 pub(crate) const VOLUME_KEY: &str = "volume";
@@ -121,14 +116,14 @@ impl Mirrored {
 
     /// Like [`Self::agreed`], once no growth is under way: that of an interrupted command goes on in the daemons.
     fn at_rest(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
-        let deadline = Deadline::after(Some(context.timeout.unwrap_or(wait::fixed::REQUEST_MAX)));
+        let mut wait = Wait::new(context.timeout.unwrap_or(wait::fixed::REQUEST_MAX));
         let mut is_told = false;
         loop {
             let uses = self.agreed(context)?;
             if uses.iter().all(|it| !it.is_resizing) {
                 return Ok(uses);
             }
-            if deadline.is_over() {
+            if wait.pause().is_err() {
                 return Err(self.under_way());
             }
             if !std::mem::replace(&mut is_told, true) {
@@ -137,7 +132,6 @@ impl Mirrored {
                     "waiting for the growth of {name} that is under way"
                 ));
             }
-            pause(POLL);
         }
     }
 
@@ -152,19 +146,18 @@ impl Mirrored {
     /// What both nodes say once they know the same size.
     fn agreed(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
         let of = |node: &str| self.use_of(context, node, VolumeId(0), false);
-        let (deadline, [a, b]) = (Deadline::after(Some(AGREE_TIMEOUT)), self.nodes());
+        let (mut wait, [a, b]) = (Wait::new(Timeout::Disk), self.nodes());
         loop {
             let uses = [of(a)?, of(b)?];
             let [here, there] = uses.each_ref().map(|it| it.recorded_blocks);
             if here.is_some() && here == there {
                 return Ok(uses);
             }
-            if deadline.is_over() {
+            if wait.pause().is_err() {
                 let why = "the nodes do not know the same size of it yet";
                 let report = self.refuse(ErrorId::TimedOut, why);
                 return Err(report.next(format!("twinadm status {}", self.name())));
             }
-            pause(POLL);
         }
     }
 

@@ -1,25 +1,21 @@
 //! The nodes of the cluster, and how a [`Probe`] reaches either host.
 
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use replicator::admin::{Code, ErrorId, ErrorReport, Status, StatusReport};
 use replicator::types::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 
 use super::probe::{self, Probe};
 use crate::client::orders::status_report;
-use crate::context::clock::{Deadline, POLL};
 use crate::context::{Context, Failure, Output};
 use crate::operations::provision::answering;
 
-/// For a probe that only reads a few files, or runs a few programs.
-pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(45);
-
-/// How often a wait for a probe checks that its host is still there, and how long that may be silent.
+/// How often a wait for a probe checks that its host is still there.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
-const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Debug)]
 pub(super) struct Hosts {
@@ -98,7 +94,7 @@ impl Hosts {
 
     /// A short probe, which Ctrl-C does not end.
     pub(super) fn ask<T: DeserializeOwned>(&self, node: &str, probe: Probe) -> Result<T, Failure> {
-        self.ask_while(node, probe, SHORT_TIMEOUT, || Ok(()))
+        self.ask_while(node, probe, Timeout::Change.get(), || Ok(()))
     }
 
     /// Has `node` answer a probe. A wait for the peer ends when `check_in` fails.
@@ -128,21 +124,23 @@ impl Hosts {
         std::thread::Builder::new()
             .name("probe".to_owned())
             .spawn(move || sender.send(probe::send(&there, &probe, timeout)).ok())?;
-        let mut next_look = Deadline::after(Some(LOOK_INTERVAL));
-        let mut lost = Deadline::after(Some(SILENCE_MAX));
-        while !lost.is_over() {
-            match answer.recv_timeout(POLL) {
-                Ok(answer) => return Ok(answer?),
-                Err(RecvTimeoutError::Timeout) => check_in()?,
-                Err(RecvTimeoutError::Disconnected) => break,
-            }
+        let (mut next_look, mut lost) = (
+            Deadline::after(LOOK_INTERVAL),
+            Deadline::after(Timeout::Cluster),
+        );
+        let wait = Wait::new(FOREVER).unless(|| {
             if next_look.is_over() {
                 if !self.is_peer_silent() {
-                    lost = Deadline::after(Some(SILENCE_MAX));
+                    lost = Deadline::after(Timeout::Cluster);
                 }
-                next_look = Deadline::after(Some(LOOK_INTERVAL));
+                next_look = Deadline::after(LOOK_INTERVAL);
             }
+            lost.is_over() || check_in().is_err()
+        });
+        if let Some(answer) = wait.recv(&answer).known() {
+            return Ok(answer?);
         }
+        check_in()?;
         let what = format!("{} does not answer", self.peer);
         let why = "its heartbeats have stopped";
         Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why).into())

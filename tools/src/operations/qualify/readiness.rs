@@ -2,13 +2,12 @@
 
 use replicator::admin::{ErrorId, ErrorReport, Severity};
 use serde::{Deserialize, Serialize};
+use twinblk_host::wait::{Deadline, Timeout};
 
-use super::hosts::SHORT_TIMEOUT;
 use super::outcome::Check;
 use super::probe::Probe;
 use super::run::{Run, failed};
 use super::{child, scratch};
-use crate::context::clock::Deadline;
 use crate::context::{Context, Failure};
 
 /// The checks of `doctor` whose warnings mean that a failover would not work, or could lose writes.
@@ -64,7 +63,7 @@ pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<
 }
 
 pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
-    let (words, deadline) = (["doctor"], Deadline::after(Some(2 * SHORT_TIMEOUT)));
+    let (words, deadline) = (["doctor"], Deadline::after(2 * Timeout::Change.get()));
     let check_in = || match deadline.is_over() {
         true => {
             let why = "LVM or libvirt may hang";

@@ -124,7 +124,8 @@ impl<'a> Run<'a> {
 
     /// Sleeps, until Ctrl-C at most.
     pub(super) fn pause(&self, time: Duration) -> Result<(), Failure> {
-        self.poll(time, || None::<()>).map(drop)
+        Wait::new(time).until(|| self.check_in().is_err());
+        self.check_in()
     }
 
     /// Calls `check` until it has a result, or `timeout` is over. Fails after Ctrl-C.

@@ -18,10 +18,10 @@ use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use twinblk_host::config::Config;
+use twinblk_host::wait::Timeout;
 use twinblk_host::{files, lvm};
 
 use super::guest;
-use super::hosts::SHORT_TIMEOUT;
 use super::probe::{self, misunderstood, to_value};
 use crate::client::local::data_node;
 use crate::context::{Context, Failure};
@@ -344,7 +344,7 @@ pub(super) fn state_directory(context: &Context) -> Result<&'static Path, Failur
         node: None,
         ..context.clone()
     };
-    let answer = probe::send(&here, &probe::Probe::StateDirectory, SHORT_TIMEOUT)?;
+    let answer = probe::send(&here, &probe::Probe::StateDirectory, Timeout::Change.get())?;
     let path: PathBuf = serde_json::from_value(answer).map_err(|error| misunderstood(&error))?;
     Ok(STATE_DIRECTORY.get_or_init(|| path))
 }

@@ -1,22 +1,18 @@
 //! The sole use of a resource.
 
 use std::path::Path;
-use std::time::Duration;
 
 use replicator::admin::{
     Command, ContentOrigin, ErrorId, ErrorReport, SnapshotReport, SnapshotStep, Verb,
 };
 use twinblk_host::rpc;
 use twinblk_host::snapshot::marker::{SECTOR_LEN, has_marker};
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::{ask, show};
-use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
+use crate::client::nbd::Nbd;
 use crate::client::{self, Conversation};
 use crate::context::Context;
-use crate::context::clock::{Deadline, pause};
-
-/// How long to wait for the daemon to end a reservation.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// While this value lives, the resource's guest stays off, and no other process can use it.
 pub(crate) struct Reservation {
@@ -68,8 +64,12 @@ impl Reservation {
 
     pub(crate) fn open(&self, volume: u16) -> Result<Nbd, ErrorReport> {
         let export = format!("{}/{volume}", self.resource);
-        Nbd::connect(Path::new(&self.report.nbd_socket), &export, REPLY_TIMEOUT)
-            .map_err(|it| self.failed(it))
+        Nbd::connect(
+            Path::new(&self.report.nbd_socket),
+            &export,
+            Timeout::Storage.get(),
+        )
+        .map_err(|it| self.failed(it))
     }
 
     /// Opens a volume once all earlier writes are durable on both replicas. The sync comes second, since it also proves
@@ -104,10 +104,7 @@ impl Drop for Reservation {
     /// Waits for the end of the reservation, since the next command may start the guest.
     fn drop(&mut self) {
         self.connection = None;
-        let deadline = Deadline::after(Some(RELEASE_TIMEOUT));
         let is_own = |it: SnapshotReport| it.writer.is_some() && it.writer == self.report.writer;
-        while !deadline.is_over() && show(&self.context, &self.resource).is_ok_and(is_own) {
-            pause(Duration::from_millis(20));
-        }
+        Wait::new(Timeout::Thread).until(|| !show(&self.context, &self.resource).is_ok_and(is_own));
     }
 }

@@ -12,7 +12,7 @@ use twinblk_host::wait::{Timeout, Wait};
 use super::compare::{Chunks, NodeVolume, Remote, each_chunk};
 use super::source::{open_copy, unreadable};
 use super::{Listing, Nodes, command, show};
-use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
+use crate::client::nbd::Nbd;
 use crate::client::orders;
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
@@ -170,7 +170,7 @@ pub(super) fn check_live_volumes(
     let (socket, mut buffer) = (show(context, resource)?.nbd_socket, vec![0; CHUNK_LEN]);
     for own in &info.volumes {
         let export = format!("{resource}/{}", own.volume);
-        let mut nbd = match Nbd::connect(Path::new(&socket), &export, REPLY_TIMEOUT) {
+        let mut nbd = match Nbd::connect(Path::new(&socket), &export, Timeout::Storage.get()) {
             Ok(nbd) => nbd,
             // A mapped volume admits no second client, and its last replica needs a backup most.
             Err(error) => {

@@ -12,10 +12,10 @@ mod next_start;
 mod service;
 mod storage;
 
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, thread};
 
 use replicator::admin::{ErrorId, Problem, Severity};
 
@@ -36,6 +36,7 @@ use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::replicas::is_lost;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{TimingProfile, WatchdogMode};
+use twinblk_host::wait::sleep;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -98,7 +99,7 @@ impl Monitor for SelfCheck {
         let known = self.board.read(|board| board.self_check.clone());
         let mut found = self.check();
         if found.iter().any(|it| !known.contains(it)) {
-            thread::park_timeout(RECHECK_DELAY);
+            sleep(RECHECK_DELAY);
             let again = self.check();
             found.retain(|it| again.contains(it));
         }

@@ -21,8 +21,7 @@ use twinblk_control::guests::definition::needs::Need;
 use twinblk_control::policy::readiness::guest::{Fact, Lack, Supply};
 use twinblk_host::mounts;
 use twinblk_host::overlay;
-
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// The magic numbers of NFS, CIFS, SMB2, CephFS, GFS2, and OCFS2.
 const SHARED_FILESYSTEMS: [u32; 6] = [
@@ -49,7 +48,7 @@ pub(super) fn facts(needs: &[Need], qemu_uid: u32) -> impl Iterator<Item = Fact>
         let (supply, implied) = match need {
             Need::File { path, .. } | Need::Directory(path) | Need::Path(path) => {
                 let (need, place) = (need.clone(), path.clone());
-                let answer = unless_hung(path, REPLY_TIMEOUT, move || {
+                let answer = unless_hung(path, Timeout::Thread.get(), move || {
                     look(&need, Path::new(&place), qemu_uid)
                 });
                 answer.unwrap_or((Supply::Lacking(Lack::Silent), None))
@@ -90,7 +89,7 @@ fn unless_hung<T: Send + 'static>(
         hung().remove(&own);
     };
     spawn_named("guest-files", WAITER_STACK_LEN, run).ok()?;
-    receiver.recv_timeout(timeout).ok().or_else(|| {
+    Wait::new(timeout).recv(&receiver).known().or_else(|| {
         // Under the lock, so that a thread that ends now leaves no entry behind.
         let mut hung = hung();
         let late = receiver.try_recv().ok();
@@ -201,7 +200,7 @@ fn closed_directory(file: &Path, uid: u32) -> Option<String> {
 /// Length and checksum by which the hosts compare a regular file.
 pub(crate) fn fingerprint(path: &str) -> Option<(u64, u32)> {
     let own = path.to_owned();
-    unless_hung(path, REPLY_TIMEOUT, move || {
+    unless_hung(path, Timeout::Thread.get(), move || {
         let len = fs::metadata(&own).ok().filter(fs::Metadata::is_file)?.len();
         let (file, sample_len) = (File::open(own).ok()?, len.min(SAMPLE_LEN.into()));
         let (mut sample, mut sum) = (vec![0; sample_len.try_into().ok()?], 0);

@@ -10,11 +10,10 @@ use replicator::types::Instant;
 
 use twinblk_control::guests::{DomainState, PauseReason};
 use twinblk_host::libvirt::MigrationProgress as Progress;
+use twinblk_host::wait::{Timeout, scaled};
 
-/// Time for a host to allocate or free a guest's memory: a fixed part, and one for each GiB. Without huge pages the
-/// kernel needs up to a third of the latter on an idle host.
-const MEMORY_TIMEOUT: Duration = Duration::from_secs(120);
-const MEMORY_TIMEOUT_PER_GIB: Duration = Duration::from_secs(1);
+/// Time to allocate or free a GiB. Without huge pages the kernel needs up to a third of it on an idle host.
+const TIME_PER_GIB: Duration = Duration::from_secs(1);
 
 /// Longest time in which nothing is sent, after the first byte. The guest may be paused meanwhile.
 const STALL_MAX: Duration = Duration::from_secs(20);
@@ -30,7 +29,7 @@ const PASSES_MAX: u64 = 30;
 /// The longest time that a host may take to allocate or free this much memory.
 pub(crate) fn memory_timeout(memory_bytes: Option<u64>) -> Duration {
     let gib = u32::try_from(memory_bytes.unwrap_or(0) >> 30).unwrap_or(u32::MAX);
-    MEMORY_TIMEOUT + MEMORY_TIMEOUT_PER_GIB * gib
+    scaled(TIME_PER_GIB * gib) + Timeout::Storage
 }
 
 /// libvirt's answer about the progress.
@@ -132,14 +131,14 @@ impl Watch {
         let still = self.answered_at.since(self.moved_at);
         let silence = now.since(self.answered_at);
         // QEMU answers nothing while it prepares a large memory for dirty logging, which harms no guest that runs.
-        let silence_max = match now.since(self.ran_at) < SILENCE_MAX || self.is_paused() {
+        let silence_max = match now.since(self.ran_at) < scaled(SILENCE_MAX) || self.is_paused() {
             true => self.memory_timeout,
-            false => SILENCE_MAX,
+            false => scaled(SILENCE_MAX),
         };
         match self.last {
             _ if silence >= silence_max => Err(Stuck::Silent(silence)),
             None if still >= self.memory_timeout => Err(Stuck::NotBegun(still)),
-            Some(_) if still >= STALL_MAX => Err(Stuck::Stalled(still)),
+            Some(_) if still >= scaled(STALL_MAX) => Err(Stuck::Stalled(still)),
             Some(last) if last.sent / PASSES_MAX > last.memory => {
                 Err(Stuck::Diverging { sent: last.sent })
             }

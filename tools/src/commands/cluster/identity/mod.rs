@@ -19,13 +19,14 @@ use twinblk_host::identity::joining::{
 };
 use twinblk_host::identity::token::{NAME_LEN_MAX, TOKEN_LEN_MAX, Token};
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
+use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{input_file, rpc};
 
 use crate::cli;
 use crate::client::keys::{keys_report, new_keys, no_randomness, random_bytes};
 use crate::client::orders::put_plan;
 use crate::client::{self, local};
-use crate::context::clock::{Deadline, POLL, pause, unix_millis};
+use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output, exit_of};
 
 mod addresses;
@@ -37,9 +38,6 @@ mod service;
 
 pub(crate) use self::container::container;
 pub(crate) use self::rotation::{finish, rotate};
-
-/// How long `join` waits for the issuer's daemon if `--timeout` is not given.
-const ISSUER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// This node and its configuration, as `init` and `join` need them.
 struct Place {
@@ -333,13 +331,8 @@ fn until_reachable<T>(
     context: &Context,
     call: impl Fn() -> Result<T, JoinError>,
 ) -> Result<T, JoinError> {
-    let deadline = Deadline::after(Some(context.timeout.unwrap_or(ISSUER_PATIENCE)));
-    loop {
-        match call() {
-            Err(JoinError::Unreachable(_)) if !deadline.is_over() => pause(POLL),
-            result => return result,
-        }
-    }
+    let wait = Wait::new(context.timeout.unwrap_or(Timeout::Thread.get()));
+    wait.retry(|error| matches!(error, JoinError::Unreachable(_)), call)
 }
 
 /// Has the issuer of `token` certify a new key of this node, and writes the keys to `state_dir`.

@@ -1,6 +1,6 @@
 //! Asks the daemon repeatedly, in a thread of its own: a daemon that hangs must not block the keyboard.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
 use replicator::admin::{ErrorReport, HistoryReport, Status, Verb};
@@ -11,6 +11,7 @@ use crate::client::{self, ask_status_within};
 use crate::context::Context;
 use crate::context::clock::now;
 use twinblk_host::rpc;
+use twinblk_host::wait::{Unknown, Wait};
 
 /// How often it is asked.
 const EVERY: Duration = Duration::from_secs(1);
@@ -51,11 +52,14 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
         {
             return;
         }
-        match chosen.recv_timeout(due.saturating_duration_since(now())) {
+        match Wait::new(due.saturating_duration_since(now()))
+            .recv(chosen)
+            .result()
+        {
             // If the cursor has moved several times, only the last resource counts.
             Ok(name) => resource = chosen.try_iter().last().or(Some(name)),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return,
+            Err(Unknown::TimedOut(_)) => {}
+            Err(_) => return,
         }
     }
 }

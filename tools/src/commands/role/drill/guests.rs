@@ -7,8 +7,8 @@ use replicator::types::{GuestPhase, Role};
 
 use crate::client;
 use crate::context::Context;
-use crate::context::clock::{Deadline, POLL, pause};
 use twinblk_host::rpc;
+use twinblk_host::wait::{Deadline, Wait};
 
 /// The guests by resource, each as the Primary reports it.
 pub(super) type Guests = BTreeMap<String, GuestStatus>;
@@ -25,6 +25,7 @@ pub(super) fn observe(nodes: &[Context]) -> Guests {
 
 /// Waits until each guest that ran `before` runs again or has been given up.
 pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: Deadline) -> Guests {
+    let mut wait = Wait::new(deadline);
     loop {
         let now = observe(nodes);
         let is_settled = |name| {
@@ -32,10 +33,9 @@ pub(super) fn wait_until_settled(nodes: &[Context], before: &Guests, deadline: D
                 .is_some_and(|it| runs(it) || it.phase() == GuestPhase::Blocked)
         };
         let mut ran = before.iter().filter(|(_, guest)| runs(guest));
-        if ran.all(|(name, _)| is_settled(name)) || deadline.is_over() {
+        if ran.all(|(name, _)| is_settled(name)) || wait.pause().is_err() {
             return now;
         }
-        pause(POLL);
     }
 }
 

@@ -13,7 +13,7 @@ use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use nix::errno::Errno;
 use replicator::admin::text::quoted;
 use replicator::admin::{Consistency, ErrorReport, Status};
 use twinblk_host::libvirt::Xml;
+use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, system_error};
 
 use self::disks::Disks;
@@ -36,8 +37,6 @@ use crate::context::clock::unix_millis;
 use crate::operations::task::Task;
 
 const SCRATCH_INTERVAL: Duration = Duration::from_millis(20);
-/// QEMU holds a read for as long as the daemon does.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A backup of the guest that runs here, up to its instant.
 pub(super) struct Pull<'a> {
@@ -211,7 +210,7 @@ impl<'a> Pull<'a> {
         let consistency = self.job.end_freeze(consistency)?;
 
         let connect = |socket: &Path, export: &str| {
-            Nbd::connect(socket, export, REPLY_TIMEOUT)
+            Nbd::connect(socket, export, Timeout::Storage.get())
                 .map_err(|it| refused(resource, format!("cannot open the export {export}: {it}")))
         };
         let (socket, mut volumes, mut idle) = (self.home.reach(&socket), Vec::new(), Vec::new());
@@ -260,7 +259,7 @@ fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<E
         {
             return Some(errno);
         }
-        if is_wanted.recv_timeout(SCRATCH_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+        if !Wait::new(SCRATCH_INTERVAL).recv(&is_wanted).is_timeout() {
             return None;
         }
     };

@@ -14,6 +14,7 @@ use std::time::Duration;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, exit};
 use twinblk_control::policy::evidence::Fact;
+use twinblk_host::wait::Wait;
 
 pub(super) use self::plan::{Plan, displaced};
 pub(super) use self::policy::Policy;
@@ -26,11 +27,8 @@ use super::verifier::Verifier;
 use super::{files, inspect};
 use crate::cli;
 use crate::client::orders::put_plan;
-use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
 use crate::operations::task;
-
-const READERS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `backup prune`.
 pub(crate) fn prune(
@@ -88,12 +86,10 @@ fn wait_for_readers(context: &Context, dir: &Directory, timeout: Duration) -> Re
         let mut paths = images.map(|(number, volume)| dir.file(number, Part::Image(volume)));
         Ok(paths.find(|it| files::is_unlocked(it) == Fact::No))
     };
-    let deadline = Deadline::after(Some(timeout));
+    let mut wait = Wait::new(timeout).slow();
     if let Some(path) = open_image()? {
         context.tell(&format!("waiting until {} is closed", path.display()));
-        while !deadline.is_over() && open_image()?.is_some() {
-            pause(READERS_POLL_INTERVAL);
-        }
+        while wait.pause().is_ok() && open_image()?.is_some() {}
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::text::quantity;
 use twinblk_host::rpc;
+use twinblk_host::wait::Timeout;
 
 pub(super) const ID: &str = "arbitrator-loss";
 
@@ -24,8 +25,6 @@ pub(super) const TIME_NEEDED: Duration = Duration::from_secs(20);
 
 /// As long as the longest lease: voters that need more could not save a guest after a real failure either.
 const CUT_TIME: Duration = Duration::from_secs(8);
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Finding {
@@ -79,7 +78,7 @@ fn vote(run: &Run<'_>, guest: &Guest, cut: &Cut) -> Result<Finding, Failure> {
     let took = now().saturating_duration_since(began);
     let before = guest.acknowledged(run)?;
     Ok(
-        match guest.wait_for_records(run, &run.node, before, REQUEST_TIMEOUT)? {
+        match guest.wait_for_records(run, &run.node, before, Timeout::Disk.get())? {
             Some(_) => Finding::Decided(took),
             None => Finding::GuestStopped,
         },

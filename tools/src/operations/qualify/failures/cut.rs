@@ -14,16 +14,13 @@ use replicator::types::{ReplicationProtocol, Role};
 use crate::client;
 use crate::client::orders::missing;
 use crate::context::Failure;
-use crate::context::clock::{Deadline, now};
+use crate::context::clock::now;
 use crate::operations::qualify::hosts::Hosts;
 use crate::operations::qualify::outcome::Check;
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::scratch::NAME;
 use twinblk_host::rpc::{self, RpcError};
-
-/// How long a prediction may lag behind the last failover, which may have moved other resources, too.
-const PREDICTION_TIMEOUT: Duration = Duration::from_secs(15);
-const PREDICTION_INTERVAL: Duration = Duration::from_millis(500);
+use twinblk_host::wait::{Timeout, Wait};
 
 /// What is cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,7 +145,8 @@ impl Plan {
     pub(super) fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
         let mut stakes = Stakes::of(run.hosts, node, run.may_disturb)?;
         let wanted = Scope::of(stakes);
-        let deadline = Deadline::after(Some(PREDICTION_TIMEOUT));
+        // A prediction may lag behind the last failover.
+        let mut wait = Wait::new(Timeout::Commit).slow();
         loop {
             let (own, others): (Vec<_>, Vec<_>) = (what_if(run, node)?.resources.into_iter())
                 .partition(|it| it.resource == run.resource());
@@ -161,10 +159,10 @@ impl Plan {
                 scope: Scope::of(stakes),
                 fate,
             };
-            if (plan.scope == wanted && plan.survives()) || deadline.is_over() {
+            if (plan.scope == wanted && plan.survives()) || wait.pause().is_err() {
                 return Ok(plan);
             }
-            run.pause(PREDICTION_INTERVAL)?;
+            run.check_in()?;
         }
     }
 

@@ -11,11 +11,12 @@ use replicator::admin::{ErrorId, ErrorReport, LatencyStatus, Status};
 use replicator::types::SplitMix64;
 use serde::{Deserialize, Serialize};
 use twinblk_control::controller::Timing;
+use twinblk_host::wait::{Deadline, Timeout};
 
 use crate::client::bench::export_of;
 use crate::client::nbd::Nbd;
 use crate::client::orders::{missing, snapshot};
-use crate::context::clock::{Deadline, POLL, now};
+use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure, liveness};
 use crate::operations::qualify::outcome::{Check, Figure, Suggestion, Unit};
 use crate::operations::qualify::probe::Probe;
@@ -32,8 +33,6 @@ const LOAD_TIME: Duration = Duration::from_secs(8);
 /// resync after the failover.
 const REGION_LEN: u64 = 32 << 20;
 const WRITE_LEN: u64 = 256 << 10;
-
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// From the fastest to the slowest.
 const PROFILES: [(&str, Timing); 3] = [
@@ -87,7 +86,8 @@ pub(super) fn observe(context: &Context, resource: &str) -> Result<Observed, Fai
     let (socket, export) = served
         .and_then(|it| export_of(it.volumes.first()?))
         .ok_or_else(|| failed("this host does not serve it with its peer in sync".to_owned()))?;
-    let mut nbd = Nbd::connect(Path::new(&socket), &export, WRITE_TIMEOUT).map_err(io_failed)?;
+    let mut nbd =
+        Nbd::connect(Path::new(&socket), &export, Timeout::Cluster.get()).map_err(io_failed)?;
     // Data that compress would not fill the link.
     let mut random = SplitMix64::new(1);
     let data: Vec<u8> = (0..WRITE_LEN / 8)
@@ -95,10 +95,7 @@ pub(super) fn observe(context: &Context, resource: &str) -> Result<Observed, Fai
         .collect();
     let start = nbd.size().saturating_sub(REGION_LEN);
     let began = now();
-    let (end, mut next_sample) = (
-        Deadline::after(Some(LOAD_TIME)),
-        Deadline::after(Some(POLL)),
-    );
+    let (end, mut next_sample) = (Deadline::after(LOAD_TIME), Deadline::after(POLL));
     let (mut written, mut least_sampled) = (0, f64::INFINITY);
     while !end.is_over() {
         nbd.write_at(start + written % REGION_LEN, &data)
@@ -112,7 +109,7 @@ pub(super) fn observe(context: &Context, resource: &str) -> Result<Observed, Fai
                 .first()
                 .and_then(|it| it.lease_remaining_seconds);
             least_sampled = least_sampled.min(left.unwrap_or(f64::INFINITY));
-            next_sample = Deadline::after(Some(POLL));
+            next_sample = Deadline::after(POLL);
         }
     }
     nbd.drain().map_err(io_failed)?;

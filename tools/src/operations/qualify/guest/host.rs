@@ -10,13 +10,12 @@ use serde::{Deserialize, Serialize};
 use twinblk_control::guests::definition::escaped;
 use twinblk_host::libvirt::{Libvirt, Listed};
 use twinblk_host::system_error;
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::hypervisor::{ARCH, Hypervisor, Platform};
 use super::records::{Ledger, Record, in_journal};
 use super::replica::Replica;
 use crate::client::local;
-use crate::context::clock::{Deadline, pause};
 use crate::context::{Context, Failure};
 use crate::operations::guest::{disk, reconnects, socket_of};
 use crate::operations::qualify::probe::to_value;
@@ -29,8 +28,6 @@ const LOG_DIR: &str = "/var/log/libvirt/qemu";
 
 /// Longest wait of one probe, after which its requester can notice Ctrl-C.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
-
-const JOURNAL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the run asks of a host about the guest.
 #[derive(Debug, Serialize, Deserialize)]
@@ -192,17 +189,16 @@ impl Journal {
         after: Option<u64>,
         wait: Duration,
     ) -> Result<Option<Record>, ErrorReport> {
-        let deadline = Deadline::after(Some(wait.min(WAIT_MAX)));
+        let mut wait = Wait::new(wait.min(WAIT_MAX));
         let after = match after {
             Some(after) => after,
             None => self.last()?.map_or(0, |last| u64::from(last.number)),
         };
         loop {
             let newer = self.last()?.filter(|last| u64::from(last.number) > after);
-            if newer.is_some() || deadline.is_over() {
+            if newer.is_some() || wait.pause().is_err() {
                 return Ok(newer);
             }
-            pause(JOURNAL_INTERVAL);
         }
     }
 }

@@ -42,7 +42,7 @@ pub(super) use self::stage::{announcement, run};
 use super::probe;
 use super::run::{Run, describe};
 use crate::client::local;
-use crate::client::nbd::{Nbd, REPLY_TIMEOUT};
+use crate::client::nbd::Nbd;
 use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure};
 use crate::operations::guest::socket_of;
@@ -162,7 +162,8 @@ fn install(run: &Run<'_>, platform: &Platform) -> Result<(), Failure> {
     run.step("installing the guest");
     let config = run.context.load_config()?.config;
     let socket = socket_of(run.context, &config, run.resource())?;
-    let written = Nbd::connect(&socket, run.resource(), REPLY_TIMEOUT).and_then(write_program);
+    let written =
+        Nbd::connect(&socket, run.resource(), Timeout::Storage.get()).and_then(write_program);
     written.map_err(|error| system_error::report("cannot write the guest's program", &error))?;
     let define = |node: &str| ask::<()>(run, node, Probe::Define(platform.clone()));
     for (node, defined) in on_both(run, define) {

@@ -9,10 +9,11 @@ use std::time::Duration;
 use test_common::TestDir;
 use test_common::files::{open_for_writing, sparse_file};
 use twinblk_host::program::is_installed;
+use twinblk_host::wait::{Deadline, sleep};
 
 use super::records::{BLOCK_LEN, BLOCKS, BOOT_SECTOR, Ledger, Record, in_journal};
 use super::replica::Replica;
-use crate::context::clock::{Deadline, POLL, pause};
+use crate::context::clock::POLL;
 
 /// `TWINBLK_TEST_BLESS=1` rewrites the file.
 #[test]
@@ -40,9 +41,9 @@ fn boot(dir: &Path, journal: &str) -> Vec<Record> {
     qemu.args(options.split(' ')).arg(format!("file:{journal}"));
     let mut qemu = qemu.current_dir(dir).stdin(Stdio::null()).spawn().unwrap();
     let printed = || Vec::from_iter(in_journal(&fs::read(dir.join(journal)).unwrap_or_default()));
-    let deadline = Deadline::after(Some(Duration::from_secs(120)));
+    let deadline = Deadline::after(Duration::from_secs(120));
     while printed().len() < 3 && !deadline.is_over() {
-        pause(POLL);
+        sleep(POLL);
     }
     qemu.kill().unwrap();
     qemu.wait().unwrap();

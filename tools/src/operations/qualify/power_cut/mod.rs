@@ -14,7 +14,6 @@ mod witness;
 use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
 
 use replicator::admin::text::duration;
 use replicator::admin::{QuorumReport, ResourceStatus, Verb};
@@ -29,16 +28,9 @@ use super::outcome::{Suggestion, Verdict};
 use super::run::Run;
 use crate::client;
 use crate::client::orders::missing;
-use crate::context::clock::Deadline;
 use crate::context::{Context, Failure};
 use twinblk_host::rpc;
-
-/// How long the administrator may take to reach the plug. The votes meanwhile fill the files of `history`.
-const PLUG_TIMEOUT: Duration = Duration::from_secs(5 * 60);
-const BOOT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
-/// How long after its daemon a host's disks may appear.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+use twinblk_host::wait::{Deadline, Timeout, fixed};
 
 /// What the cut means for the other resources.
 pub(super) fn announcement(node: &str, host: &str) -> String {
@@ -114,8 +106,8 @@ fn cut(run: &Run, host: &str) -> Result<Ending, Failure> {
                 }
             }
         });
-        let timeout = run.context.timeout.unwrap_or(PLUG_TIMEOUT);
-        let deadline = Deadline::after(Some(timeout));
+        let timeout = run.context.timeout.unwrap_or(fixed::PULL_THE_PLUG);
+        let deadline = Deadline::after(timeout);
         if load.has_host() {
             let within = duration(timeout.as_secs());
             instruct(
@@ -158,8 +150,8 @@ fn examine(
         &format!("{host} is gone; leave it off for ten seconds, then switch it on"),
     );
     run.step(&format!("waiting for {host} to boot"));
-    let timeout = run.context.timeout.unwrap_or(BOOT_TIMEOUT);
-    let returned = poll(run, timeout, || {
+    let timeout = run.context.timeout.unwrap_or(4 * Timeout::Guest.get());
+    let returned = run.poll(timeout, || {
         let voters = quorum(run).ok()?.voters;
         voters.iter().find(|it| it.node == host && it.seen)?;
         read_store(run, host).ok()
@@ -172,7 +164,7 @@ fn examine(
     }
     run.step(&format!("reading the disk of {host}"));
     // If the disk does not come, the probe says why.
-    poll(run, timeout.min(ATTACH_TIMEOUT), || {
+    run.poll(timeout.min(Timeout::Change.get()), || {
         let status = scratch_status(run, host).ok()?;
         (!status.is_some_and(|it| awaits_disk(&it))).then_some(())
     })?;
@@ -202,22 +194,6 @@ fn awaits_disk(resource: &ResourceStatus) -> bool {
     let mut disks = resource.volumes.iter().map(|it| it.disk);
     resource.changing
         || disks.any(|it| matches!(it, Some(DiskState::Diskless | DiskState::Attaching)))
-}
-
-/// `None` after `timeout`.
-fn poll<T>(
-    run: &Run,
-    timeout: Duration,
-    mut find: impl FnMut() -> Option<T>,
-) -> Result<Option<T>, Failure> {
-    let deadline = Deadline::after(Some(timeout));
-    loop {
-        let found = find();
-        if found.is_some() || deadline.is_over() {
-            return Ok(found);
-        }
-        run.pause(POLL_INTERVAL)?;
-    }
 }
 
 /// The run cannot end well without the administrator, so this is printed even with `--quiet`.

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use nbd_frontend::ClientCommand;
 use replicator::admin::{ErrorId, ErrorReport};
+use twinblk_host::wait::{Deadline, Timeout};
 
 use super::loads::{COMMIT, Loads, Speed, TIME};
 use super::{has_time, status_of};
-use crate::client::bench::export::{Export, SILENCE_MAX};
+use crate::client::bench::export::Export;
 use crate::client::bench::load::Buffer;
 use crate::client::bench::{export_of, reserve};
 use crate::client::nbd::Nbd;
 use crate::client::orders::missing;
 use crate::context::Failure;
-use crate::context::clock::Deadline;
 use crate::operations::qualify::run::Run;
 
 pub(super) const ID: &str = "volume";
@@ -55,7 +55,7 @@ impl<'a> Volume<'a> {
     /// Returns how many bytes were written.
     fn write_noise(&self) -> io::Result<u64> {
         let (mut nbd, mut noise) = (self.connect()?, Buffer::new(self.loads.in_flight()));
-        let (mut len, deadline) = (0, Deadline::after(Some(FILL_TIME)));
+        let (mut len, deadline) = (0, Deadline::after(FILL_TIME));
         while len == 0 || (len < self.loads.region_len && !deadline.is_over()) {
             noise.scramble(len);
             nbd.write_at(len, noise.bytes())?;
@@ -139,7 +139,11 @@ impl<'a> Volume<'a> {
     }
 
     fn connect(&self) -> io::Result<Nbd> {
-        Nbd::connect(&self.socket, &self.export, SILENCE_MAX)
+        Nbd::connect(
+            &self.socket,
+            &self.export,
+            Timeout::Commit + Timeout::Thread,
+        )
     }
 
     fn open(&self) -> io::Result<Export> {

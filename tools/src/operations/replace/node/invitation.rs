@@ -1,7 +1,6 @@
 //! Lets the new machine join. If the CA key was lost with the old one, this host becomes the authority of new keys.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep};
 use serde_json::json;
@@ -10,18 +9,16 @@ use twinblk_host::identity::authority::fingerprint;
 use twinblk_host::identity::files::NodeKeys;
 use twinblk_host::identity::tokens::{self, TOKEN_LIFE};
 use twinblk_host::rpc;
+use twinblk_host::wait::{Timeout, Wait};
 
-use super::nodes::{Nodes, POLL_INTERVAL};
+use super::nodes::Nodes;
 use crate::client::keys::{keys_report, new_keys};
-use crate::context::clock::{Deadline, pause, unix_millis};
+use crate::context::clock::unix_millis;
 use crate::context::{Failure, Output};
 use crate::operations::task::Task;
 
 /// Key of the task's data: the fingerprint of the authority that it has created.
 const AUTHORITY: &str = "authority";
-
-/// A machine that has just died still counts as heard.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where the new machine gets its keys.
 pub(super) enum Invitation {
@@ -121,12 +118,10 @@ impl Invitation {
             renew_third(nodes, task, state_dir)?;
             put_token(nodes, &token_for(nodes, state_dir, nodes.new)?)?;
         }
-        let (new, deadline) = (
-            nodes.new,
-            Deadline::after(nodes.context.timeout.or(Some(TOKEN_LIFE))),
-        );
+        let new = nodes.new;
+        let mut wait = Wait::new(nodes.context.timeout.unwrap_or(TOKEN_LIFE)).slow();
         while nodes.survey()?.1.is_none() {
-            if deadline.is_over() {
+            if wait.pause().is_err() {
                 let why = format!(
                     "its daemon does not answer {} by both UDP and TCP",
                     nodes.remaining
@@ -142,7 +137,6 @@ impl Invitation {
                 .next("then run the command again")
                 .into());
             }
-            pause(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -161,7 +155,8 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
             .next(format!("if {new} is only away: start it"))
             .next("if it is lost: repeat the command with --yes"));
     }
-    let deadline = Deadline::after(Some(SILENCE_TIMEOUT));
+    // A machine that has just died still counts as heard.
+    let mut wait = Wait::new(Timeout::Cluster).slow();
     for witness in [nodes.here].into_iter().chain(nodes.third) {
         let check = || {
             Command::Replace(ReplaceStep::CheckGone {
@@ -172,12 +167,11 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
             if report.id != ErrorId::JoinRefused.code() {
                 return Err(report);
             }
-            if deadline.is_over() {
+            if wait.pause().is_err() {
                 return Err(report.next(format!(
                     "repair the network to {new}, or turn it off; then run the command again"
                 )));
             }
-            pause(POLL_INTERVAL);
         }
     }
     Ok(())

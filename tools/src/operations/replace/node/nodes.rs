@@ -1,7 +1,5 @@
 //! The nodes of a replacement, and requests to them.
 
-use std::time::Duration;
-
 use replicator::admin::{Command, ErrorId, ErrorReport, Status};
 use replicator::types::NodeId;
 use twinblk_host::config::Config;
@@ -11,8 +9,6 @@ use crate::client::orders::snapshot;
 use crate::client::{self, local};
 use crate::context::Context;
 use crate::operations::provision::at;
-
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct Nodes<'a> {
     pub(super) context: &'a Context,

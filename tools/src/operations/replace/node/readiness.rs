@@ -1,18 +1,13 @@
 //! Prepares the new host for the guests, and finds what still keeps the cluster from surviving the next failure.
 
-use std::time::Duration;
-
 use replicator::admin::{Code, ErrorReport, GuestStateStep, Problem, Status};
 use replicator::types::Role;
 
-use super::nodes::{Nodes, POLL_INTERVAL};
+use super::nodes::Nodes;
 use super::plan::{Facts, Replica, Stage, find};
 use crate::context::Failure;
-use crate::context::clock::{Deadline, pause};
 use twinblk_host::rpc;
-
-/// Time for the daemons to learn of the last step.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 /// A remedy can bring up the next one, as the copy of an image does for its backing file.
 const ROUNDS_MAX: usize = 16;
@@ -33,7 +28,7 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
         }
         agreed = left;
     }
-    let deadline = Deadline::after(Some(SETTLE_TIMEOUT));
+    let mut wait = Wait::new(Timeout::Query + Timeout::Disk).slow();
     loop {
         let domain = guest.domain.clone();
         let serves =
@@ -48,7 +43,7 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
             rpc::guest_state_step(name, GuestStateStep::Send { domain }),
         ) {
             // A transfer is refused if the view changes meanwhile.
-            Err(_) if !deadline.is_over() => pause(POLL_INTERVAL * 4),
+            Err(_) if wait.pause().is_ok() => {}
             sent => return Ok(sent.map(drop)?),
         }
     }
@@ -56,20 +51,20 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
 
 /// Everything that is left to an operator, except for the `failed` resources.
 pub(super) fn gaps(nodes: &Nodes<'_>, failed: &[String]) -> Result<Vec<Problem>, ErrorReport> {
-    let deadline = Deadline::after(
+    let mut wait = Wait::new(
         nodes
             .context
             .timeout
-            .or(Some(SETTLE_TIMEOUT))
-            .min(Some(SETTLE_TIMEOUT)),
-    );
+            .unwrap_or(FOREVER)
+            .min(Timeout::Query + Timeout::Disk),
+    )
+    .slow();
     loop {
         let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
         let mut replicas = Facts::of(nodes.new, &remaining, Some(&new)).replicas;
         replicas.retain(|it| !failed.contains(&it.name));
         let mut gaps = status_gaps(&remaining, &new, &replicas);
-        if !gaps.is_empty() && !deadline.is_over() {
-            pause(POLL_INTERVAL);
+        if !gaps.is_empty() && wait.pause().is_ok() {
             continue;
         }
         for Replica { name, .. } in replicas {

@@ -1,7 +1,6 @@
 //! Gives the new host the files and a replica of each resource, and waits for the data.
 
 use std::path::Path;
-use std::time::Duration;
 
 use replicator::admin::{
     ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus,
@@ -10,20 +9,17 @@ use replicator::admin::{
 use replicator::types::DiskState;
 use twinblk_host::lvm::Volume;
 use twinblk_host::rpc;
+use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 
-use super::nodes::{Nodes, POLL_INTERVAL};
+use super::nodes::Nodes;
 use super::plan::{find, is_mirrored};
 use crate::cli;
 use crate::client::local::no_such_resource;
 use crate::context::Failure;
-use crate::context::clock::{Deadline, pause};
 use crate::context::liveness::Waiting;
 use crate::context::progress::CopyProgress;
 use crate::operations::provision::new_replica::order_like;
 use crate::operations::provision::relocation::{NodePool, apply_paths, first_free};
-
-/// How long a replica may be outdated while no resync runs.
-const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Refuses edits that would take effect on the remaining host merely because its files are sent.
 pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
@@ -174,10 +170,9 @@ fn progress_of(source: &ResourceStatus) -> (u64, u64) {
 
 /// Waits until each replica is in sync, or needs an operator.
 pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
-    let (deadline, mut stall) = (
-        Deadline::after(nodes.context.timeout),
-        Deadline::after(Some(STALL_TIMEOUT)),
-    );
+    let mut wait = Wait::new(nodes.context.timeout.unwrap_or(FOREVER)).slow();
+    // A replica may be outdated for this long while no resync runs.
+    let mut stall = Deadline::after(Timeout::Change);
     // It may be paused or queued. One that hangs is a problem of its own.
     let _waiting = Waiting::begin("the resync");
     let (mut progress, mut shown, mut was_paused) = (CopyProgress::new(nodes.context), None, false);
@@ -201,7 +196,7 @@ pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
         if all().any(|it| {
             resyncs(it).next().is_some() || it.peers.iter().any(|it| it.hold_off_seconds.is_some())
         }) {
-            stall = Deadline::after(Some(STALL_TIMEOUT));
+            stall = Deadline::after(Timeout::Change);
         }
         if all().all(is_mirrored) || stall.is_over() {
             return Ok(());
@@ -212,13 +207,12 @@ pub(super) fn wait_for_resync(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
                 "a resync is paused; on the node that has paused it: twinadm resume-sync all",
             );
         }
-        if deadline.is_over() {
+        if wait.pause().is_err() {
             let what = format!("{} is not in sync yet", nodes.new);
             return Err(
                 ErrorReport::new(ErrorId::TimedOut, what, "the resync continues")
                     .next("to wait for it, run the command again"),
             );
         }
-        pause(POLL_INTERVAL);
     }
 }
