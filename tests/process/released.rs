@@ -215,7 +215,11 @@ fn new_keys_wait_for_the_peer_of(new: usize) {
     };
     let (mut cluster, old) = (released_cluster(&released), A + B - new);
     upgrade(&mut cluster, &[new], A);
-    for key in ["disk.fua=false", "vm-web.unmanaged=true"] {
+    for key in [
+        "disk.fua=false",
+        "vm-web.unmanaged=true",
+        "cluster.timeout-scale=2",
+    ] {
         assert_contains!(cluster.adm(new, &["set", key]).stderr, "E0511");
     }
     if cluster.adm(old, &["--version"]).ok().contains(" 0.4.") {

@@ -8,8 +8,8 @@ use nix::sys::signal::Signal;
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
-use crate::support::programs::{wait_for, wait_until};
+use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
+use crate::support::programs::{hold_for, wait_for, wait_until};
 
 const NEW: &str = "vm-mail";
 
@@ -162,4 +162,23 @@ fn files_with_a_mistake_change_nothing() {
     cluster.adm(A, &["adjust", "nosuch"]).exits(3);
     fs::remove_file(path).unwrap();
     cluster.adm(A, &["adjust", "nosuch"]).exits(7);
+}
+
+/// Both `twinadm` and the daemon that relays its request would give up after five seconds.
+#[test]
+fn a_slow_node_is_awaited_once_the_timeouts_are_scaled() {
+    let cluster = Cluster::serving(&Setup::default());
+    cluster.adm(A, &["set", "cluster.timeout-scale", "10"]).ok();
+    cluster.signal(ARBITRATOR, Signal::SIGSTOP);
+    std::thread::scope(|scope| {
+        let mut command = cluster.adm_command(A, &["status", "--node", NAMES[ARBITRATOR]]);
+        let asked = scope.spawn(move || command.output().unwrap());
+        hold_for(Duration::from_secs(6), || assert!(!asked.is_finished()));
+        cluster.signal(ARBITRATOR, Signal::SIGCONT);
+        let output = asked.join().unwrap();
+        assert!(
+            output.stderr.is_empty() && !output.stdout.is_empty(),
+            "{output:?}"
+        );
+    });
 }
