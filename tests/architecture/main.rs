@@ -22,6 +22,8 @@ mod scanner;
 
 mod twinadm;
 
+mod waiting;
+
 use lexer::is_word_letter;
 use scanner::{cited_rules, code_of, has_path, has_word, used_modules};
 use xtask::zoo_catalogue as catalogue;
@@ -626,8 +628,6 @@ fn time_comes_from_the_one_clock_that_nobody_slews() {
         .filter(|source| daemon.iter().any(|dir| source.is_under(dir)))
     {
         for (number, line) in source.production_lines() {
-            // Like the timeout of poll(2), a timer tells nobody the time.
-            let line = &line.replace("timerfd::ClockId", "");
             for name in clocks.iter().filter(|name| has_word(line, name)) {
                 found.push(format!("{}:{number}: `{name}`", source.path));
             }
