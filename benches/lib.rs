@@ -5,8 +5,6 @@
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
 #![allow(missing_docs, reason = "only this package uses it")]
 
-pub mod figures;
 pub mod pattern;
-pub mod plot;
 pub mod rootfs;
 pub mod trace;

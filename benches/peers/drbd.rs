@@ -5,13 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use benches::figures::{Quartiles, grouped, ratio};
+use testkit::report::figures::{Quartiles, grouped, ratio};
+use testkit::report::{section, verdict};
 
 use crate::cases::{CASES, Case, LARGE};
 use crate::ledger::Ledger;
 use crate::load::{self, WORKING_SET};
 use crate::options::Options;
-use crate::report::{section, verdict};
 use crate::systems::fill;
 use crate::vhost::VhostQueue;
 
@@ -102,13 +102,7 @@ fn ratios(rows: &[Row]) -> String {
     head.extend(RATIOS.map(|it| it.0.to_owned()));
     head.push("target of the first".to_owned());
     let note = "Ratios within each pass: the median, and the quartiles in brackets.";
-    section(
-        "twinblk ÷ DRBD",
-        note,
-        &head,
-        1,
-        &Vec::from_iter(rows.iter().map(cells)),
-    )
+    section("twinblk ÷ DRBD", note, &head, 1, rows.iter().map(cells))
 }
 
 fn rates(rows: &[Row]) -> String {
@@ -121,11 +115,5 @@ fn rates(rows: &[Row]) -> String {
     };
     let mut head = vec!["requests per second".to_owned()];
     head.extend(SYSTEMS.map(|it| it.1.to_owned()));
-    section(
-        "Rates",
-        "Medians.",
-        &head,
-        1,
-        &Vec::from_iter(rows.iter().map(cells)),
-    )
+    section("Rates", "Medians.", &head, 1, rows.iter().map(cells))
 }

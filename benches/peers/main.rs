@@ -62,7 +62,7 @@ fn main() -> Result<()> {
     }
     // Ctrl-C ends the run between two measurements, so that it removes its loop devices and files.
     let interrupt = Interrupt::on_signals()?;
-    measure::go_first();
+    testkit::report::machine::go_first();
     let report = match options.link_rates.is_empty() {
         true => measure_all(&options, &interrupt).map(|it| report::of(&it, &options)),
         false => link::measure_all(&options, &interrupt),

@@ -2,8 +2,10 @@
 
 use std::process::Command;
 
-use benches::figures::{Quartiles, grouped, ratio};
-use benches::plot::{self, Bar, Colour, Panel};
+use testkit::report::figures::{Quartiles, grouped, ratio};
+use testkit::report::machine::describe;
+use testkit::report::plot::{self, Bar, Colour, Panel};
+use testkit::report::{section, verdict};
 
 use crate::cases::{Bound, Case, Cell, ROUTES, Route, Server, Setting, TARGETS, Target};
 use crate::options::Options;
@@ -91,27 +93,6 @@ impl Results {
         let mut all = self.series.iter();
         all.find(|it| it.cell() == cell && it.build == build)
     }
-}
-
-pub(crate) fn verdict(is_met: bool) -> &'static str {
-    if is_met { "met" } else { "**missed**" }
-}
-
-/// A section with a table whose first `labels` columns are text. Empty if there are no rows.
-pub(crate) fn section(
-    title: &str,
-    note: &str,
-    head: &[String],
-    labels: usize,
-    rows: &[Vec<String>],
-) -> String {
-    if rows.is_empty() {
-        return String::new();
-    }
-    let line = |cells: &[String]| format!("| {} |\n", cells.join(" | "));
-    let rule = "|---".repeat(labels) + &"|--:".repeat(head.len() - labels);
-    let rows: String = rows.iter().map(|it| line(it)).collect();
-    format!("\n## {title}\n\n{note}\n\n{}{rule}|\n{rows}", line(head))
 }
 
 /// What a run leaves: two files of this name.
@@ -233,7 +214,7 @@ fn targets(results: &Results, builds: &[String]) -> String {
     let labels = ["load", "comparison", "medians"].map(str::to_owned);
     let head = [&labels[..], builds, &["target".to_owned()]].concat();
     let note = "Ratios within each pass: the median, and the quartiles in brackets.";
-    section("Targets", note, &head, 2, &rows)
+    section("Targets", note, &head, 2, rows)
 }
 
 fn rates(results: &Results) -> String {
@@ -256,7 +237,7 @@ fn rates(results: &Results) -> String {
     head.extend(routes.iter().map(Route::to_string));
     let note = "Medians. twinblk has its default settings, so its nodes speak TLS. The mirror is QEMU's, in \
         write-blocking mode, without TLS.";
-    section("Rates", note, &head, 1, &Vec::from_iter(cases.map(row)))
+    section("Rates", note, &head, 1, cases.map(row))
 }
 
 fn background(results: &Results, builds: &[String]) -> String {
@@ -289,7 +270,7 @@ fn background(results: &Results, builds: &[String]) -> String {
         "Medians. A resync copies all of a {} GiB volume. The guest makes 4 KiB random writes at depth 32.",
         resync::SIZE >> 30
     );
-    section("Resync and idle", &note, &head, 1, &rows)
+    section("Resync and idle", &note, &head, 1, rows)
 }
 
 fn details(results: &Results, builds: &[String]) -> String {
@@ -327,29 +308,16 @@ fn details(results: &Results, builds: &[String]) -> String {
     let mut head = Vec::from(head.map(str::to_owned));
     head.extend(compares.then(|| format!("{} ÷ this", builds[0])));
     let note = "CPU time is for one request, of primary + secondary, without that of the client and the disks.";
-    section(
-        "Details",
-        note,
-        &head,
-        2,
-        &Vec::from_iter(results.series.iter().map(row)),
-    )
+    section("Details", note, &head, 2, results.series.iter().map(row))
 }
 
 /// Describes the machine on which this runs.
 pub(crate) fn machine() -> String {
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let cpu = read("/proc/cpuinfo");
-    let models = Vec::from_iter(cpu.lines().filter_map(|it| it.strip_prefix("model name")));
-    let model = models.first().map_or("unknown CPU", |line| {
-        line.trim_start_matches([' ', '\t', ':'])
-    });
     let qemu = Command::new("qemu-img").arg("--version").output();
     let qemu = qemu.map(|it| String::from_utf8_lossy(&it.stdout).into_owned());
     format!(
-        "{} cores of {model}, Linux {}, QEMU {}",
-        std::thread::available_parallelism().map_or(1, usize::from),
-        read("/proc/sys/kernel/osrelease").trim(),
+        "{}, QEMU {}",
+        describe(),
         qemu.unwrap_or_default()
             .split_whitespace()
             .nth(2)

@@ -72,11 +72,12 @@ fn main() -> Result<()> {
         GOAL.as_millis(),
         options.marks
     );
-    println!(
-        "| TiB | metadata | {} | start, s | memory, MiB |\n|---:|---|{}",
-        COLUMNS.join(" | "),
-        "---:|".repeat(COLUMNS.len() + 2)
-    );
+    let titles = [
+        &["TiB", "metadata"],
+        &COLUMNS[..],
+        &["start, s", "memory, MiB"],
+    ];
+    print!("{}", testkit::report::head(&titles.concat(), 2));
     let mut missed = 0;
     for &tib in &options.sizes {
         for &metadata in &options.metadata {

@@ -1,13 +1,14 @@
 //! The results on links as values, and their tables and plot.
 
-use benches::figures::{Quartiles, grouped, percentile, ratio, short};
-use benches::plot::{self, Bar, Colour, Panel};
+use testkit::report::figures::{Quartiles, grouped, percentile, ratio, short};
+use testkit::report::plot::{self, Bar, Colour, Panel};
+use testkit::report::section;
 
 use super::cases::{Case, Content, Work};
 use super::guest::COMMIT_PAUSE;
 use crate::cases::{Route, Server};
 use crate::options::Options;
-use crate::report::{Report, disturbance, machine, section};
+use crate::report::{Report, disturbance, machine};
 
 /// One pass of a series.
 #[derive(Clone, Debug, Default)]
@@ -109,19 +110,19 @@ impl Link {
             row.extend(RATES.map(|it| self.share_cell(series, it.1)));
             row
         };
-        let head = ["case", "data", "route", RATES[0].0, RATES[1].0].map(str::to_owned);
+        let head = ["case", "data", "route", RATES[0].0, RATES[1].0];
         let note = format!(
             "Bytes of the volume as a share of the link's rate, of which TCP can carry 0.956. Large writes have 1 MiB, \
              at depth 4. Volumes have {} MiB.",
             self.volume_mib
         );
-        let rows = Vec::from_iter(self.with_commits(false).map(row));
+        let rows = self.with_commits(false).map(row);
         section(
             &format!("{}: throughput", self.name()),
             &note,
             &head,
             3,
-            &rows,
+            rows,
         )
     }
 
@@ -151,14 +152,8 @@ impl Link {
              the longest. The last column is the share of the link that the stream or resync had meanwhile.",
             COMMIT_PAUSE.as_millis()
         );
-        let rows = Vec::from_iter(self.with_commits(true).map(row));
-        section(
-            &format!("{}: commits", self.name()),
-            &note,
-            &head.map(str::to_owned),
-            3,
-            &rows,
-        )
+        let rows = self.with_commits(true).map(row);
+        section(&format!("{}: commits", self.name()), &note, &head, 3, rows)
     }
 
     fn panels(&self) -> [Panel; 2] {

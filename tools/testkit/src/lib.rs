@@ -11,6 +11,7 @@
 //! | [`libvirt`], [`guest`] | a libvirt for each host; a guest that can be paused, asleep, crashed or deaf |
 //! | [`scratch`] | a directory in memory, with or without snapshots |
 //! | [`advice`] | the commands in a `next` or `action`, and their nodes |
+//! | [`report`] | figures, tables and plots of measurements |
 //! | [`nbd`] | a blocking NBD connection |
 //! | [`writer`], [`journal`], [`verdict`] | a paced client that journals to a file, and the check of both disks against it |
 //! | [`workload`] | an unpaced client for tests, which panics at an error or a hang |
@@ -33,6 +34,7 @@ pub mod network;
 pub mod pattern;
 pub mod ports;
 pub mod relay;
+pub mod report;
 pub mod scratch;
 pub mod verdict;
 pub mod workload;

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use testkit::report::figures::nearest_rank;
 
 use super::Profile;
 
@@ -120,10 +121,7 @@ impl Profile {
 
 /// The value that `per_cent` % of the values do not exceed (nearest rank); 0 if there are none.
 pub(super) fn percentile(values: &[u64], per_cent: usize) -> u64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_unstable();
-    let rank = (sorted.len() * per_cent).div_ceil(100);
-    sorted.get(rank.saturating_sub(1)).copied().unwrap_or(0)
+    nearest_rank(values, per_cent).unwrap_or(0)
 }
 
 pub(super) fn millis(time: Duration) -> u64 {

@@ -2,17 +2,15 @@
 //!
 //! ```text
 //! trial (what is killed, when) ─▶ witness (who served)  ─┐
-//!                              ─▶ pair (writer, verdict) ├─▶ figures ─▶ page, chart ─▶ target/reports/
+//!                              ─▶ pair (writer, verdict) ├─▶ figures ─▶ page ─▶ target/reports/
 //! soak (nothing is killed)     ─▶ pair, hogs            ─┘
 //! ```
 //!
 //! Defines what a trial is and what its figures mean; the processes, the writer and the verdict come from the
 //! demo. A run that finds a lost write, or two nodes that served at once, ends there and writes no page.
 
-mod chart;
 mod figures;
 mod hogs;
-mod machine;
 mod page;
 mod pair;
 mod soak;
@@ -22,6 +20,7 @@ pub(super) mod witness;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use replicator::admin::exit;
@@ -32,6 +31,7 @@ use testkit::clock::fresh_seed;
 use testkit::error::TestError;
 use testkit::interrupt::Interrupt;
 use testkit::network;
+use testkit::report::machine;
 
 /// Flags of `cargo xtask failover`.
 #[derive(Parser, Clone, Debug)]
@@ -103,11 +103,20 @@ fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
     let about = About {
         profile: args.profile.name().to_owned(),
         code: machine::code(),
-        machine: machine::describe(own_hosts, &interrupt)?,
+        machine: format!(
+            "{}; {}; {} % busy with other things at the start",
+            machine::describe(),
+            if own_hosts {
+                "three namespaces"
+            } else {
+                "loopback"
+            },
+            machine::busy_percent(Duration::from_secs(2))
+        ),
         seed,
     };
     if args.soak.is_none() {
-        trial::go_first();
+        machine::go_first();
     }
     let measured = network::in_thread(|| {
         let pair = Pair::prepare(args, seed, own_hosts, &interrupt)?;
@@ -159,7 +168,7 @@ fn write_report(reports: &Path, record: Record) -> io::Result<()> {
     fs::create_dir_all(reports)?;
     fs::write(reports.join("failover.jsonl"), figures::text(&records)?)?;
     fs::write(reports.join("failover.md"), page::markdown(&records))?;
-    let chart = chart::svg(&figures::runs(&records));
+    let chart = page::chart(&figures::runs(&records));
     fs::write(reports.join("failover.svg"), chart)
 }
 

@@ -1,10 +1,13 @@
-//! The text of `target/reports/failover.md`. Pure.
+//! The text and chart of `target/reports/failover.md`. Pure.
 
-use std::fmt::Write;
 use std::time::Duration;
 
+use testkit::report::figures::grouped;
+use testkit::report::plot::{self, Bar, Colour, Panel};
+use testkit::report::{section, verdict};
+
 use super::Profile;
-use super::figures::{self, MOVE_GOAL, Record, Run, Soak, percentile};
+use super::figures::{self, About, MOVE_GOAL, Record, Run, Soak, percentile};
 
 const HEAD: &str = "\
 # Failover, measured
@@ -22,83 +25,133 @@ between them, a client that writes over NBD and records every acknowledgement in
 A second client reads from both nodes around the kills. If an acknowledged write is missing, or a node serves
 after the other one has taken over, the run stops and this page is not updated.
 
-![time without service, one mark for each kill](failover.svg)
-
+![time without service](failover.svg)
 ";
 
-const SOAK: &str = "
-## Nothing dies, but the machine is full
-
+const SOAK: &str = "\
 Two threads for each core fill fresh memory without a pause, and two more write and flush to the disk that holds the
 replicas and the votes. The daemons have the same priority as these threads, except for their beacons. The client writes
-as above. No node may take the other one for dead.
-
-| profile | time | cores busy | written beside | false takeovers | leases lost | views changed | least lease left | longest wait of a write | writes acknowledged | lost | code | machine |
-|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|---|---|
-";
+as above. No node may take the other one for dead.";
 
 const FOOT: &str = "\nThe figures of every kill are in [failover.jsonl](failover.jsonl).\n";
+
+/// A time that each trial measures: its title, its values in milliseconds, and the goal for their p99.
+type Measure = (&'static str, fn(&Run) -> &[u64], fn(Profile) -> Duration);
+
+const MEASURES: [Measure; 3] = [
+    (
+        "The Primary dies: until the other node acknowledges",
+        |run| &run.takeover_ms,
+        |profile| profile.goal().takeover,
+    ),
+    (
+        "The Secondary dies: longest wait of a write",
+        |run| &run.stall_ms,
+        |profile| profile.goal().stall,
+    ),
+    (
+        "The volume is moved: longest wait of a write",
+        |run| &run.move_ms,
+        |_| MOVE_GOAL,
+    ),
+];
+
+fn goal_ms(run: &Run, goal: fn(Profile) -> Duration) -> u64 {
+    let is_of_run = |profile: &Profile| profile.name() == run.about.profile;
+    let profile = Profile::ALL.into_iter().find(is_of_run);
+    profile.map(goal).map_or(0, figures::millis)
+}
 
 /// The page of these records.
 pub(super) fn markdown(records: &[Record]) -> String {
     let runs = figures::runs(records);
     let mut text = HEAD.to_owned();
-    text += &table(
-        "The Primary dies: until the other node acknowledges",
-        &runs,
-        |run| &run.takeover_ms,
-        |profile| profile.goal().takeover,
-    );
-    text += &table(
-        "The Secondary dies: longest wait of a write",
-        &runs,
-        |run| &run.stall_ms,
-        |profile| profile.goal().stall,
-    );
-    text += &table(
-        "The volume is moved: longest wait of a write",
-        &runs,
-        |run| &run.move_ms,
-        |_| MOVE_GOAL,
-    );
-    text += "## What was written, and where\n\n\
-             | profile | writes acknowledged | lost | two Primaries | back in sync, median | code | machine |\n\
-             |---|---:|---:|---:|---:|---|---|\n";
-    for run in runs {
-        let (writes, back) = (run.acknowledged, percentile(&run.return_ms, 50));
-        let (profile, code, machine) = (&run.about.profile, &run.about.code, &run.about.machine);
-        line(
-            &mut text,
-            format_args!("| `{profile}` | {writes} | 0 | 0 | {back} ms | {code} | {machine} |"),
-        );
+    for (title, values, goal) in MEASURES {
+        let rows = runs.iter().map(|run| {
+            let (values, goal) = (values(run), goal_ms(run, goal));
+            let [p50, p99, max] = [50, 99, 100].map(|at| percentile(values, at));
+            let mut row = vec![format!("`{}`", run.about.profile), values.len().to_string()];
+            row.extend([p50, p99, max, goal].map(|time| format!("{time} ms")));
+            row.push(verdict(p99 <= goal).to_owned());
+            row
+        });
+        let head = ["profile", "times", "p50", "p99", "max", "goal", ""];
+        text += &section(title, "The goal is for the p99.", &head, 1, rows);
     }
-    let soaks = records.iter().filter_map(|record| match record {
-        Record::Soak(soak) => Some(soak_row(soak)),
+    let rows = runs.iter().map(|run| {
+        let figures = [run.acknowledged, percentile(&run.return_ms, 50)];
+        row(&run.about, &figures)
+    });
+    let head = [
+        &ABOUT[..],
+        &["writes acknowledged", "back in sync, median ms"],
+    ]
+    .concat();
+    let note = "No acknowledged write was lost, and there were never two Primaries.";
+    text += &section(
+        "What was written, and where",
+        note,
+        &head,
+        ABOUT.len(),
+        rows,
+    );
+    let rows = records.iter().filter_map(|record| match record {
+        Record::Soak(soak) => Some(row(&soak.about, &soak_columns(soak).map(|column| column.1))),
         Record::Trials(_) => None,
     });
-    let soaks: String = soaks.collect();
-    if !soaks.is_empty() {
-        text = text + SOAK + &soaks;
-    }
-    text + FOOT
+    let head = [
+        &ABOUT[..],
+        &soak_columns(&Soak::default()).map(|column| column.0),
+    ]
+    .concat();
+    let title = "Nothing dies, but the machine is full";
+    text + &section(title, SOAK, &head, ABOUT.len(), rows) + FOOT
 }
 
-fn soak_row(soak: &Soak) -> String {
-    format!(
-        "| `{}` | {} min | {} % | {} MiB/s | {} | {} | {} | {} ms | {} ms | {} | 0 | {} | {} |\n",
-        soak.about.profile,
-        soak.minutes,
-        soak.busy_percent,
-        soak.disk_mib_per_second,
-        soak.takeovers,
-        soak.lapses,
-        soak.views,
-        soak.least_lease_ms,
-        soak.stall_ms,
-        soak.acknowledged,
-        soak.about.code,
-        soak.about.machine,
-    )
+/// The first columns of [`row`].
+const ABOUT: [&str; 3] = ["profile", "code", "machine"];
+
+fn row(about: &About, figures: &[u64]) -> Vec<String> {
+    let labels = [&about.profile, &about.code, &about.machine].map(String::clone);
+    Vec::from_iter(labels.into_iter().chain(figures.iter().map(u64::to_string)))
+}
+
+fn soak_columns(soak: &Soak) -> [(&'static str, u64); 9] {
+    [
+        ("minutes", soak.minutes.into()),
+        ("cores busy, %", soak.busy_percent),
+        ("written beside, MiB/s", soak.disk_mib_per_second),
+        ("false takeovers", soak.takeovers),
+        ("leases lost", soak.lapses),
+        ("views changed", soak.views),
+        ("least lease left, ms", soak.least_lease_ms),
+        ("longest wait of a write, ms", soak.stall_ms),
+        ("writes acknowledged, none lost", soak.acknowledged),
+    ]
+}
+
+/// The distribution of each time in each run, beside its goal.
+pub(super) fn chart(runs: &[&Run]) -> String {
+    let bar = |label, time: u64, colour| Bar {
+        label,
+        value: time as f64,
+        colour,
+    };
+    let mut panels = Vec::new();
+    for run in runs {
+        for (title, values, goal) in MEASURES {
+            let measured = |at| bar(format!("p{at}"), percentile(values(run), at), Colour::Blue);
+            let mut bars = Vec::from([0, 50, 90, 99, 100].map(measured));
+            bars.push(bar("goal".to_owned(), goal_ms(run, goal), Colour::Grey));
+            panels.push(Panel {
+                title: format!("{title}, in ms ({})", run.about.profile),
+                number: grouped,
+                marks_one: false,
+                bars,
+            });
+        }
+    }
+    plot::svg(&panels)
 }
 
 /// The summary that is printed at the end.
@@ -137,42 +190,6 @@ pub(super) fn summary(record: &Record) -> String {
     }
 }
 
-fn table(
-    title: &str,
-    runs: &[&Run],
-    values: fn(&Run) -> &[u64],
-    goal: fn(Profile) -> Duration,
-) -> String {
-    let mut text = format!(
-        "## {title}\n\n| profile | times | p50 | p99 | max | goal for p99 | |\n|---|---:|---:|---:|---:|---:|---|\n"
-    );
-    for run in runs {
-        let values = values(run);
-        let [p50, p99, max] = [50, 99, 100].map(|at| percentile(values, at));
-        let profile = Profile::ALL
-            .into_iter()
-            .find(|it| it.name() == run.about.profile);
-        let goal = profile.map_or(0, |it| goal(it).as_millis());
-        let met = if u128::from(p99) <= goal {
-            "met"
-        } else {
-            "**missed**"
-        };
-        let (name, times) = (&run.about.profile, values.len());
-        line(
-            &mut text,
-            format_args!(
-                "| `{name}` | {times} | {p50} ms | {p99} ms | {max} ms | {goal} ms | {met} |"
-            ),
-        );
-    }
-    text + "\n"
-}
-
-fn line(text: &mut String, words: std::fmt::Arguments<'_>) {
-    writeln!(text, "{words}").expect("a string takes all");
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,6 +210,8 @@ mod tests {
         assert!(markdown(&[run(1000)]).contains("| 700 ms | 1000 ms | 1000 ms | 1000 ms | met |"));
         let missed = "| 700 ms | 1001 ms | 1001 ms | 1000 ms | **missed** |";
         assert!(markdown(&[run(1001)]).contains(missed));
+        let svg = chart(&figures::runs(&[run(2500)]));
+        assert!(svg.contains(">700<") && svg.contains(">2,500<"), "{svg}");
         assert!(summary(&run(900)).contains("p50 700 ms · p99 900 ms"));
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use replicator::admin::Status;
 use testkit::cluster::{A, B, NAMES};
 use testkit::error::TestError;
+use testkit::report::machine::Ticks;
 
 use super::figures::{Soak, millis};
 use super::hogs::Hogs;
-use super::machine::Ticks;
 use super::pair::Pair;
 use super::say;
 

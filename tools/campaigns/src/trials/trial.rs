@@ -2,7 +2,6 @@
 //! then it is killed again; then the volume is moved there and back. Each trial swaps the roles, so every second one
 //! goes the other way.
 
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use testkit::clock::now;
@@ -172,14 +171,4 @@ impl Trials<'_, '_> {
 
 fn other(node: usize) -> usize {
     A + B - node
-}
-
-/// Raises the priority of the calling thread and of its future threads and children, if that is allowed, so that other
-/// programs on the machine do not distort the figures.
-pub(super) fn go_first() {
-    let own = std::process::id().to_string();
-    let mut renice = Command::new("renice");
-    renice.args(["-n", "-15", "-p", &own]);
-    renice.stdout(Stdio::null()).stderr(Stdio::null());
-    drop(renice.status());
 }

@@ -106,7 +106,7 @@ mod tests {
         };
         Panel {
             title: "title".to_owned(),
-            number: crate::figures::ratio,
+            number: crate::report::figures::ratio,
             marks_one,
             bars: values.iter().map(bar).collect(),
         }

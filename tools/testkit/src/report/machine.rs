@@ -1,24 +1,20 @@
 //! What was measured, and on what: the commit, the machine, and how busy it was.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use testkit::error::TestError;
-use testkit::interrupt::Interrupt;
-
-/// How long the machine is watched before a run.
-const WATCHED: Duration = Duration::from_secs(2);
+use crate::clock::pause;
 
 /// Clock ticks of all cores since boot.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ticks {
+pub struct Ticks {
     all: u64,
     idle: u64,
 }
 
 impl Ticks {
-    pub(super) fn now() -> Self {
+    pub fn now() -> Self {
         Self::of(&read("/proc/stat"))
     }
 
@@ -33,37 +29,35 @@ impl Ticks {
     }
 
     /// In how many of a hundred ticks since `before` the cores had work.
-    pub(super) fn busy_since(self, before: Self) -> u64 {
+    pub fn busy_since(self, before: Self) -> u64 {
         let all = self.all.saturating_sub(before.all).max(1);
         100 - 100 * self.idle.saturating_sub(before.idle).min(all) / all
     }
 }
 
-/// Describes the machine, and how busy it is with other things.
-pub(super) fn describe(own_hosts: bool, interrupt: &Interrupt) -> Result<String, TestError> {
-    let cpu = read("/proc/cpuinfo");
-    let models = || {
-        cpu.lines()
-            .filter_map(|line| line.strip_prefix("model name"))
-    };
-    let model = models().next().unwrap_or(": unknown CPU");
+/// The percentage of the machine that other programs use during `time`, in which nothing is measured.
+pub fn busy_percent(time: Duration) -> u64 {
     let before = Ticks::now();
-    interrupt.wait(WATCHED)?;
-    Ok(format!(
-        "{} cores of {}, Linux {}; {}; {} % busy with other things at the start",
-        models().count(),
-        model.trim_start_matches([' ', '\t', ':']),
-        read("/proc/sys/kernel/osrelease").trim(),
-        match own_hosts {
-            true => "three namespaces",
-            false => "loopback",
-        },
-        Ticks::now().busy_since(before),
-    ))
+    pause(time);
+    Ticks::now().busy_since(before)
+}
+
+/// The processors and the kernel.
+pub fn describe() -> String {
+    let cpu = read("/proc/cpuinfo");
+    let model = cpu.lines().find_map(|line| line.strip_prefix("model name"));
+    format!(
+        "{} cores of {}, Linux {}",
+        std::thread::available_parallelism().map_or(1, usize::from),
+        model
+            .unwrap_or("unknown CPU")
+            .trim_start_matches([' ', '\t', ':']),
+        read("/proc/sys/kernel/osrelease").trim()
+    )
 }
 
 /// The commit of the tree that `docs` is in, and what else sets these programs apart from a release of it.
-pub(super) fn code() -> String {
+pub fn code() -> String {
     let git = |words: &[&str]| {
         let ran = Command::new("git")
             .args(["-C", env!("CARGO_MANIFEST_DIR")])
@@ -81,6 +75,16 @@ pub(super) fn code() -> String {
         text += ", debug build";
     }
     text
+}
+
+/// Raises the priority of the calling thread and of its future threads and children, if that is allowed, so that other
+/// programs on the machine do not distort the figures.
+pub fn go_first() {
+    let own = std::process::id().to_string();
+    let mut renice = Command::new("renice");
+    renice.args(["-n", "-15", "-p", &own]);
+    renice.stdout(Stdio::null()).stderr(Stdio::null());
+    drop(renice.status());
 }
 
 fn read(path: &str) -> String {

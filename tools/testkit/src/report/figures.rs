@@ -1,5 +1,7 @@
 //! Summaries of measurements, and how they are printed.
 
+use std::cmp::Ordering;
+
 pub struct Quartiles {
     lower: f64,
     pub median: f64,
@@ -42,12 +44,17 @@ pub fn short(value: f64) -> String {
     }
 }
 
-/// The least of the values that at least `percent` of them do not exceed; NaN if there are none.
-pub fn percentile(values: &[f64], percent: usize) -> f64 {
+/// The least of the values that at least `percent` of them do not exceed; `None` if there are none.
+pub fn nearest_rank<T: Copy + PartialOrd>(values: &[T], percent: usize) -> Option<T> {
     let mut values = values.to_vec();
-    values.sort_by(f64::total_cmp);
+    values.sort_by(|a, b| a.partial_cmp(b).unwrap_or(Ordering::Equal));
     let rank = (values.len() * percent).div_ceil(100).max(1);
-    values.get(rank - 1).copied().unwrap_or(f64::NAN)
+    values.get(rank - 1).copied()
+}
+
+/// Like [`nearest_rank`]; NaN if there are no values.
+pub fn percentile(values: &[f64], percent: usize) -> f64 {
+    nearest_rank(values, percent).unwrap_or(f64::NAN)
 }
 
 /// A whole number with its thousands separated.
