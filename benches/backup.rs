@@ -20,8 +20,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::stat::{major, minor};
 use serde_json::Value;
-use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RESOURCE, Setup};
-use testkit::interrupt::Interrupt;
+use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE, Setup, peer_replica};
 use testkit::nbd::Nbd;
 
 const MIB: u64 = 1 << 20;
@@ -268,23 +267,16 @@ fn serving(dir: &Path, programs: &Path, len: u64) -> Result<Cluster> {
         shields_daemons: false,
         timing: "relaxed",
         disk_len: len,
+        timeout: TIMEOUT,
         ..Setup::default()
     })?;
-    pair.start(ARBITRATOR)?;
-    for node in [A, B] {
-        pair.run(node, &["create-md", RESOURCE])?;
-        pair.start(node)?;
-    }
-    for (node, verb) in [
-        (A, "up"),
-        (B, "up"),
-        (A, "wait-connect"),
-        (A, "primary"),
-        (A, "wait-sync"),
-    ] {
-        let done = || Ok(pair.run(node, &[verb, RESOURCE]).ok());
-        Interrupt::never().wait_for(verb, TIMEOUT, done)?;
-    }
+    pair.start_resources(&[RESOURCE])?;
+    // The handshake of a large volume may take longer than `primary` waits.
+    pair.wait_resource(TIMEOUT, A, "the peer is met", |status| {
+        peer_replica(status)["disk"] == "Inconsistent"
+    })?;
+    pair.run(A, &["primary", RESOURCE])?;
+    pair.wait_mirrored(A)?;
     Ok(pair)
 }
 

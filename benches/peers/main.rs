@@ -42,7 +42,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use testkit::interrupt::Interrupt;
+use testkit::wait;
 
 use cases::{CASES, Client, Server, Setting};
 use options::Options;
@@ -61,11 +61,11 @@ fn main() -> Result<()> {
         return Ok(());
     }
     // Ctrl-C ends the run between two measurements, so that it removes its loop devices and files.
-    let interrupt = Interrupt::on_signals()?;
+    wait::catch_signals()?;
     testkit::report::machine::go_first();
     let report = match options.link_rates.is_empty() {
-        true => measure_all(&options, &interrupt).map(|it| report::of(&it, &options)),
-        false => link::measure_all(&options, &interrupt),
+        true => measure_all(&options).map(|it| report::of(&it, &options)),
+        false => link::measure_all(&options),
     };
     // After a failure, the daemons' logs may explain it.
     if report.is_ok() || !options.keep {
@@ -88,13 +88,13 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-fn measure_all(options: &Options, interrupt: &Interrupt) -> Result<Results> {
+fn measure_all(options: &Options) -> Result<Results> {
     let storage = |name: &str, build: usize, size| {
         options.storage(Medium::Memory, &format!("{name}-{build}"), size)
     };
     let mut results = Results {
         busy: measure::busy(Duration::from_millis(200)),
-        series: measure_rates(options, interrupt)?,
+        series: measure_rates(options)?,
         ..Results::default()
     };
     let builds = || options.builds.iter().enumerate();
@@ -114,7 +114,7 @@ fn measure_all(options: &Options, interrupt: &Interrupt) -> Result<Results> {
         for pass in 1..=options.passes {
             eprintln!("resync {pass} of {}", options.passes);
             for (pair, rounds) in pairs.iter_mut().zip(&mut results.resyncs) {
-                interrupt.wait(Duration::ZERO)?;
+                wait::sleep(Duration::ZERO)?;
                 rounds.push(pair.round().context("resync")?);
             }
         }
@@ -153,7 +153,7 @@ fn plan(options: &Options) -> Vec<Series> {
     all
 }
 
-fn measure_rates(options: &Options, interrupt: &Interrupt) -> Result<Vec<Series>> {
+fn measure_rates(options: &Options) -> Result<Vec<Series>> {
     let mut all = plan(options);
     let mut systems = BTreeMap::new();
     for key in BTreeSet::from_iter(all.iter().map(Series::system)) {
@@ -166,7 +166,7 @@ fn measure_rates(options: &Options, interrupt: &Interrupt) -> Result<Vec<Series>
         eprintln!("pass {pass} of {passes}");
         for of_case in all.chunk_by_mut(|a, b| a.case.name == b.case.name) {
             for index in shuffled(of_case.len(), &mut random) {
-                interrupt.wait(Duration::ZERO)?;
+                wait::sleep(Duration::ZERO)?;
                 let series = &mut of_case[index];
                 let system = systems.get_mut(&series.system());
                 let sample = sample(system.context("no such system")?, series, options.time)

@@ -3,9 +3,10 @@
 use std::any::Any;
 use std::path::PathBuf;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
+use testkit::wait;
 
 use crate::cases::{Client, LARGE};
 use crate::ledger::Ledger;
@@ -83,10 +84,5 @@ pub(crate) fn fill(queue: &mut dyn Queue, span: usize, ledger: &mut Ledger) -> R
 }
 
 pub(crate) fn wait_until(what: &str, ready: impl Fn() -> bool) -> Result<()> {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !ready() {
-        ensure!(Instant::now() < deadline, "gave up waiting: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    Ok(())
+    Ok(wait::wait_until(what, Duration::from_secs(60), ready)?)
 }

@@ -4,15 +4,14 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use anyhow::Result;
-use serde_json::json;
-use testkit::cluster::{self, A, ARBITRATOR, B, Cluster, Topology, resource_table};
+use testkit::cluster::{self, A, B, Cluster, Topology, resource_table};
 use testkit::network::Cable;
 
 use crate::cases::Server;
 use crate::ledger::Ledger;
 use crate::load::BLOCK;
 use crate::replicas::{Replicas, Storage};
-use crate::systems::{Sockets, System, wait_until};
+use crate::systems::{Sockets, System};
 
 /// Bytes of each metadata device.
 const METADATA_SIZE: u64 = 64 << 20;
@@ -86,9 +85,7 @@ pub(crate) fn start(
     if let Some(cable) = settings.cable {
         cluster.wrappers = HOSTS.map(|host| cable.prefix(host));
     }
-    if settings.tls {
-        cluster.make_keys()?;
-    }
+    cluster.make_keys()?;
     let names = Vec::from_iter((0..storages.len()).map(resource));
     let create = |(name, storage): (&String, &&Storage)| create(&cluster, name, storage, settings);
     let replicas = names
@@ -96,13 +93,7 @@ pub(crate) fn start(
         .zip(storages)
         .map(create)
         .collect::<Result<Vec<_>>>()?;
-    for node in [ARBITRATOR, A, B] {
-        cluster.start(node)?;
-    }
-    for node in [A, B] {
-        let status = || cluster.ask_json(node, &json!({ "verb": "status" }));
-        wait_until("the daemon answers", || status().is_some())?;
-    }
+    cluster.start_nodes()?;
     serve(&cluster)?;
     let cluster = Rc::new(cluster);
     let blocks = usize::try_from(storage.size)? / BLOCK;

@@ -13,7 +13,6 @@
 )]
 #![allow(missing_docs, reason = "a program, not a library")]
 
-mod guest;
 mod marks;
 mod options;
 mod pair;
@@ -28,11 +27,11 @@ use anyhow::{Context, Result, ensure};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::statvfs;
 use serde_json::Value;
-use testkit::cluster::{A, B, Cluster, RESOURCE};
+use testkit::cluster::{A, B, Cluster, RESOURCE, peer_replica as peer};
+use testkit::writer::{Plan, Recovery, Writer};
 
-use guest::Guest;
 use options::{Metadata, Options};
-use pair::{TIMEOUT, peer, wait};
+use pair::{TIMEOUT, wait};
 
 const GOAL: Duration = Duration::from_millis(100);
 /// Bytes that a resize adds. They are zeroed in pieces; the steps that depend on the size come after that.
@@ -130,7 +129,7 @@ fn mount_tmpfs(dir: &Path) -> Result<()> {
 impl Case<'_> {
     fn in_sync(&mut self) -> Result<()> {
         let mut pair = pair::serving(self.options, self.metadata, self.len - GROWTH, self.len)?;
-        let guest = Guest::start(&pair.nbd_socket(A))?;
+        let guest = self.start_guest(&pair, A)?;
         self.measure(&guest)?;
 
         pair.run(A, &["verify", RESOURCE])?;
@@ -142,13 +141,13 @@ impl Case<'_> {
 
         let size = format!("{}B", self.len);
         pair.run(A, &["resize", RESOURCE, "--size", &size])?;
-        self.waits.push(guest.take_longest()?);
+        self.waits.push(guest.take_longest_wait()?);
 
         // The wait for the takeover depends on the timing profile alone, and `cargo xtask failover` measures it.
         pair.kill(A);
         drop(guest);
         wait(&pair, B, "a takeover", |it| it["role"] == "Primary")?;
-        let guest = Guest::start(&pair.nbd_socket(B))?;
+        let guest = self.start_guest(&pair, B)?;
         pair.start(A)?;
         wait(&pair, B, "a resync", has_exchanged_marks)?;
         self.measure(&guest)?;
@@ -159,7 +158,7 @@ impl Case<'_> {
         let mut pair = pair::serving(self.options, self.metadata, self.len, self.len)?;
         pair.stop(B, TIMEOUT)?;
         // The write is answered once the view leaves the Secondary out.
-        Guest::start(&pair.nbd_socket(A))?.take_longest()?;
+        self.start_guest(&pair, A)?.take_longest_wait()?;
         pair.stop(A, TIMEOUT)?;
         marks::scatter(&pair.meta(A), self.options.marks)?;
         let began = Instant::now();
@@ -169,10 +168,10 @@ impl Case<'_> {
         let marked = peer(&status)["out_of_sync_bytes"].as_u64();
         ensure!(marked >= Some(self.options.marks * 4096), "{status}");
 
-        let guest = Guest::start(&pair.nbd_socket(A))?;
+        let guest = self.start_guest(&pair, A)?;
         pair.start(B)?;
         wait(&pair, A, "a resync", has_exchanged_marks)?;
-        self.waits.push(guest.take_longest()?);
+        self.waits.push(guest.take_longest_wait()?);
         self.measure(&guest)?;
         self.note_memory(&pair)?;
 
@@ -184,10 +183,23 @@ impl Case<'_> {
         self.note_memory(&pair)
     }
 
+    /// A guest that always has one request under way: writes all over the volume, and a flush now and then.
+    fn start_guest(&self, pair: &Cluster, node: usize) -> Result<Writer> {
+        let guest = Writer::start(Plan {
+            blocks: (self.len - GROWTH) / 4096,
+            flush_every: Some(64),
+            recovery: Recovery::Stop,
+            timeout: TIMEOUT,
+            ..pair.workload(&[node])
+        })?;
+        guest.note_healed();
+        Ok(guest)
+    }
+
     /// Lets the guest go on for a while, and notes its longest wait since the last column.
-    fn measure(&mut self, guest: &Guest) -> Result<()> {
+    fn measure(&mut self, guest: &Writer) -> Result<()> {
         sleep(self.options.time);
-        self.waits.push(guest.take_longest()?);
+        self.waits.push(guest.take_longest_wait()?);
         Ok(())
     }
 

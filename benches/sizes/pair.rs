@@ -4,9 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde_json::{Value, json};
-use testkit::cluster::{A, ARBITRATOR, B, Cluster, RESOURCE, Setup};
-use testkit::interrupt::Interrupt;
+use serde_json::Value;
+use testkit::cluster::{A, B, Cluster, Setup, peer_replica};
 
 use crate::options::{Metadata, Options};
 
@@ -32,20 +31,13 @@ pub(crate) fn serving(
         ..Setup::default()
     });
     let mut pair = pair.context("preparing the pair; XFS and tmpfs have files this large")?;
-    pair.start(ARBITRATOR)?;
-    for node in [A, B] {
-        pair.run(node, &["create-md", RESOURCE])?;
-        pair.start(node)?;
-    }
-    for node in [A, B] {
-        wait(&pair, node, "the start", |_| true)?;
-        pair.run(node, &["up", RESOURCE])?;
-    }
-    wait(&pair, A, "the peer", |it| {
-        peer(it)["disk"] == "Inconsistent"
+    pair.start_resources(&[RESOURCE])?;
+    // The handshake of a large volume may take longer than `primary` waits.
+    pair.wait_resource(TIMEOUT, A, "the peer is met", |status| {
+        peer_replica(status)["disk"] == "Inconsistent"
     })?;
     pair.run(A, &["primary", RESOURCE])?;
-    wait(&pair, A, "the resync", |it| peer(it)["disk"] == "UpToDate")?;
+    pair.wait_mirrored(A)?;
     Ok(pair)
 }
 
@@ -56,13 +48,8 @@ pub(crate) fn wait(
     what: &str,
     is_wanted: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
-    let mut last = None;
-    let found = Interrupt::never().wait_for(what, TIMEOUT, || {
-        let status = pair.ask_json(node, &json!({ "verb": "status" }));
-        last = status.map(|it| it["resources"][0].clone());
-        Ok(last.take_if(|it| is_wanted(it)))
-    });
-    found.with_context(|| format!("{last:?}\n{}", pair.logs()))
+    let found = pair.wait_resource(TIMEOUT, node, what, is_wanted);
+    found.with_context(|| pair.logs())
 }
 
 /// Peak resident memory of the larger daemon.
@@ -75,9 +62,4 @@ pub(crate) fn peak_memory_kib(pair: &Cluster) -> Result<u64> {
         peak = peak.max(kib.context("a daemon has ended")?.parse()?);
     }
     Ok(peak)
-}
-
-/// The peer's replica in the status of a resource.
-pub(crate) fn peer(status: &Value) -> &Value {
-    &status["peers"][0]["volumes"][0]
 }

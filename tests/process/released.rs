@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use test_common::files::{edit, write_with_mode};
+use testkit::writer::Writer;
 use twinblk_control::controller::restart::RESTART_GRANT;
 
 use crate::guests::{Hosts, LIMIT};
@@ -164,33 +165,33 @@ fn volumes_work_with(new: &[usize]) {
     let mut cluster = released_cluster(&released);
     back_up(&cluster, A, 1);
     let mut workload = cluster.workload(&[A, B]);
-    workload.pauses[0] = Duration::from_millis(20);
-    let client = workload.start();
-    client.wait_for_writes(20);
+    workload.pace = Some(Duration::from_millis(20));
+    let client = Writer::start(workload).unwrap();
+    client.wait_for_writes(20).unwrap();
     upgrade(&mut cluster, new, A);
     if new.contains(&A) {
         // A takeover that waits for this grant would cause further mails.
-        hold_for(RESTART_GRANT, || client.wait_for_writes(1));
+        hold_for(RESTART_GRANT, || client.wait_for_writes(1).unwrap());
     }
-    let mut history = client.stop();
+    client.finish().unwrap();
     for (number, (from, to)) in (2..).zip([(A, B), (B, A)]) {
-        let client = cluster.workload(&[A, B]).resume(history);
+        let client = Writer::start(cluster.workload(&[A, B])).unwrap();
         set_everywhere(&cluster, from);
         for (asked, target) in [(from, to), (from, from)] {
             cluster.adm(asked, &["move", RES, NAMES[target]]).ok();
             cluster.wait_both_up_to_date(target);
-            client.wait_for_writes(20);
+            client.wait_for_writes(20).unwrap();
         }
         cluster.fail_over_to(to);
-        client.wait_for_writes(20);
+        client.wait_for_writes(20).unwrap();
         wait_one_mail(
             &cluster,
             &format!("PROBLEM: {} does not answer", NAMES[from]),
         );
         cluster.rejoin(from);
         wait_one_mail(&cluster, &format!("RESOLVED: {} is back", NAMES[from]));
-        history = client.stop();
-        history.assert_acknowledged(&mut cluster.attach(to));
+        client.finish().unwrap();
+        cluster.assert_acknowledged(RES, cluster.attach(to));
         back_up(&cluster, to, number);
     }
     for node in [A, B] {
@@ -199,10 +200,11 @@ fn volumes_work_with(new: &[usize]) {
         });
     }
 
-    let client = cluster.workload(&[A, B]).resume(history);
+    let client = Writer::start(cluster.workload(&[A, B])).unwrap();
     finish_upgrade(&mut cluster, A);
-    client.wait_for_writes(20);
-    client.stop().assert_acknowledged(&mut cluster.attach(A));
+    client.wait_for_writes(20).unwrap();
+    client.finish().unwrap();
+    cluster.assert_acknowledged(RES, cluster.attach(A));
     back_up(&cluster, A, 4);
     cluster.kill_and_compare_disks();
 }

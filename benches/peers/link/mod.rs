@@ -25,8 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use testkit::interrupt::Interrupt;
 use testkit::network::Cable;
+use testkit::wait;
 
 pub(crate) use self::cases::CASES;
 use self::cases::{Content, Work};
@@ -42,11 +42,12 @@ use crate::report::Report;
 const VOLUME_MIB_MIN: usize = 48;
 const VOLUME_MIB_MAX: usize = 256;
 
-pub(crate) fn measure_all(options: &Options, interrupt: &Interrupt) -> Result<Report> {
+pub(crate) fn measure_all(options: &Options) -> Result<Report> {
     let busy = measure::busy(Duration::from_millis(200));
-    let links = options.link_rates.iter().map(|&mbit| {
-        measure_link(mbit, options, interrupt).with_context(|| format!("at {mbit} Mbit/s"))
-    });
+    let links = options
+        .link_rates
+        .iter()
+        .map(|&mbit| measure_link(mbit, options).with_context(|| format!("at {mbit} Mbit/s")));
     Ok(report::of(
         &links.collect::<Result<Vec<_>>>()?,
         busy,
@@ -85,7 +86,7 @@ fn volume_mib(mbit: u64, time: Duration) -> usize {
         .clamp(VOLUME_MIB_MIN, VOLUME_MIB_MAX)
 }
 
-fn measure_link(mbit: u64, options: &Options, interrupt: &Interrupt) -> Result<Link> {
+fn measure_link(mbit: u64, options: &Options) -> Result<Link> {
     let mut all = plan(options);
     ensure!(!all.is_empty(), "none of these cases has that client");
     let volume_mib = volume_mib(mbit, options.time);
@@ -113,7 +114,7 @@ fn measure_link(mbit: u64, options: &Options, interrupt: &Interrupt) -> Result<L
         eprintln!("{mbit} Mbit/s: pass {pass} of {}", options.passes);
         for of_case in all.chunk_by_mut(|a, b| a.case.name == b.case.name) {
             for index in crate::shuffled(of_case.len(), &mut random) {
-                interrupt.wait(Duration::ZERO)?;
+                wait::sleep(Duration::ZERO)?;
                 let series = &mut of_case[index];
                 let site = sites.get_mut(&series.site()).context("no such system")?;
                 let sample = bench.sample(site, series.case.work, series.route.1);

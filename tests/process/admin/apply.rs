@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use nix::fcntl::{Flock, FlockArg};
 use serde_json::json;
 use test_common::files::{edit, sparse_file};
+use testkit::writer::Writer;
 
 use super::adjust::write_resource;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -217,7 +218,7 @@ fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
     wait_until("all nodes are reached", 2 * PATIENCE, || {
         run(&cluster, B, "apply").stderr.contains("all nodes run")
     });
-    let workload = cluster.workload(&[A]).start();
+    let workload = Writer::start(cluster.workload(&[A])).unwrap();
 
     let logs = [A, B].map(|node| cluster.log(node));
     let logged = |node: usize, words| {
@@ -320,9 +321,8 @@ fn keys_are_set_on_all_nodes_or_none_and_daemons_restart_in_turn() {
     assert_eq!(restarted("apply --restart"), ["kvm-b", "kvm-a", "arb"]);
     assert!(restarted("apply --restart").is_empty());
     let primary = cluster.wait_any_primary();
-    workload
-        .stop()
-        .assert_acknowledged(&mut cluster.attach(primary));
+    workload.finish().unwrap();
+    cluster.assert_acknowledged(RES, cluster.attach(primary));
 
     // The first daemon refuses, so the second one is left alone.
     append(&cluster, 1 - primary, CLUSTER, "nonsense\n");

@@ -15,7 +15,8 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 use test_common::files::open_for_writing;
 use testkit::Random;
-use testkit::workload::{BLOCKS, Workload};
+use testkit::cluster::WORKLOAD_BLOCKS;
+use testkit::writer::{Access, Plan, Writer};
 
 use crate::guests::is_running;
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, NAMES, PATIENCE, RES, Setup};
@@ -208,16 +209,19 @@ fn lives(cluster: &Cluster, node: usize) -> bool {
 fn rounds(resource: &'static str, orders: &[&str]) {
     const DISK_LEN: u64 = 8 << 20;
     let mut cluster = Cluster::serving(&Setup::default().disk_len(DISK_LEN).resource(resource));
-    let workload = Workload {
-        spacing: DISK_LEN / BLOCKS as u64,
+    let workload = Plan {
+        access: Access::Scattered {
+            spacing: DISK_LEN / 4096 / WORKLOAD_BLOCKS,
+        },
         reads_back: true,
-        pauses: [3, 50].map(Duration::from_millis),
+        pace: Some(Duration::from_millis(2)),
+        retry_after: Duration::from_millis(50),
         tolerates_errors: true,
-        request_timeout: Duration::from_secs(60),
-        progress_timeout: Duration::from_secs(60),
+        timeout: Duration::from_secs(60),
         ..cluster.workload(&[A, B])
     };
-    let guest = workload.start();
+    let (run_id, journal) = (workload.run, workload.journal.clone());
+    let guest = Writer::start(workload).unwrap();
     for seed in seeds() {
         for node in [A, B] {
             let disk = open_for_writing(cluster.disk(node));
@@ -232,9 +236,11 @@ fn rounds(resource: &'static str, orders: &[&str]) {
         crowd.operate(&cluster);
         crowd.mend(&mut cluster);
         // By then it has checked all blocks.
-        guest.wait_for_writes(BLOCKS as u64);
+        guest.wait_for_writes(WORKLOAD_BLOCKS).unwrap();
     }
-    guest.stop();
+    guest.finish().unwrap();
+    let verdict = testkit::verdict::judge(run_id, &journal, &[]).unwrap();
+    assert!(verdict.passed() && verdict.reads > 0, "{verdict:?}");
     cluster.kill_and_compare_disks();
 }
 

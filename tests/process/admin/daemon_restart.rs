@@ -19,7 +19,7 @@ use replicator::io::inherited;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use test_common::files::sparse_file;
 use testkit::nbd::{Nbd, NbdError};
-use testkit::workload::Running;
+use testkit::writer::Writer;
 
 use crate::alone::nbd_abuse::descriptors;
 use crate::support::cluster::{A, B, Cluster, PATIENCE, RES, Setup, Tcp};
@@ -30,10 +30,10 @@ const LIMIT: Duration = Duration::from_secs(20);
 const RETURN_PATIENCE: Duration = Duration::from_millis(900);
 
 /// A guest on `kvm-a`. It tries again at once, so that it notices any moment in which nothing listens.
-fn start_guest(cluster: &Cluster) -> Running {
+fn start_guest(cluster: &Cluster) -> Writer {
     let mut workload = cluster.workload(&[A]);
-    workload.pauses = [Duration::ZERO; 2];
-    workload.start()
+    workload.retry_after = Duration::ZERO;
+    Writer::start(workload).unwrap()
 }
 
 /// Connects by TCP, again and again.
@@ -176,7 +176,7 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         .ok();
     let qemu = Qemu::start(&cluster);
     let guest = start_guest(&cluster);
-    guest.wait_for_writes(50);
+    guest.wait_for_writes(50).unwrap();
     let (pid, before) = (cluster.pid(A), descriptors(&cluster));
     let knocker = Knocker::start(cluster.nbd_address(A));
     let mut in_time = true;
@@ -188,7 +188,7 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
         println!("{} in {:?}", again.stderr.trim(), begun.elapsed());
         assert_eq!(again.code, Some(0), "{again:?}\n{}", cluster.logs());
         assert_contains!(again.stderr, RES);
-        guest.wait_for_writes(50);
+        guest.wait_for_writes(50).unwrap();
     }
     assert_eq!(knocker.end(), 0, "somebody found nobody listening by TCP");
     assert!(
@@ -205,35 +205,35 @@ fn a_guest_that_writes_sees_no_error_when_the_daemon_starts_again() {
     let refused = cluster.adm(A, &["reexec"]).exits(4);
     assert_contains!(refused, "E0454", "E0103");
     fs::write(&broken, valid).unwrap();
-    guest.wait_for_writes(50);
-    let seen = guest.stop();
+    guest.wait_for_writes(50).unwrap();
+    let seen = guest.finish().unwrap();
     assert_eq!(
-        (seen.refused, seen.connections),
-        (0, 3),
+        (seen.refused, seen.disconnects),
+        (0, 2),
         "{}",
         cluster.logs()
     );
     // A client that is turned away comes back late: QEMU waits a second. On a busy machine a start may take longer
     // than clients are kept waiting.
     assert!(!in_time || seen.turned_away == 0, "{}", cluster.logs());
-    seen.assert_acknowledged(&mut Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap());
+    cluster.assert_acknowledged(RES, cluster.attach(A));
     let status = cluster.wait_both_up_to_date(A);
     let last = &status["peers"][0]["volumes"][0]["last_resync"];
     assert!(last["copied_bytes"].as_u64().unwrap() <= 16 << 20, "{last}");
 
     let guest = start_guest(&cluster);
-    guest.wait_for_writes(50);
+    guest.wait_for_writes(50).unwrap();
     qemu.iter().for_each(Qemu::goes_on);
     cluster.terminate(A, LIMIT);
     cluster.start(A);
-    guest.wait_for_writes(50);
+    guest.wait_for_writes(50).unwrap();
     qemu.iter().for_each(Qemu::goes_on);
     cluster.restart(A);
-    guest.wait_for_writes(50);
-    let seen = guest.stop();
-    assert_eq!(seen.connections, 3, "{}", cluster.logs());
+    guest.wait_for_writes(50).unwrap();
+    let seen = guest.finish().unwrap();
+    assert_eq!(seen.disconnects, 2, "{}", cluster.logs());
     qemu.into_iter().for_each(Qemu::end);
-    seen.assert_acknowledged(&mut Nbd::attach(&cluster.nbd_socket(A), RES, LIMIT).unwrap());
+    cluster.assert_acknowledged(RES, cluster.attach(A));
     cluster.wait_both_up_to_date(A);
     for node in [B, crate::support::cluster::ARBITRATOR] {
         cluster.adm(node, &["reexec"]).ok();

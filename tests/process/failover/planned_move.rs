@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use testkit::writer::Writer;
 
 use crate::support::cluster::{A, ARBITRATOR, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::{now, wait_for};
@@ -19,10 +20,10 @@ fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
         let mut cluster = Cluster::serving(&Setup::default().timing(timing));
         let mut workload = cluster.workload(&[A, B]);
         workload.tolerates_errors = true;
-        let writer = workload.start();
+        let writer = Writer::start(workload).unwrap();
         let served_by = |node: usize| {
             wait_for("a write is acknowledged", PATIENCE, || {
-                writer.history().last.filter(|(by, _)| *by == node)
+                writer.progress().last.filter(|(_, by)| *by == node)
             });
         };
         served_by(A);
@@ -37,14 +38,14 @@ fn a_primary_is_moved_under_load_without_waiting_for_a_lease() {
             served_by(to);
             primary = to;
         }
-        let history = writer.stop();
-        let (count, downtimes) = (history.writes, &history.downtimes);
+        let history = writer.finish().unwrap();
+        let (count, downtimes) = (history.acknowledged, &history.downtimes);
         eprintln!("timing {timing}: {count} writes, volume down for {downtimes:?}");
         assert_eq!(downtimes.len(), asked.len(), "each change was noticed once");
         if timing == "default" {
             assert!(downtimes.iter().all(|it| *it < GRANT), "{downtimes:?}");
         }
-        history.assert_acknowledged(&mut cluster.attach(primary));
+        cluster.assert_acknowledged(RES, cluster.attach(primary));
         cluster.kill_and_compare_disks();
     }
 }

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use replicator::admin::QUALIFY_RESOURCE as SCRATCH;
 use serde_json::{Value, json};
-use testkit::nbd::{Endpoint, Nbd};
-use testkit::workload::{BLOCKS, Workload};
+use testkit::cluster::WORKLOAD_BLOCKS;
+use testkit::nbd::Nbd;
+use testkit::writer::{Plan, Recovery, Writer};
 
-use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, Setup};
+use crate::support::cluster::{A, B, Cluster, LIMIT, NAMES, PATIENCE, RES, Setup};
 use crate::support::programs::wait_for;
 
 /// `kvm-a` serves both resources.
@@ -50,21 +51,21 @@ fn cut(cluster: &Cluster, node: usize, time_ms: u64) -> Value {
 /// found all its writes there.
 fn fail_over(cluster: &Cluster, from: usize, time_ms: u64) {
     let socket = |node| cluster.export_socket(node, SCRATCH);
-    let writer = Workload::new(SCRATCH, vec![Endpoint::Unix(socket(from))]);
     // Like a fenced guest, it gets no answer to its last write.
-    let writer = Workload {
-        reconnects: false,
+    let writer = Plan {
+        recovery: Recovery::Stop,
         tolerates_errors: true,
-        ..writer
-    }
-    .start();
-    writer.wait_for_writes(BLOCKS as u64);
+        ..cluster.workload_of(SCRATCH, &[from])
+    };
+    let writer = Writer::start(writer).unwrap();
+    writer.wait_for_writes(WORKLOAD_BLOCKS).unwrap();
     assert_eq!(cut(cluster, from, time_ms)["reply"], "done");
     wait_for("the other host takes over", PATIENCE, || {
         (scratch(cluster, 1 - from)?["role"] == "Primary").then_some(())
     });
-    let mut nbd = Nbd::attach(&socket(1 - from), SCRATCH, LIMIT).unwrap();
-    writer.history().assert_acknowledged(&mut nbd);
+    drop(writer);
+    let nbd = Nbd::attach(&socket(1 - from), SCRATCH, LIMIT).unwrap();
+    cluster.assert_acknowledged(SCRATCH, nbd);
 }
 
 /// What changes if the other resource loses its peer or its connection, even for a moment.
@@ -77,14 +78,14 @@ fn disturbances(cluster: &Cluster) -> [Value; 2] {
 fn the_scratch_resource_fails_over_alone_and_a_restart_ends_its_cut() {
     let mut cluster = cluster_with_scratch(&Setup::default());
     assert_eq!(cut(&cluster, A, 3_600_000)["id"], "E0434", "too long");
-    let bystander = cluster.workload(&[A]).start();
+    let bystander = Writer::start(cluster.workload(&[A])).unwrap();
     fail_over(&cluster, A, 60_000);
     assert_eq!(cut(&cluster, A, 1_000)["id"], "E0434", "one at a time");
-    bystander.wait_for_writes(50);
+    bystander.wait_for_writes(50).unwrap();
     // The old Primary has heard nothing of the takeover.
     let cut_off = scratch(&cluster, A).unwrap();
     assert_eq!(cut_off["view_primary"], NAMES[A], "{cut_off}");
-    assert_eq!(bystander.stop().disconnects, 0);
+    assert_eq!(bystander.finish().unwrap().disconnects, 0);
     cluster.restart(A);
     wait_mirrored(&cluster, B);
 }
@@ -94,14 +95,15 @@ fn cuts_on_both_hosts_end_by_themselves_and_never_pause_another_writer() {
     let cluster = cluster_with_scratch(&Setup::default().timing("default"));
     let before = disturbances(&cluster);
     let mut bystander = cluster.workload(&[A]);
-    // It panics if a write waits for a good part of a cut.
-    bystander.request_timeout = Duration::from_secs(2);
-    let bystander = bystander.start();
+    // It fails if a write waits for a good part of a cut.
+    bystander.timeout = Duration::from_secs(2);
+    let bystander = Writer::start(bystander).unwrap();
     for from in [A, B] {
         fail_over(&cluster, from, 6_000);
         wait_mirrored(&cluster, 1 - from);
-        bystander.wait_for_writes(50);
+        bystander.wait_for_writes(50).unwrap();
     }
     assert_eq!(disturbances(&cluster), before);
-    bystander.stop().assert_acknowledged(&mut cluster.attach(A));
+    bystander.finish().unwrap();
+    cluster.assert_acknowledged(RES, cluster.attach(A));
 }

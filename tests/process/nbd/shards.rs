@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use testkit::nbd::{Endpoint, Nbd, NbdError};
-use testkit::workload::{Running, Workload};
+use testkit::writer::Writer;
 
 use crate::admin::adjust::write_resource;
 use crate::costs::idle::sleeps;
@@ -18,7 +18,7 @@ const SECOND: &str = "vm-mail";
 const THIRD: &str = "vm-test";
 
 /// A guest that reconnects by TCP and by the Unix socket in turns, to whichever node serves.
-fn start_guest(cluster: &Cluster, export: &'static str) -> Running {
+fn start_guest(cluster: &Cluster, export: &'static str) -> Writer {
     let endpoints = [A, B].map(|node| {
         let (address, socket) = (
             cluster.nbd_address(node),
@@ -26,7 +26,9 @@ fn start_guest(cluster: &Cluster, export: &'static str) -> Running {
         );
         [Endpoint::Tcp(address), Endpoint::Unix(socket)]
     });
-    Workload::new(export, endpoints.concat()).start()
+    let mut workload = cluster.workload_of(export, &[]);
+    workload.endpoints = endpoints.concat();
+    Writer::start(workload).unwrap()
 }
 
 /// Brings up another resource, which `kvm-a` serves.
@@ -54,7 +56,11 @@ fn two_guests_on_two_event_loops_get_through_a_restart_and_a_takeover() {
     let mut cluster = Cluster::serving(&Setup::default().shards(2).tcp(Tcp::Clear));
     bring_up(&cluster, SECOND);
     let writers = [RES, SECOND].map(|export| start_guest(&cluster, export));
-    let go_on = || writers.iter().for_each(|it| it.wait_for_writes(20));
+    let go_on = || {
+        writers
+            .iter()
+            .for_each(|it| it.wait_for_writes(20).unwrap())
+    };
     let before = [A, B].map(|node| turns_of_the_second(&cluster, node));
     go_on();
     for node in [A, B] {
@@ -92,9 +98,10 @@ fn two_guests_on_two_event_loops_get_through_a_restart_and_a_takeover() {
     }
     go_on();
     for (writer, export) in writers.into_iter().zip([RES, SECOND]) {
-        let history = writer.stop();
-        history.assert_acknowledged(
-            &mut Nbd::attach_tcp(cluster.nbd_address(B), export, LIMIT).unwrap(),
+        writer.finish().unwrap();
+        cluster.assert_acknowledged(
+            export,
+            Nbd::attach_tcp(cluster.nbd_address(B), export, LIMIT).unwrap(),
         );
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use testkit::nbd::Nbd;
 
-use crate::support::cluster::{A, B, LIMIT, RES};
-use crate::support::fault_disks::{Fault, Lab, can_run};
+use crate::support::cluster::{A, B, Cluster, LIMIT, RES, Setup};
+use crate::support::fault_disks::{Fault, can_run};
 use crate::support::programs::now;
 
 const MIB: usize = 1 << 20;
@@ -20,44 +20,44 @@ fn a_slow_secondary_is_waited_for_and_a_frozen_one_is_left_behind() {
     // Far below `disk-timeout` (5 s), also if a flush is under way before the write.
     const SLOW: Duration = Duration::from_millis(300);
     require!(can_run());
-    let mut lab = Lab::serving_with(TIMING);
-    let view = lab.cluster.wait_both_up_to_date(A)["view"].take();
-    let disk = &lab.disks[B].data;
-    let mut nbd = Nbd::attach(&lab.cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
+    let mut cluster = Cluster::serving(&Setup::default().fault_disks().timing(TIMING));
+    let view = cluster.wait_both_up_to_date(A)["view"].take();
+    let [disk, _] = cluster.fault_disks(B);
+    let mut nbd = Nbd::attach(&cluster.nbd_socket(A), RES, 4 * LIMIT).unwrap();
 
     disk.break_bytes(Fault::Slow(SLOW), ALL);
     let begun = now();
     nbd.write(0, &[1; 4096]).unwrap();
     assert!(now() - begun >= SLOW, "the write is on both disks");
-    assert_eq!(lab.cluster.wait_both_up_to_date(A)["view"], view);
+    assert_eq!(cluster.wait_both_up_to_date(A)["view"], view);
 
     disk.break_bytes(Fault::Freeze, ALL);
     nbd.write(4096, &[2; 4096]).unwrap();
     nbd.flush().unwrap();
-    lab.cluster.wait_in_sync(A, 1);
+    cluster.wait_in_sync(A, 1);
     disk.heal();
-    lab.cluster.wait_both_up_to_date(A);
+    cluster.wait_both_up_to_date(A);
     drop(nbd);
-    let both = lab.cluster.kill_and_compare_disks();
+    let both = cluster.kill_and_compare_disks();
     assert_eq!(both[4096..8192], [2; 4096]);
 }
 
 #[test]
 fn verify_finds_writes_that_were_lost_or_went_astray() {
     require!(can_run());
-    let mut lab = Lab::serving_with(TIMING);
-    let disk = &lab.disks[B].data;
-    let mut nbd = lab.cluster.attach(A);
+    let mut cluster = Cluster::serving(&Setup::default().fault_disks().timing(TIMING));
+    let [disk, _] = cluster.fault_disks(B);
+    let mut nbd = cluster.attach(A);
     for (fault, at) in [(Fault::Swallow, MIB), (Fault::Misdirect(MIB), 2 * MIB)] {
         disk.break_bytes(fault, ALL);
         nbd.write(at as u64, &[1; 4096]).unwrap();
         disk.heal();
     }
-    let words = lab.cluster.adm(A, &["verify", RES, "--wait"]).exits(1);
+    let words = cluster.adm(A, &["verify", RES, "--wait"]).exits(1);
     // The block that was lost, the one that went astray, and the one that it hit.
     assert_contains!(words, "12.0 KiB of 16.0 MiB");
     let mend = ["verify", RES, "--repair", "--wait"];
-    lab.cluster.adm(A, &mend).ok();
+    cluster.adm(A, &mend).ok();
     drop(nbd);
-    lab.cluster.kill_and_compare_disks();
+    cluster.kill_and_compare_disks();
 }

@@ -4,22 +4,34 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use testkit::workload::Workload;
+use testkit::journal::{Entry, Journal};
+use testkit::verdict::judge_served;
+use testkit::writer::{Plan, Recovery, Writer};
 
-use crate::support::cluster::{A, B, NAMES, RES};
-use crate::support::fault_disks::{Fault, Lab, NbdFile, SECTOR_LEN, can_run, mount};
+use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
+use crate::support::fault_disks::{Fault, NbdFile, can_run, mount};
 use crate::support::programs::{have, run};
 
 /// A guest that writes, 16 blocks at a time, until its host is gone.
-fn guest_on(lab: &Lab, node: usize) -> Workload {
-    Workload {
+fn guest_on(cluster: &Cluster, node: usize) -> Plan {
+    Plan {
         depth: 16,
-        flush_every: Some(5),
-        reconnects: false,
-        request_timeout: std::time::Duration::from_secs(10),
-        progress_timeout: std::time::Duration::from_secs(15),
-        ..lab.cluster.workload(&[node])
+        flush_every: Some(80),
+        recovery: Recovery::Stop,
+        timeout: std::time::Duration::from_secs(10),
+        ..cluster.workload(&[node])
     }
+}
+
+/// Panics unless each sector that `node` serves is as the journal allows, and returns the guests' blocks.
+#[track_caller]
+fn judged_blocks(cluster: &Cluster, node: usize) -> Vec<u8> {
+    let (plan, mut nbd) = (guest_on(cluster, node), cluster.attach(node));
+    let len = u32::try_from(plan.blocks * 4096).unwrap();
+    let blocks = nbd.read(0, len).unwrap();
+    let verdict = judge_served(plan.run, &plan.journal, &mut nbd, true).unwrap();
+    assert!(verdict.passed(), "{verdict:?}");
+    blocks
 }
 
 /// First the Secondary loses writes that it had acknowledged, and has to get them again: soon afterwards it is the only
@@ -27,26 +39,21 @@ fn guest_on(lab: &Lab, node: usize) -> Workload {
 #[test]
 fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
     require!(can_run());
-    let mut lab = Lab::serving();
-    let guest = guest_on(&lab, A).start();
-    guest.wait_for_writes(500);
-    lab.cut_power(&[B], 0);
-    guest.wait_for_writes(500);
-    lab.power_on(B);
-    lab.cluster.wait_both_up_to_date(A);
-    lab.cut_power(&[A], 50);
-    let journal = guest.stop();
-    assert_eq!(journal.disconnects, 1);
-    lab.cluster.wait_primary(B);
-    let found = journal.assert_at_least(
-        &mut lab.cluster.attach(B),
-        &journal.acknowledged,
-        SECTOR_LEN,
-    );
-    lab.power_on(A);
-    let status = lab.cluster.wait_both_up_to_date(B);
+    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let guest = Writer::start(guest_on(&cluster, A)).unwrap();
+    guest.wait_for_writes(500).unwrap();
+    cluster.cut_power(&[B], 0);
+    guest.wait_for_writes(500).unwrap();
+    cluster.start(B);
+    cluster.wait_both_up_to_date(A);
+    cluster.cut_power(&[A], 50);
+    assert_eq!(guest.finish().unwrap().disconnects, 1);
+    cluster.wait_primary(B);
+    let found = judged_blocks(&cluster, B);
+    cluster.start(A);
+    let status = cluster.wait_both_up_to_date(B);
     assert_eq!(status["lossy"], false, "{status:#}");
-    let disk = lab.cluster.kill_and_compare_disks();
+    let disk = cluster.kill_and_compare_disks();
     assert!(disk.starts_with(&found), "what guests have read stays");
 }
 
@@ -56,51 +63,42 @@ fn one_host_after_the_other_loses_power_and_no_acknowledged_write_is_lost() {
 #[test]
 fn both_hosts_lose_power_at_once_and_no_flushed_write_is_lost() {
     require!(can_run());
-    let mut lab = Lab::serving();
-    let (mut primary, mut earlier) = (A, None);
+    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let mut primary = A;
     for (percent, first, commits) in [(0, A, false), (50, B, false), (0, A, true)] {
-        let mut guest = guest_on(&lab, primary);
+        let mut guest = guest_on(&cluster, primary);
         if commits {
             (guest.depth, guest.flush_every) = (1, Some(1));
         }
-        let guest = match earlier.take() {
-            Some(journal) => guest.resume(journal),
-            None => guest.start(),
-        };
-        guest.wait_for_writes(if commits { 40 } else { 500 });
-        lab.cut_power(&[A, B], percent);
-        let mut journal = guest.stop();
-        lab.power_on(first);
-        lab.power_on(1 - first);
-        primary = lab.cluster.wait_any_primary();
-        let found = journal.assert_at_least(
-            &mut lab.cluster.attach(primary),
-            &journal.flushed,
-            SECTOR_LEN,
-        );
-        lab.cluster.wait_both_up_to_date(primary);
-        let again = journal.assert_at_least(
-            &mut lab.cluster.attach(primary),
-            &journal.flushed,
-            SECTOR_LEN,
-        );
+        let mut journal = Journal::open(&guest.journal).unwrap();
+        let guest = Writer::start(guest).unwrap();
+        guest
+            .wait_for_writes(if commits { 40 } else { 500 })
+            .unwrap();
+        cluster.cut_power(&[A, B], percent);
+        let acknowledged = guest.finish().unwrap().acknowledged;
+        journal.note(&Entry::CachesLost { acknowledged }).unwrap();
+        journal.close().unwrap();
+        cluster.start(first);
+        cluster.start(1 - first);
+        primary = cluster.wait_any_primary();
+        let found = judged_blocks(&cluster, primary);
+        cluster.wait_both_up_to_date(primary);
+        let again = judged_blocks(&cluster, primary);
         assert!(found == again, "what guests have read stays");
-        journal.acknowledged = journal.flushed;
-        earlier = Some(journal);
     }
-    lab.cluster.kill_and_compare_disks();
+    cluster.kill_and_compare_disks();
 }
 
 /// Some sectors of the Primary's data, then all of the next Primary's metadata can be neither read nor written.
 #[test]
 fn sectors_that_fail_cost_the_guest_nothing_and_status_says_why() {
     require!(can_run());
-    let mut lab = Lab::serving();
+    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
     for (node, disk, bad) in [
-        (A, &lab.disks[A].data, 1 << 16..1 << 17),
-        (B, &lab.disks[B].meta, 0..usize::MAX),
+        (A, &cluster.fault_disks(A)[0], 1 << 16..1 << 17),
+        (B, &cluster.fault_disks(B)[1], 0..usize::MAX),
     ] {
-        let cluster = &lab.cluster;
         let mut nbd = cluster.attach(node);
         nbd.write(0, &[7; 1 << 18]).unwrap();
         nbd.flush().unwrap();
@@ -126,7 +124,7 @@ fn sectors_that_fail_cost_the_guest_nothing_and_status_says_why() {
         cluster.adm(node, &["move", RES, NAMES[1 - node]]).ok();
         cluster.wait_both_up_to_date(1 - node);
     }
-    lab.cluster.kill_and_compare_disks();
+    cluster.kill_and_compare_disks();
 }
 
 /// Mounts the disk `$0`, writes files with the numbers after `$1`, and prints the number of each one that is durable.
@@ -177,8 +175,8 @@ const EXT4: Tier = Tier {
 };
 
 /// The volume as the disk of a guest that has a filesystem on it.
-fn guest_disk(lab: &Lab, node: usize) -> NbdFile {
-    mount(lab.dir.join("guest.img"), &lab.cluster.nbd_uri(node))
+fn guest_disk(cluster: &Cluster, node: usize) -> NbdFile {
+    mount(cluster.dir.join("guest.img"), &cluster.nbd_uri(node))
 }
 
 /// A command that runs the script where no other process sees its mounts.
@@ -192,8 +190,14 @@ fn guest(disk: &NbdFile, script: &str, last: u64) -> Command {
 }
 
 /// Writes items after number `last` until these hosts lose power, and returns the number of the last durable one.
-fn write_until_cut(lab: &mut Lab, disk: NbdFile, script: &str, last: u64, nodes: &[usize]) -> u64 {
-    let errors = File::create(lab.dir.join("guest.log")).unwrap();
+fn write_until_cut(
+    cluster: &mut Cluster,
+    disk: NbdFile,
+    script: &str,
+    last: u64,
+    nodes: &[usize],
+) -> u64 {
+    let errors = File::create(cluster.dir.join("guest.log")).unwrap();
     let mut child = guest(&disk, script, last)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -203,7 +207,7 @@ fn write_until_cut(lab: &mut Lab, disk: NbdFile, script: &str, last: u64, nodes:
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut numbers = lines.map(|line| line.unwrap().parse::<u64>().unwrap());
     assert_eq!(numbers.nth(49), Some(last + 50), "items are written");
-    lab.cut_power(nodes, 50);
+    cluster.cut_power(nodes, 50);
     // The guest dies with its host.
     drop(disk);
     let last = numbers.last().unwrap_or(last + 50);
@@ -217,25 +221,25 @@ fn survives_power_cuts(tier: Tier) {
     if !(can_run() && have(&["losetup", tier.make[0], tier.fsck[0]])) {
         return;
     }
-    let check = |lab: &Lab, node: usize, last: u64| {
-        let disk = guest_disk(lab, node);
+    let check = |cluster: &Cluster, node: usize, last: u64| {
+        let disk = guest_disk(cluster, node);
         run(guest(&disk, tier.check, last).args(tier.fsck)).ok();
     };
-    let mut lab = Lab::serving();
-    let disk = guest_disk(&lab, A);
+    let mut cluster = Cluster::serving(&Setup::default().fault_disks());
+    let disk = guest_disk(&cluster, A);
     let (make, options) = (tier.make[0], &tier.make[1..]);
     run(Command::new(make).args(options).arg(&disk.path)).ok();
-    let last = write_until_cut(&mut lab, disk, tier.write, 0, &[A]);
-    lab.cluster.wait_primary(B);
-    check(&lab, B, last);
-    lab.power_on(A);
-    lab.cluster.wait_both_up_to_date(B);
-    let disk = guest_disk(&lab, B);
-    let last = write_until_cut(&mut lab, disk, tier.write, last, &[A, B]);
-    lab.power_on(A);
-    lab.power_on(B);
-    let primary = lab.cluster.wait_any_primary();
-    check(&lab, primary, last);
+    let last = write_until_cut(&mut cluster, disk, tier.write, 0, &[A]);
+    cluster.wait_primary(B);
+    check(&cluster, B, last);
+    cluster.start(A);
+    cluster.wait_both_up_to_date(B);
+    let disk = guest_disk(&cluster, B);
+    let last = write_until_cut(&mut cluster, disk, tier.write, last, &[A, B]);
+    cluster.start(A);
+    cluster.start(B);
+    let primary = cluster.wait_any_primary();
+    check(&cluster, primary, last);
     // `cargo xtask run power-cuts` reads this.
     println!("tier {} count=1 power_cuts=2 kept={last}", tier.name);
 }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use test_common::TestDir;
 use test_common::files::open_for_writing;
 use testkit::Random;
+use testkit::writer::Writer;
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup};
 use crate::support::fault_disks::{Fault, FaultDisk, SECTOR_LEN, can_run};
@@ -234,16 +235,16 @@ fn an_honest_disk_passes_once_its_host_is_drained_and_a_guest_writes_throughout(
     assert_contains!(refusal, "E0685");
     site.cluster.follow(A, &refusal, "twinadm node drain");
 
-    let guest = site.cluster.workload(&[A]).start();
+    let guest = Writer::start(site.cluster.workload(&[A])).unwrap();
     site.start();
     site.wait_for_votes();
     site.wait_for_records();
     site.cut_power();
     assert_honest(&site.checks(0));
     site.wait_nothing_is_left();
-    let journal = guest.stop();
-    assert_eq!(journal.disconnects, 0);
-    journal.assert_acknowledged(&mut site.cluster.attach(A));
+    assert_eq!(guest.finish().unwrap().disconnects, 0);
+    site.cluster
+        .assert_acknowledged(RES, site.cluster.attach(A));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::os::unix::fs::FileExt;
 
 use serde_json::Value;
 use test_common::files::open_for_writing;
+use testkit::writer::{Recovery, Writer};
 
 use crate::support::cluster::{A, B, Cluster, NAMES, PATIENCE, RES, Setup, pair};
 use crate::support::programs::wait_until;
@@ -24,14 +25,17 @@ fn spoil(cluster: &mut Cluster) {
 /// Guests write while `during` runs: blocks 0 to 255, over and over.
 pub(crate) fn while_guests_write(cluster: &Cluster, during: impl FnOnce()) {
     let mut workload = cluster.workload(&[A]);
-    workload.reconnects = false;
-    let guest = workload.start();
-    guest.wait_for_writes(0);
-    let before = guest.history().writes;
+    workload.recovery = Recovery::Stop;
+    let guest = Writer::start(workload).unwrap();
+    guest.wait_for_writes(0).unwrap();
+    let before = guest.progress().acknowledged;
     during();
-    let history = guest.stop();
+    let history = guest.finish().unwrap();
     assert_eq!(history.disconnects, 0);
-    assert!(history.writes > before + 10, "guests were served meanwhile");
+    assert!(
+        history.acknowledged > before + 10,
+        "guests were served meanwhile"
+    );
 }
 
 #[test]

@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use replicator::meta::{PAGE_LEN, Superblock, layout::SUPERBLOCK_OFFSETS};
-use serde_json::{Value, json};
+use serde_json::Value;
 use test_common::TestDir;
 use test_common::files::edit;
-pub(crate) use testkit::cluster::{A, ARBITRATOR, B, NAMES, Topology};
-use testkit::nbd::{Endpoint, Nbd};
-use testkit::workload::Workload;
+use testkit::cluster::VOLATILE_DISK_LEN;
+pub(crate) use testkit::cluster::{A, ARBITRATOR, B, NAMES, Topology, peer_replica as pair};
+use testkit::error::TestError;
+use testkit::nbd::Nbd;
+use testkit::verdict::judge_served;
 
 use crate::support::concurrency::Turn;
 use crate::support::programs::{Ran, poll, program, run, twinadm, wait_for};
@@ -53,6 +55,8 @@ setup! {
     disk_len: u64 = 64 << 20,
     timing: &'static str = "fast",
     topology: Topology = Topology::Loopback,
+    /// Hosts can lose power, and their disks can fail.
+    volatile: bool = false,
     /// Lines of the resource's table.
     resource: &'static str = "",
     /// Lines of `[quorum]`.
@@ -78,6 +82,11 @@ impl Setup {
         self.topology(Topology::PrivateLoopback)
     }
 
+    /// With small disks in memory that can fail and lose their caches (root only).
+    pub(crate) fn fault_disks(self) -> Self {
+        self.volatile(true).disk_len(VOLATILE_DISK_LEN)
+    }
+
     /// With a network namespace for each node (root only). Beyond loopback TLS is needed.
     pub(crate) fn own_hosts(self) -> Self {
         self.topology(Topology::Hosts).tls("required")
@@ -98,9 +107,6 @@ pub(crate) struct Cluster {
     kit: testkit::cluster::Cluster,
     /// Whether each node that was started has answered since.
     have_answered: [AtomicBool; 3],
-    /// The nodes have their keys, or need none. Keys are made before the first node starts.
-    pub(crate) has_keys: bool,
-    pub(crate) topology: Topology,
     _dir: TestDir,
     /// `None`: the test holds it.
     _turn: Option<Turn>,
@@ -134,6 +140,8 @@ impl Cluster {
             programs: twinadm().parent().unwrap().into(),
             dir: Some(dir.to_path_buf()),
             keep: true,
+            timeout: PATIENCE,
+            volatile: setup.volatile,
             cluster_name: "lab",
             resource_name: RES,
             topology: setup.topology,
@@ -149,8 +157,6 @@ impl Cluster {
         let mut cluster = Self {
             kit: kit.unwrap(),
             have_answered: Default::default(),
-            has_keys: setup.tls == "off",
-            topology: setup.topology,
             _dir: dir,
             _turn: turn,
         };
@@ -181,19 +187,8 @@ impl Cluster {
 
     /// From disks without metadata to a pair of which `kvm-a` serves.
     pub(crate) fn bring_up(&mut self) {
-        self.adm_on_both(&["create-md", RES]);
-        // The arbitrator comes first: if it is not there yet, it is asked again only after a second.
-        if self.process_id(ARBITRATOR).is_none() {
-            self.start(ARBITRATOR);
-        }
-        self.start_all(&[A, B]);
-        self.adm_on_both(&["up", RES]);
-        // View 1 records the voters that were met by then, and a test may take one of them away at once.
-        crate::support::programs::wait_for("all voters are met", PATIENCE, || {
-            (self.ask_status(A)?["cluster"]["voters_seen"] == 3).then_some(())
-        });
-        self.adm(A, &["primary", RES]).ok();
-        self.wait_both_up_to_date(A);
+        let result = self.kit.bring_up();
+        self.expect(result);
     }
 
     /// Like [`Self::bring_up`], but `kvm-b` stays off until [`Self::bring_up_peer`].
@@ -249,10 +244,12 @@ impl Cluster {
         self.dir.join("etc/twinblk.toml")
     }
 
-    /// A guest that writes to whichever of these nodes serves.
-    pub(crate) fn workload(&self, nodes: &[usize]) -> Workload {
-        let sockets = nodes.iter().map(|node| self.nbd_socket(*node));
-        Workload::new(RES, sockets.map(Endpoint::Unix).collect())
+    /// Panics unless `nbd` serves all that was acknowledged to the workloads of `export`, which have ended.
+    #[track_caller]
+    pub(crate) fn assert_acknowledged(&self, export: &str, mut nbd: Nbd) {
+        let plan = self.workload_of(export, &[]);
+        let verdict = judge_served(plan.run, &plan.journal, &mut nbd, false).unwrap();
+        assert!(verdict.passed(), "{verdict:?}\n{}", self.logs());
     }
 
     /// A guest's connection to the volume on `node`.
@@ -311,10 +308,6 @@ impl Cluster {
         node: usize,
         change: impl FnOnce(&mut Command) -> &mut Command,
     ) {
-        if !self.has_keys {
-            self.has_keys = true;
-            self.make_keys().unwrap();
-        }
         let mut command = self.daemon(node);
         self.spawn(node, change(&mut command)).unwrap();
         self.have_answered[node].store(false, Ordering::Relaxed);
@@ -477,8 +470,7 @@ impl Cluster {
 
     /// Like [`Self::status`], but asks the daemon directly, without a process for it: for frequent checks.
     pub(crate) fn query(&self, node: usize) -> Option<Value> {
-        let mut status = self.ask_status(node)?;
-        Some(status.get_mut("resources")?.get_mut(0)?.take())
+        self.resource_status(node, RES)
     }
 
     /// The daemon's answer, which has the members of `status --json` with this resource alone, or those of an error:
@@ -490,11 +482,6 @@ impl Cluster {
     /// Like [`Self::ask_status`], with all resources of the node. An arbitrator answers, too.
     pub(crate) fn ask_status_of_all(&self, node: usize) -> Option<Value> {
         self.ask_about(node, "status", None)
-    }
-
-    /// What the daemon answers to a question about a resource, or about all.
-    fn ask_about(&self, node: usize, verb: &str, resource: Option<&str>) -> Option<Value> {
-        self.ask_json(node, &json!({ "verb": verb, "resource": resource }))
     }
 
     /// Waits until `wanted` accepts the status from `node`, and returns that status.
@@ -517,22 +504,7 @@ impl Cluster {
         what: &str,
         wanted: impl Fn(&Value) -> bool,
     ) -> Value {
-        let mut last = None;
-        let found = poll(limit, || {
-            let status = self.query(node)?;
-            if wanted(&status) {
-                return Some(status);
-            }
-            last = Some(status);
-            None
-        });
-        found.unwrap_or_else(|| {
-            panic!(
-                "waited in vain until {what} on {}: {last:#?}\n{}",
-                NAMES[node],
-                self.logs()
-            )
-        })
+        self.expect(self.wait_resource(limit, node, what, wanted))
     }
 
     /// Waits until the status from `node` has this value at this JSON pointer, and returns that status.
@@ -568,45 +540,19 @@ impl Cluster {
         })
     }
 
-    /// Waits until `primary` serves, both replicas are equal and in the agreed view, and both data nodes see every node
-    /// that runs: then either of them may die. Returns the status of `primary`.
+    /// Waits until `primary` serves, and either data node may die. Returns the status of `primary`.
     #[track_caller]
     pub(crate) fn wait_both_up_to_date(&self, primary: usize) -> Value {
-        let running = (0..NAMES.len())
-            .filter_map(|node| self.process_id(node))
-            .count();
-        let sees_all = |status: &Value| status["cluster"]["voters_seen"] == running;
-        let mut last = None;
-        let found = poll(PATIENCE, || {
-            // Right after a node was killed, the other one still reports it as it was. So the peer is asked first: once
-            // it has a connection, the Primary has forgotten the one before.
-            let there = self.ask_status(1 - primary)?;
-            let mut here = self.ask_status(primary)?;
-            let (theirs, ours) = (&there["resources"][0], &here["resources"][0]);
-            let is_whole = is_mirrored(theirs, "Secondary", "Primary")
-                && is_mirrored(ours, "Primary", "Secondary")
-                && theirs["view"] == ours["view"]
-                && sees_all(&there)
-                && sees_all(&here);
-            // A view without the peer may have been proposed just before that came back.
-            if is_whole && self.is_settled(primary, &ours["view"]) {
-                return Some(here["resources"][0].take());
-            }
-            last = Some([there, here]);
-            None
-        });
-        found.unwrap_or_else(|| {
-            panic!(
-                "waited in vain until both are UpToDate: {last:#?}\n{}",
-                self.logs()
-            )
-        })
+        self.expect(self.wait_mirrored(primary))
     }
 
-    /// Whether this is the newest view, and the controller of `node` is not having another one decided.
-    fn is_settled(&self, node: usize, view: &Value) -> bool {
-        let why = self.ask_about(node, "why", Some(RES)).unwrap_or_default();
-        why["view"]["number"] == *view && why["proposal"].is_null()
+    /// Panics with the logs after an error.
+    #[track_caller]
+    fn expect<T>(&self, result: Result<T, TestError>) -> T {
+        match result {
+            Ok(value) => value,
+            Err(error) => panic!("{error}\n{}", self.logs()),
+        }
     }
 
     /// Demotes the Primary by hand, and waits until the other data node knows that no node serves.
@@ -646,23 +592,6 @@ impl Cluster {
         self.kill(A);
         self.compare_disks()
     }
-}
-
-/// The peer's replica of the first volume, in what [`Cluster::status`] returned.
-pub(crate) fn pair(status: &Value) -> &Value {
-    &status["peers"][0]["volumes"][0]
-}
-
-/// Whether a node has this role and its peer the other one, and both replicas are equal and in the agreed view.
-fn is_mirrored(resource: &Value, role: &str, other: &str) -> bool {
-    let replication = pair(resource)["replication"].as_str();
-    let in_sync = resource["in_sync"].as_array();
-    resource["role"] == role
-        && resource["peers"][0]["role"] == other
-        && resource["volumes"][0]["disk"] == "UpToDate"
-        && pair(resource)["disk"] == "UpToDate"
-        && replication.is_some_and(|it| ["Established", "VerifyS", "VerifyT"].contains(&it))
-        && in_sync.is_some_and(|nodes| nodes.len() == 2)
 }
 
 /// Tests enter a namespace with their own thread. From any other, `nft` and `ip` would change the machine's network.

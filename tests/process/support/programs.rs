@@ -8,17 +8,10 @@ use std::time::Duration;
 pub(crate) use test_common::skip;
 pub(crate) use testkit::clock::now;
 pub(crate) use testkit::cluster::command_behind;
+pub(crate) use testkit::wait::poll;
 
-/// Shortest pause between two checks of a state that is waited for.
+/// The pause between two checks of [`hold_for`].
 const POLL_EVERY: Duration = Duration::from_millis(50);
-
-/// The pause is at least this many times as long as the check took. A check often runs a program, and tests that wait
-/// must leave the processors to those that work.
-const REST_PER_LOOK: u32 = 4;
-
-fn rest(looked_for: Duration) {
-    testkit::clock::pause(POLL_EVERY.max(looked_for * REST_PER_LOOK));
-}
 
 /// Calls `look` until it finds something; panics after `limit`.
 #[track_caller]
@@ -32,26 +25,13 @@ pub(crate) fn wait_until(what: &str, limit: Duration, mut holds: impl FnMut() ->
     wait_for(what, limit, || holds().then_some(()));
 }
 
-/// Calls `look` until it finds something; `None` after `limit`.
-pub(crate) fn poll<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let deadline = now() + limit;
-    loop {
-        let begun = now();
-        let found = look();
-        if found.is_some() || now() >= deadline {
-            return found;
-        }
-        rest(now() - begun);
-    }
-}
-
 /// Calls `look` again and again for `time`; it must panic if something happened that should not.
 pub(crate) fn hold_for(time: Duration, mut look: impl FnMut()) {
-    let end = now() + time;
-    while now() < end {
+    let check = || {
         look();
-        rest(Duration::ZERO);
-    }
+        Ok(())
+    };
+    testkit::wait::hold(time, POLL_EVERY, check).unwrap();
 }
 
 /// Whether all of `programs` are installed. If not, the calling test must return; see [`skip`].

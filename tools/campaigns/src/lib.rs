@@ -14,8 +14,15 @@ pub mod scenarios;
 mod testing;
 pub mod trials;
 
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use replicator::admin::exit;
 use replicator::types::{NodeId, ResourceId};
-use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE};
+use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE, own_dir};
+use testkit::error::TestError;
+use testkit::{parallel, wait};
 use twinblk_host::voter_store::VoterStore;
 
 /// Which data nodes have every acknowledged write, according to the newest view that any voter has recorded. A
@@ -29,4 +36,44 @@ fn in_sync(cluster: &Cluster) -> [bool; 2] {
         })
         .max_by_key(|view| view.number);
     [NodeId::A, NodeId::B].map(|node| newest.is_none_or(|view| view.in_sync.contains(node)))
+}
+
+/// The directory of the programs, for a command that may be in `examples` below it.
+fn programs_dir() -> Result<PathBuf, TestError> {
+    let own = own_dir()?;
+    Ok(match own.parent() {
+        Some(above) if own.ends_with("examples") => above.to_owned(),
+        _ => own,
+    })
+}
+
+/// Prints a line of progress; a closed pipe stops nothing.
+fn say(words: &str) {
+    drop(writeln!(io::stdout().lock(), "{words}"));
+}
+
+/// Runs a campaign that returns whether it has passed, and returns the exit code. Ctrl-C ends its waits.
+fn exit_code(name: &str, campaign: impl FnOnce() -> Result<bool, TestError>) -> u8 {
+    match wait::catch_signals().and_then(|()| campaign()) {
+        Ok(true) => exit::OK,
+        Ok(false) => exit::FAILED,
+        Err(TestError::Interrupted) => exit::INTERRUPTED,
+        Err(error) => {
+            say(&format!("{name}: {error}"));
+            exit::FAILED
+        }
+    }
+}
+
+/// Does `work` for each item in `jobs` threads, and returns the results in any order. None begins after an error.
+fn in_parallel<T, R: Send>(
+    jobs: u8,
+    items: impl Iterator<Item = T> + Send,
+    work: impl Fn(T) -> Result<R, TestError> + Sync,
+) -> Result<Vec<R>, TestError> {
+    let (has_failed, mut results) = (AtomicBool::new(false), Vec::new());
+    let items = items.take_while(|_| !has_failed.load(Ordering::Relaxed));
+    let work = |item| work(item).inspect_err(|_| has_failed.store(true, Ordering::Relaxed));
+    parallel::for_each(jobs.into(), items, work, |result| results.push(result));
+    results.into_iter().collect()
 }

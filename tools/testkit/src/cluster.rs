@@ -7,7 +7,10 @@ mod hosts;
 mod marks;
 mod power;
 mod remains;
+mod startup;
+mod waits;
 mod wiring;
+mod writers;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -27,15 +30,17 @@ use nix::unistd::Pid;
 use crate::clock::now;
 use crate::error::TestError;
 use crate::fault_disk::FaultDisk;
-use crate::interrupt::Interrupt;
 use crate::network::{self, Network};
 use crate::ports::Ports;
 use crate::relay::Relay;
+use crate::wait;
 pub use config::{Setup, Topology, resource_table};
 pub use control::{ask_socket, both_up_to_date};
 pub use marks::{AtMark, Mark};
 pub use remains::Image;
+pub use waits::peer_replica;
 pub use wiring::command_behind;
+pub use writers::WORKLOAD_BLOCKS;
 
 /// Two data nodes, then the arbitrator.
 pub const NODES: usize = 3;
@@ -79,6 +84,11 @@ pub struct Cluster {
     pub wrappers: [Vec<String>; NODES],
     /// Added to the environment of the daemons.
     pub environment: Vec<(&'static str, String)>,
+    /// The nodes have their keys, or need none. Otherwise they get them before the first one starts.
+    pub has_keys: bool,
+    pub topology: Topology,
+    timeout: Duration,
+    disk_len: u64,
     name: &'static str,
     resource: &'static str,
     _claim: Ports,
@@ -132,6 +142,10 @@ impl Cluster {
             nbd_ports: [nbd_a, nbd_b],
             wrappers: Default::default(),
             environment: Vec::new(),
+            has_keys: setup.tls == "off",
+            topology: setup.topology,
+            timeout: setup.timeout,
+            disk_len: setup.disk_len,
             name: setup.cluster_name,
             resource: setup.resource_name,
             _claim: claim,
@@ -247,6 +261,7 @@ impl Cluster {
 
     /// Like [`Self::start`], with a command made from [`Self::daemon`].
     pub fn spawn(&mut self, node: usize, command: &mut Command) -> Result<(), TestError> {
+        self.make_keys()?;
         let log = File::options()
             .create(true)
             .append(true)
@@ -283,7 +298,7 @@ impl Cluster {
     /// Sends SIGTERM, and waits at most `limit` for the node's end.
     pub fn stop(&mut self, node: usize, limit: Duration) -> Result<ExitStatus, TestError> {
         self.signal(node, Signal::SIGTERM);
-        let status = Interrupt::never().wait_for("the daemon ends on SIGTERM", limit, || {
+        let status = wait::wait_for("the daemon ends on SIGTERM", limit, || {
             let child = self.children[node].as_mut();
             Ok(child.and_then(|it| it.try_wait().ok()?))
         })?;
@@ -423,6 +438,12 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        for node in 0..NODES {
+            self.signal(node, Signal::SIGKILL);
+        }
+        // A killed daemon ends only when its disks have answered. After a failure their servers may never do so, but
+        // without nbdfuse the kernel answers.
+        self.disks.iter_mut().flatten().for_each(FaultDisk::unplug);
         self.kill_all(&[A, B, ARBITRATOR]);
         if self.keep {
             drop(self.release_disks());

@@ -3,6 +3,8 @@
 use std::io;
 use std::time::Duration;
 
+pub type Result<T, E = TestError> = std::result::Result<T, E>;
+
 /// An error that ends a run before its verdict.
 #[derive(Debug, thiserror::Error)]
 pub enum TestError {
@@ -85,4 +87,9 @@ impl TestError {
             source,
         }
     }
+}
+
+/// For `map_err`.
+pub fn failed(what: &str) -> impl Fn(io::Error) -> TestError {
+    move |error| TestError::io(what, error)
 }

@@ -6,7 +6,7 @@
 //! e SEQUENCE WORDS          it was answered with an error
 //! r BLOCK FLOOR SEEN NODE   a read, sent when FLOOR was the last acknowledged write of the block,
 //!                           was answered with the content of write SEEN (0: blank, `-`: damaged)
-//! f COUNT NODE              a flush was answered; COUNT writes were acknowledged when this writer sent it
+//! f COUNT NODE              a flush was answered; COUNT writes were acknowledged when it was sent
 //! q BLOCK                   a read was sent; a block has at most one that is unanswered
 //! p COUNT                   power failed, and no disk that counted kept its cache; COUNT writes were acknowledged
 //! ```

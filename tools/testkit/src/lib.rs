@@ -13,8 +13,8 @@
 //! | [`advice`] | the commands in a `next` or `action`, and their nodes |
 //! | [`report`] | figures, tables and plots of measurements |
 //! | [`nbd`] | a blocking NBD connection |
-//! | [`writer`], [`journal`], [`verdict`] | a paced client that journals to a file, and the check of both disks against it |
-//! | [`workload`] | an unpaced client for tests, which panics at an error or a hang |
+//! | [`writer`], [`journal`], [`verdict`] | a client that journals its requests, and the check of disks or a served volume against the journal |
+//! | [`wait`], [`parallel`] | polling that ends at Ctrl-C; clusters side by side |
 
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
@@ -26,18 +26,18 @@ pub mod cluster;
 pub mod error;
 pub mod fault_disk;
 pub mod guest;
-pub mod interrupt;
 pub mod journal;
 pub mod libvirt;
 pub mod nbd;
 pub mod network;
+pub mod parallel;
 pub mod pattern;
 pub mod ports;
 pub mod relay;
 pub mod report;
 pub mod scratch;
 pub mod verdict;
-pub mod workload;
+pub mod wait;
 pub mod writer;
 
 pub use replicator::types::SplitMix64 as Random;

@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 
 use crate::cluster::{Cluster, NAMES, command_behind};
 use crate::error::TestError;
-use crate::interrupt::Interrupt;
+use crate::wait;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -177,7 +177,7 @@ impl Libvirt {
             dir: dir.to_owned(),
             daemon: spawn().map_err(|error| TestError::io("starting libvirtd", error))?,
         };
-        Interrupt::never().wait_for("libvirt answers", START_TIMEOUT, || {
+        wait::wait_for("libvirt answers", START_TIMEOUT, || {
             Ok(libvirt
                 .socket()
                 .exists()

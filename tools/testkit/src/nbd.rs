@@ -29,6 +29,16 @@ pub enum Endpoint {
     Tcp(SocketAddr),
 }
 
+impl Endpoint {
+    /// The result may be a TCP socket, and is fit only for calls that all stream sockets have.
+    pub fn connect(&self) -> io::Result<UnixStream> {
+        match self {
+            Self::Unix(path) => UnixStream::connect(path),
+            Self::Tcp(address) => Ok(OwnedFd::from(TcpStream::connect(address)?).into()),
+        }
+    }
+}
+
 /// Why an attempt to attach, or a request, failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NbdError {
@@ -101,10 +111,7 @@ impl Nbd {
         limit: Duration,
         style: ReplyStyle,
     ) -> Result<Self, NbdError> {
-        let stream = match endpoint {
-            Endpoint::Unix(path) => UnixStream::connect(path)?,
-            Endpoint::Tcp(address) => OwnedFd::from(TcpStream::connect(address)?).into(),
-        };
+        let stream = endpoint.connect()?;
         stream.set_read_timeout(Some(limit))?;
         stream.set_write_timeout(Some(limit))?;
         let mut nbd = Self {

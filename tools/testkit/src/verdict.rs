@@ -1,4 +1,4 @@
-//! The verdict, derived only from the journal and the bytes of both backing files.
+//! The verdict, derived only from the journal and the bytes of the backing files, or of the served volume.
 //!
 //! Both replicas of a block must hold its last acknowledged write, or one that was sent later: a write that
 //! was never answered may have happened, an acknowledged one must have. The writer never touches a block
@@ -12,8 +12,10 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use crate::fault_disk::SECTOR_LEN;
 use crate::journal::{self, Entry};
-use crate::pattern::{self, BLOCK_LEN, Content};
+use crate::nbd::Nbd;
+use crate::pattern::{self, BLOCK_LEN, Stamp};
 
 /// What the journal and the disks show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,39 +74,76 @@ pub fn judge_lossy(
     loss_max: Option<u64>,
 ) -> io::Result<Verdict> {
     let history = History::of(&journal::read(journal)?, loss_max);
-    let mut verdict = history.verdict();
-    let (mut lost, mut given_up) = (BTreeSet::new(), BTreeSet::new());
-    let mut cached = BTreeSet::new();
-    let mut damaged = BTreeSet::new();
+    let mut findings = Findings::default();
     for disk in disks {
         let digest = for_each_block(disk, |block, bytes| {
-            let held = match pattern::decode(bytes) {
-                Content::Written(stamp) if stamp.run == run && stamp.block == block => {
-                    stamp.sequence
-                }
-                Content::Blank => 0,
-                Content::Written(_) | Content::Damaged => {
-                    damaged.insert(block);
-                    0
-                }
-            };
-            if held > 0 && !history.sent(block, held) {
-                damaged.insert(block);
-            }
-            lost.extend(history.after(block, held, Answer::Acknowledged));
-            given_up.extend(history.after(block, held, Answer::GivenUp));
-            cached.extend(history.after(block, held, Answer::OnlyCached));
+            findings.add(&history, block, pattern::decode(bytes).sequence(run, block));
         })?;
-        verdict.digests.push(digest);
+        findings.digests.push(digest);
     }
-    if count(given_up.len()) > loss_max.unwrap_or_default() {
-        lost.append(&mut given_up);
+    Ok(findings.verdict(&history, loss_max.unwrap_or_default()))
+}
+
+/// Judges the blocks of the journal as a client reads them; other blocks may hold anything. After a power cut each
+/// sector is judged by itself, and an [`Entry::CachesLost`] excuses the writes that were not flushed.
+pub fn judge_served(
+    run: u64,
+    journal: &Path,
+    nbd: &mut Nbd,
+    had_power_cut: bool,
+) -> io::Result<Verdict> {
+    let history = History::of(&journal::read(journal)?, had_power_cut.then_some(0));
+    let mut findings = Findings::default();
+    let len = u32::try_from(BLOCK_LEN).map_err(io::Error::other)?;
+    for &block in history.blocks.keys() {
+        let bytes = nbd.read(block * u64::from(len), len)?;
+        match pattern::decode(&bytes).sequence(run, block) {
+            None if had_power_cut => {
+                for (index, sector) in bytes.chunks(SECTOR_LEN).enumerate() {
+                    findings.add(&history, block, history.origin(run, block, index, sector));
+                }
+            }
+            held => findings.add(&history, block, held),
+        }
     }
-    verdict.lost = count(lost.len());
-    verdict.given_up = count(given_up.len() + cached.len());
-    verdict.only_cached = count(cached.len());
-    verdict.damaged = count(damaged.len());
-    Ok(verdict)
+    Ok(findings.verdict(&history, 0))
+}
+
+/// The writes that some replica lacks, and the blocks that some replica has damaged.
+#[derive(Default)]
+struct Findings {
+    lost: BTreeSet<u64>,
+    given_up: BTreeSet<u64>,
+    cached: BTreeSet<u64>,
+    damaged: BTreeSet<u64>,
+    digests: Vec<String>,
+}
+
+impl Findings {
+    /// `held` is the write that a replica holds, as [`pattern::Content::sequence`] gives it.
+    fn add(&mut self, history: &History, block: u64, held: Option<u64>) {
+        if held.is_none_or(|held| held > 0 && !history.sent(block, held)) {
+            self.damaged.insert(block);
+        }
+        let missing = |answer| history.after(block, held.unwrap_or(0), answer);
+        self.lost.extend(missing(Answer::Acknowledged));
+        self.given_up.extend(missing(Answer::GivenUp));
+        self.cached.extend(missing(Answer::OnlyCached));
+    }
+
+    fn verdict(mut self, history: &History, loss_max: u64) -> Verdict {
+        if count(self.given_up.len()) > loss_max {
+            self.lost.append(&mut self.given_up);
+        }
+        Verdict {
+            lost: count(self.lost.len()),
+            given_up: count(self.given_up.len() + self.cached.len()),
+            only_cached: count(self.cached.len()),
+            damaged: count(self.damaged.len()),
+            digests: self.digests,
+            ..history.verdict()
+        }
+    }
 }
 
 /// The acknowledged blocks of a journal, for `--corrupt` to choose from.
@@ -234,6 +273,20 @@ impl History {
         self.blocks
             .get(&block)
             .is_some_and(|writes| writes.contains_key(&sequence))
+    }
+
+    /// The write from which the sector with this index in a torn block is; 0 if it is blank.
+    fn origin(&self, run: u64, block: u64, index: usize, sector: &[u8]) -> Option<u64> {
+        let has_it = |&sequence: &u64| {
+            let bytes = pattern::encode(Stamp {
+                run,
+                block,
+                sequence,
+            });
+            bytes[index * SECTOR_LEN..].starts_with(sector)
+        };
+        let found = self.blocks.get(&block)?.keys().copied().rfind(has_it);
+        found.or((sector == [0; SECTOR_LEN]).then_some(0))
     }
 
     /// The entry of a write, if it was sent.

@@ -1,4 +1,4 @@
-//! The guest of demo and campaigns: writes stamped blocks, journals what happens to them, and
+//! The guest of demo, tests and benchmarks: writes stamped blocks, journals what happens to them, and
 //! goes on wherever the volume is served.
 //!
 //! A block is not touched while a write to it is unanswered: the next request may go over another connection,
@@ -6,23 +6,24 @@
 //! acknowledgement that comes late is a promise, too.
 
 pub mod connection;
+mod plan;
 pub mod transport;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::Random;
 use crate::clock::now;
-use crate::error::TestError;
-use crate::journal::{Entry, Journal};
+use crate::error::{TestError, failed};
+use crate::journal::{self, Entry, Journal};
 use crate::pattern::{self, Stamp};
+use crate::wait::wait_for;
 use connection::{Answer, Connection, Ended, Order};
-use transport::{Dial, Nbd};
+pub use plan::{Access, Plan, Recovery};
 use watch::Watch;
 
 /// Most requests in flight.
@@ -30,14 +31,16 @@ pub const DEPTH: usize = 16;
 /// After this time without an answer the writer tries the other server. A few fsyncs of a slow disk are
 /// shorter, a takeover is longer.
 pub const SILENCE_MAX: Duration = Duration::from_millis(300);
-/// Time between two attempts to connect.
-const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Most silent connections that are still read; for another one, that which has waited least is closed.
 const LISTENED_TO_MAX: usize = 8;
 /// Longest wait for something to happen on a connection, unless requests are rarer.
 const TURN_MAX: Duration = Duration::from_millis(5);
 /// How long the last answers may take once the writer should finish.
 const FINISH_LIMIT: Duration = Duration::from_secs(5);
+/// How long [`Writer::wait_for_writes`] waits, unless a single request may take longer.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Odd and large, so that consecutive writes of [`Access::Scattered`] are far apart.
+const STRIDE: u64 = 0x9e37_79b9_7f4a_7c25;
 /// One request in this many is a read of something acknowledged.
 const READ_EVERY: u64 = 8;
 /// Number of regions that are written to, chosen by the seed, so that a resync copies what a guest's would
@@ -47,59 +50,10 @@ const REGIONS: u64 = 5;
 const REGION_BLOCKS: u64 = 1024;
 const HOT_BLOCKS: u64 = 64;
 
-/// How busy a writer is.
-#[derive(Clone, Copy)]
-pub struct Load {
-    /// Mean time between two requests; the seed makes it between half and one and a half of this.
-    pace: Duration,
-    /// One request in this many is a flush, if the plan wants them: a few a second.
-    flush_every: u64,
-    /// Most requests in flight: [`DEPTH`] or fewer.
-    depth: usize,
-}
-
-impl Load {
-    const FULL: Self = Self {
-        pace: Duration::from_micros(400),
-        flush_every: 512,
-        depth: DEPTH,
-    };
-    /// For many clusters on one machine.
-    pub const LIGHT: Self = Self {
-        pace: Duration::from_millis(20),
-        flush_every: 24,
-        depth: 4,
-    };
-}
-
-/// The configuration of a writer.
-pub struct Plan {
-    /// Id of this run, which is part of every stamp.
-    pub run: u64,
-    /// Decides blocks, order and pace.
-    pub seed: u64,
-    /// Sockets of the nodes that may serve the volume, in the order of trying.
-    pub sockets: Vec<PathBuf>,
-    /// Export name.
-    pub export: String,
-    /// Blocks of the volume.
-    pub blocks: u64,
-    /// Path of the journal; an existing one is continued.
-    pub journal: PathBuf,
-    /// The first write gets a higher number than this, which no earlier writer of the run has exceeded.
-    pub after: u64,
-    /// Flushes now and then, and not only at the end.
-    pub flushes: bool,
-    /// Asks a node that it has left once more, when the other one has answered.
-    pub probes: bool,
-    /// Reads back what was not flushed before it writes to another node.
-    pub surveys: bool,
-}
-
 /// What the writer saw so far.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
-    /// Writes acknowledged.
+    /// Writes acknowledged, including those of earlier writers with the same journal.
     pub acknowledged: u64,
     /// Writes that the last answered flush has covered.
     pub flushed: u64,
@@ -109,6 +63,14 @@ pub struct Progress {
     pub last: Option<(Instant, usize)>,
     /// The first acknowledgement of each period in which one node served.
     pub stretches: Vec<(Instant, usize)>,
+    /// For each change of the node, the time between two acknowledgements.
+    pub downtimes: Vec<Duration>,
+    /// Connections that ended after their handshake.
+    pub disconnects: usize,
+    /// Attempts to connect while nothing listened.
+    pub refused: usize,
+    /// Attempts that reached a listener, but were not served.
+    pub turned_away: usize,
     /// Longest time between two acknowledgements since [`Writer::reset_stall`].
     pub stall: Duration,
     /// Whether [`Writer::note_caches_lost`] has yet to be carried out.
@@ -125,40 +87,54 @@ pub struct Progress {
     disordered: BTreeSet<usize>,
     healed: Option<Instant>,
     is_away: bool,
-    finish: bool,
+    end: Option<End>,
+    failure: Option<String>,
 }
 
-/// The running writer.
+#[derive(Clone, Copy, Debug)]
+enum End {
+    Flush,
+    AtOnce,
+}
+
+/// The running writer. Dropping it closes the journal without waiting for answers.
 pub struct Writer {
     progress: Arc<Mutex<Progress>>,
-    thread: Option<JoinHandle<Result<(), TestError>>>,
+    thread: Option<JoinHandle<()>>,
+    progress_timeout: Duration,
 }
 
 impl Writer {
     pub fn start(plan: Plan) -> Result<Self, TestError> {
-        Self::start_with(plan, Load::FULL)
-    }
-
-    /// Like [`Self::start`], with another load.
-    pub fn start_with(plan: Plan, load: Load) -> Result<Self, TestError> {
-        Self::spawn(plan, load, Nbd::dial)
-    }
-
-    /// Like [`Self::start`], with sockets of any protocol.
-    pub fn start_through(plan: Plan, dial: Dial) -> Result<Self, TestError> {
-        Self::spawn(plan, Load::FULL, dial)
-    }
-
-    fn spawn(plan: Plan, load: Load, dial: Dial) -> Result<Self, TestError> {
-        let journal = Journal::open(&plan.journal)
-            .map_err(|error| TestError::io("making the journal", error))?;
-        let progress = Arc::new(Mutex::new(Progress::default()));
+        let journal = Journal::open(&plan.journal).map_err(failed("making the journal"))?;
+        let (mut progress, mut sent) = (Progress::default(), 0);
+        for entry in journal::read(&plan.journal).map_err(failed("reading the journal"))? {
+            sent += u64::from(matches!(entry, Entry::Sent { .. }));
+            progress.acknowledged += u64::from(matches!(entry, Entry::Acknowledged { .. }));
+        }
+        let (progress, timeout) = (Arc::new(Mutex::new(progress)), plan.timeout);
         let shared = Arc::clone(&progress);
-        let thread = thread::spawn(move || Work::new(plan, load, dial, journal, shared).run());
+        let thread = thread::spawn(move || Work::new(plan, sent, journal, shared).run());
         Ok(Self {
             progress,
             thread: Some(thread),
+            progress_timeout: timeout.max(PROGRESS_TIMEOUT),
         })
+    }
+
+    /// Waits until more than `count` further writes are acknowledged.
+    pub fn wait_for_writes(&self, count: u64) -> Result<(), TestError> {
+        let wanted = self.progress().acknowledged + count;
+        wait_for("writes are acknowledged", self.progress_timeout, || {
+            self.check()?;
+            Ok((self.progress().acknowledged > wanted).then_some(()))
+        })
+    }
+
+    /// Returns [`Progress::longest_wait`], including the request under way, and resets it.
+    pub fn take_longest_wait(&self) -> Result<Duration, TestError> {
+        self.wait_for_writes(0)?;
+        Ok(std::mem::take(&mut lock(&self.progress).longest_wait))
     }
 
     pub fn progress(&self) -> Progress {
@@ -192,43 +168,44 @@ impl Writer {
     }
 
     /// Fails if the writer ended by itself.
-    pub fn check(&mut self) -> Result<(), TestError> {
-        if self.thread.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.join()?;
-            return Err(TestError::Writer("without a reason".to_owned()));
+    pub fn check(&self) -> Result<(), TestError> {
+        if !self.thread.as_ref().is_some_and(JoinHandle::is_finished) {
+            return Ok(());
         }
-        Ok(())
+        let why = self.progress().failure;
+        Err(TestError::Writer(
+            why.unwrap_or("its connection or thread ended".to_owned()),
+        ))
     }
 
     /// Stops sending, waits for the answers, flushes, and closes the journal.
     pub fn finish(mut self) -> Result<Progress, TestError> {
-        lock(&self.progress).finish = true;
-        self.join()?;
-        Ok(self.progress())
+        self.end(End::Flush)
     }
 
-    fn join(&mut self) -> Result<(), TestError> {
-        match self.thread.take().map(JoinHandle::join) {
-            Some(Ok(result)) => result,
-            Some(Err(_)) => Err(TestError::Writer("it panicked".to_owned())),
-            None => Ok(()),
+    fn end(&mut self, end: End) -> Result<Progress, TestError> {
+        lock(&self.progress).end = Some(end);
+        if let Some(Err(_)) = self.thread.take().map(JoinHandle::join) {
+            return Err(TestError::Writer("it panicked".to_owned()));
+        }
+        let progress = self.progress();
+        match progress.failure {
+            Some(why) => Err(TestError::Writer(why)),
+            None => Ok(progress),
         }
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        lock(&self.progress).finish = true;
         // An error was reported already, or comes too late to matter.
-        drop(self.join());
+        drop(self.end(End::AtOnce));
     }
 }
 
 /// The thread's own state.
 struct Work {
     plan: Plan,
-    load: Load,
-    dial: Dial,
     journal: Journal,
     progress: Arc<Mutex<Progress>>,
     random: Random,
@@ -240,6 +217,10 @@ struct Work {
     next_try: Instant,
     next_request: Instant,
     sequence: u64,
+    /// The write after which the next flush is due.
+    next_flush: Option<u64>,
+    /// Blocks that [`Plan::reads_back`] has yet to read.
+    unread: BTreeSet<u64>,
     /// Last acknowledged write of each block.
     acknowledged: BTreeMap<u64, u64>,
     /// The blocks in `acknowledged`, for reads to choose from.
@@ -252,19 +233,12 @@ struct Work {
 }
 
 impl Work {
-    fn new(
-        plan: Plan,
-        load: Load,
-        dial: Dial,
-        journal: Journal,
-        progress: Arc<Mutex<Progress>>,
-    ) -> Self {
+    fn new(plan: Plan, sequence: u64, journal: Journal, progress: Arc<Mutex<Progress>>) -> Self {
         let random = Random::new(plan.seed);
-        let sequence = plan.after;
         Self {
+            next_flush: plan.flush_every.map(|writes| sequence + writes),
             plan,
-            load,
-            dial,
+            unread: BTreeSet::new(),
             journal,
             progress,
             random,
@@ -282,22 +256,33 @@ impl Work {
         }
     }
 
-    fn run(mut self) -> Result<(), TestError> {
-        while !lock(&self.progress).finish {
-            self.turn(true)?;
+    fn run(mut self) {
+        let written = self.write();
+        let closed = self.journal.close().map_err(failed("writing the journal"));
+        lock(&self.progress).failure = written.and(closed).err().map(|error| error.to_string());
+    }
+
+    fn write(&mut self) -> Result<(), TestError> {
+        loop {
+            let end = lock(&self.progress).end;
+            match end {
+                None => self.turn(true)?,
+                Some(End::Flush) => return self.finish(),
+                Some(End::AtOnce) => return Ok(()),
+            }
         }
-        self.finish()?;
-        self.journal
-            .close()
-            .map_err(|error| TestError::io("writing the journal", error))
+    }
+
+    fn fails_over(&self) -> bool {
+        self.plan.recovery == Recovery::Failover
     }
 
     /// Waits for the outstanding answers, then flushes. Gives up after [`FINISH_LIMIT`]: what is not answered
     /// is simply not acknowledged.
     fn finish(&mut self) -> Result<(), TestError> {
-        let deadline = now() + FINISH_LIMIT;
+        let deadline = now() + FINISH_LIMIT + self.plan.timeout;
         self.flushed = None;
-        while now() < deadline {
+        while now() < deadline && (self.fails_over() || self.current.is_some()) {
             self.turn(false)?;
             let acknowledged = lock(&self.progress).acknowledged;
             if self.flushed == Some(acknowledged) {
@@ -324,18 +309,21 @@ impl Work {
             self.current.take_if(|it| it.outstanding() == 0);
             self.silent.retain(|it| it.outstanding() > 0);
         } else if self.current.is_none() && at >= self.next_try {
-            self.connect(at);
+            self.connect(at)?;
         }
         // Connecting may have blocked.
         let at = now();
         if may_send && !self.survey(at)? {
             self.send_due(at)?;
         }
-        let wait_min = (self.load.pace / 2).max(Duration::from_millis(1));
-        let wait = self
-            .next_request
-            .saturating_duration_since(at)
-            .clamp(wait_min, TURN_MAX.max(self.load.pace));
+        let wait = match self.plan.pace {
+            Some(pace) => {
+                let due = self.next_request.saturating_duration_since(at);
+                due.clamp((pace / 2).max(Duration::from_millis(1)), TURN_MAX.max(pace))
+            }
+            None if self.current.is_none() => self.plan.retry_after,
+            None => TURN_MAX,
+        };
         let everyone = self.current.iter_mut().chain(&mut self.silent);
         connection::wait(everyone, wait)
             .map_err(|error| TestError::io("polling the connections", error))?;
@@ -351,8 +339,7 @@ impl Work {
             note(&mut self.journal, &Entry::CachesLost { acknowledged })?;
             lock(&self.progress).are_caches_lost = false;
         }
-        self.leave_if_silent(now());
-        Ok(())
+        self.leave_if_silent(now())
     }
 
     fn note_waits(&self, at: Instant) {
@@ -366,34 +353,62 @@ impl Work {
         }
     }
 
-    fn connect(&mut self, at: Instant) {
+    fn connect(&mut self, at: Instant) -> Result<(), TestError> {
         let node = self.next_node;
-        self.next_try = at + RETRY_AFTER;
-        match (self.dial)(&self.plan.sockets[node], &self.plan.export) {
+        self.next_try = at + self.plan.retry_after;
+        match (self.plan.dial)(&self.plan.endpoints[node], &self.plan.export) {
             Ok(transport) => {
                 self.current = Some(self.watch.admit(Connection::new(node, transport, now())));
             }
-            Err(_) => self.try_other(node),
+            Err(error) if self.plan.recovery == Recovery::Stop => {
+                return Err(TestError::io("connecting", error));
+            }
+            Err(_) => {
+                lock(&self.progress).refused += 1;
+                self.try_other(node);
+            }
+        }
+        Ok(())
+    }
+
+    /// The current connection has ended.
+    fn on_disconnect(&mut self, connection: &Connection, was_attached: bool) {
+        self.try_other(connection.node());
+        if !self.fails_over() {
+            self.busy.clear();
+        }
+        let mut progress = lock(&self.progress);
+        match (was_attached, connection.is_reset) {
+            (true, _) => progress.disconnects += 1,
+            (false, true) => progress.refused += 1,
+            (false, false) => progress.turned_away += 1,
+        }
+        if self.plan.recovery == Recovery::Stop {
+            progress.end = Some(End::AtOnce);
         }
     }
 
     fn try_other(&mut self, node: usize) {
-        self.next_node = (node + 1) % self.plan.sockets.len();
+        self.next_node = (node + 1) % self.plan.endpoints.len();
     }
 
     fn send_due(&mut self, at: Instant) -> Result<(), TestError> {
-        while at >= self.next_request {
-            let Some(connection) = &self.current else {
+        // A request for a busy block is left out, so the depth alone would not end the loop.
+        for _ in 0..self.plan.depth {
+            let Some(connection) = self.current.as_ref().filter(|_| at >= self.next_request) else {
                 break;
             };
-            if !connection.is_attached() || connection.outstanding() >= self.load.depth {
+            if !connection.is_attached() || connection.outstanding() >= self.plan.depth {
                 break;
             }
             self.send_one(at)?;
-            let pace = u64::try_from(self.load.pace.as_nanos()).unwrap_or(u64::MAX);
-            let jitter = pace / 2 + self.random.below(pace);
+            let Some(pace) = self.plan.pace else {
+                continue;
+            };
+            let nanos = u64::try_from(pace.as_nanos()).unwrap_or(u64::MAX);
+            let jitter = nanos / 2 + self.random.below(nanos);
             // No burst makes up for a stall.
-            let earliest = at.checked_sub(self.load.pace).unwrap_or(at);
+            let earliest = at.checked_sub(pace).unwrap_or(at);
             self.next_request = self.next_request.max(earliest) + Duration::from_nanos(jitter);
         }
         Ok(())
@@ -406,12 +421,19 @@ impl Work {
             return Ok(());
         };
         let node = connection.node();
-        if self.plan.flushes && self.random.below(self.load.flush_every) == 0 {
+        if let Some(mean) = self.plan.flush_every
+            && self.next_flush == Some(self.sequence)
+        {
+            self.next_flush = Some(self.sequence + 1 + self.random.below(2 * mean - 1));
             let acknowledged = lock(&self.progress).acknowledged;
             drop(connection.send(Order::Flush { acknowledged }, at));
             return Ok(());
         }
-        if draw.is_multiple_of(READ_EVERY) && !self.readable.is_empty() {
+        if self.unread.contains(&block) {
+            return self.send_read(block, at);
+        }
+        let is_read = self.plan.access == Access::Regions && draw.is_multiple_of(READ_EVERY);
+        if is_read && !self.readable.is_empty() {
             let index = self
                 .random
                 .below(u64::try_from(self.readable.len()).unwrap_or(u64::MAX));
@@ -454,6 +476,9 @@ impl Work {
     }
 
     fn choose_block(&mut self, draw: u64) -> u64 {
+        if let Access::Scattered { spacing } = self.plan.access {
+            return self.sequence.wrapping_mul(STRIDE) % self.plan.blocks * spacing;
+        }
         let region = self.random.below(REGIONS);
         let range = if draw.is_multiple_of(2) {
             REGION_BLOCKS
@@ -467,9 +492,9 @@ impl Work {
 
     fn receive(&mut self) -> Result<(), TestError> {
         if let Some(mut connection) = self.current.take() {
-            let ended = self.receive_from(&mut connection)?;
-            if ended {
-                self.try_other(connection.node());
+            let was_attached = connection.is_attached();
+            if self.receive_from(&mut connection)? {
+                self.on_disconnect(&connection, was_attached);
             } else {
                 self.current = Some(connection);
             }
@@ -485,10 +510,16 @@ impl Work {
     /// Handles all answers that have arrived; returns true if the connection has ended.
     fn receive_from(&mut self, connection: &mut Connection) -> Result<bool, TestError> {
         let mut answers = Vec::new();
-        let ended = matches!(connection.receive(now(), &mut answers), Err(Ended));
+        let mut ended = matches!(connection.receive(now(), &mut answers), Err(Ended));
         for answer in answers {
-            self.watch_answer(connection, &answer)?;
-            self.on_answer(connection.node(), answer)?;
+            match answer.result {
+                Err(_) if self.plan.tolerates_errors => ended = true,
+                Err(words) if !self.fails_over() => return Err(TestError::Unexpected(words)),
+                _ => {
+                    self.watch_answer(connection, &answer)?;
+                    self.on_answer(connection.node(), answer)?;
+                }
+            }
         }
         Ok(ended)
     }
@@ -504,6 +535,8 @@ impl Work {
                 {
                     self.readable.push(stamp.block);
                 }
+                self.unread
+                    .extend(self.plan.reads_back.then_some(stamp.block));
                 self.note_acknowledged(node);
                 Entry::Acknowledged {
                     sequence: stamp.sequence,
@@ -519,6 +552,7 @@ impl Work {
             }
             (Order::Read { block, floor }, Ok(bytes)) => {
                 self.busy.remove(&block);
+                self.unread.remove(&block);
                 let seen = pattern::decode(&bytes).sequence(self.plan.run, block);
                 Entry::Read {
                     block,
@@ -551,6 +585,7 @@ impl Work {
             Some((before, same)) => {
                 progress.stall = progress.stall.max(at.saturating_duration_since(before));
                 if same != node {
+                    progress.downtimes.push(at - before);
                     progress.stretches.push((at, node));
                 }
             }
@@ -559,13 +594,17 @@ impl Work {
         progress.last = Some((at, node));
     }
 
-    fn leave_if_silent(&mut self, at: Instant) {
+    fn leave_if_silent(&mut self, at: Instant) -> Result<(), TestError> {
         let Some(connection) = self
             .current
-            .take_if(|connection| connection.silent_for(at) > SILENCE_MAX)
+            .take_if(|connection| connection.silent_for(at) > self.plan.timeout)
         else {
-            return;
+            return Ok(());
         };
+        if !self.fails_over() {
+            let (what, limit) = ("the server answers".to_owned(), self.plan.timeout);
+            return Err(TestError::Waited { what, limit });
+        }
         self.try_other(connection.node());
         if connection.is_attached() {
             if self.silent.len() == LISTENED_TO_MAX {
@@ -576,6 +615,7 @@ impl Work {
             }
             self.silent.push(connection);
         }
+        Ok(())
     }
 }
 

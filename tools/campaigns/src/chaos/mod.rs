@@ -25,26 +25,22 @@ mod trial;
 mod vhost_user;
 
 use std::fs;
-use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Parser;
-use replicator::admin::exit;
 
 use figures::Figures;
 use plan::Plan;
 use testkit::clock::fresh_seed;
 use testkit::clock::now;
-use testkit::cluster::own_dir;
 use testkit::error::TestError;
 use testkit::fault_disk;
-use testkit::interrupt::Interrupt;
 use testkit::network;
 use trial::{Bench, Outcome};
+
+use crate::{exit_code, in_parallel, programs_dir, say};
 
 /// How long to wait for a resync that a fault should hit: there may be nothing to resync.
 const RESYNC_WITHIN: Duration = Duration::from_millis(1500);
@@ -82,19 +78,10 @@ pub struct ChaosArgs {
 /// Runs the trials, and returns the exit code.
 #[must_use]
 pub fn run(args: &ChaosArgs) -> u8 {
-    match try_run(args) {
-        Ok(true) => exit::OK,
-        Ok(false) => exit::FAILED,
-        Err(TestError::Interrupted) => exit::INTERRUPTED,
-        Err(error) => {
-            say(&format!("chaos: {error}"));
-            exit::FAILED
-        }
-    }
+    exit_code("chaos", || try_run(args))
 }
 
 fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
-    let interrupt = Interrupt::on_signals()?;
     let programs = programs_dir()?;
     let first = args.seed.unwrap_or_else(fresh_seed);
     let no_hosts = network::obstacle();
@@ -112,33 +99,24 @@ fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
             own_hosts: no_hosts.is_none(),
             timing: "fast",
             resync_within: RESYNC_WITHIN,
-            interrupt: &interrupt,
         },
-        end: args
-            .minutes
-            .map(|minutes| now() + Duration::from_secs(minutes * 60)),
         no_power_cuts: fault_disk::obstacle(),
         no_hosts,
-        next: AtomicU64::new(first),
-        last: first.saturating_add(args.trials - 1),
         figures: Mutex::default(),
     };
-    let ended = thread::scope(|scope| {
-        let jobs: Vec<_> = (0..args.jobs)
-            .map(|_| scope.spawn(|| campaign.work()))
-            .collect();
-        let ended = jobs.into_iter().map(|job| {
-            job.join()
-                .unwrap_or_else(|_| Err(TestError::Writer("a trial panicked".to_owned())))
-        });
-        ended.collect::<Vec<_>>()
-    });
+    let end = args
+        .minutes
+        .map(|minutes| now() + Duration::from_secs(minutes * 60));
+    let seeds = first..=first.saturating_add(args.trials - 1);
+    let seeds = seeds.take_while(|_| end.is_none_or(|end| now() < end));
+    let jobs = u8::try_from(args.jobs).unwrap_or(u8::MAX);
+    let ended = in_parallel(jobs, seeds, |seed| campaign.one(seed));
     let figures = campaign
         .figures
         .into_inner()
         .unwrap_or_else(PoisonError::into_inner);
     say(&format!("chaos: {}", figures.line().trim_end()));
-    ended.into_iter().collect::<Result<(), _>>()?;
+    ended?;
     let failed = figures.of("violations");
     let passed = figures.of("count") - failed;
     let skipped = figures.of("skipped");
@@ -155,42 +133,18 @@ fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
     Ok(is_good)
 }
 
-/// The directory of the programs, for a command that may be in `examples` below it.
-pub(super) fn programs_dir() -> Result<PathBuf, TestError> {
-    let own = own_dir()?;
-    Ok(match own.parent() {
-        Some(above) if own.ends_with("examples") => above.to_owned(),
-        _ => own,
-    })
-}
-
 /// What the threads that run trials in parallel share.
 struct Campaign<'a> {
     args: &'a ChaosArgs,
     bench: Bench<'a>,
-    end: Option<Instant>,
     /// Why hosts cannot lose power here, if they cannot.
     no_power_cuts: Option<String>,
     /// Why they cannot have namespaces.
     no_hosts: Option<String>,
-    next: AtomicU64,
-    last: u64,
     figures: Mutex<Figures>,
 }
 
 impl Campaign<'_> {
-    /// Runs one trial after the other until all are done or the time is over.
-    fn work(&self) -> Result<(), TestError> {
-        while self.end.is_none_or(|end| now() < end) {
-            let seed = self.next.fetch_add(1, Ordering::Relaxed);
-            if seed > self.last {
-                break;
-            }
-            self.one(seed)?;
-        }
-        Ok(())
-    }
-
     fn one(&self, seed: u64) -> Result<(), TestError> {
         let plan = plan::draw(seed);
         if let Some(why) = self.obstacle(&plan) {
@@ -280,9 +234,4 @@ fn tell(outcome: &Outcome) {
             "  verify found and mended all {blocks} blocks that differed"
         ));
     }
-}
-
-/// Prints a line of progress; a closed pipe stops nothing.
-pub(super) fn say(words: &str) {
-    drop(writeln!(io::stdout().lock(), "{words}"));
 }

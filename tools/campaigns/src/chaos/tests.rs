@@ -5,7 +5,6 @@ use std::time::Duration;
 use replicator::types::ReplicationProtocol;
 use testkit::cluster::{AtMark, Mark, TRUE_CLOCKS};
 use testkit::fault_disk::Fault as DiskFault;
-use testkit::interrupt::Interrupt;
 use testkit::network::{Loss, Net};
 use testkit::relay::LinkFault;
 
@@ -52,7 +51,6 @@ fn passes(seed: u64, plan: &Plan, timing: &'static str) -> Option<Outcome> {
         timing,
         // One is sure to come, but late on a busy machine.
         resync_within: 10 * LENGTH,
-        interrupt: &Interrupt::never(),
     };
     let (outcome, dir) = trial::run(seed, plan, bench)
         .unwrap_or_else(|failure| panic!("{}; see {}", failure.error, failure.dir));

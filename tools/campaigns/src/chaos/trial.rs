@@ -14,9 +14,10 @@ use testkit::cluster::{
 };
 use testkit::error::TestError;
 use testkit::fault_disk::Fault as DiskFault;
-use testkit::interrupt::Interrupt;
+use testkit::nbd::Endpoint;
 use testkit::pattern::BLOCK_LEN;
 use testkit::verdict::{self, Verdict};
+use testkit::wait;
 use testkit::writer::transport::{Dial, Nbd};
 use testkit::writer::{self, DEPTH, Writer};
 use testkit::{Random, network};
@@ -32,6 +33,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Once the faults are over, each request is answered within this time, or its connection is closed, so that the guest
 /// can send it elsewhere. A takeover needs a tenth of it.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
+/// Mean number of writes between two flushes, which makes a few flushes a second.
+const FLUSH_EVERY: u64 = 448;
 /// How long writes go on after the last fault.
 const LOAD_AFTER: Duration = Duration::from_millis(300);
 /// How often the progress of a resync is checked: one of a few MiB takes little longer.
@@ -52,7 +55,6 @@ pub(super) struct Bench<'a> {
     pub(super) timing: &'static str,
     /// How long to wait for a resync that a fault should hit.
     pub(super) resync_within: Duration,
-    pub(super) interrupt: &'a Interrupt,
 }
 
 /// The result of a trial.
@@ -119,6 +121,7 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
         seed,
         relayed: !bench.own_hosts || plan.needs_relay(),
         keep: bench.keep,
+        timeout: PATIENCE,
         timing: bench.timing,
         resync_rate: plan.resync_rate,
         resource: format!("{vhost_user}{}", terms(plan.protocol).0).leak(),
@@ -141,7 +144,6 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
     let mut trial = Trial {
         cluster,
         checker: bench.checker,
-        interrupt: bench.interrupt,
         resync_within: bench.resync_within,
         blocks: setup.disk_len / BLOCK_LEN as u64,
         // Not the numbers that the plan was drawn from.
@@ -176,7 +178,6 @@ fn run_here(seed: u64, plan: &Plan, bench: Bench<'_>) -> Result<(Outcome, String
 struct Trial<'a> {
     cluster: Cluster,
     checker: Option<&'a Path>,
-    interrupt: &'a Interrupt,
     resync_within: Duration,
     /// Blocks of the volume.
     blocks: u64,
@@ -195,41 +196,25 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     fn all(&mut self, seed: u64, plan: &Plan) -> Result<Outcome, TestError> {
-        self.wait("the disks are mounted", |trial| {
-            Ok(trial.cluster.has_disks().then_some(()))
-        })?;
-        for node in [A, B] {
-            self.verb(node, &["create-md", RESOURCE])?;
-        }
-        if plan.tls {
-            self.cluster.make_keys()?;
-        }
-        for node in [ARBITRATOR, A, B] {
-            self.cluster.start(node)?;
-        }
-        for node in [A, B] {
-            self.verb(node, &["up", RESOURCE])?;
-        }
-        self.verb(A, &["primary", RESOURCE])?;
-        self.wait_until_equal()?;
-        let mut writer = self.start_writer(seed, plan)?;
+        self.cluster.bring_up()?;
+        let writer = self.start_writer(seed, plan)?;
         self.wait("a write is acknowledged", |_| {
             Ok(writer.progress().last.map(drop))
         })?;
-        self.strike(&plan.faults, &mut writer)?;
+        self.strike(&plan.faults, &writer)?;
         for fault in &plan.in_resync {
-            self.strike_in_resync(fault, &mut writer)?;
+            self.strike_in_resync(fault, &writer)?;
         }
         writer.note_healed();
-        self.wait_for_a_write_after(now(), &mut writer)?;
+        self.wait_for_a_write_after(now(), &writer)?;
         if let Some(bad) = plan.bad_disk {
-            self.spoil(seed, bad, &mut writer)?;
+            self.spoil(seed, bad, &writer)?;
         }
-        self.interrupt.wait(LOAD_AFTER)?;
-        self.wait_for_answers(&mut writer)?;
+        wait::sleep(LOAD_AFTER)?;
+        self.wait_for_answers(&writer)?;
         let primary = serving(&writer);
         let progress = writer.finish()?;
-        self.wait_until_equal()?;
+        self.cluster.wait_up_to_date()?;
         let repaired_blocks = match plan.bad_disk {
             Some(bad) if bad.fault != DiskFault::Fail => self.repair(primary)?,
             _ => 0,
@@ -275,25 +260,17 @@ impl Trial<'_> {
         let socket = format!("{dir}/{RESOURCE}.sock");
         let sockets = [A, B].map(|node| self.cluster.run_dir(node).join(&socket));
         let plan = writer::Plan {
-            run: seed,
-            seed,
-            sockets: sockets.to_vec(),
-            export: RESOURCE.to_owned(),
-            blocks: self.blocks,
-            journal: self.cluster.journal(),
-            after: 0,
-            flushes: true,
+            endpoints: sockets.map(Endpoint::Unix).into(),
+            dial,
+            flush_every: Some(FLUSH_EVERY),
             probes: true,
             surveys: self.protocol != ReplicationProtocol::C,
+            ..self.cluster.paced_writer(seed)
         };
-        Writer::start_through(plan, dial)
+        Writer::start(plan)
     }
 
-    fn wait_for_a_write_after(
-        &mut self,
-        since: Instant,
-        writer: &mut Writer,
-    ) -> Result<(), TestError> {
+    fn wait_for_a_write_after(&mut self, since: Instant, writer: &Writer) -> Result<(), TestError> {
         self.wait("writes are acknowledged again", |trial| {
             trial.look_after(writer)?;
             let last = writer.progress().last;
@@ -302,7 +279,7 @@ impl Trial<'_> {
     }
 
     /// Waits until no request that was sent so far is open, not even at a node that serves no more.
-    fn wait_for_answers(&mut self, writer: &mut Writer) -> Result<(), TestError> {
+    fn wait_for_answers(&mut self, writer: &Writer) -> Result<(), TestError> {
         let asked = now();
         self.wait(
             "each request is answered, or its connection closed",
@@ -315,7 +292,7 @@ impl Trial<'_> {
     }
 
     /// Begins and ends each fault at its time.
-    fn strike(&mut self, faults: &[Fault], writer: &mut Writer) -> Result<(), TestError> {
+    fn strike(&mut self, faults: &[Fault], writer: &Writer) -> Result<(), TestError> {
         let mut events = Vec::new();
         for (index, fault) in faults.iter().enumerate() {
             let When::After(begin) = fault.when else {
@@ -328,7 +305,7 @@ impl Trial<'_> {
         let since = now();
         for (at, index, begins) in events {
             let left = (since + at).saturating_duration_since(now());
-            self.interrupt.wait(left)?;
+            wait::sleep(left)?;
             self.look_after(writer)?;
             let what = hit[index].get_or_insert_with(|| resolved(&faults[index].what, writer));
             self.apply(what, begins, writer)?;
@@ -337,7 +314,7 @@ impl Trial<'_> {
     }
 
     /// Begins a fault in the middle of a resync, if there is one to hit.
-    fn strike_in_resync(&mut self, fault: &Fault, writer: &mut Writer) -> Result<(), TestError> {
+    fn strike_in_resync(&mut self, fault: &Fault, writer: &Writer) -> Result<(), TestError> {
         let When::Resynced(percent) = fault.when else {
             return Ok(());
         };
@@ -351,10 +328,10 @@ impl Trial<'_> {
                 self.in_resyncs.push(fault.what.clone());
                 let what = resolved(&fault.what, writer);
                 self.apply(&what, true, writer)?;
-                self.interrupt.wait(fault.length)?;
+                wait::sleep(fault.length)?;
                 return self.apply(&what, false, writer);
             }
-            self.interrupt.wait(LOOK_EVERY)?;
+            wait::sleep(LOOK_EVERY)?;
         }
         Ok(())
     }
@@ -364,7 +341,7 @@ impl Trial<'_> {
         &mut self,
         what: &What<usize>,
         begins: bool,
-        writer: &mut Writer,
+        writer: &Writer,
     ) -> Result<(), TestError> {
         if begins {
             self.see_what_is_there(writer);
@@ -400,12 +377,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    fn kill(
-        &mut self,
-        nodes: &[usize],
-        begins: bool,
-        writer: &mut Writer,
-    ) -> Result<(), TestError> {
+    fn kill(&mut self, nodes: &[usize], begins: bool, writer: &Writer) -> Result<(), TestError> {
         for node in nodes {
             count(&mut self.down[*node], begins);
         }
@@ -447,7 +419,7 @@ impl Trial<'_> {
 
     /// The disks of these nodes, which are dead, lose their caches. If no replica that counts has kept everything, the
     /// journal says so.
-    fn lose_caches(&mut self, nodes: &[usize], writer: &mut Writer) -> Result<(), TestError> {
+    fn lose_caches(&mut self, nodes: &[usize], writer: &Writer) -> Result<(), TestError> {
         self.cluster.lose_caches(nodes, &mut self.random);
         for node in nodes {
             writer.note_disorder(*node);
@@ -460,7 +432,7 @@ impl Trial<'_> {
     }
 
     /// Has the journal say that no replica has kept everything.
-    fn note_all_lost(&mut self, writer: &mut Writer) -> Result<(), TestError> {
+    fn note_all_lost(&mut self, writer: &Writer) -> Result<(), TestError> {
         // Either replica may become a copy of one with holes.
         writer.note_disorder(A);
         writer.note_disorder(B);
@@ -487,19 +459,8 @@ impl Trial<'_> {
         }
     }
 
-    /// Waits until a data node reports both replicas as UpToDate, and both nodes answer: if one has just stopped
-    /// itself, the other one does not know it yet.
-    fn wait_until_equal(&mut self) -> Result<(), TestError> {
-        self.wait("both replicas are UpToDate", |trial| {
-            trial.cluster.check()?;
-            let looks = [A, B].map(|node| trial.cluster.query_status(node));
-            let equal = looks.iter().flatten().any(both_up_to_date);
-            Ok((equal && looks.iter().all(Option::is_some)).then_some(()))
-        })
-    }
-
     /// Fails if a daemon or the writer ended by itself.
-    fn look_after(&mut self, writer: &mut Writer) -> Result<(), TestError> {
+    fn look_after(&mut self, writer: &Writer) -> Result<(), TestError> {
         let deaths = self.cluster.deaths_at_marks;
         self.cluster.check()?;
         if self.cluster.deaths_at_marks > deaths {
@@ -514,12 +475,7 @@ impl Trial<'_> {
         what: &str,
         mut look: impl FnMut(&mut Self) -> Result<Option<()>, TestError>,
     ) -> Result<(), TestError> {
-        let interrupt = self.interrupt;
-        interrupt.wait_for(what, PATIENCE, || look(self))
-    }
-
-    fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), TestError> {
-        self.cluster.verb(node, words, self.interrupt).map(drop)
+        wait::wait_for(what, PATIENCE, || look(self))
     }
 }
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
-use std::path::Path;
 
 use nix::poll::{PollFd, PollFlags};
+use testkit::nbd::Endpoint;
 use testkit::pattern::BLOCK_LEN;
 use testkit::writer::SILENCE_MAX;
 use testkit::writer::connection::Ended;
@@ -21,8 +20,8 @@ pub(super) struct VhostUser {
 
 impl VhostUser {
     /// Blocks for the handshake; for each reply no longer than the writer would wait for an answer.
-    pub(super) fn dial(socket: &Path, _export: &str) -> io::Result<Box<dyn Transport>> {
-        let stream = UnixStream::connect(socket)?;
+    pub(super) fn dial(endpoint: &Endpoint, _export: &str) -> io::Result<Box<dyn Transport>> {
+        let stream = endpoint.connect()?;
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         let mut driver = Driver::default();
         driver.connect(stream)?;

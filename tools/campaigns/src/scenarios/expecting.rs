@@ -179,7 +179,7 @@ impl Stage<'_> {
 }
 
 /// Whether a node reports both replicas as UpToDate.
-pub(super) fn is_whole(cluster: &Cluster) -> bool {
+fn is_whole(cluster: &Cluster) -> bool {
     let mut looks = [A, B]
         .into_iter()
         .filter_map(|node| cluster.query_status(node));

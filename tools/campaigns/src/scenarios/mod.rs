@@ -20,16 +20,12 @@ mod story;
 mod tests;
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
 
 use clap::Parser;
-use replicator::admin::exit;
 use testkit::error::TestError;
-use testkit::interrupt::Interrupt;
 use testkit::{fault_disk, network};
 
-use super::chaos::{programs_dir, say};
+use crate::{exit_code, in_parallel, programs_dir, say};
 use play::{Outcome, play};
 use stage::Bench;
 use story::Row;
@@ -67,19 +63,10 @@ pub struct ScenarioArgs {
 /// Runs the rows, and returns the exit code.
 #[must_use]
 pub fn run(args: &ScenarioArgs) -> u8 {
-    match try_run(args) {
-        Ok(true) => exit::OK,
-        Ok(false) => exit::FAILED,
-        Err(TestError::Interrupted) => exit::INTERRUPTED,
-        Err(error) => {
-            say(&format!("scenarios: {error}"));
-            exit::FAILED
-        }
-    }
+    exit_code("scenarios", || try_run(args))
 }
 
 fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
-    let interrupt = Interrupt::on_signals()?;
     let rows = chosen(&args.rows).map_err(TestError::Unexpected)?;
     if args.next.is_none() && rows.iter().any(Row::upgrades) {
         let words = "row 55 needs the programs of the next version: name them by --next";
@@ -94,7 +81,6 @@ fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
         checker: args.checker.as_deref(),
         keep: args.keep,
         in_full: !args.rows.is_empty(),
-        interrupt: &interrupt,
     };
     let optimised = std::env::var_os(OPTIMISED).map(PathBuf::from);
     let passes = |row: &Row, seed| {
@@ -142,25 +128,8 @@ fn each<T: Send>(
     jobs: u8,
     work: impl Fn(&Row, u64) -> Result<T, TestError> + Sync,
 ) -> Result<Vec<T>, TestError> {
-    let next = AtomicUsize::new(0);
-    let job = || {
-        let mut results = Vec::new();
-        loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            match rows.get(at) {
-                Some(row) => results.push(work(row, FIRST_SEED + at as u64)?),
-                None => return Ok::<_, TestError>(results),
-            }
-        }
-    };
-    thread::scope(|scope| {
-        let jobs: Vec<_> = (0..jobs).map(|_| scope.spawn(job)).collect();
-        let mut all = Vec::new();
-        for job in jobs {
-            let ended = job.join();
-            all.extend(ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
-        }
-        Ok(all)
+    in_parallel(jobs, rows.iter().zip(FIRST_SEED..), |(row, seed)| {
+        work(row, seed)
     })
 }
 

@@ -9,7 +9,7 @@ use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES};
 use testkit::error::TestError;
 use testkit::network;
 
-use super::expecting::{is_whole, why};
+use super::expecting::why;
 use super::judge::{self, Seen};
 use super::setup;
 use super::stage::{Bench, Stage};
@@ -126,11 +126,7 @@ fn end(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), Test
         silences: stage.silences,
         given_up: stage.given_up,
     };
-    let what = "both replicas are UpToDate after the last write";
-    bench.interrupt.wait_for(what, row.patience, || {
-        cluster.check()?;
-        Ok(is_whole(cluster).then_some(()))
-    })?;
+    cluster.wait_up_to_date()?;
     cluster.kill_all(&[A, B, ARBITRATOR]);
     if row.needs_relay() {
         let (stall, dropped) = (progress.stall.as_millis(), cluster.dropped_packets()?);

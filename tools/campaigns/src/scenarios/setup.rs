@@ -1,15 +1,12 @@
 //! A new cluster for a row, up to its first Primary.
 
-use replicator::admin::Status;
 use testkit::cluster::{A, ARBITRATOR, B, Cluster, RESOURCE, Setup, Topology};
 use testkit::error::TestError;
 use testkit::network::Net;
+use testkit::wait::wait_until;
 
-use super::stage::{Bench, wait};
+use super::stage::Bench;
 use super::story::Row;
-
-/// How many resources one command is given, so that it ends in its time.
-const RESOURCES_AT_ONCE: usize = 20;
 
 /// Makes the hosts and files for a row. The calling thread becomes their client for good.
 pub(super) fn prepare(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Cluster, TestError> {
@@ -21,6 +18,7 @@ pub(super) fn prepare(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Cluster,
         seed,
         relayed: row.needs_relay(),
         keep: bench.keep,
+        timeout: row.patience,
         // With a faster one a busy machine would add faults of its own.
         timing: "default",
         resource: row.resource,
@@ -40,43 +38,21 @@ pub(super) fn bring_up(
     cluster: &mut Cluster,
     bench: Bench<'_>,
 ) -> Result<(), TestError> {
-    let interrupt = bench.interrupt;
     let mut names: Vec<_> = (0..row.others).map(|nr| format!("other-{nr}")).collect();
     cluster
         .add_resources(&names, row.size << 20)
         .map_err(|error| TestError::io("adding resources", error))?;
     names.push(RESOURCE.to_owned());
-    let for_all = |cluster: &Cluster, nodes: &[usize], verb: &str| {
-        for some in names.chunks(RESOURCES_AT_ONCE) {
-            let mut words = vec![verb];
-            words.extend(some.iter().map(String::as_str));
-            for node in nodes {
-                cluster.verb(*node, &words, interrupt)?;
-            }
-        }
-        Ok::<_, TestError>(())
-    };
-    wait(interrupt, "the disks are mounted", row.patience, || {
-        Ok(cluster.has_disks())
-    })?;
-    for_all(cluster, &[A, B], "create-md")?;
+    let names = Vec::from_iter(names.iter().map(String::as_str));
     for node in [ARBITRATOR, A, B] {
         cluster.install(node, bench.programs)?;
-        cluster.start(node)?;
     }
-    // The first view records only the voters that are there.
-    wait(interrupt, "all voters are seen", row.patience, || {
-        cluster.check()?;
-        let sees_all = |status: Status| status.cluster.voters_seen == 3;
-        let looks = [A, B].map(|node| cluster.query_status(node));
-        Ok(looks.into_iter().all(|look| look.is_some_and(sees_all)))
-    })?;
-    for_all(cluster, &[A, B], "up")?;
+    cluster.start_resources(&names)?;
     // It is refused while B is slow to say that its disk is new.
     let mut last = Ok(());
-    let waited = wait(interrupt, "A is Primary", row.patience, || {
-        last = for_all(cluster, &[A], "primary");
-        Ok(!matches!(last, Err(TestError::Verb { .. })))
+    let waited = wait_until("A is Primary", row.patience, || {
+        last = cluster.run_for_all(&[A], "primary", &names);
+        !matches!(last, Err(TestError::Verb { .. }))
     });
     last.and(waited)
 }

@@ -7,19 +7,18 @@ use testkit::Random;
 use testkit::clock::now;
 use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES, NODES, RESOURCE};
 use testkit::error::TestError;
-use testkit::interrupt::Interrupt;
 use testkit::network::Net;
-use testkit::pattern::BLOCK_LEN;
 use testkit::relay::LinkFault;
-use testkit::writer::{self, Load, Writer};
+use testkit::wait;
+use testkit::writer::{self, Writer};
 
 use super::super::trials::witness::{Served, Witness};
 use super::setup::bring_up;
 use super::story::{Row, Step};
 use crate::scenarios::packets::Packets;
 
-/// Time between two questions to a daemon. Many clusters run at once, and a status is long.
-const LOOK_EVERY: Duration = Duration::from_millis(80);
+/// Time between two checks while a state must hold. Many clusters run at once, and a status is long.
+const HOLD_INTERVAL: Duration = Duration::from_millis(320);
 /// The witness rests this long between its reads: much less than a grant lasts longer than a lease.
 const WITNESS_REST: Duration = Duration::from_millis(50);
 
@@ -36,7 +35,6 @@ pub(super) struct Bench<'a> {
     pub(super) keep: bool,
     /// Faults last as long as their rows say: see [`Step::Lasts`].
     pub(super) in_full: bool,
-    pub(super) interrupt: &'a Interrupt,
 }
 
 /// What keeps a node from running.
@@ -90,22 +88,19 @@ impl<'a> Stage<'a> {
         bring_up(row, cluster, bench)?;
         let sockets = [A, B].map(|node| cluster.nbd_socket(node));
         let plan = writer::Plan {
-            run: seed,
-            seed,
-            sockets: sockets.to_vec(),
-            export: RESOURCE.to_owned(),
-            blocks: (row.size << 20) / BLOCK_LEN as u64,
-            journal: cluster.journal(),
-            after: 0,
-            flushes: true,
+            // A light load, for many clusters on one machine.
+            pace: Some(Duration::from_millis(20)),
+            depth: 4,
+            flush_every: Some(20),
             probes: true,
             surveys: row.loss_max > 0,
+            ..cluster.paced_writer(seed)
         };
         Ok(Self {
             row,
             bench,
             cluster,
-            writer: Writer::start_with(plan, Load::LIGHT)?,
+            writer: Writer::start(plan)?,
             witness: Some(Witness::start_resting(sockets, WITNESS_REST)),
             served: Vec::new(),
             random: Random::new(seed),
@@ -201,11 +196,10 @@ impl<'a> Stage<'a> {
         what: &str,
         mut is_so: impl FnMut(&Self) -> bool,
     ) -> Result<(), TestError> {
-        let interrupt = self.bench.interrupt;
-        wait(interrupt, what, self.row.patience, || {
+        wait::wait_for(what, self.row.patience, || {
             self.cluster.check()?;
             self.writer.check()?;
-            Ok(is_so(self))
+            Ok(is_so(self).then_some(()))
         })
     }
 
@@ -216,7 +210,7 @@ impl<'a> Stage<'a> {
         mut check: impl FnMut(&Self) -> Result<(), TestError>,
     ) -> Result<(), TestError> {
         while now() < end {
-            self.bench.interrupt.wait(4 * LOOK_EVERY)?;
+            wait::sleep(HOLD_INTERVAL)?;
             self.cluster.check()?;
             self.writer.check()?;
             check(self)?;
@@ -292,8 +286,7 @@ impl<'a> Stage<'a> {
 
     fn adm(&self, node: usize, words: &str) -> Result<(), TestError> {
         let words: Vec<&str> = words.split(' ').collect();
-        let interrupt = self.bench.interrupt;
-        self.cluster.verb(node, &words, interrupt).map(drop)
+        self.cluster.verb(node, &words).map(drop)
     }
 
     fn force(&mut self, node: usize) -> Result<(), TestError> {
@@ -311,19 +304,6 @@ impl<'a> Stage<'a> {
         self.given_up = Some((self.off_after[node], self.writer.progress().acknowledged));
         self.adm(node, &format!("{order} {yes}"))
     }
-}
-
-/// Waits until `is_so`, for at most `limit`.
-pub(super) fn wait(
-    interrupt: &Interrupt,
-    what: &str,
-    limit: Duration,
-    mut is_so: impl FnMut() -> Result<bool, TestError>,
-) -> Result<(), TestError> {
-    interrupt.wait_for(what, limit, || match is_so()? {
-        true => Ok(Some(())),
-        false => interrupt.wait(LOOK_EVERY).map(|()| None),
-    })
 }
 
 /// Each direction between any two nodes.

@@ -1,7 +1,5 @@
 //! The cheap rows in every run of the tests, with the programs that were built for these.
 
-use testkit::interrupt::Interrupt;
-
 use super::super::testing;
 use super::*;
 
@@ -21,7 +19,6 @@ fn the_cheap_rows_end_as_the_failure_model_says() {
         checker: Some(&programs.join("sim")),
         keep: false,
         in_full: false,
-        interrupt: &Interrupt::never(),
     };
     let mut rows = rows::all();
     rows.retain(|row| !row.is_heavy() && !row.upgrades());

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! trial (what is killed, when) ─▶ witness (who served)  ─┐
-//!                              ─▶ pair (writer, verdict) ├─▶ figures ─▶ page ─▶ target/reports/
-//! soak (nothing is killed)     ─▶ pair, hogs            ─┘
+//!                              ─▶ writer, verdict        ├─▶ figures ─▶ page ─▶ target/reports/
+//! soak (nothing is killed)     ─▶ writer, hogs          ─┘
 //! ```
 //!
 //! Defines what a trial is and what its figures mean; the processes, the writer and the verdict come from the
@@ -12,26 +12,28 @@
 mod figures;
 mod hogs;
 mod page;
-mod pair;
 mod soak;
 mod trial;
 pub(super) mod witness;
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
-use replicator::admin::exit;
 
 use figures::{About, Record, Run, Soak};
-use pair::Pair;
 use testkit::clock::fresh_seed;
+use testkit::cluster::{Cluster, Setup, Topology};
 use testkit::error::TestError;
-use testkit::interrupt::Interrupt;
 use testkit::network;
 use testkit::report::machine;
+
+use crate::{exit_code, programs_dir, say};
+
+/// How long the pair may take for any step, as a multiple of the goal for a takeover.
+const TIMEOUT_FACTOR: u32 = 10;
 
 /// Flags of `cargo xtask failover`.
 #[derive(Parser, Clone, Debug)]
@@ -75,19 +77,10 @@ pub enum Profile {
 /// Runs the trials and writes the report into the directory `reports`; returns the exit code.
 #[must_use]
 pub fn run(args: &TrialArgs, reports: &Path) -> u8 {
-    match try_run(args, reports) {
-        Ok(true) => exit::OK,
-        Ok(false) => exit::FAILED,
-        Err(TestError::Interrupted) => exit::INTERRUPTED,
-        Err(error) => {
-            say(&format!("failover trials: {error}"));
-            exit::FAILED
-        }
-    }
+    exit_code("failover trials", || try_run(args, reports))
 }
 
 fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
-    let interrupt = Interrupt::on_signals()?;
     let seed = args.seed.unwrap_or_else(fresh_seed);
     if !args.no_docs {
         // An hour's figures must not be lost to a file that cannot be read.
@@ -119,8 +112,24 @@ fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
         machine::go_first();
     }
     let measured = network::in_thread(|| {
-        let pair = Pair::prepare(args, seed, own_hosts, &interrupt)?;
-        pair.run(|pair| measure(pair, args, about))
+        let mut cluster = Cluster::prepare(&Setup {
+            seed,
+            keep: args.keep,
+            timeout: TIMEOUT_FACTOR * args.profile.goal().takeover,
+            timing: args.profile.name(),
+            tls: "required",
+            topology: Topology::hosts_if(own_hosts),
+            programs: programs_dir()?,
+            ..Setup::default()
+        })?;
+        let dir = cluster.dir().display().to_string();
+        say(&format!("{} · seed {seed} · {dir}", about.profile));
+        let ended = measure(&mut cluster, args, about);
+        if !matches!(ended, Ok(Some(_)) | Err(TestError::Interrupted)) {
+            cluster.keep();
+            say(&format!("logs, disks and journal are kept in {dir}"));
+        }
+        ended
     })?;
     let Some(record) = measured else {
         return Ok(false);
@@ -139,23 +148,24 @@ fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
 }
 
 fn measure(
-    pair: &mut Pair<'_>,
+    cluster: &mut Cluster,
     args: &TrialArgs,
     about: About,
 ) -> Result<Option<Record>, TestError> {
+    cluster.bring_up()?;
     let Some(minutes) = args.soak else {
         let run = Run {
             about,
             ..Run::default()
         };
-        return Ok(trial::run(pair, args, run)?.map(Record::Trials));
+        return Ok(trial::run(cluster, args, run)?.map(Record::Trials));
     };
     let soak = Soak {
         about,
         minutes,
         ..Soak::default()
     };
-    Ok(soak::run(pair, soak)?.map(Record::Soak))
+    Ok(soak::run(cluster, soak)?.map(Record::Soak))
 }
 
 fn recorded(reports: &Path) -> io::Result<Vec<Record>> {
@@ -170,11 +180,6 @@ fn write_report(reports: &Path, record: Record) -> io::Result<()> {
     fs::write(reports.join("failover.md"), page::markdown(&records))?;
     let chart = page::chart(&figures::runs(&records));
     fs::write(reports.join("failover.svg"), chart)
-}
-
-/// Prints a line of progress; a closed pipe stops nothing.
-fn say(words: &str) {
-    drop(writeln!(io::stdout().lock(), "{words}"));
 }
 
 #[cfg(test)]

@@ -4,13 +4,13 @@ use std::fs;
 use std::time::Duration;
 
 use replicator::admin::Status;
-use testkit::cluster::{A, B, NAMES};
+use testkit::cluster::{A, B, Cluster, NAMES};
 use testkit::error::TestError;
 use testkit::report::machine::Ticks;
+use testkit::writer::Writer;
 
 use super::figures::{Soak, millis};
 use super::hogs::Hogs;
-use super::pair::Pair;
 use super::say;
 
 /// Time between two lines of progress.
@@ -21,13 +21,14 @@ const LAPSE_WORDS: &str = "the lease is over";
 const TAKEOVER_WORDS: &str = "(TookOver)";
 
 /// Writes for `result.minutes` beside the hogs, and fills in `result`; `None` if data are wrong, which it has printed.
-pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>, TestError> {
+pub(super) fn run(pair: &mut Cluster, mut result: Soak) -> Result<Option<Soak>, TestError> {
     let first_view = view(&status(pair)?);
-    let mut writer = pair.start_writer()?;
+    let writer = Writer::start(pair.paced_writer(result.about.seed))?;
+    writer.wait_for_writes(0)?;
     let before = Ticks::now();
-    let hogs = Hogs::start(pair.cluster.dir());
+    let hogs = Hogs::start(pair.dir());
     for minute in 1..=result.minutes {
-        pair.write_for(&mut writer, MINUTE)?;
+        pair.write_for(&writer, MINUTE)?;
         let progress = writer.progress();
         say(&format!(
             "{minute:>4} of {} min · {} writes acknowledged · longest wait {} ms · {} changes of the view",
@@ -59,9 +60,9 @@ pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>,
     result.takeovers = logged(pair, B, TAKEOVER_WORDS)?.max(has_moved.into());
     pair.wait("both replicas are in sync", |pair| {
         let in_sync = |it: &Status| it.resources.iter().all(|it| it.in_sync.len() == 2);
-        Ok(pair.cluster.query_status(A).filter(in_sync).map(drop))
+        pair.query_status(A).filter(in_sync)
     })?;
-    let verdict = pair.judge(&[A, B])?;
+    let verdict = pair.judge(result.about.seed, &[A, B])?;
     if !verdict.passed() {
         say(&format!("FAIL  {verdict:?}"));
         return Ok(None);
@@ -70,8 +71,8 @@ pub(super) fn run(pair: &mut Pair<'_>, mut result: Soak) -> Result<Option<Soak>,
     Ok(Some(result))
 }
 
-fn status(pair: &mut Pair<'_>) -> Result<Status, TestError> {
-    pair.wait("a status is given", |pair| Ok(pair.cluster.query_status(A)))
+fn status(pair: &mut Cluster) -> Result<Status, TestError> {
+    pair.wait("a status is given", |pair| pair.query_status(A))
 }
 
 fn view(status: &Status) -> u64 {
@@ -79,8 +80,8 @@ fn view(status: &Status) -> u64 {
 }
 
 /// How many lines of a node's log have these words.
-fn logged(pair: &Pair<'_>, node: usize, words: &str) -> Result<u64, TestError> {
-    let path = pair.cluster.dir().join(format!("{}.log", NAMES[node]));
+fn logged(pair: &Cluster, node: usize, words: &str) -> Result<u64, TestError> {
+    let path = pair.log(node);
     let log = fs::read_to_string(path).map_err(|error| TestError::io("reading a log", error))?;
     Ok(log.lines().filter(|line| line.contains(words)).count() as u64)
 }

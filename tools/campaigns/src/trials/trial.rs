@@ -2,15 +2,15 @@
 //! then it is killed again; then the volume is moved there and back. Each trial swaps the roles, so every second one
 //! goes the other way.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use testkit::Random;
 use testkit::clock::now;
-use testkit::cluster::{A, B, NAMES, RESOURCE};
+use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE};
 use testkit::error::TestError;
 use testkit::writer::Writer;
 
 use super::figures::{Run, millis};
-use super::pair::Pair;
 use super::witness::{Witness, two_served};
 use super::{TrialArgs, say};
 
@@ -21,11 +21,16 @@ const LOAD_AFTER: Duration = Duration::from_millis(200);
 
 /// Runs all trials and adds their figures to `result`; `None` if one of them found something, which it has printed.
 pub(super) fn run(
-    pair: &mut Pair<'_>,
+    cluster: &mut Cluster,
     args: &TrialArgs,
     result: Run,
 ) -> Result<Option<Run>, TestError> {
-    let mut trials = Trials { pair, args, result };
+    let mut trials = Trials {
+        cluster,
+        random: Random::new(result.about.seed),
+        args,
+        result,
+    };
     let mut primary = A;
     for number in 1..=args.trials {
         if !trials.one(number, primary)? {
@@ -36,28 +41,29 @@ pub(super) fn run(
     Ok(Some(trials.result))
 }
 
-struct Trials<'a, 'b> {
-    pair: &'a mut Pair<'b>,
+struct Trials<'a> {
+    cluster: &'a mut Cluster,
+    random: Random,
     args: &'a TrialArgs,
     result: Run,
 }
 
-impl Trials<'_, '_> {
+impl Trials<'_> {
     /// Kills `primary`, which comes back as Secondary, is killed again and comes back again. Returns whether
     /// the trial passed.
     fn one(&mut self, number: u32, primary: usize) -> Result<bool, TestError> {
         let survivor = other(primary);
-        let witness = Witness::start([A, B].map(|node| self.pair.cluster.nbd_socket(node)));
+        let witness = Witness::start([A, B].map(|node| self.cluster.nbd_socket(node)));
         let takeover = self.kill_primary(primary)?;
-        let after_kill = self.pair.judge(&[survivor])?;
-        let mut writer = self.pair.start_writer()?;
+        let after_kill = self.cluster.judge(self.result.about.seed, &[survivor])?;
+        let writer = self.start_writer()?;
         let since = now();
-        self.pair.cluster.start(primary)?;
-        self.pair.wait_until_both_up_to_date(survivor)?;
+        self.cluster.start(primary)?;
+        self.cluster.wait_up_to_date()?;
         let returned = now().saturating_duration_since(since);
-        let stall = self.kill_secondary(&mut writer, primary)?;
-        self.pair.cluster.start(primary)?;
-        self.pair.wait_until_both_up_to_date(survivor)?;
+        let stall = self.kill_secondary(&writer, primary)?;
+        self.cluster.start(primary)?;
+        self.cluster.wait_up_to_date()?;
         let seen = witness.finish()?;
         if ![A, B]
             .iter()
@@ -68,11 +74,11 @@ impl Trials<'_, '_> {
         }
         let both = two_served(&seen, primary, survivor);
         let moves = [
-            self.move_to(&mut writer, primary)?,
-            self.move_to(&mut writer, survivor)?,
+            self.move_to(&writer, primary)?,
+            self.move_to(&writer, survivor)?,
         ];
         writer.finish()?;
-        let after_all = self.pair.judge(&[A, B])?;
+        let after_all = self.cluster.judge(self.result.about.seed, &[A, B])?;
         say(&format!(
             "{number:>4}  {} killed, {} served after {:>5} ms · back in sync after {:>5} ms · as Secondary killed, writes waited {:>4} ms · moves {:>3} and {:>3} ms",
             NAMES[primary],
@@ -103,69 +109,55 @@ impl Trials<'_, '_> {
 
     /// Kills the Primary; returns the time until the other node acknowledged a write.
     fn kill_primary(&mut self, primary: usize) -> Result<Duration, TestError> {
-        let mut writer = self.pair.start_writer()?;
-        self.write_for_a_while(&mut writer)?;
+        let writer = self.start_writer()?;
+        self.write_for_a_while(&writer)?;
         let at = now();
-        self.pair.cluster.kill(primary);
-        let first = self.first_write(&mut writer, other(primary), at)?;
-        self.pair.write_for(&mut writer, LOAD_AFTER)?;
+        self.cluster.kill(primary);
+        let takeover = self
+            .cluster
+            .wait_for_takeover(&writer, other(primary), at)?;
+        self.cluster.write_for(&writer, LOAD_AFTER)?;
         writer.finish()?;
-        Ok(first.saturating_duration_since(at))
+        Ok(takeover)
     }
 
     /// Kills the Secondary; returns the longest time without an acknowledgement since then.
-    fn kill_secondary(
-        &mut self,
-        writer: &mut Writer,
-        secondary: usize,
-    ) -> Result<Duration, TestError> {
+    fn kill_secondary(&mut self, writer: &Writer, secondary: usize) -> Result<Duration, TestError> {
         self.write_for_a_while(writer)?;
         writer.reset_stall();
         let at = now();
-        self.pair.cluster.kill(secondary);
+        self.cluster.kill(secondary);
         // No write waits for the dead node as long as this.
         let over = at + 2 * self.args.profile.goal().stall;
-        self.pair
-            .wait("writes continue without the Secondary", |pair| {
-                pair.look_after(writer)?;
-                let last = writer.progress().last;
-                Ok(last.filter(|(last, _)| *last > over).map(drop))
-            })?;
+        self.cluster.wait_for_write(writer, over)?;
         Ok(writer.progress().stall)
     }
 
     /// Moves the volume; returns the longest time without an acknowledgement until `node` has given one.
-    fn move_to(&mut self, writer: &mut Writer, node: usize) -> Result<Duration, TestError> {
-        self.pair.write_for(writer, LOAD_AFTER)?;
+    fn move_to(&mut self, writer: &Writer, node: usize) -> Result<Duration, TestError> {
+        self.cluster.write_for(writer, LOAD_AFTER)?;
         writer.reset_stall();
         let at = now();
-        self.pair
+        self.cluster
             .verb(other(node), &["move", RESOURCE, NAMES[node]])?;
-        self.first_write(writer, node, at)?;
+        self.cluster.wait_for_takeover(writer, node, at)?;
         let stall = writer.progress().stall;
-        self.pair.wait_until_both_up_to_date(node)?;
+        self.cluster.wait_up_to_date()?;
         Ok(stall)
     }
 
-    /// Waits until `node` has begun to acknowledge writes after `since`, and returns when it did.
-    fn first_write(
-        &mut self,
-        writer: &mut Writer,
-        node: usize,
-        since: Instant,
-    ) -> Result<Instant, TestError> {
-        let what = format!("{} acknowledges a write", NAMES[node]);
-        self.pair.wait(&what, |pair| {
-            pair.look_after(writer)?;
-            let stretches = writer.progress().stretches;
-            let served = |it: &&(Instant, usize)| it.0 > since && it.1 == node;
-            Ok(stretches.iter().find(served).map(|it| it.0))
-        })
+    /// Starts a writer on new blocks, and waits for its first acknowledgement.
+    fn start_writer(&mut self) -> Result<Writer, TestError> {
+        let mut plan = self.cluster.paced_writer(self.result.about.seed);
+        plan.seed = self.random.next_u64();
+        let writer = Writer::start(plan)?;
+        self.cluster.wait_for_write(&writer, now())?;
+        Ok(writer)
     }
 
-    fn write_for_a_while(&mut self, writer: &mut Writer) -> Result<(), TestError> {
-        let more = LOAD.mul_f64(self.pair.random.below(1000) as f64 / 1000.0);
-        self.pair.write_for(writer, LOAD + more)
+    fn write_for_a_while(&mut self, writer: &Writer) -> Result<(), TestError> {
+        let more = LOAD.mul_f64(self.random.below(1000) as f64 / 1000.0);
+        self.cluster.write_for(writer, LOAD + more)
     }
 }
 

@@ -19,7 +19,7 @@ pub use campaigns::{chaos, scenarios, trials};
 use replicator::admin::exit;
 use report::Reporter;
 use testkit::error::TestError;
-use testkit::interrupt::Interrupt;
+use testkit::wait;
 
 /// Runs the demo and prints its story; returns the exit code of `twinadm`. `json` makes the verdict one JSON
 /// object on stdout and moves the story to stderr.
@@ -28,11 +28,10 @@ pub fn run(args: &DemoArgs, json: bool) -> u8 {
     // `cargo xtask demo` sets this: its users have no `twinadm` on the path.
     let typed = std::env::var("TWINBLK_DEMO_AS").unwrap_or_else(|_| "twinadm demo".to_owned());
     let mut reporter = Reporter::new(json || args.json, typed);
-    let interrupt = match Interrupt::on_signals() {
-        Ok(interrupt) => interrupt,
-        Err(error) => return reporter.failed(&error),
-    };
-    match story::tell(args, &interrupt, &mut reporter) {
+    if let Err(error) = wait::catch_signals() {
+        return reporter.failed(&error);
+    }
+    match story::tell(args, &mut reporter) {
         Ok(outcome) if outcome.passed() => exit::OK,
         Ok(_) => exit::FAILED,
         Err(TestError::Interrupted) => exit::INTERRUPTED,

@@ -6,15 +6,14 @@ use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use replicator::admin::{LastResync, ResourceStatus, Status};
-use replicator::types::Role;
 use testkit::clock::{fresh_seed, now};
 use testkit::cluster::{
     A, ARBITRATOR, B, Cluster, DISK_LEN, NAMES, RESOURCE, Setup, both_up_to_date, own_dir,
 };
 use testkit::error::TestError;
-use testkit::interrupt::Interrupt;
 use testkit::pattern::BLOCK_LEN;
-use testkit::writer::{Plan, Progress, Writer};
+use testkit::wait;
+use testkit::writer::{Plan, Writer};
 use testkit::{Random, verdict};
 
 use super::report::{Outcome, Reporter, grouped, mebibytes};
@@ -24,19 +23,13 @@ use crate::cli::demo::{DemoArgs, Fault};
 /// of the grant (650 ms) from the last beacon received, a round of the register with two fsyncs, and the
 /// client, which notices after 300 ms and tries both nodes in turn.
 const TAKEOVER_BOUND: Duration = Duration::from_millis(1500);
-/// The limit for each wait. It only ends a run that hangs: on a slow or emulated machine the resync takes many seconds.
-const PATIENCE: Duration = Duration::from_secs(120);
 /// How long the writer runs before the fault, after it, and after the repair.
 const WRITE_BEFORE: Duration = Duration::from_millis(2000);
 const WRITE_DURING: Duration = Duration::from_millis(1500);
 const WRITE_AFTER: Duration = Duration::from_millis(1000);
 
 /// Runs the whole story.
-pub(super) fn tell(
-    args: &DemoArgs,
-    interrupt: &Interrupt,
-    reporter: &mut Reporter,
-) -> Result<Outcome, TestError> {
+pub(super) fn tell(args: &DemoArgs, reporter: &mut Reporter) -> Result<Outcome, TestError> {
     let seed = args.seed.unwrap_or_else(fresh_seed);
     let relayed = args.fault == Fault::Partition;
     let cluster = Cluster::prepare(&Setup {
@@ -50,12 +43,11 @@ pub(super) fn tell(
         .say("on this machine: two hosts, kvm-a and kvm-b, with a disk each, and an arbitrator");
     let mut story = Story {
         cluster,
-        interrupt,
         reporter,
         random: Random::new(!seed),
         run: seed ^ u64::from(std::process::id()).rotate_left(32),
     };
-    story.set_up()?;
+    story.cluster.bring_up()?;
     let writer = story.start_writer(seed)?;
     let outcome = story.go_on(args, seed, writer);
     // Printed before the directory is deleted, which may take seconds.
@@ -75,7 +67,6 @@ pub(super) fn tell(
 
 struct Story<'a> {
     cluster: Cluster,
-    interrupt: &'a Interrupt,
     reporter: &'a mut Reporter,
     random: Random,
     /// Part of every stamp, so that blocks of an earlier run do not count.
@@ -90,33 +81,10 @@ struct Outage {
 }
 
 impl Story<'_> {
-    fn set_up(&mut self) -> Result<(), TestError> {
-        for node in [A, B] {
-            self.verb(node, &["create-md", RESOURCE])?;
-        }
-        for node in [A, B, ARBITRATOR] {
-            self.cluster.start(node)?;
-        }
-        for node in [A, B] {
-            self.verb(node, &["up", RESOURCE])?;
-        }
-        self.verb(A, &["primary", RESOURCE])?;
-        self.wait_until_both_up_to_date(A)?;
-        Ok(())
-    }
-
     fn start_writer(&mut self, seed: u64) -> Result<Writer, TestError> {
         let writer = Writer::start(Plan {
             run: self.run,
-            seed,
-            sockets: [A, B].map(|node| self.cluster.nbd_socket(node)).to_vec(),
-            export: RESOURCE.to_owned(),
-            blocks: DISK_LEN / BLOCK_LEN as u64,
-            journal: self.cluster.journal(),
-            after: 0,
-            flushes: false,
-            probes: false,
-            surveys: false,
+            ..self.cluster.paced_writer(seed)
         })?;
         self.reporter.say(
             "kvm-a serves the volume; a client writes to it and records every acknowledgement",
@@ -124,34 +92,26 @@ impl Story<'_> {
         Ok(writer)
     }
 
-    fn go_on(
-        &mut self,
-        args: &DemoArgs,
-        seed: u64,
-        mut writer: Writer,
-    ) -> Result<Outcome, TestError> {
-        self.write_for(&mut writer, WRITE_BEFORE)?;
+    fn go_on(&mut self, args: &DemoArgs, seed: u64, writer: Writer) -> Result<Outcome, TestError> {
+        self.cluster.write_for(&writer, WRITE_BEFORE)?;
         writer.reset_stall();
         let outage = match args.fault {
-            Fault::Kill => self.kill(&mut writer)?,
-            Fault::Pause => self.pause(&mut writer)?,
-            Fault::Partition => self.partition(&mut writer)?,
-            Fault::ArbitratorLoss => self.lose_arbitrator(&mut writer)?,
-            Fault::BothPowerLoss => self.lose_power(&mut writer)?,
+            Fault::Kill => self.kill(&writer)?,
+            Fault::Pause => self.pause(&writer)?,
+            Fault::Partition => self.partition(&writer)?,
+            Fault::ArbitratorLoss => self.lose_arbitrator(&writer)?,
+            Fault::BothPowerLoss => self.lose_power(&writer)?,
         };
-        self.write_for(&mut writer, WRITE_AFTER)?;
+        self.cluster.write_for(&writer, WRITE_AFTER)?;
         writer.finish()?;
-        let serving = self.serving()?;
-        self.wait_until_both_up_to_date(serving)?;
+        self.cluster.wait_up_to_date()?;
         self.reporter
             .say("everything is stopped; each disk is compared with the client's records");
         self.cluster.kill_all(&[A, B, ARBITRATOR]);
         if args.corrupt {
             self.corrupt()?;
         }
-        let disks = [A, B].map(|node| self.cluster.disk(node));
-        let verdict = verdict::judge(self.run, &self.cluster.journal(), &[&disks[A], &disks[B]])
-            .map_err(|error| TestError::io("reading journal and disks", error))?;
+        let verdict = self.cluster.judge(self.run, &[A, B])?;
         // A loss that `--corrupt` did not cause must be investigated.
         let found = !verdict.passed() && !args.corrupt;
         if found {
@@ -171,21 +131,21 @@ impl Story<'_> {
         })
     }
 
-    fn kill(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
+    fn kill(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.strike(writer, "kill -9 kvm-a");
         self.cluster.kill(A);
         let takeover = self.wait_for_takeover(writer, B, at)?;
-        self.write_for(writer, WRITE_DURING)?;
+        self.cluster.write_for(writer, WRITE_DURING)?;
         self.cluster.start(A)?;
         self.reporter.say("kvm-a is started again");
         self.finish_outage(writer, Some(takeover))
     }
 
-    fn pause(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
+    fn pause(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.strike(writer, "kvm-a is halted (SIGSTOP)");
         self.cluster.pause(A, true);
         let takeover = self.wait_for_takeover(writer, B, at)?;
-        self.write_for(writer, WRITE_DURING)?;
+        self.cluster.write_for(writer, WRITE_DURING)?;
         self.cluster.pause(A, false);
         self.reporter.say(
             "kvm-a continues (SIGCONT), and believes that it still serves until it checks its clock",
@@ -193,31 +153,28 @@ impl Story<'_> {
         self.finish_outage(writer, Some(takeover))
     }
 
-    fn partition(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
+    fn partition(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         let at = self.strike(writer, "kvm-a is cut off from kvm-b and the arbitrator");
         self.cluster.isolate_by_relay(A, true);
         let takeover = self.wait_for_takeover(writer, B, at)?;
-        self.write_for(writer, WRITE_DURING)?;
+        self.cluster.write_for(writer, WRITE_DURING)?;
         self.cluster.isolate_by_relay(A, false);
         self.reporter.say("the network works again");
         self.finish_outage(writer, Some(takeover))
     }
 
-    fn lose_arbitrator(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
+    fn lose_arbitrator(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         self.strike(writer, "kill -9 the arbitrator");
         self.cluster.kill(ARBITRATOR);
-        self.write_for(writer, WRITE_DURING * 2)?;
+        self.cluster.write_for(writer, WRITE_DURING * 2)?;
         let stall = writer.progress().stall;
         self.reporter.say(&format!(
             "writes continued, and none waited longer than {} ms",
             stall.as_millis()
         ));
         self.cluster.start(ARBITRATOR)?;
-        self.wait("the arbitrator is back", |story| {
-            let status = story.cluster.adm_status(A, story.interrupt)?;
-            Ok(status
-                .filter(|status| status.cluster.voters_seen == 3)
-                .map(drop))
+        self.cluster.wait("the arbitrator is back", |cluster| {
+            (cluster.query_status(A)?.cluster.voters_seen == 3).then_some(())
         })?;
         self.reporter
             .say("the arbitrator is started again, and votes");
@@ -228,7 +185,7 @@ impl Story<'_> {
         })
     }
 
-    fn lose_power(&mut self, writer: &mut Writer) -> Result<Outage, TestError> {
+    fn lose_power(&mut self, writer: &Writer) -> Result<Outage, TestError> {
         self.strike(writer, "kill -9 kvm-a and kvm-b at once");
         self.cluster.kill_all(&[A, B]);
         let order = if self.random.below(2) == 0 {
@@ -239,7 +196,7 @@ impl Story<'_> {
         let between = Duration::from_millis(self.random.below(500));
         let at = now();
         self.cluster.start(order[0])?;
-        self.interrupt.wait(between)?;
+        wait::sleep(between)?;
         self.cluster.start(order[1])?;
         self.reporter.say(&format!(
             "{} is started again, then, {} ms later, {}",
@@ -247,14 +204,7 @@ impl Story<'_> {
             between.as_millis(),
             NAMES[order[1]]
         ));
-        self.wait("writes are acknowledged again", |story| {
-            story.look_after(writer)?;
-            Ok(writer
-                .progress()
-                .last
-                .filter(|(last, _)| *last > at)
-                .map(drop))
-        })?;
+        self.cluster.wait_for_write(writer, at)?;
         let served = writer.progress();
         let node = served.last.map_or(A, |(_, node)| node);
         self.reporter.say(&format!(
@@ -280,24 +230,11 @@ impl Story<'_> {
     /// Waits until `node` has acknowledged a write after the fault at `since`; returns how long that took.
     fn wait_for_takeover(
         &mut self,
-        writer: &mut Writer,
+        writer: &Writer,
         node: usize,
         since: Instant,
     ) -> Result<Duration, TestError> {
-        let first = |progress: &Progress| {
-            let serves = |stretch: &&(Instant, usize)| stretch.0 > since && stretch.1 == node;
-            progress
-                .stretches
-                .iter()
-                .find(serves)
-                .map(|stretch| stretch.0)
-        };
-        let what = format!("{} takes over and acknowledges a write", NAMES[node]);
-        let at = self.wait(&what, |story| {
-            story.look_after(writer)?;
-            Ok(first(&writer.progress()))
-        })?;
-        let takeover = at.saturating_duration_since(since);
+        let takeover = self.cluster.wait_for_takeover(writer, node, since)?;
         self.reporter.say(&format!(
             "{} serves it: writes waited {:.2} s, {}",
             NAMES[node],
@@ -310,15 +247,17 @@ impl Story<'_> {
     /// Waits until the replica that was away is back in sync.
     fn finish_outage(
         &mut self,
-        writer: &mut Writer,
+        writer: &Writer,
         takeover: Option<Duration>,
     ) -> Result<Outage, TestError> {
-        let serving = self.serving_of(writer)?;
-        let status = self.wait("both replicas are UpToDate again", |story| {
-            story.look_after(writer)?;
-            let status = story.cluster.adm_status(serving, story.interrupt)?;
-            Ok(status.filter(both_up_to_date))
-        })?;
+        // A node that was away may not have heard of its successor yet.
+        let serving = writer.progress().last.map_or(A, |(_, node)| node);
+        let status = self
+            .cluster
+            .wait("both replicas are UpToDate again", |cluster| {
+                cluster.query_status(serving).filter(both_up_to_date)
+            })?;
+        writer.check()?;
         let resync = last_resync(&status);
         let resynced = resync.map_or(0, |resync| resync.copied_bytes);
         self.reporter.say(&format!(
@@ -332,74 +271,6 @@ impl Story<'_> {
             stall: writer.progress().stall,
             resynced,
         })
-    }
-
-    fn wait_until_both_up_to_date(&mut self, node: usize) -> Result<Status, TestError> {
-        self.wait("both replicas are UpToDate", |story| {
-            let status = story.cluster.adm_status(node, story.interrupt)?;
-            Ok(status.filter(both_up_to_date))
-        })
-    }
-
-    /// The node that acknowledged the last write.
-    fn serving_of(&mut self, writer: &Writer) -> Result<usize, TestError> {
-        match writer.progress().last {
-            Some((_, node)) => Ok(node),
-            None => self.serving(),
-        }
-    }
-
-    fn serving(&mut self) -> Result<usize, TestError> {
-        self.wait("one node is Primary", Self::primary)
-    }
-
-    /// The Primary of the newest view: one with an older view may not have heard of its successor yet.
-    fn primary(&mut self) -> Result<Option<usize>, TestError> {
-        let mut newest = None;
-        for node in [A, B] {
-            let status = self.cluster.adm_status(node, self.interrupt)?;
-            let Some(resource) = status.as_ref().and_then(resource) else {
-                continue;
-            };
-            if resource.role == Some(Role::Primary) {
-                newest = newest.max(Some((resource.view, node)));
-            }
-        }
-        Ok(newest.map(|(_, node)| node))
-    }
-
-    fn write_for(&mut self, writer: &mut Writer, time: Duration) -> Result<(), TestError> {
-        let end = now() + time;
-        while now() < end {
-            self.look_after(writer)?;
-            self.interrupt.wait(Duration::from_millis(20))?;
-        }
-        Ok(())
-    }
-
-    /// Fails if a process or the writer ended by itself.
-    fn look_after(&mut self, writer: &mut Writer) -> Result<(), TestError> {
-        self.cluster.check()?;
-        writer.check()
-    }
-
-    fn wait<T>(
-        &mut self,
-        what: &str,
-        mut look: impl FnMut(&mut Self) -> Result<Option<T>, TestError>,
-    ) -> Result<T, TestError> {
-        let interrupt = self.interrupt;
-        interrupt.wait_for(what, PATIENCE, || {
-            self.cluster.check()?;
-            look(self)
-        })
-    }
-
-    fn verb(&mut self, node: usize, words: &[&str]) -> Result<(), TestError> {
-        let result = self.cluster.verb(node, words, self.interrupt).map(drop);
-        // If a daemon died, that explains the error better.
-        self.cluster.check()?;
-        result
     }
 
     /// Flips one bit of an acknowledged block on one disk.

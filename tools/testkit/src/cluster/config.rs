@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::{DISK_LEN, NODES, RESOURCE, TRUE_CLOCKS};
 
@@ -14,6 +15,8 @@ pub struct Setup {
     /// An existing directory for all files; `None`: a new one among the temporary files, named after `seed`.
     pub dir: Option<PathBuf>,
     pub seed: u64,
+    /// The limit of each wait. It only ends a run that has failed, so it allows for a busy machine.
+    pub timeout: Duration,
     /// The directory is not removed at the end.
     pub keep: bool,
     /// The caller handles Ctrl-C and ends the daemons. Otherwise the signal must reach them, too.
@@ -25,7 +28,7 @@ pub struct Setup {
     pub relayed: bool,
     /// `[quorum] timing`.
     pub timing: &'static str,
-    /// `[net] tls`; with any but "off" the nodes need [`super::Cluster::make_keys`].
+    /// `[net] tls`; with any but "off" the nodes get keys.
     pub tls: &'static str,
     /// More lines of `[net]`.
     pub net: &'static str,
@@ -79,6 +82,7 @@ impl Default for Setup {
             programs: PathBuf::new(),
             dir: None,
             seed: 0,
+            timeout: Duration::from_secs(120),
             keep: false,
             shields_daemons: true,
             cluster_name: "demo",

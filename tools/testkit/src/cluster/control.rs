@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use replicator::admin::{Request, Response, Status, Verb};
 use replicator::types::{DiskState, Role};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{A, ARBITRATOR, B, Cluster, NAMES, RESOURCE, end, is_stopped};
+use super::{Cluster, NAMES, RESOURCE, end, is_stopped};
 use crate::error::TestError;
-use crate::interrupt::Interrupt;
+use crate::wait;
 
 /// How long a verb may take: twice what its own timeout allows it.
 const VERB_TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,18 +59,17 @@ impl Cluster {
 
     /// Runs `twinadm` for `node` to its end, and returns what it printed.
     pub fn run(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
-        let output = self.twinadm(node, words).stdin(Stdio::null()).output();
+        let mut command = self.twinadm(node, words);
+        if self.shields_daemons {
+            command.process_group(0);
+        }
+        let output = command.stdin(Stdio::null()).output();
         let output = output.map_err(|error| TestError::io("starting twinadm", error))?;
         printed(node, words, &output)
     }
 
     /// Like [`Self::run`], but ends at a timeout or an interrupt.
-    pub fn verb(
-        &self,
-        node: usize,
-        words: &[&str],
-        interrupt: &Interrupt,
-    ) -> Result<String, TestError> {
+    pub fn verb(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
         let mut child = self
             .twinadm(node, &[&["--timeout", "10s"], words].concat())
             .stdin(Stdio::null())
@@ -81,7 +80,7 @@ impl Cluster {
             .map_err(|error| TestError::io("starting twinadm", error))?;
         // Its few lines fit into a pipe, so it never waits for us to read.
         let what = format!("`twinadm {}` ends", words.join(" "));
-        let ended = interrupt.wait_for(&what, VERB_TIMEOUT, || {
+        let ended = wait::wait_for(&what, VERB_TIMEOUT, || {
             let ended = child.try_wait();
             ended.map_err(|error| TestError::io("waiting for twinadm", error))
         });
@@ -91,38 +90,24 @@ impl Cluster {
         printed(node, words, &output)
     }
 
-    /// Gives each node its keys, as an operator does. None of them may run yet.
-    pub fn make_keys(&mut self) -> Result<(), TestError> {
-        let dirs = [A, B, ARBITRATOR].map(|it| self.state_dir(it).display().to_string());
-        let tokens = self.run(A, &["init", self.name, "--state-dir", &dirs[A]])?;
-        self.start(A)?;
-        for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens.lines()) {
-            self.run(node, &["join", token, "--state-dir", &dirs[node]])?;
-        }
-        self.kill(A);
-        Ok(())
-    }
-
-    /// What `twinadm status` says of the resource; `None` while `node` does not answer.
-    pub fn adm_status(
-        &self,
-        node: usize,
-        interrupt: &Interrupt,
-    ) -> Result<Option<Status>, TestError> {
-        match self.verb(node, &["status", self.resource, "--json"], interrupt) {
-            Ok(text) => Ok(serde_json::from_str(&text).ok()),
-            Err(TestError::Verb { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Like [`Self::adm_status`], but without a process for it: for frequent checks.
+    /// The status with the resource; `None` while `node` does not answer.
     pub fn query_status(&self, node: usize) -> Option<Status> {
         let resource = Some(self.resource.to_owned());
         match self.ask(node, Verb::Status { resource })? {
             Response::Status(status) => Some(*status),
             _ => None,
         }
+    }
+
+    /// The daemon's answer to `verb` about a resource, or about all. It is untyped, so the programs may be of any version.
+    pub fn ask_about(&self, node: usize, verb: &str, resource: Option<&str>) -> Option<Value> {
+        self.ask_json(node, &json!({ "verb": verb, "resource": resource }))
+    }
+
+    /// The status of a resource on `node`; `None` while that does not answer.
+    pub fn resource_status(&self, node: usize, resource: &str) -> Option<Value> {
+        let mut status = self.ask_about(node, "status", Some(resource))?;
+        Some(status.get_mut("resources")?.get_mut(0)?.take())
     }
 
     /// The answer of a node's daemon to a question that needs no waiting; `None` if it gives none.

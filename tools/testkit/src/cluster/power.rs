@@ -46,7 +46,29 @@ impl Cluster {
     /// The power of these hosts has failed; their daemons were killed before. Of what was written since the last flush,
     /// their disks have nothing, some or most.
     pub fn lose_caches(&mut self, nodes: &[usize], random: &mut Random) {
-        let percent = 45 * random.below(3);
+        // The sectors of the data have the length of a block, as many disks have them. The checker of histories knows no
+        // torn blocks.
+        self.lose_sectors(nodes, BLOCK_LEN, 45 * random.below(3), random);
+    }
+
+    /// Kills these hosts. About `percent` of the 512-byte sectors that were written since the last flush reach their disks.
+    pub fn cut_power(&mut self, nodes: &[usize], percent: u64) {
+        self.kill_all(nodes);
+        self.lose_sectors(nodes, SECTOR_LEN, percent, &mut Random::new(1));
+    }
+
+    /// The data and the metadata of a host that can lose power.
+    pub fn fault_disks(&self, node: usize) -> &[FaultDisk; 2] {
+        &self.disks[node]
+    }
+
+    fn lose_sectors(
+        &mut self,
+        nodes: &[usize],
+        data_sector_len: usize,
+        percent: u64,
+        random: &mut Random,
+    ) {
         for node in nodes {
             self.rebooted[*node] = true;
             // The next start makes a new one.
@@ -54,9 +76,7 @@ impl Cluster {
             let Some([data, meta]) = self.disks.get(*node) else {
                 continue;
             };
-            // The sectors of the data have the length of a block, as many disks have them. A torn block would be
-            // neither of two writes, and the verdict could not say whether it may be there.
-            data.cut_power(BLOCK_LEN, || random.below(100) < percent);
+            data.cut_power(data_sector_len, || random.below(100) < percent);
             meta.cut_power(SECTOR_LEN, || random.below(100) < percent);
         }
     }

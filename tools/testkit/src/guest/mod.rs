@@ -11,9 +11,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::clock::{now, pause};
-use crate::error::TestError;
+use crate::error::{Result, TestError};
 use crate::libvirt::Libvirt;
+use crate::wait;
 pub use program::{Key, Manner, Record};
 pub use slow_exit::SlowExit;
 
@@ -239,23 +239,8 @@ impl Guest {
             .map_err(|error| TestError::io("changing the faulty disk", error))
     }
 
-    /// Polls at growing intervals, since a look may start a program.
-    fn wait<T>(
-        &self,
-        what: &str,
-        mut look: impl FnMut() -> Result<Option<T>, TestError>,
-    ) -> Result<T, TestError> {
-        let begun = now();
-        while begun.elapsed() < TIMEOUT {
-            pause(Duration::from_millis(50) + begun.elapsed() / 8);
-            if let Some(found) = look()? {
-                return Ok(found);
-            }
-        }
-        Err(TestError::Waited {
-            what: format!("{} {what}", self.name),
-            limit: TIMEOUT,
-        })
+    fn wait<T>(&self, what: &str, check: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+        wait::wait_for(&format!("{} {what}", self.name), TIMEOUT, check)
     }
 }
 
@@ -307,7 +292,7 @@ mod tests {
                 assert!(virsh("domblkerror").starts_with("vdz"));
                 guest.repair_disk().unwrap();
                 // QEMU reports one error a second. If the guest runs again by then, libvirt takes it for paused.
-                pause(Duration::from_secs(2));
+                crate::clock::pause(Duration::from_secs(2));
             }
             let writes = guest.record().unwrap().writes;
             virsh(remedy);

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollTimeout, poll};
 
 use super::transport::{Nbd, Received, Request, Transport};
+use crate::nbd::Endpoint;
 use crate::pattern::{self, BLOCK_LEN, Stamp};
 
 /// A request to the server.
@@ -44,6 +45,8 @@ pub struct Ended;
 pub struct Connection {
     /// Its name in the journal.
     pub(super) nr: u64,
+    /// See [`Received::is_reset`].
+    pub(super) is_reset: bool,
     node: usize,
     transport: Box<dyn Transport>,
     /// What is unanswered, by cookie, and when it was sent.
@@ -55,12 +58,17 @@ pub struct Connection {
 impl Connection {
     /// Over NBD.
     pub fn open(node: usize, socket: &Path, export: &str, at: Instant) -> io::Result<Self> {
-        Ok(Self::new(node, Nbd::dial(socket, export)?, at))
+        Ok(Self::new(
+            node,
+            Nbd::dial(&Endpoint::Unix(socket.into()), export)?,
+            at,
+        ))
     }
 
     pub(super) fn new(node: usize, transport: Box<dyn Transport>, at: Instant) -> Self {
         Self {
             nr: 0,
+            is_reset: false,
             node,
             transport,
             orders: BTreeMap::new(),
@@ -117,6 +125,7 @@ impl Connection {
     pub fn receive(&mut self, at: Instant, answers: &mut Vec<Answer>) -> Result<(), Ended> {
         let mut received = Received::default();
         let ended = self.transport.receive(&mut received);
+        self.is_reset = received.is_reset;
         for (cookie, result) in received.replies {
             let (order, _) = self.orders.remove(&cookie).ok_or(Ended)?;
             answers.push(Answer { order, result });

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use nbd_frontend::proto::error::NbdError;
@@ -11,6 +11,7 @@ use nbd_frontend::session::{BufferPool, Completion, Outbox, Output, RequestKind,
 use nbd_frontend::{Export, ExportList, Refusal};
 
 use super::*;
+use crate::nbd::{Endpoint, Nbd};
 use crate::{journal, verdict};
 use test_common::TestDir;
 
@@ -77,18 +78,27 @@ impl Bench {
     }
 
     fn plan(&self) -> Plan {
+        let endpoints = [0, 1].map(|node| Endpoint::Unix(self.socket(node)));
         Plan {
-            run: 5,
             seed: 6,
-            sockets: vec![self.socket(0), self.socket(1)],
-            export: "vm".to_owned(),
-            blocks: BLOCKS,
-            journal: self.dir.join("journal"),
-            after: 0,
-            flushes: true,
+            flush_every: Some(448),
             probes: true,
             surveys: true,
+            ..Plan::new("vm", endpoints.into(), BLOCKS, self.dir.join("journal"), 5)
         }
+    }
+
+    fn unpaced(&self, timeout: Duration) -> Writer {
+        let plan = Plan {
+            blocks: 16,
+            access: Access::Scattered { spacing: 2 },
+            pace: None,
+            recovery: Recovery::Reconnect,
+            timeout,
+            reads_back: true,
+            ..self.plan()
+        };
+        Writer::start(plan).unwrap()
     }
 
     fn judge(&self) -> verdict::Verdict {
@@ -171,7 +181,7 @@ fn execute(
 }
 
 /// Waits until `wanted` accepts the writer's progress.
-fn wait_until(writer: &mut Writer, wanted: impl Fn(&Progress) -> bool) -> Progress {
+fn wait_until(writer: &Writer, wanted: impl Fn(&Progress) -> bool) -> Progress {
     let deadline = now() + PATIENCE;
     loop {
         writer.check().unwrap();
@@ -187,8 +197,8 @@ fn wait_until(writer: &mut Writer, wanted: impl Fn(&Progress) -> bool) -> Progre
 #[test]
 fn what_an_undisturbed_writer_journals_is_on_the_disk() {
     let bench = Bench::new("undisturbed");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 500);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 500);
     let progress = writer.finish().unwrap();
     let verdict = bench.judge();
     assert!(verdict.passed(), "{verdict:?}");
@@ -204,20 +214,20 @@ fn what_an_undisturbed_writer_journals_is_on_the_disk() {
 #[test]
 fn a_node_that_falls_silent_is_left_for_the_one_that_serves() {
     let bench = Bench::new("silent");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 50);
     bench.set(0, SILENT);
     // As in a takeover, neither node serves for a while.
     let pause = now() + 2 * SILENCE_MAX;
-    wait_until(&mut writer, |_| now() >= pause);
+    wait_until(&writer, |_| now() >= pause);
     bench.set(1, SERVE);
-    let progress = wait_until(&mut writer, |progress| {
+    let progress = wait_until(&writer, |progress| {
         progress.last.is_some_and(|(_, node)| node == 1)
     });
     assert!(progress.stall >= SILENCE_MAX);
     assert_eq!(progress.stretches.last().unwrap().1, 1);
     let after = progress.acknowledged;
-    wait_until(&mut writer, |progress| progress.acknowledged >= after + 50);
+    wait_until(&writer, |progress| progress.acknowledged >= after + 50);
     assert_eq!(writer.finish().unwrap().errors, 0);
     let verdict = bench.judge();
     assert!(verdict.passed(), "{verdict:?}");
@@ -231,38 +241,38 @@ fn a_node_that_falls_silent_is_left_for_the_one_that_serves() {
 #[test]
 fn a_request_that_a_silent_node_keeps_waits_on_after_the_heal() {
     let bench = Bench::new("kept");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 50);
     bench.set(0, SILENT);
     bench.set(1, SERVE);
-    let progress = wait_until(&mut writer, |progress| {
+    let progress = wait_until(&writer, |progress| {
         progress.last.is_some_and(|(_, node)| node == 1)
     });
     assert_eq!(progress.longest_wait, Duration::ZERO, "not before the heal");
     let healed = now();
     writer.note_healed();
-    let progress = wait_until(&mut writer, |progress| progress.longest_wait > SILENCE_MAX);
+    let progress = wait_until(&writer, |progress| progress.longest_wait > SILENCE_MAX);
     assert!(progress.owed_since.is_some_and(|sent| sent < healed));
 }
 
 #[test]
 fn a_wait_counts_on_however_many_connections_fall_silent_meanwhile() {
     let bench = Bench::new("ever-silent");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 50);
     for node in [0, 1] {
         bench.set(node, MUTE);
     }
     writer.note_healed();
     let many = u32::try_from(LISTENED_TO_MAX).unwrap() + 4;
-    wait_until(&mut writer, |it| it.longest_wait > SILENCE_MAX * many);
+    wait_until(&writer, |it| it.longest_wait > SILENCE_MAX * many);
 }
 
 #[test]
 fn a_dropped_acknowledged_write_is_found() {
     let bench = Bench::new("dropped");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 50);
     writer.finish().unwrap();
     let block = verdict::acknowledged_blocks(&bench.dir.join("journal")).unwrap()[0];
     let at = usize::try_from(block).unwrap() * 4096;
@@ -274,10 +284,10 @@ fn a_dropped_acknowledged_write_is_found() {
 #[test]
 fn an_error_answer_is_journaled_and_fails_the_run() {
     let bench = Bench::new("error");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 20);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 20);
     bench.set(0, FAIL);
-    wait_until(&mut writer, |progress| progress.errors > 0);
+    wait_until(&writer, |progress| progress.errors > 0);
     bench.set(0, SERVE);
     writer.finish().unwrap();
     let verdict = bench.judge();
@@ -290,10 +300,10 @@ fn an_error_answer_is_journaled_and_fails_the_run() {
 #[test]
 fn lost_caches_are_journaled_behind_all_answers_that_came_before() {
     let bench = Bench::new("caches");
-    let mut writer = bench.writer();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    let writer = bench.writer();
+    wait_until(&writer, |progress| progress.acknowledged >= 50);
     writer.note_caches_lost();
-    wait_until(&mut writer, |progress| !progress.are_caches_lost);
+    wait_until(&writer, |progress| !progress.are_caches_lost);
     writer.finish().unwrap();
     let entries = journal::read(&bench.dir.join("journal")).unwrap();
     let is_loss = |entry: &Entry| matches!(entry, Entry::CachesLost { .. });
@@ -311,17 +321,17 @@ fn taken_over(name: &str, is_disordered: bool) -> Vec<Entry> {
     let bench = Bench::new(name);
     // Without flushes there is surely something to read back.
     let plan = Plan {
-        flushes: false,
+        flush_every: None,
         ..bench.plan()
     };
-    let mut writer = Writer::start(plan).unwrap();
-    wait_until(&mut writer, |progress| progress.acknowledged >= 50);
+    let writer = Writer::start(plan).unwrap();
+    wait_until(&writer, |progress| progress.acknowledged >= 50);
     if is_disordered {
         writer.note_disorder(1);
     }
     bench.set(0, SILENT);
     bench.set(1, SERVE);
-    wait_until(&mut writer, |it| it.last.is_some_and(|(_, node)| node == 1));
+    wait_until(&writer, |it| it.last.is_some_and(|(_, node)| node == 1));
     writer.finish().unwrap();
     journal::read(&bench.dir.join("journal")).unwrap()
 }
@@ -362,4 +372,63 @@ fn after_a_takeover_the_old_node_is_probed_and_the_new_one_read_before_it_is_wri
 #[test]
 fn the_journal_demands_no_prefix_of_a_node_that_has_lost_its_order() {
     assert!(!taken_over("disordered", true).contains(&Entry::Surveyed));
+}
+
+#[test]
+fn a_served_volume_is_judged_by_all_writers_of_its_journal_and_may_tear_only_in_a_power_cut() {
+    let bench = Bench::new("served");
+    let write = || {
+        let writer = bench.unpaced(PATIENCE);
+        writer.wait_for_writes(40).unwrap();
+        writer.finish().unwrap().acknowledged
+    };
+    let path = bench.dir.join("journal");
+    let judge = |had_power_cut| {
+        let mut nbd = Nbd::attach(&bench.socket(0), "vm", PATIENCE).unwrap();
+        verdict::judge_served(5, &path, &mut nbd, had_power_cut).unwrap()
+    };
+    write();
+    let older = bench.disk.lock().unwrap().clone();
+    let acknowledged = write();
+    let verdict = judge(false);
+    assert!(verdict.passed(), "{verdict:?}");
+    assert_eq!(verdict.acknowledged, acknowledged);
+    assert!(verdict.reads >= acknowledged - 2 * 16, "{verdict:?}");
+
+    let (block, sequence) = (0, verdict.sent + 1);
+    let mut journal = Journal::open(&path).unwrap();
+    journal
+        .note(&Entry::Sent {
+            sequence,
+            block,
+            node: 0,
+        })
+        .unwrap();
+    journal.close().unwrap();
+    let tear =
+        |bytes: &[u8]| bench.disk.lock().unwrap()[512..1024].copy_from_slice(&bytes[512..1024]);
+    tear(&pattern::encode(Stamp {
+        run: 5,
+        block,
+        sequence,
+    }));
+    assert!(judge(true).passed() && !judge(false).passed());
+    tear(&older);
+    assert!(judge(true).lost > 0);
+    tear(&[1; 1024]);
+    assert_eq!(judge(true).damaged, 1);
+}
+
+#[test]
+fn a_writer_that_only_reconnects_fails_at_an_error_or_a_timeout() {
+    for (mode, timeout) in [(FAIL, PATIENCE), (MUTE, SILENCE_MAX)] {
+        let bench = Bench::new(&format!("strict-{mode}"));
+        bench.set(0, mode);
+        let writer = bench.unpaced(timeout);
+        assert!(matches!(
+            writer.wait_for_writes(0),
+            Err(TestError::Writer(_))
+        ));
+        assert!(writer.finish().is_err());
+    }
 }

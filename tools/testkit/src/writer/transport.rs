@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 
 use nbd_frontend::proto::reply::ReplyStyle;
 use nbd_frontend::{Client, ClientCommand};
 use nix::poll::{PollFd, PollFlags};
 
 use super::connection::Ended;
+use crate::nbd::Endpoint;
 use crate::pattern::BLOCK_LEN;
 
 /// Bytes read from a socket at a time.
 const CHUNK_LEN: usize = 64 * 1024;
 
 /// Connects to the export with this name at a socket.
-pub type Dial = fn(&Path, &str) -> io::Result<Box<dyn Transport>>;
+pub type Dial = fn(&Endpoint, &str) -> io::Result<Box<dyn Transport>>;
 
 /// A request about the block at a byte offset.
 #[derive(Clone, Copy)]
@@ -32,6 +32,8 @@ pub enum Request<'a> {
 pub struct Received {
     /// Anything at all, if only a part of a reply.
     pub has_heard: bool,
+    /// The connection was reset, which also happens in the backlog of a listener that closes.
+    pub is_reset: bool,
     /// By cookie: the data of a read, or the server's error.
     pub replies: Vec<(u64, Result<Vec<u8>, String>)>,
 }
@@ -61,8 +63,8 @@ pub struct Nbd {
 }
 
 impl Nbd {
-    pub fn dial(socket: &Path, export: &str) -> io::Result<Box<dyn Transport>> {
-        let stream = UnixStream::connect(socket)?;
+    pub fn dial(endpoint: &Endpoint, export: &str) -> io::Result<Box<dyn Transport>> {
+        let stream = endpoint.connect()?;
         stream.set_nonblocking(true)?;
         Ok(Box::new(Self {
             stream,
@@ -119,7 +121,10 @@ impl Transport for Nbd {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => break Err(Ended),
+                Err(_) => {
+                    received.is_reset = true;
+                    break Err(Ended);
+                }
             }
         };
         while let Some(reply) = self.client.next_reply() {

@@ -25,9 +25,9 @@ impl Trial<'_> {
         &mut self,
         seed: u64,
         bad: BadDisk,
-        writer: &mut Writer,
+        writer: &Writer,
     ) -> Result<(), TestError> {
-        self.wait_until_equal()?;
+        self.cluster.wait_up_to_date()?;
         let equal = now();
         self.wait_for_a_write_after(equal, writer)?;
         let node = match bad.of {
@@ -50,7 +50,7 @@ impl Trial<'_> {
         })?;
         self.wait_for_a_write_after(now(), writer)?;
         self.cluster.set_disk(node, None);
-        self.verb(node, &["attach", RESOURCE])
+        self.cluster.verb(node, &["attach", RESOURCE]).map(drop)
     }
 
     /// Heals the disks, and has `verify --repair` mend what differs; nobody writes any more. Returns how many blocks
@@ -65,7 +65,8 @@ impl Trial<'_> {
             return Err(TestError::Differs { block: *block });
         }
         let differing = differing.len() as u64;
-        self.verb(primary, &["verify", RESOURCE, "--repair", "--wait"])?;
+        self.cluster
+            .verb(primary, &["verify", RESOURCE, "--repair", "--wait"])?;
         let found_bytes = self
             .cluster
             .query_status(primary)
