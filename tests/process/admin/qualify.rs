@@ -315,7 +315,7 @@ fn a_whole_run_passes_beside_another_resource() {
         let hook = libvirts[node].dir().join("etc/libvirt/hooks/qemu.d/paths");
         write_with_mode(&hook, script, 0o755);
     }
-    let mut hosts = Hosts::of(cluster, libvirts.map(Into::into));
+    let mut hosts = Hosts::of(cluster, libvirts);
     hosts.cluster.bring_up();
     let cluster = &hosts.cluster;
     let view = cluster.wait_both_up_to_date(A)["view"].take();

@@ -25,7 +25,7 @@ fn the_guest_of_a_guardian_that_hangs_is_killed_by_the_daemon() {
     };
     let process = guardian(&hosts);
     let stopped = Stopped::new(process);
-    hosts.libvirts[A].as_ref().unwrap().signal(Signal::SIGSTOP);
+    hosts.libvirt(A).signal(Signal::SIGSTOP);
     hosts.cluster.set_unplugged(&[A], true).unwrap();
     hosts.wait_guest(B, "running");
     assert_eq!(hosts.process(A), None);

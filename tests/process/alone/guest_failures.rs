@@ -79,7 +79,7 @@ fn a_crash_is_mended_in_place_and_a_hung_libvirt_saves_no_guest() {
     hosts.wait_boots(A, 2);
     assert_eq!(hosts.cluster.status(A).unwrap()["role"], "Primary");
 
-    hosts.libvirts[A].as_ref().unwrap().signal(Signal::SIGSTOP);
+    hosts.libvirt(A).signal(Signal::SIGSTOP);
     hosts.cluster.kill(A);
     hosts.wait_guest(B, "running");
     assert_eq!(hosts.process(A), None);

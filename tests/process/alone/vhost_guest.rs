@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::qemu_guest::{Kernel, initramfs, kernel, program_archive};
-use crate::guests::{DOMAIN, Hosts, configure, libvirt_of};
+use crate::guests::{DOMAIN, Hosts, configure, libvirts_of};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, hold_for, poll, program, run};
 use crate::vhost_user::{attach, grow, qemu_arguments, serve_alone, setup, socket};
@@ -232,7 +232,7 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
     else {
         return;
     };
-    let cluster = Cluster::new(&Setup {
+    let mut cluster = Cluster::new(&Setup {
         timing: "default",
         ..setup()
     });
@@ -241,12 +241,12 @@ fn a_guest_is_bound_started_and_migrated_live_in_both_directions() {
         Console(cluster.dir.join("console")),
     );
     write_initrd(&kernel, &dir.join("initrd"));
-    let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
+    let libvirts = libvirts_of(&mut cluster);
     // The nodes of one machine have different paths, unlike two hosts.
     let table = "migrate-to = \"qemu+unix:///system?socket={dir}/{node}.libvirt\"\n\
                  migrate-options = \"--bandwidth 128 --xml {dir}/{node}.xml --migrateuri unix://{dir}/{node}.memory\"\n\
                  on-demote = \"destroy\"\n";
-    configure(&cluster, &libvirts, table);
+    configure(&cluster, table);
     let file = |node: usize, ending: &str| dir.join(format!("{}.{ending}", NAMES[node]));
     let define = |node: usize, memory: &str, disk: &str| {
         fs::write(file(node, "xml"), domain(&dir, &kernel.image, memory, disk)).unwrap();

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use test_common::files::write_with_mode;
 
 use super::live_move::DIRECT;
-use super::{DOMAIN, Hosts, LIMIT, configure, libvirt_of};
+use super::{DOMAIN, Hosts, LIMIT, configure, libvirts_of};
 use crate::admin::tasks::ended_recovery;
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, have, program, run, wait_until};
@@ -27,11 +27,8 @@ fn a_restore_into_a_new_cluster_defines_the_guest_with_its_state() {
     );
     let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(4 << 20));
     let roots = cluster.dir.join("libvirt-").display().to_string();
-    cluster
-        .environment
-        .push(("TWINBLK_TEST_LIBVIRT_ROOT", roots.clone()));
-    let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
-    configure(&cluster, &libvirts, "on-failover = \"leave\"\n");
+    let libvirts = libvirts_of(&mut cluster);
+    configure(&cluster, "on-failover = \"leave\"\n");
     let disk = cluster.adm(A, &["guest", "xml", RES]).ok();
     let nvram = format!("/var/lib/libvirt/qemu/nvram/{DOMAIN}_VARS.fd");
     let definition = format!(

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::Value;
+use testkit::libvirt::Libvirt;
 
-use super::{BOOT, DOMAIN, configure, libvirt_of, processes_with, write_boot_sector};
+use super::{BOOT, DOMAIN, configure, processes_with, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
-use crate::support::libvirt::Libvirt;
 use crate::support::programs::{Ran, am_root, have, program, run, twinadm, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(90);
@@ -135,14 +135,12 @@ fn a_backup_boots_after_both_hosts_are_lost() {
     );
     let mut cluster = Cluster::new(&Setup::default().timing("relaxed").disk_len(2 << 20));
     let roots = cluster.dir.join("libvirt-").display().to_string();
-    cluster
-        .environment
-        .push(("TWINBLK_TEST_LIBVIRT_ROOT", roots.clone()));
     let libvirts = [
-        libvirt_of(&cluster, A),
-        Libvirt::start_unprivileged(format!("{roots}{B}").as_ref(), 1),
+        Libvirt::install(&mut cluster, A).unwrap(),
+        Libvirt::start_unprivileged(&cluster.libvirt_dir(B), B).unwrap(),
     ];
-    configure(&cluster, &libvirts, "on-failover = \"leave\"\n");
+    libvirts[B].register(&mut cluster, B).unwrap();
+    configure(&cluster, "on-failover = \"leave\"\n");
     let [state, spare_state] =
         [A, B].map(|node| PathBuf::from(format!("{roots}{node}/var/lib/libvirt")));
     let spare = Spare {

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use test_common::files::{open_for_writing, sparse_file};
+use testkit::libvirt::Libvirt;
 use testkit::nbd::Nbd;
 
 use crate::guests::BOOT;
 use crate::support::cluster::{A, Cluster, NAMES, RES, Setup};
-use crate::support::libvirt::Libvirt;
 use crate::support::programs::{am_root, have, wait_for, wait_until};
 
 const LIMIT: Duration = Duration::from_secs(20);
@@ -35,7 +35,7 @@ fn a_running_guest_moves_into_a_resource_and_out_again() {
     let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare"];
     require!(have(&programs) && am_root());
     let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(LEN));
-    let libvirt = Libvirt::start(&cluster.dir.join("libvirt"), 7);
+    let libvirt = Libvirt::start(&[], &cluster.dir.join("libvirt"), 7).unwrap();
     let file = cluster.config_file();
     let table = format!("[node.{}]\n", NAMES[A]);
     let with = format!("{table}libvirt = \"{}\"\n", libvirt.uri());

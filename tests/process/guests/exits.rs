@@ -8,7 +8,7 @@ use serde_json::Value;
 use test_common::files::{edit, write_with_mode};
 use testkit::guest::{Guest, Key, Manner};
 
-use super::{DOMAIN, Hosts, LIMIT, configure, libvirt_of};
+use super::{DOMAIN, Hosts, LIMIT, configure, libvirts_of};
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, have, poll, wait_until};
 use crate::support::webhook::{Webhook, write_chat_file};
@@ -26,11 +26,9 @@ fn notifying_hosts(webhook: &Webhook) -> Option<(Hosts, Guest)> {
     let script = format!("#!/bin/sh\ncat >> '{}'\n", mails.display());
     write_with_mode(&bin.join("sendmail"), &script, 0o755);
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
-    let roots = cluster.dir.join("libvirt-").display().to_string();
-    let environment = [("PATH", path), ("TWINBLK_TEST_LIBVIRT_ROOT", roots)];
-    cluster.environment.extend(environment);
-    let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
-    configure(&cluster, &libvirts, "");
+    cluster.environment.push(("PATH", path));
+    let libvirts = libvirts_of(&mut cluster);
+    configure(&cluster, "");
     write_chat_file(&mut cluster, &webhook.url);
     let table = "[notify]\nmail = ['ops@lab.test']\nwebhooks = ['chat']\ndelay = '1s'\n";
     edit(&cluster.config_file(), |text| text + table);

@@ -5,10 +5,10 @@ use std::fs;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use testkit::libvirt::Libvirt;
 
 use super::{DOMAIN, Hosts, LIMIT, hook_file};
 use crate::support::cluster::{A, B, NAMES, RES, Setup};
-use crate::support::libvirt::Libvirt;
 use crate::support::programs::wait_until;
 
 impl Hosts {
@@ -76,7 +76,7 @@ fn libvirts_own_tools_are_refused_or_reported_with_advice_that_works() {
     let said = hosts.refused(B, &["start", DOMAIN]);
     hosts.cluster.follow(B, &said, "twinadm primary");
     hosts.wait_boots(B, 4);
-    hosts.libvirts[B] = None;
+    hosts.cluster.libvirts[B] = None;
     let state = hosts.start_libvirt(B).virsh(&["domstate", DOMAIN]).ok();
     assert_eq!(state.trim(), "running");
 

@@ -14,7 +14,7 @@ impl Hosts {
     pub(super) fn migratable(setup: &Setup) -> Option<Self> {
         let leave = "on-failover = \"leave\"\non-demote = \"destroy\"\n";
         let hosts = Self::serving(setup, leave)?;
-        let [here, there] = [A, B].map(|node| hosts.libvirts[node].as_ref().unwrap());
+        let [here, there] = [A, B].map(|node| hosts.libvirt(node));
         here.virsh(&["start", DOMAIN]).ok();
         hosts.wait_guest(A, "running");
         hosts.wait_boots(A, 1);
@@ -36,7 +36,7 @@ impl Hosts {
 
     /// Arguments with which virsh on `kvm-a` migrates the guest to `kvm-b`.
     pub(super) fn migration(&self) -> Vec<String> {
-        let to = self.libvirts[B].as_ref().unwrap().uri();
+        let to = self.libvirt(B).uri();
         let by = format!("tcp://127.0.0.1:{}", self.cluster.nbd_address(B).port());
         let file = self.definition().display().to_string();
         let words = ["migrate", "--live", "--persistent", DOMAIN, &to];
@@ -54,7 +54,7 @@ impl Hosts {
     fn migrate(&self) {
         let words = self.migration();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        self.libvirts[A].as_ref().unwrap().virsh(&words).ok();
+        self.libvirt(A).virsh(&words).ok();
         assert_eq!(self.process(A), None);
         self.wait_boots(A, 1);
     }

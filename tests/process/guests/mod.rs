@@ -10,13 +10,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use test_common::files::open_for_writing;
+use testkit::libvirt::{Libvirt, runs_twice};
 use testkit::nbd::Nbd;
+pub(crate) use testkit::process::is_running;
 use twinblk::guests::STARTS_MAX;
 
 use crate::admin::adjust::write_resource;
 use crate::support::cgroups::Cgroups;
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup, Topology};
-use crate::support::libvirt::Libvirt;
 use crate::support::programs::{am_root, have, have_own_hosts, poll, wait_for, wait_until};
 
 mod backup;
@@ -69,7 +70,6 @@ pub(crate) const BOOT: &[u8] = &[
 /// Two hosts with a libvirt and the guest's definition each.
 pub(crate) struct Hosts {
     pub(crate) cluster: Cluster,
-    pub(crate) libvirts: [Option<Libvirt>; 2],
     /// The cgroups that the daemons see; `None`: those of this machine.
     cgroups: Option<Cgroups>,
 }
@@ -86,10 +86,10 @@ impl Hosts {
     }
 
     /// Two hosts on one loopback, whatever state they are in.
-    pub(crate) fn of(cluster: Cluster, libvirts: [Libvirt; 2]) -> Self {
+    pub(crate) fn of(mut cluster: Cluster, libvirts: [Libvirt; 2]) -> Self {
+        cluster.libvirts = libvirts.map(Some);
         Self {
             cluster,
-            libvirts: libvirts.map(Some),
             cgroups: None,
         }
     }
@@ -115,23 +115,15 @@ impl Hosts {
             return None;
         }
         let mut cluster = Cluster::new(&if apart { setup.own_hosts() } else { *setup });
-        let roots = cluster.dir.join("libvirt-").display().to_string();
-        cluster
-            .environment
-            .push(("TWINBLK_TEST_LIBVIRT_ROOT", roots));
-        let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
-        configure(&cluster, &libvirts, guest);
+        let libvirts = libvirts_of(&mut cluster);
+        configure(&cluster, guest);
         for node in [A, B] {
             write_boot_sector(&cluster.disk(node), code);
             let xml = cluster.adm(node, &["guest", "xml", RES]).ok();
             libvirts[node].define(DOMAIN, &xml);
         }
         cluster.bring_up();
-        Some(Self {
-            cluster,
-            libvirts: libvirts.map(Some),
-            cgroups: None,
-        })
+        Some(Self::of(cluster, libvirts))
     }
 
     /// Adds a resource that `kvm-a` serves, with a guest of the same name.
@@ -149,7 +141,7 @@ impl Hosts {
         let mut text = fs::read_to_string(&file).unwrap();
         text += &format!("[resource.{name}.guest]\ndomain = \"{name}\"\ntarget = \"vda\"\n{guest}");
         fs::write(&file, text).unwrap();
-        for (host, libvirt) in self.libvirts.iter().flatten().enumerate() {
+        for (host, libvirt) in self.cluster.libvirts.iter().flatten().enumerate() {
             self.cluster.adm(host, &["adjust"]).ok();
             self.cluster.adm(host, &["create-md", name]).ok();
             if let Some(code) = code {
@@ -165,7 +157,7 @@ impl Hosts {
     }
 
     pub(crate) fn libvirt(&self, node: usize) -> &Libvirt {
-        self.libvirts[node].as_ref().unwrap()
+        self.cluster.libvirt(node).unwrap()
     }
 
     /// The guest's status, as `node` reports it.
@@ -212,16 +204,11 @@ impl Hosts {
     /// Checks from outside that the guest does not run on both hosts. A stopped process does not count, nor the target
     /// of a migration while libvirt says that it is paused.
     pub(crate) fn judge(&self) {
-        let alive = [A, B].map(|node| self.process(node).filter(|pid| is_running(*pid)));
-        let waits = |node: usize| {
-            let is_target = processes_with(&["-incoming"]).contains(&alive[node].unwrap());
-            let state = || self.libvirt(node).virsh(&["domstate", DOMAIN]).stdout;
-            is_target && state().trim() != "running"
-        };
-        // One may have ended, and the other one been resumed, since they were found.
-        let has_ended = || alive.iter().flatten().any(|pid| !is_running(*pid));
+        let alive = [A, B].map(|node| self.process(node));
+        let dirs = [A, B].map(|node| self.cluster.libvirt_dir(node));
+        let is_target = |pid| processes_with(&["-incoming"]).contains(&pid);
         assert!(
-            alive.contains(&None) || waits(A) || waits(B) || has_ended(),
+            !runs_twice(&dirs, DOMAIN, alive, is_target),
             "two guests: {alive:?}\n{}",
             self.cluster.logs()
         );
@@ -248,7 +235,7 @@ impl Hosts {
         }
         // It must not start its guests again.
         self.cluster.signal(node, Signal::SIGSTOP);
-        self.libvirts[node] = None;
+        self.cluster.libvirts[node] = None;
         for pid in self.processes(node, "") {
             kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
         }
@@ -257,7 +244,8 @@ impl Hosts {
 
     /// Starts the libvirt of `node` again.
     pub(crate) fn start_libvirt(&mut self, node: usize) -> &Libvirt {
-        self.libvirts[node].insert(libvirt_of(&self.cluster, node))
+        let libvirt = Libvirt::of_node(&self.cluster, node).unwrap();
+        self.cluster.libvirts[node].insert(libvirt)
     }
 
     /// A host that was lost boots again. It has a libvirt if the other one has.
@@ -268,7 +256,7 @@ impl Hosts {
                 .unwrap();
             self.cluster.set_unplugged(&[node], false).unwrap();
         }
-        if self.libvirts[1 - node].is_some() {
+        if self.cluster.libvirts[1 - node].is_some() {
             self.start_libvirt(node);
         }
         self.cluster.start(node);
@@ -308,8 +296,6 @@ impl Drop for Hosts {
                 kill(Pid::from_raw(pid), Signal::SIGKILL).ok();
             }
         }
-        // They must end before their directory is removed.
-        self.libvirts = [None, None];
     }
 }
 
@@ -327,16 +313,9 @@ pub(crate) fn processes_with(words: &[&str]) -> Vec<i32> {
     pids.collect()
 }
 
-pub(crate) fn is_running(pid: i32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let state = stat
-        .rsplit_once(") ")
-        .and_then(|(_, rest)| rest.chars().next());
-    state.is_some_and(|state| !"TtZX".contains(state))
-}
-
-pub(crate) fn libvirt_of(cluster: &Cluster, node: usize) -> Libvirt {
-    Libvirt::of_node(cluster, node)
+/// Gives both data nodes a libvirt.
+pub(crate) fn libvirts_of(cluster: &mut Cluster) -> [Libvirt; 2] {
+    [A, B].map(|node| Libvirt::install(cluster, node).unwrap())
 }
 
 fn hook_file(cluster: &Cluster, node: usize) -> PathBuf {
@@ -344,15 +323,7 @@ fn hook_file(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.dir.join(file)
 }
 
-pub(crate) fn configure(cluster: &Cluster, libvirts: &[Libvirt; 2], guest: &str) {
-    let file = cluster.config_file();
-    let mut text = fs::read_to_string(&file).unwrap();
-    for node in [A, B] {
-        let table = format!("[node.{}]\n", NAMES[node]);
-        let with = format!("{table}libvirt = \"{}\"\n", libvirts[node].uri());
-        text = text.replace(&table, &with);
-    }
-    fs::write(&file, text).unwrap();
+pub(crate) fn configure(cluster: &Cluster, guest: &str) {
     let file = cluster.resource_file();
     let mut text = fs::read_to_string(&file).unwrap();
     let port = cluster.nbd_address(B).port().to_string();
@@ -382,7 +353,7 @@ fn a_guest_that_does_not_start_after_a_move_is_given_back_once() {
     let card = "<interface type='user'><model type='nic7'/></interface>";
     let disk = |node: usize| hosts.cluster.adm(node, &["guest", "xml", RES]).ok();
     let define = |node: usize, more: &str| {
-        let libvirt = hosts.libvirts[node].as_ref().unwrap();
+        let libvirt = hosts.libvirt(node);
         libvirt.define(DOMAIN, &(disk(node) + more));
     };
     define(B, card);
@@ -454,7 +425,7 @@ fn stranded() -> Option<Hosts> {
     let mut hosts = Hosts::running(&Setup::default(), "")?;
     let disk = hosts.cluster.adm(B, &["guest", "xml", RES]).ok();
     let bridge = "<interface type='bridge'><source bridge='br7'/></interface>";
-    let libvirt = hosts.libvirts[B].as_ref().unwrap();
+    let libvirt = hosts.libvirt(B);
     libvirt.define(DOMAIN, &(disk + bridge));
     let file = hosts.cluster.state_dir(A).join("placement");
     wait_for("it is kept that the guest ran", LIMIT, || {
@@ -547,7 +518,7 @@ fn a_guest_that_was_shut_down_for_nothing_is_named() {
     let Some(hosts) = Hosts::serving(&Setup::default().timing("default"), leave) else {
         return;
     };
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let libvirt = hosts.libvirt(A);
     libvirt.virsh(&["start", DOMAIN]).ok();
     hosts.wait_guest(A, "running");
     let drained = std::thread::scope(|scope| {
@@ -581,7 +552,7 @@ fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
     // Meanwhile the files name another domain with the same disk: it is not started beside the first one.
     let (file, other) = (hosts.cluster.resource_file(), "web-q35");
     let xml = hosts.cluster.adm(A, &["guest", "xml", RES]).ok();
-    hosts.libvirts[A].as_ref().unwrap().define(other, &xml);
+    hosts.libvirt(A).define(other, &xml);
     let old = fs::read_to_string(&file).unwrap();
     let domain = |name: &str| format!("domain = \"{name}\"");
     fs::write(&file, old.replace(&domain(DOMAIN), &domain(other))).unwrap();
@@ -589,7 +560,7 @@ fn a_guest_survives_its_daemons_restart_and_keeps_its_volume_until_forced() {
     assert_contains!(refused, "web runs here");
     hosts.cluster.restart(A);
     hosts.wait_guest(A, "waiting-to-retry");
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let libvirt = hosts.libvirt(A);
     let state = libvirt.virsh(&["domstate", other]).ok();
     assert_eq!(state.trim(), "shut off");
     fs::write(&file, old).unwrap();
@@ -618,7 +589,7 @@ fn a_guest_that_was_switched_off_stays_off_though_libvirt_has_forgotten_it() {
     // It would take over meanwhile, and start the guest.
     hosts.cluster.kill(B);
     hosts.wait_alone(A);
-    let libvirt = hosts.libvirts[A].take().unwrap();
+    let libvirt = hosts.cluster.libvirts[A].take().unwrap();
     libvirt.virsh(&["destroy", DOMAIN]).ok();
     let stays_off = |hosts: &Hosts| {
         wait_for("it stays off", LIMIT, || {
@@ -648,7 +619,7 @@ fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
     let disk = format!("vda,snapshot=external,file={}", file.display());
     let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
     let words = [&snapshot[..], &["--diskspec", &disk]].concat();
-    hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();
+    hosts.libvirt(A).virsh(&words).ok();
     hosts.cluster.kill(A);
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
@@ -671,7 +642,7 @@ fn a_guest_that_has_a_snapshots_file_for_its_disk_is_not_started() {
         .cluster
         .adm(A, &["guest", "bind", DOMAIN, "vda", "--into", RES])
         .ok();
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let libvirt = hosts.libvirt(A);
     libvirt.virsh(&["start", DOMAIN]).ok();
     hosts.wait_guest(A, "running");
     hosts.wait_boots(A, 3);
@@ -688,7 +659,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
     let disk = format!("vda,snapshot=external,file={}", file.display());
     let snapshot = ["snapshot-create-as", DOMAIN, "b", "--disk-only"];
     let words = [&snapshot[..], &["--diskspec", &disk]].concat();
-    hosts.libvirts[A].as_ref().unwrap().virsh(&words).ok();
+    hosts.libvirt(A).virsh(&words).ok();
     let refused = || {
         let refused = hosts.cluster.adm(A, &["move", RES, NAMES[B]]).exits(4);
         assert_contains!(refused, "E0430", "web.b");
@@ -707,7 +678,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
         (guest["can_start"] == false && why.contains("kvm-a, where vda is /")).then_some(())
     });
 
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let libvirt = hosts.libvirt(A);
     libvirt.virsh(&["destroy", DOMAIN]).ok();
     hosts.wait_guest(A, "off");
     refused();
@@ -716,7 +687,7 @@ fn a_guest_with_newer_data_on_another_host_boots_only_by_hand() {
     assert_eq!(hosts.process(B), None);
 
     // Somebody decides to go on without that data.
-    let libvirt = hosts.libvirts[B].as_ref().unwrap();
+    let libvirt = hosts.libvirt(B);
     libvirt.virsh(&["start", DOMAIN]).ok();
     hosts.wait_guest(B, "running");
     hosts.wait_boots(B, 2);
@@ -730,7 +701,7 @@ fn a_second_guest_gets_the_volume_when_the_first_has_ended() {
     let Some(hosts) = Hosts::running(&Setup::default(), "") else {
         return;
     };
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let libvirt = hosts.libvirt(A);
     let xml = hosts.cluster.adm(A, &["guest", "xml", RES]).ok();
     libvirt.define("copy", &xml);
     let first = hosts.process(A).unwrap();
@@ -756,7 +727,7 @@ fn saved_memory_does_not_outlive_the_volumes_change_of_place() {
     let Some(hosts) = Hosts::running(&Setup::default(), "") else {
         return;
     };
-    let libvirt = hosts.libvirts[A].as_ref().unwrap();
+    let libvirt = hosts.libvirt(A);
     libvirt.virsh(&["managedsave", DOMAIN]).ok();
     let saved = |word: &str| {
         let said = libvirt.virsh(&["dominfo", DOMAIN]).ok();

@@ -94,11 +94,7 @@ impl Hosts {
             (Hierarchy::None, false) => None,
             _ => Some(Cgroups::confine(&mut cluster, hierarchy)?),
         };
-        Some(Self {
-            cluster,
-            libvirts: [None, None],
-            cgroups,
-        })
+        Some(Self { cluster, cgroups })
     }
 
     /// Lets `kvm-a` run the guest, whose script begins with the lines `before`.

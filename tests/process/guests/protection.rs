@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use test_common::files::{edit, sparse_file};
 use testkit::nbd::Nbd;
 
-use super::{BOOT, Hosts, libvirt_of, processes_with, write_boot_sector};
+use super::{BOOT, Hosts, libvirts_of, processes_with, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, NAMES, Setup};
 use crate::support::programs::{Ran, am_root, have, program, wait_for, wait_until};
 
@@ -75,12 +75,7 @@ struct Story {
 impl Story {
     fn begin() -> Self {
         let mut cluster = Cluster::new(&Setup::default().timing("default").disk_len(DISK_LEN));
-        let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
-        for node in [A, B] {
-            let table = format!("[node.{}]\n", NAMES[node]);
-            let with = format!("{table}libvirt = \"{}\"\n", libvirts[node].uri());
-            edit(&cluster.config_file(), |text| text.replace(&table, &with));
-        }
+        let libvirts = libvirts_of(&mut cluster);
         cluster.bring_up();
         let dir = cluster.dir.to_path_buf();
         for name in ["old", "a", "bin"] {

@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use test_common::files::{edit, sparse_file};
+use test_common::files::sparse_file;
 
 use super::live_move::DIRECT;
-use super::{BOOT, DOMAIN, Hosts, LIMIT, libvirt_of, write_boot_sector};
+use super::{BOOT, DOMAIN, Hosts, LIMIT, libvirts_of, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, wait_until};
 
@@ -16,11 +16,9 @@ const SHOP: &str = "vm-shop";
 /// Two hosts. Where `kvm-a` sees the directory `media`, the daemon of `kvm-b` sees `media-b`.
 fn hosts_with_their_own_media() -> Hosts {
     let mut cluster = Cluster::new(&Setup::default().timing("default"));
-    let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
+    let libvirts = libvirts_of(&mut cluster);
     for node in [A, B] {
-        let (table, uri) = (format!("[node.{}]\n", NAMES[node]), libvirts[node].uri());
-        let with = format!("{table}libvirt = \"{uri}\"\n");
-        edit(&cluster.config_file(), |text| text.replace(&table, &with));
+        let uri = libvirts[node].uri();
         let profile = cluster.dir.join(format!("{}.profile", NAMES[node]));
         fs::write(
             profile,

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::{DOMAIN, Hosts, LIMIT, configure, hook_file, libvirt_of, processes_with};
+use super::{DOMAIN, Hosts, LIMIT, configure, hook_file, libvirts_of, processes_with};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, have, wait_for, wait_until};
 
@@ -22,13 +22,9 @@ fn hosts() -> Option<Hosts> {
     }
     // A stall of a busy machine must not move anything.
     let mut cluster = Cluster::new(&Setup::default().timing("default"));
-    let roots = cluster.dir.join("libvirt-").display().to_string();
-    cluster
-        .environment
-        .push(("TWINBLK_TEST_LIBVIRT_ROOT", roots));
-    let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
+    let libvirts = libvirts_of(&mut cluster);
     let table = "replicate-state = true\non-demote = \"destroy\"\n";
-    configure(&cluster, &libvirts, table);
+    configure(&cluster, table);
     let [disk, other] = [A, B].map(|node| cluster.adm(node, &["guest", "xml", RES]).ok());
     let file = cluster.dir.join("uefi.xml");
     let definition = format!(
@@ -170,7 +166,7 @@ fn definition_uefi_variables_and_tpm_state_follow_the_guest() {
     let journal = json!({"definition": definition(&hosts, B).replace("edited", "journal")});
     let store = hosts.cluster.state_dir(B).join("guests").join(RES);
     fs::write(store.join("pending"), journal.to_string()).unwrap();
-    hosts.libvirts[A] = None;
+    hosts.cluster.libvirts[A] = None;
     hosts.cluster.rejoin(B);
     hosts.lose(A);
     run_firmware(&hosts, B, &before);
@@ -271,7 +267,7 @@ fn every_start_completes_lost_state_or_is_refused() {
     // The Secondary loses everything just before a failover, and has no hook.
     hosts.cluster.wait_both_up_to_date(A);
     fs::write(hook_file(&hosts.cluster, B), "#!/bin/sh\ncat >/dev/null\n").unwrap();
-    hosts.libvirts[A] = None;
+    hosts.cluster.libvirts[A] = None;
     undefine(&hosts, B);
     hosts.lose(A);
     hosts.wait_guest_within(6 * LIMIT, B, "running");

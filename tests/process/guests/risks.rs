@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use replicator::admin::Severity;
-use test_common::files::{edit, sparse_file, write_with_mode};
+use test_common::files::{sparse_file, write_with_mode};
 
-use super::{Hosts, libvirt_of};
+use super::{Hosts, libvirts_of};
 use crate::alone::qemu_guest::{initramfs, kernel};
 use crate::support::cluster::{A, B, Cluster, NAMES, RES, Setup};
 use crate::support::programs::{am_root, built, have, program, wait_until};
@@ -59,12 +59,7 @@ impl Site {
                 .resource(if host == B { "forward = true\n" } else { "" })
                 .disk_len(8 << 20),
         );
-        let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
-        for node in [A, B] {
-            let table = format!("[node.{}]\n", NAMES[node]);
-            let with = format!("{table}libvirt = \"{}\"\n", libvirts[node].uri());
-            edit(&cluster.config_file(), |text| text.replace(&table, &with));
-        }
+        let libvirts = libvirts_of(&mut cluster);
         if let Some(programs) = programs {
             cluster.install_packages(host, programs).unwrap();
         }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use test_common::files::write_with_mode;
 
-use super::{BOOT, DOMAIN, Hosts, LIMIT, configure, libvirt_of, write_boot_sector};
+use super::{BOOT, DOMAIN, Hosts, LIMIT, configure, libvirts_of, write_boot_sector};
 use crate::support::cluster::{A, B, Cluster, RES, Setup};
 use crate::support::programs::{am_root, have, wait_until};
 use crate::support::reflinks::Reflinks;
@@ -45,13 +45,10 @@ fn the_guest_is_always_thawed_and_rolled_back_with_its_state() {
     write_with_mode(&bin.join("virsh"), VIRSH, 0o755);
     let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
     let roots = roots.display().to_string();
-    cluster
-        .environment
-        .extend([("PATH", path), ("TWINBLK_TEST_LIBVIRT_ROOT", roots.clone())]);
-    let libvirts = [A, B].map(|node| libvirt_of(&cluster, node));
+    cluster.environment.push(("PATH", path));
+    let libvirts = libvirts_of(&mut cluster);
     configure(
         &cluster,
-        &libvirts,
         "replicate-state = true\non-demote = \"destroy\"\n",
     );
     let disk = cluster.adm(A, &["guest", "xml", RES]).ok();

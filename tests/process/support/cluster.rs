@@ -19,7 +19,7 @@ use testkit::nbd::Nbd;
 use testkit::verdict::judge_served;
 
 use crate::support::concurrency::Turn;
-use crate::support::programs::{Ran, poll, program, run, twinadm, wait_for};
+use crate::support::programs::{Ran, poll, run, twinadm, wait_for};
 
 /// The resource.
 pub(crate) const RES: &str = "vm-web";
@@ -370,64 +370,6 @@ impl Cluster {
         !newest.expect("a superblock").open
     }
 
-    /// Blocks everything that is sent to the data nodes' first addresses, or lets it pass again. Needs
-    /// [`Topology::TwoPaths`].
-    pub(crate) fn cut_first_path(&self, cut: bool) {
-        assert_eq!(self.topology, Topology::TwoPaths);
-        assert_own_network();
-        let order = if cut { "add" } else { "del" };
-        let route = [
-            "route",
-            order,
-            "blackhole",
-            "127.1.0.0/16",
-            "table",
-            "local",
-        ];
-        program("ip", &route).ok();
-    }
-
-    /// Drops every packet to and from `node`, or none. Needs [`Setup::firewalled`].
-    pub(crate) fn isolate(&self, node: usize, cut: bool) {
-        if !cut {
-            return self.nft("flush ruleset");
-        }
-        let port = self.ports[node];
-        self.drop_packets(["dport", "sport"].into_iter().flat_map(|direction| {
-            ["tcp", "udp"].map(|protocol| format!("{protocol} {direction} {port}"))
-        }));
-    }
-
-    /// Blocks all traffic between the data nodes, and none to or from the arbitrator. Needs
-    /// [`Setup::firewalled`]; [`Self::isolate`] heals it.
-    pub(crate) fn cut_between_data_nodes(&self) {
-        let (a, b) = (self.ports[A], self.ports[B]);
-        self.drop_packets([(a, b), (b, a)].into_iter().flat_map(|(from, to)| {
-            [
-                format!("udp sport {from} udp dport {to}"),
-                // Data connections come from any port, so they are matched by the data nodes' own ports.
-                format!("tcp dport {to}"),
-                format!("tcp sport {to}"),
-            ]
-        }));
-    }
-
-    /// Drops the packets that any of these expressions of nft(8) matches.
-    fn drop_packets(&self, matches: impl Iterator<Item = String>) {
-        self.nft(
-            "add table inet cut; add chain inet cut wall { type filter hook input priority 0; }",
-        );
-        for packets in matches {
-            self.nft(&format!("add rule inet cut wall {packets} drop"));
-        }
-    }
-
-    /// Changes the packet filter of [`Setup::firewalled`].
-    pub(crate) fn nft(&self, rule: &str) {
-        assert_own_network();
-        program("nft", &[rule]).ok();
-    }
-
     /// Runs twinadm for `node`.
     pub(crate) fn adm(&self, node: usize, words: &[&str]) -> Ran {
         run(&mut self.adm_command(node, words))
@@ -592,15 +534,4 @@ impl Cluster {
         self.kill(A);
         self.compare_disks()
     }
-}
-
-/// Tests enter a namespace with their own thread. From any other, `nft` and `ip` would change the machine's network.
-fn assert_own_network() {
-    let parent = std::os::unix::process::parent_id().to_string();
-    let of = |who: &str| fs::read_link(format!("/proc/{who}/ns/net")).unwrap();
-    assert_ne!(
-        of("thread-self"),
-        of(&parent),
-        "that is the machine's network"
-    );
 }

@@ -5,7 +5,6 @@ pub(crate) mod cgroups;
 pub(crate) mod cluster;
 pub(crate) mod concurrency;
 pub(crate) mod fault_disks;
-pub(crate) mod libvirt;
 pub(crate) mod newer_version;
 pub(crate) mod programs;
 pub(crate) mod reflinks;

@@ -1,13 +1,14 @@
 //! Programs the tests drive, time, and skipping with a reason.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
 pub(crate) use test_common::skip;
 pub(crate) use testkit::clock::now;
 pub(crate) use testkit::cluster::command_behind;
+pub(crate) use testkit::process::{Ran, run};
 pub(crate) use testkit::wait::poll;
 
 /// The pause between two checks of [`hold_for`].
@@ -36,12 +37,7 @@ pub(crate) fn hold_for(time: Duration, mut look: impl FnMut()) {
 
 /// Whether all of `programs` are installed. If not, the calling test must return; see [`skip`].
 pub(crate) fn have(programs: &[&str]) -> bool {
-    let missing: Vec<&str> = programs
-        .iter()
-        .copied()
-        .filter(|program| find(program).is_none())
-        .collect();
-    missing.is_empty() || skip(&format!("needs {}", missing.join(", ")))
+    testkit::process::missing(programs).is_none_or(|reason| skip(&reason))
 }
 
 /// Whether the test runs as root. If not, the calling test must return; see [`skip`].
@@ -52,14 +48,6 @@ pub(crate) fn am_root() -> bool {
 /// Whether each node can have a network namespace of its own. If not, the calling test must return; see [`skip`].
 pub(crate) fn have_own_hosts() -> bool {
     testkit::network::obstacle().is_none_or(|reason| skip(&reason))
-}
-
-fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .chain([PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")])
-        .map(|dir| dir.join(program))
-        .find(|path| path.is_file())
 }
 
 /// Path of `twinadm`.
@@ -87,47 +75,6 @@ pub(crate) fn built(program: &str) -> PathBuf {
 #[track_caller]
 pub(crate) fn occupy<S>(mut bind: impl FnMut() -> std::io::Result<S>) -> S {
     wait_for("the port is free", Duration::from_secs(5), || bind().ok())
-}
-
-/// Runs the command to its end.
-pub(crate) fn run(command: &mut Command) -> Ran {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
-    Ran::of(&output)
-}
-
-/// Exit code and output of a program that has ended.
-#[derive(Debug)]
-pub(crate) struct Ran {
-    pub(crate) code: Option<i32>,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
-}
-
-impl Ran {
-    pub(crate) fn of(output: &Output) -> Self {
-        Self {
-            code: output.status.code(),
-            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-        }
-    }
-
-    /// Its stdout; panics unless it exited 0.
-    #[track_caller]
-    pub(crate) fn ok(self) -> String {
-        assert_eq!(self.code, Some(0), "{self:?}");
-        self.stdout
-    }
-
-    /// Its stderr; panics unless it exited with `code`.
-    #[track_caller]
-    pub(crate) fn exits(self, code: i32) -> String {
-        assert_eq!(self.code, Some(code), "{self:?}");
-        self.stderr
-    }
 }
 
 /// Runs a program with arguments; see [`run`].

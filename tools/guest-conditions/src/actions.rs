@@ -3,27 +3,27 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use testkit::cluster::{A, B, NAMES};
-use testkit::error::TestError;
+use testkit::cluster::{A, B, Cluster, HOSTS, NAMES};
+use testkit::error::{Result, TestError, failed};
 use testkit::guest::{Condition, Record};
 use testkit::scratch::system;
 
-use crate::Result;
-use crate::lab::{HOSTS, Lab, failed};
 use crate::subject::Subject;
 use crate::table::{Action, Fate, State, Transfer};
 
 const GROWN_LEN: u64 = 4 << 20;
 
-fn backups(lab: &Lab, subject: &Subject) -> PathBuf {
-    lab.dir().join(format!("xfs/backups-{}", subject.resource))
+fn backups(cluster: &Cluster, subject: &Subject) -> PathBuf {
+    cluster
+        .dir()
+        .join(format!("xfs/backups-{}", subject.resource))
 }
 
 /// The arguments of `twinadm` on `kvm-a`; a host-wide action ignores `subject`.
-pub(crate) fn command(lab: &Lab, action: Action, subject: &Subject) -> Option<String> {
+pub(crate) fn command(cluster: &Cluster, action: Action, subject: &Subject) -> Option<String> {
     let (name, resource) = (&subject.guest.name, &subject.resource);
     let pools = HOSTS
-        .map(|host| format!("--pool {}:{}", NAMES[host], lab.pool(host).display()))
+        .map(|host| format!("--pool {}:{}", NAMES[host], cluster.pool(host).display()))
         .join(" ");
     Some(match action {
         Action::Start => format!("start {name}"),
@@ -36,7 +36,7 @@ pub(crate) fn command(lab: &Lab, action: Action, subject: &Subject) -> Option<St
         Action::HostReboot(_) => "node evacuate".to_owned(),
         Action::ClusterStop => "cluster stop --within 10m".to_owned(),
         Action::Backup(_) => {
-            let (to, scratch) = (backups(lab, subject), lab.pool(A));
+            let (to, scratch) = (backups(cluster, subject), cluster.pool(A));
             format!(
                 "backup {resource} --to {} --scratch-dir {}",
                 to.display(),
@@ -48,17 +48,19 @@ pub(crate) fn command(lab: &Lab, action: Action, subject: &Subject) -> Option<St
         Action::Attach => format!("volume add {resource} --size 1MiB --attach {pools}"),
         Action::Reexec => "reexec".to_owned(),
         Action::Protect => format!("guest protect {name} {pools}"),
-        Action::Release => format!("guest release {name} --to {}", lab.pool(A).display()),
+        Action::Release => format!("guest release {name} --to {}", cluster.pool(A).display()),
         Action::Failover => return None,
     })
 }
 
 /// Follows the guest to its new disk after its command has succeeded.
-pub(crate) fn follow_disk(lab: &Lab, action: Action, subject: &mut Subject) -> Result<()> {
+pub(crate) fn follow_disk(cluster: &Cluster, action: Action, subject: &mut Subject) -> Result<()> {
     match action {
-        Action::Protect => subject.switch_disk(lab.replica(B, &subject.resource), true),
+        Action::Protect => subject.switch_disk(cluster.replica(B, &subject.resource), true),
         Action::Release => {
-            let first = sources(lab, subject, &["--inactive"])?.into_iter().next();
+            let first = sources(cluster, subject, &["--inactive"])?
+                .into_iter()
+                .next();
             subject.switch_disk(first.unwrap_or_default().into(), false);
         }
         _ => {}
@@ -67,7 +69,7 @@ pub(crate) fn follow_disk(lab: &Lab, action: Action, subject: &mut Subject) -> R
 }
 
 pub(crate) fn check_product(
-    lab: &Lab,
+    cluster: &Cluster,
     action: Action,
     subject: &Subject,
     fate: Fate,
@@ -90,7 +92,7 @@ pub(crate) fn check_product(
         [&[][..], &["--inactive"]]
             .into_iter()
             .try_for_each(|options| {
-                let all = sources(lab, subject, options)?;
+                let all = sources(cluster, subject, options)?;
                 let has_it = all.iter().skip(index).any(|it| it == wanted);
                 require(
                     has_it,
@@ -102,8 +104,8 @@ pub(crate) fn check_product(
     match action {
         Action::Backup(_) => {
             let (image, raw) = (
-                find(&backups(lab, subject), ".qcow2")?,
-                lab.dir().join("restored"),
+                find(&backups(cluster, subject), ".qcow2")?,
+                cluster.dir().join("restored"),
             );
             system("qemu-img convert -O raw", &[&image, &raw])
                 .map_err(failed("reading the backup"))?;
@@ -111,18 +113,18 @@ pub(crate) fn check_product(
         }
         Action::Snapshot => HOSTS.into_iter().try_for_each(|host| {
             check_copy(&find(
-                &lab.pool(host),
+                &cluster.pool(host),
                 &format!("{resource}.img.snap.cell"),
             )?)
         }),
         Action::Resize if fate.state == State::Off => {
-            let len = fs::metadata(lab.replica(B, resource))
+            let len = fs::metadata(cluster.replica(B, resource))
                 .map_err(failed("reading a replica"))?
                 .len();
             require(len == GROWN_LEN, format!("its replica has {len} bytes"))
         }
         Action::Resize => {
-            let info = lab
+            let info = cluster
                 .libvirt(A)?
                 .run(&["domblkinfo", &subject.guest.name, "vda"])?;
             let capacity = info.split_whitespace().nth(1);
@@ -133,12 +135,12 @@ pub(crate) fn check_product(
         }
         // QEMU leaves the disks of a guest that arrives paused inactive, and may abort if they are used.
         Action::Move(Transfer::Live) if subject.condition == Condition::Paused => {
-            if let Some(resize) = command(lab, Action::Resize, subject) {
-                lab.twinadm(B, &resize)?;
+            if let Some(resize) = command(cluster, Action::Resize, subject) {
+                cluster.run_line(B, &resize)?;
             }
-            subject.migrate_to(lab, A)?;
-            subject.migrate_to(lab, B)?;
-            let found = subject.fate(lab)?;
+            subject.migrate_to(cluster, A)?;
+            subject.migrate_to(cluster, B)?;
+            let found = subject.fate(cluster)?;
             require(
                 found == fate,
                 format!("after a resize and two more moves: {found}"),
@@ -152,7 +154,7 @@ pub(crate) fn check_product(
         Action::Release => {
             let disk = &subject.guest.disk;
             require(
-                disk.starts_with(lab.pool(A)),
+                disk.starts_with(cluster.pool(A)),
                 format!("its disk is {}", disk.display()),
             )?;
             check_source(0, &disk.display().to_string())
@@ -162,8 +164,8 @@ pub(crate) fn check_product(
 }
 
 /// The files or exports of the guest's disks on `kvm-a`.
-fn sources(lab: &Lab, subject: &Subject, options: &[&str]) -> Result<Vec<String>> {
-    let list = lab
+fn sources(cluster: &Cluster, subject: &Subject, options: &[&str]) -> Result<Vec<String>> {
+    let list = cluster
         .libvirt(A)?
         .run(&[&["domblklist", &subject.guest.name], options].concat())?;
     Ok(list

@@ -7,7 +7,6 @@
 //! |---|---|
 //! | `table` | pure: the expected result of each cell |
 //! | `plan` | pure: which cells a run covers |
-//! | `lab` | one real cluster with a libvirt for each host |
 //! | `subject` | one guest: its condition, and what has become of it |
 //! | `actions` | how each action is carried out, and what it must have made |
 //! | `trial` | the cells of one action, and their checks |
@@ -15,7 +14,6 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 mod actions;
-mod lab;
 mod plan;
 mod subject;
 mod table;
@@ -23,18 +21,17 @@ mod trial;
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
-use std::thread;
+use std::time::Duration;
 
 use testkit::clock::now;
-use testkit::error::TestError;
 use testkit::guest::Condition;
+use testkit::{parallel, process};
 
 use plan::{Filter, Row};
 use trial::Verdict;
 
-type Result<T> = std::result::Result<T, TestError>;
+/// For anything that must happen. It only ends a run that has failed, so it allows for a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Every action on a guest in every condition, against real libvirt and QEMU.
 #[derive(clap::Parser)]
@@ -61,10 +58,7 @@ pub struct Options {
 
 /// Why the test cannot run on this machine.
 pub fn obstacle() -> Option<String> {
-    let has = |program| Command::new(program).arg("-V").output().is_ok();
-    let has_all = has("mkfs.xfs") && has("qemu-img");
-    testkit::libvirt::obstacle()
-        .or_else(|| (!has_all).then(|| "needs mkfs.xfs and qemu-img".to_owned()))
+    testkit::libvirt::obstacle().or_else(|| process::missing(&["mkfs.xfs", "qemu-img"]))
 }
 
 /// Runs the cells, prints their progress, failures and table, and returns whether all have passed.
@@ -74,31 +68,19 @@ pub fn run(options: &Options) -> bool {
         rows = plan::sample(rows, size.into(), options.seed);
     }
     println!("{}; {}", version("libvirtd"), version("qemu-system-x86_64"));
-    let (begun, next, rows) = (now(), &AtomicUsize::new(0), &rows);
-    let (sender, results) = mpsc::channel();
-    let mut done = Vec::new();
-    thread::scope(|scope| {
-        for sender in vec![sender; options.jobs.into()] {
-            scope.spawn(move || {
-                while let Some(row) = rows.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    drop(sender.send((
-                        row,
-                        trial::run(row, &options.programs, options.reports.as_deref()),
-                    )));
-                }
-            });
-        }
-        for (row, verdicts) in results {
-            let (action, passed) = (row.action.name(), count_passed(&verdicts));
-            print_failures(action, &verdicts);
-            let (seconds, cells) = (begun.elapsed().as_secs(), verdicts.len());
-            done.push((row, verdicts));
-            println!(
-                "[{}/{}, {seconds} s] {action}: {passed} of {cells} passed",
-                done.len(),
-                rows.len()
-            );
-        }
+    let (begun, mut done) = (now(), Vec::new());
+    let reports = options.reports.as_deref();
+    let play = |row| (row, trial::run(row, &options.programs, reports));
+    parallel::for_each(options.jobs.into(), rows.iter(), play, |(row, verdicts)| {
+        let (action, passed) = (row.action.name(), count_passed(&verdicts));
+        print_failures(action, &verdicts);
+        let (seconds, cells) = (begun.elapsed().as_secs(), verdicts.len());
+        done.push((row, verdicts));
+        println!(
+            "[{}/{}, {seconds} s] {action}: {passed} of {cells} passed",
+            done.len(),
+            rows.len()
+        );
     });
     done.sort_by_key(|(row, _)| row.action);
     print_table(&done);

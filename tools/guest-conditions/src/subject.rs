@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use testkit::clock::now;
-use testkit::cluster::{A, B, NAMES};
-use testkit::error::TestError;
+use testkit::cluster::{A, B, Cluster, HOSTS, NAMES, resource_table};
+use testkit::error::{Result, TestError, failed};
 use testkit::guest::{Condition, Guest, Key, Manner, Record, SlowExit};
+use testkit::wait::wait_until;
 
-use crate::Result;
-use crate::lab::{HOSTS, Lab, failed, wait_until};
+use crate::TIMEOUT;
 use crate::table::{Action, Ending, Fate, State, Transfer};
 
 const DISK_LEN: u64 = 2 << 20;
@@ -44,7 +44,7 @@ pub(crate) struct Subject {
 impl Subject {
     /// Makes the guest's disks and definitions, and its resource unless the action is to do that. No daemon runs yet.
     pub(crate) fn define(
-        lab: &Lab,
+        cluster: &Cluster,
         action: Action,
         condition: Condition,
         priority: usize,
@@ -54,13 +54,13 @@ impl Subject {
         let resource = format!("vm-{name}");
         // Only a volume can be disconnected, so `protect` is given a further disk of a managed guest.
         let is_managed = action != Action::Protect || condition == Condition::Disconnected;
-        let own_disk = lab.pool(A).join(format!("{name}.raw"));
+        let own_disk = cluster.pool(A).join(format!("{name}.raw"));
         let disk = if is_managed {
-            lab.replica(B, &resource)
+            cluster.replica(B, &resource)
         } else {
             own_disk.clone()
         };
-        let guest = Guest::new(&name, &disk, lab.dir())?;
+        let guest = Guest::new(&name, &disk, cluster.dir())?;
         let file_disk = |target| {
             make_disk(&own_disk)?;
             let source = format!("<source file='{}'/>", own_disk.display());
@@ -69,37 +69,37 @@ impl Subject {
             ))
         };
         if is_managed {
-            lab.configure(
-                &resource,
-                &format!("priority = {priority}\nhold-down = \"500ms\"\n"),
-                &format!(
-                    "[resource.{resource}.guest]\ndomain = \"{name}\"\n{}",
-                    guest_table(action, condition, &target_definition(lab, &name))
-                ),
-            )?;
+            let disks = HOSTS.map(|host| cluster.replica(host, &resource));
+            let metas = disks.each_ref().map(|disk| disk.with_extension("md"));
+            let lines = format!("priority = {priority}\nhold-down = \"500ms\"\n");
+            let text = resource_table(&resource, &lines, "", &disks, &metas)
+                + &format!("[resource.{resource}.guest]\ndomain = \"{name}\"\n")
+                + &guest_table(action, condition, &target_definition(cluster, &name));
             for host in HOSTS {
-                let replica = lab.replica(host, &resource);
+                fs::write(cluster.definition(host, &resource), &text)
+                    .map_err(failed("writing a resource"))?;
+                let replica = cluster.replica(host, &resource);
                 File::create(&replica)
                     .and_then(|it| it.set_len(DISK_LEN))
                     .map_err(failed("making a replica"))?;
             }
             for host in HOSTS {
-                lab.twinadm(host, &format!("create-md {resource}"))?;
+                cluster.run_line(host, &format!("create-md {resource}"))?;
             }
             for host in HOSTS {
                 // On both, since a new resource with blank replicas is not synced.
                 Manner::Idle
-                    .install(&lab.replica(host, &resource))
+                    .install(&cluster.replica(host, &resource))
                     .map_err(failed("writing a boot sector"))?;
-                let mut disks = lab.twinadm(host, &format!("guest xml {resource}"))?;
+                let mut disks = cluster.run_line(host, &format!("guest xml {resource}"))?;
                 if action == Action::Protect {
                     disks += &file_disk("vdb")?;
                 }
-                guest.define(lab.libvirt(host)?, &disks)?;
+                guest.define(cluster.libvirt(host)?, &disks)?;
             }
         } else {
-            guest.define(lab.libvirt(A)?, &file_disk("vda")?)?;
-            lab.libvirt(A)?.run(&["start", &name])?;
+            guest.define(cluster.libvirt(A)?, &file_disk("vda")?)?;
+            cluster.libvirt(A)?.run(&["start", &name])?;
         }
         Ok(Self {
             condition,
@@ -116,29 +116,33 @@ impl Subject {
     }
 
     /// Waits until the guest has booted on `kvm-a`, and could move.
-    pub(crate) fn await_ready(&self, lab: &Lab) -> Result<()> {
+    pub(crate) fn await_ready(&self, cluster: &Cluster) -> Result<()> {
         self.guest.wait_record("boots", |it| it.boots == 1)?;
         let is_ready = || {
-            let [here, there] = HOSTS.map(|host| lab.resource(host, &self.resource));
+            let [here, there] = HOSTS.map(|host| status(cluster, host, &self.resource));
             let is_in_sync = here["in_sync"].as_array().is_some_and(|it| it.len() == 2);
             is_in_sync && here["guest"]["state"] == "running" && there["guest"]["can_start"] == true
         };
-        wait_until(&format!("{} is ready", self.guest.name), || {
+        wait_until(&format!("{} is ready", self.guest.name), TIMEOUT, || {
             !self.is_managed || is_ready()
         })
     }
 
     /// The daemon has been restarted before if any guest is to be disconnected.
-    pub(crate) fn enter(&mut self, lab: &Lab) -> Result<()> {
-        let libvirt = lab.libvirt(A)?;
+    pub(crate) fn enter(&mut self, cluster: &Cluster) -> Result<()> {
+        let libvirt = cluster.libvirt(A)?;
         self.process = libvirt.process(&self.guest.name);
         self.before = self.guest.record()?;
         if self.action.transfer() == Some(Transfer::Live) {
-            let [here, there] =
-                HOSTS.map(|host| lab.socket(host, &self.resource).display().to_string());
+            let [here, there] = HOSTS.map(|host| {
+                cluster
+                    .export_socket(host, &self.resource)
+                    .display()
+                    .to_string()
+            });
             let definition = libvirt.run(&["dumpxml", "--migratable", &self.guest.name])?;
             let written = fs::write(
-                target_definition(lab, &self.guest.name),
+                target_definition(cluster, &self.guest.name),
                 definition.replace(&here, &there),
             );
             written.map_err(failed("writing a definition"))?;
@@ -150,13 +154,13 @@ impl Subject {
         self.guest.tell(libvirt, Key::Write)?;
         self.before = self.guest.record()?;
         self.slow_exit = self.guest.enter(libvirt, self.condition)?;
-        lab.note(format!("{} is in its condition", self.guest.name));
+        cluster.note(format!("{} is in its condition", self.guest.name));
         Ok(())
     }
 
     /// Called again and again during the action: ends an obstacle for which the action has waited long enough.
     /// `has_turn` tells whether the action has come to this guest.
-    pub(crate) fn attend(&mut self, lab: &Lab, has_turn: impl Fn() -> bool) -> Result<()> {
+    pub(crate) fn attend(&mut self, cluster: &Cluster, has_turn: impl Fn() -> bool) -> Result<()> {
         if self.is_released {
             return Ok(());
         }
@@ -164,7 +168,8 @@ impl Subject {
             || self.action.shuts_down()
             || self.action.transfer().is_some();
         let has_exited = || {
-            lab.libvirt(A)
+            cluster
+                .libvirt(A)
                 .is_ok_and(|it| it.process(&self.guest.name).is_none())
         };
         self.obstacle_end = self.obstacle_end.or_else(|| {
@@ -178,7 +183,7 @@ impl Subject {
             Some(now() + time)
         });
         match self.obstacle_end {
-            Some(end) if now() >= end => self.release(lab),
+            Some(end) if now() >= end => self.release(cluster),
             _ => Ok(()),
         }
     }
@@ -189,23 +194,26 @@ impl Subject {
     }
 
     /// Ends what holds the guest in its condition from outside, wherever it is by now.
-    pub(crate) fn release(&mut self, lab: &Lab) -> Result<()> {
+    pub(crate) fn release(&mut self, cluster: &Cluster) -> Result<()> {
         if std::mem::replace(&mut self.is_released, true) {
             return Ok(());
         }
-        lab.note(format!("{} is released", self.guest.name));
+        cluster.note(format!("{} is released", self.guest.name));
         self.slow_exit = None;
-        match (self.condition, self.hosts_with_process(lab).first()) {
+        match (
+            self.condition,
+            cluster.guest_hosts(&self.guest.name).first(),
+        ) {
             (Condition::IoError, _) => {
                 self.guest.repair_disk()?;
                 if !self.is_managed {
-                    lab.libvirt(A)?.run(&["resume", &self.guest.name])?;
+                    cluster.libvirt(A)?.run(&["resume", &self.guest.name])?;
                 }
             }
             (Condition::ShuttingDown, Some(&host)) if self.guest.record()?.is_shutting_down => {
                 // If it does not run, its fate shows that.
-                let pressed = self.guest.finish_shutdown(lab.libvirt(host)?);
-                pressed.unwrap_or_else(|error| lab.note(error));
+                let pressed = self.guest.finish_shutdown(cluster.libvirt(host)?);
+                pressed.unwrap_or_else(|error| cluster.note(error));
             }
             _ => {}
         }
@@ -213,41 +221,30 @@ impl Subject {
     }
 
     /// Whether the process in which the guest entered its condition can still run.
-    pub(crate) fn has_first_process(&self, lab: &Lab) -> bool {
-        let present = lab
-            .libvirt(A)
-            .ok()
-            .and_then(|it| it.process(&self.guest.name));
+    pub(crate) fn has_first_process(&self, cluster: &Cluster) -> bool {
+        let present = cluster.guest_process(A, &self.guest.name);
         present.is_some() && present == self.process
     }
 
-    fn hosts_with_process(&self, lab: &Lab) -> Vec<usize> {
-        let has = |host: &usize| {
-            lab.libvirt(*host)
-                .is_ok_and(|it| it.process(&self.guest.name).is_some())
-        };
-        HOSTS.into_iter().filter(has).collect()
-    }
-
     /// The host that serves the guest's volume, or has its disk.
-    pub(crate) fn host(&self, lab: &Lab) -> Option<usize> {
+    pub(crate) fn host(&self, cluster: &Cluster) -> Option<usize> {
         // A stopped cluster serves nothing.
         match self.is_managed && self.action != Action::ClusterStop {
-            true => lab
+            true => cluster
                 .hosts_on()
-                .find(|host| lab.resource(*host, &self.resource)["role"] == "Primary"),
+                .find(|host| status(cluster, *host, &self.resource)["role"] == "Primary"),
             false => Some(A),
         }
     }
 
     /// What has become of the guest, by its own record and by libvirt.
-    pub(crate) fn fate(&self, lab: &Lab) -> Result<Fate> {
+    pub(crate) fn fate(&self, cluster: &Cluster) -> Result<Fate> {
         let unexpected = TestError::Unexpected;
         let host = self
-            .host(lab)
+            .host(cluster)
             .ok_or_else(|| unexpected("no host serves its volume".to_owned()))?;
-        if let Some(other) = self
-            .hosts_with_process(lab)
+        if let Some(other) = cluster
+            .guest_hosts(&self.guest.name)
             .into_iter()
             .find(|it| *it != host)
         {
@@ -256,7 +253,7 @@ impl Subject {
                 NAMES[other]
             )));
         }
-        let state = match self.guest.state(lab.libvirt(host)?)?.as_str() {
+        let state = match self.guest.state(cluster.libvirt(host)?)?.as_str() {
             // The reason does not survive a migration.
             "paused (user)" | "paused (migrating)" => State::Paused,
             state if state.starts_with("running") => State::Running,
@@ -281,8 +278,8 @@ impl Subject {
     }
 
     /// Resumes or wakes the guest if necessary, and has it write: it must do so without a boot, to every copy.
-    pub(crate) fn check_alive(&self, lab: &Lab, fate: Fate) -> Result<()> {
-        let libvirt = lab.libvirt(fate.host)?;
+    pub(crate) fn check_alive(&self, cluster: &Cluster, fate: Fate) -> Result<()> {
+        let libvirt = cluster.libvirt(fate.host)?;
         let before = self.guest.record()?;
         match fate.state {
             State::Running => {}
@@ -300,22 +297,28 @@ impl Subject {
                 "it has booted when it was to write".to_owned(),
             ));
         }
-        let has_it =
-            |host| Record::read(&lab.replica(host, &self.resource)).is_ok_and(|it| it == record);
-        wait_until("each replica has its write", || {
-            !self.is_managed || lab.hosts_on().all(has_it)
+        let has_it = |host| {
+            Record::read(&cluster.replica(host, &self.resource)).is_ok_and(|it| it == record)
+        };
+        wait_until("each replica has its write", TIMEOUT, || {
+            !self.is_managed || cluster.hosts_on().all(has_it)
         })
     }
 
     /// Moves the guest live to `host` from the other one.
-    pub(crate) fn migrate_to(&self, lab: &Lab, host: usize) -> Result<()> {
-        let socket = |host| lab.socket(host, &self.resource).display().to_string();
-        let file = target_definition(lab, &self.guest.name);
+    pub(crate) fn migrate_to(&self, cluster: &Cluster, host: usize) -> Result<()> {
+        let socket = |host| {
+            cluster
+                .export_socket(host, &self.resource)
+                .display()
+                .to_string()
+        };
+        let file = target_definition(cluster, &self.guest.name);
         let rewritten = fs::read_to_string(&file)
             .and_then(|xml| fs::write(&file, xml.replace(&socket(A + B - host), &socket(host))));
         rewritten.map_err(failed("writing the target's definition"))?;
         let line = format!("move {} {}", self.resource, NAMES[host]);
-        lab.twinadm(host, &line).map(drop)
+        cluster.run_line(host, &line).map(drop)
     }
 
     /// The guest's writes go to this file from now on.
@@ -325,8 +328,8 @@ impl Subject {
 }
 
 /// Two nodes on one machine have different paths, unlike two hosts. So a migration is given the target's definition.
-fn target_definition(lab: &Lab, name: &str) -> PathBuf {
-    lab.dir().join(format!("{name}-target.xml"))
+fn target_definition(cluster: &Cluster, name: &str) -> PathBuf {
+    cluster.dir().join(format!("{name}-target.xml"))
 }
 
 fn make_disk(path: &Path) -> Result<()> {
@@ -353,4 +356,9 @@ fn guest_table(action: Action, condition: Condition, target: &Path) -> String {
         "replicate-state = true\non-demote = \"shutdown:{}s,destroy\"\n{migration}",
         time.as_secs()
     )
+}
+
+/// A resource's status on a host; null if that does not answer.
+pub(crate) fn status(cluster: &Cluster, host: usize, resource: &str) -> serde_json::Value {
+    cluster.resource_status(host, resource).unwrap_or_default()
 }

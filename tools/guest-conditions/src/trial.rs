@@ -8,14 +8,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use testkit::clock::{now, pause};
-use testkit::cluster::{A, B};
+use testkit::cluster::{A, B, Cluster, HOSTS};
+use testkit::error::{Result, failed};
 use testkit::guest::Condition;
+use testkit::process::Background;
+use testkit::wait::holds_within;
 
-use crate::lab::{HOSTS, Lab, TIMEOUT, holds_within};
+use crate::TIMEOUT;
+use crate::actions;
 use crate::plan::Row;
-use crate::subject::{SHUTDOWN_TIME, Subject};
-use crate::table::{self, ACTIONS, Action, Ending, Source, Transfer};
-use crate::{Result, actions};
+use crate::subject::{SHUTDOWN_TIME, Subject, status};
+use crate::table::{self, Action, Ending, Source, Transfer};
 
 const ATTEND_INTERVAL: Duration = Duration::from_millis(200);
 /// A command gets this for each of its guests, in addition to [`TIMEOUT`].
@@ -58,23 +61,22 @@ pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Vec<Ver
         };
         Vec::from_iter(row.conditions.iter().map(failed))
     };
-    let number = ACTIONS
-        .iter()
-        .position(|it| it.0 == row.action)
-        .unwrap_or_default();
-    let mut lab = match Lab::prepare(programs, number, row.action != Action::Backup(Source::Qemu)) {
-        Ok(lab) => lab,
+    let has_snapshots = row.action != Action::Backup(Source::Qemu);
+    // No lease may end because the machine is busy.
+    let mut cluster = match Cluster::in_memory(programs, "relaxed", has_snapshots) {
+        Ok(cluster) => cluster,
         Err(error) => return all_fail(&error),
     };
-    let mut verdicts = play_row(&mut lab, row).unwrap_or_else(|error| all_fail(&error));
+    let mut verdicts = play_row(&mut cluster, row).unwrap_or_else(|error| all_fail(&error));
     if let Some(reports) = reports
         && let Some(verdict) = verdicts.iter_mut().find(|it| !it.has_passed())
     {
         let dir = reports.join(row.action.name());
-        verdict.faults.push(match lab.save(&dir) {
-            Ok(()) => format!("logs: {}", dir.display()),
-            Err(error) => format!("no logs: {error}"),
-        });
+        for host in cluster.hosts_on() {
+            let status = cluster.run_line(host, "status");
+            cluster.note(status.unwrap_or_else(|error| error.to_string()));
+        }
+        verdict.faults.push(cluster.save(&dir));
     }
     verdicts
 }
@@ -88,31 +90,33 @@ fn new_verdict(condition: Condition) -> Verdict {
     }
 }
 
-fn play_row(lab: &mut Lab, row: &Row) -> Result<Vec<Verdict>> {
-    let mut cells = set_up(lab, row)?;
+fn play_row(cluster: &mut Cluster, row: &Row) -> Result<Vec<Verdict>> {
+    let mut cells = set_up(cluster, row)?;
     let round_len = if row.action.is_host_wide() {
         cells.len()
     } else {
         1
     };
     for round in cells.chunks_mut(round_len) {
-        if let Err(error) = play(lab, row.action, round) {
+        if let Err(error) = play(cluster, row.action, round) {
             for cell in round {
                 cell.verdict.faults.push(error.to_string());
-                drop(cell.subject.release(lab));
+                drop(cell.subject.release(cluster));
             }
         }
     }
     pause(SETTLE_TIME);
     cells
         .iter_mut()
-        .for_each(|cell| judge(lab, row.action, cell));
-    lab.check_daemons()?;
+        .for_each(|cell| judge(cluster, row.action, cell));
+    cluster.check()?;
     Ok(cells.into_iter().map(|it| it.verdict).collect())
 }
 
 /// Boots the guests on `kvm-a`.
-fn set_up(lab: &mut Lab, row: &Row) -> Result<Vec<Cell>> {
+fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Cell>> {
+    cluster.make_keys()?;
+    cluster.install_libvirts()?;
     let mut cells = Vec::new();
     for (index, &condition) in row.conditions.iter().enumerate() {
         // An exit lasts only seconds, so a host-wide action comes to that guest first.
@@ -121,23 +125,27 @@ fn set_up(lab: &mut Lab, row: &Row) -> Result<Vec<Cell>> {
         } else {
             index + 1
         };
-        let subject = Subject::define(lab, row.action, condition, priority)?;
+        let subject = Subject::define(cluster, row.action, condition, priority)?;
         cells.push(Cell {
             subject,
             verdict: new_verdict(condition),
         });
     }
-    lab.start_daemons()?;
+    cluster.start_nodes()?;
     if cells.iter().any(|it| it.subject.is_managed) {
         HOSTS
             .into_iter()
-            .try_for_each(|host| lab.twinadm(host, "up all").map(drop))?;
-        lab.twinadm(A, "primary all")?;
+            .try_for_each(|host| cluster.run_line(host, "up all").map(drop))?;
+        cluster.run_line(A, "primary all")?;
     }
-    let await_ready = || cells.iter().try_for_each(|it| it.subject.await_ready(lab));
+    let await_ready = || {
+        cells
+            .iter()
+            .try_for_each(|it| it.subject.await_ready(cluster))
+    };
     await_ready()?;
     if row.conditions.contains(&Condition::Disconnected) {
-        lab.twinadm(A, "reexec")?;
+        cluster.run_line(A, "reexec")?;
         await_ready()?;
     }
     // libvirt answers few questions while a process exits, so that guest enters its condition last.
@@ -146,24 +154,29 @@ fn set_up(lab: &mut Lab, row: &Row) -> Result<Vec<Cell>> {
 }
 
 /// Puts these guests into their conditions, carries out the action once, and waits for its effects.
-fn play(lab: &mut Lab, action: Action, round: &mut [Cell]) -> Result<()> {
-    round.iter_mut().try_for_each(|it| it.subject.enter(lab))?;
-    if let Some(line) = actions::command(lab, action, &round[0].subject) {
-        run_command(lab, action, &line, round)?;
+fn play(cluster: &mut Cluster, action: Action, round: &mut [Cell]) -> Result<()> {
+    round
+        .iter_mut()
+        .try_for_each(|it| it.subject.enter(cluster))?;
+    if let Some(line) = actions::command(cluster, action, &round[0].subject) {
+        run_command(cluster, action, &line, round)?;
     }
     match action {
-        Action::Failback(_) => await_failback(lab, action, &mut round[0].subject)?,
+        Action::Failback(_) => await_failback(cluster, action, &mut round[0].subject)?,
         Action::HostReboot(_) => {
-            round.iter_mut().for_each(|cell| read_history(lab, A, cell));
-            lab.stop_daemon(A)?;
-            lab.power_off(A);
+            round
+                .iter_mut()
+                .for_each(|cell| read_history(cluster, A, cell));
+            cluster.note("kvm-a: SIGTERM");
+            cluster.stop(A, TIMEOUT)?;
+            cluster.crash(A);
         }
-        Action::Failover => lab.power_off(A),
+        Action::Failover => cluster.crash(A),
         _ => {}
     }
     round
         .iter_mut()
-        .try_for_each(|it| it.subject.release(lab))?;
+        .try_for_each(|it| it.subject.release(cluster))?;
     let begun = now();
     for Cell { subject, verdict } in round {
         let expected = table::fate(action, subject.condition);
@@ -173,30 +186,36 @@ fn play(lab: &mut Lab, action: Action, round: &mut [Cell]) -> Result<()> {
         } else {
             Duration::ZERO
         };
-        holds_within(limit, || subject.fate(lab).is_ok_and(|it| it == expected));
+        holds_within(limit, || {
+            subject.fate(cluster).is_ok_and(|it| it == expected)
+        });
     }
     Ok(())
 }
 
-fn run_command(lab: &Lab, action: Action, line: &str, round: &mut [Cell]) -> Result<()> {
-    let (mut command, begun) = (lab.spawn(A, line)?, now());
+fn run_command(cluster: &Cluster, action: Action, line: &str, round: &mut [Cell]) -> Result<()> {
+    cluster.note(format!("kvm-a$ {line}"));
+    let command = cluster.twinadm(A, &Vec::from_iter(line.split(' ')));
+    let started = Background::start(command, cluster.dir(), true);
+    let (mut command, begun) = (started.map_err(failed("starting twinadm"))?, now());
     let limit = round.iter().fold(TIMEOUT, |sum, _| sum + TIME_PER_GUEST);
     while command.exit_code().is_none() && begun.elapsed() < limit {
         for Cell { subject, .. } in round.iter_mut() {
             let (name, resource) = (subject.guest.name.clone(), subject.resource.clone());
-            subject.attend(lab, || match action {
+            subject.attend(cluster, || match action {
                 Action::Failback(_) => false,
                 _ => {
                     !action.is_host_wide()
-                        || command.output().contains(&name)
-                        || is_leaving(lab, &resource)
+                        || command.output().is_ok_and(|text| text.contains(&name))
+                        || is_leaving(cluster, &resource)
                 }
             })?;
         }
         pause(ATTEND_INTERVAL);
     }
-    let (code, output, took) = (command.exit_code(), command.output(), begun.elapsed());
-    lab.note(format!("{output}exit code: {code:?}"));
+    let (code, took) = (command.exit_code(), begun.elapsed());
+    let output = command.output().map_err(failed("reading twinadm"))?;
+    cluster.note(format!("{output}exit code: {code:?}"));
     let is_alone = round.len() == 1;
     for Cell { subject, verdict } in round {
         let wanted = table::exit_code(action, subject.condition);
@@ -219,35 +238,35 @@ fn run_command(lab: &Lab, action: Action, line: &str, round: &mut [Cell]) -> Res
             let ends_process = action.shuts_down() || action.transfer() == Some(Transfer::Live);
             if ends_process
                 && !matches!(action, Action::Failback(_))
-                && subject.has_first_process(lab)
+                && subject.has_first_process(cluster)
             {
                 verdict
                     .faults
                     .push("the command has ended, but the guest's process has not".to_owned());
             }
-            actions::follow_disk(lab, action, subject)?;
+            actions::follow_disk(cluster, action, subject)?;
         }
     }
     Ok(())
 }
 
-fn is_leaving(lab: &Lab, resource: &str) -> bool {
-    let state = lab.resource(A, resource)["guest"]["state"].clone();
+fn is_leaving(cluster: &Cluster, resource: &str) -> bool {
+    let state = status(cluster, A, resource)["guest"]["state"].clone();
     state == "stopping" || state == "running-migrating"
 }
 
 /// No command waits for a failback. One that must not happen gets time to begin, and to end again.
-fn await_failback(lab: &Lab, action: Action, subject: &mut Subject) -> Result<()> {
+fn await_failback(cluster: &Cluster, action: Action, subject: &mut Subject) -> Result<()> {
     let (moves, resource) = (
         table::fate(action, subject.condition).host == B,
         subject.resource.clone(),
     );
     let begun = now();
     while begun.elapsed() < TIMEOUT {
-        let is_leaving = is_leaving(lab, &resource);
-        subject.attend(lab, || is_leaving)?;
+        let is_leaving = is_leaving(cluster, &resource);
+        subject.attend(cluster, || is_leaving)?;
         let stays = !moves && !is_leaving && !subject.is_held() && begun.elapsed() > SETTLE_TIME;
-        if stays || subject.host(lab) == Some(B) && !is_handing_over(lab, &resource) {
+        if stays || subject.host(cluster) == Some(B) && !is_handing_over(cluster, &resource) {
             break;
         }
         pause(ATTEND_INTERVAL);
@@ -256,25 +275,25 @@ fn await_failback(lab: &Lab, action: Action, subject: &mut Subject) -> Result<()
 }
 
 /// A guest that has arrived, but is not resumed yet, would lose the key that ends its shutdown.
-fn is_handing_over(lab: &Lab, resource: &str) -> bool {
-    let state = lab.resource(B, resource)["guest"]["state"].clone();
+fn is_handing_over(cluster: &Cluster, resource: &str) -> bool {
+    let state = status(cluster, B, resource)["guest"]["state"].clone();
     state == "incoming" || state == "waiting-for-disk" || state == "starting"
 }
 
-fn read_history(lab: &Lab, host: usize, Cell { subject, verdict }: &mut Cell) {
-    let history = lab.twinadm(host, &format!("history {} --last 100", subject.resource));
+fn read_history(cluster: &Cluster, host: usize, Cell { subject, verdict }: &mut Cell) {
+    let history = cluster.run_line(host, &format!("history {} --last 100", subject.resource));
     let history = verdict.note(history).unwrap_or_default();
     verdict.history += &history;
 }
 
-fn judge(lab: &Lab, action: Action, cell: &mut Cell) {
+fn judge(cluster: &Cluster, action: Action, cell: &mut Cell) {
     // The host that has killed a guest must know it.
-    if cell.subject.is_managed && lab.libvirt(A).is_ok() {
-        read_history(lab, A, cell);
+    if cell.subject.is_managed && cluster.libvirt(A).is_ok() {
+        read_history(cluster, A, cell);
     }
     let Cell { subject, verdict } = cell;
     let expected = table::fate(action, subject.condition);
-    let Some(fate) = verdict.note(subject.fate(lab)) else {
+    let Some(fate) = verdict.note(subject.fate(cluster)) else {
         return;
     };
     if fate != expected {
@@ -301,7 +320,7 @@ fn judge(lab: &Lab, action: Action, cell: &mut Cell) {
         }
     }
     if verdict.has_passed() {
-        verdict.note(actions::check_product(lab, action, subject, fate));
-        verdict.note(subject.check_alive(lab, fate));
+        verdict.note(actions::check_product(cluster, action, subject, fate));
+        verdict.note(subject.check_alive(cluster, fate));
     }
 }

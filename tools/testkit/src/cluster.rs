@@ -3,11 +3,15 @@
 
 mod config;
 mod control;
+mod filter;
 mod hosts;
+mod libvirts;
 mod marks;
+mod memory;
 mod power;
 mod remains;
 mod startup;
+mod transcript;
 mod waits;
 mod wiring;
 mod writers;
@@ -20,19 +24,23 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use nix::fcntl::OFlag;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
 use crate::clock::now;
 use crate::error::TestError;
 use crate::fault_disk::FaultDisk;
+use crate::libvirt::Libvirt;
 use crate::network::{self, Network};
 use crate::ports::Ports;
+use crate::process::signal;
 use crate::relay::Relay;
+use crate::scratch::Scratch;
 use crate::wait;
 pub use config::{Setup, Topology, resource_table};
 pub use control::{ask_socket, both_up_to_date};
@@ -50,7 +58,9 @@ pub const A: usize = 0;
 pub const B: usize = 1;
 /// The arbitrator.
 pub const ARBITRATOR: usize = 2;
-/// Their names.
+/// The data nodes.
+pub const HOSTS: [usize; 2] = [A, B];
+/// The names of all nodes.
 pub const NAMES: [&str; NODES] = ["kvm-a", "kvm-b", "arb"];
 /// The resource of the default [`Setup`].
 pub const RESOURCE: &str = "vm-demo";
@@ -87,6 +97,12 @@ pub struct Cluster {
     /// The nodes have their keys, or need none. Otherwise they get them before the first one starts.
     pub has_keys: bool,
     pub topology: Topology,
+    /// `None`: the host has none, or it is down.
+    pub libvirts: [Option<Libvirt>; 2],
+    begun: Instant,
+    transcript: Mutex<String>,
+    /// The filesystem of [`Self::in_memory`].
+    scratch: Option<Scratch>,
     timeout: Duration,
     disk_len: u64,
     name: &'static str,
@@ -144,6 +160,10 @@ impl Cluster {
             environment: Vec::new(),
             has_keys: setup.tls == "off",
             topology: setup.topology,
+            libvirts: [None, None],
+            begun: now(),
+            transcript: Mutex::default(),
+            scratch: None,
             timeout: setup.timeout,
             disk_len: setup.disk_len,
             name: setup.cluster_name,
@@ -291,7 +311,7 @@ impl Cluster {
     /// Sends a signal to the node, if it was started.
     pub fn signal(&self, node: usize, number: Signal) {
         if let Some(child) = &self.children[node] {
-            signal(child, number);
+            signal(child.id(), number);
         }
     }
 
@@ -309,7 +329,7 @@ impl Cluster {
     /// Kills the node by SIGKILL and waits for its end.
     pub fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.children[node].take() {
-            signal(&child, Signal::SIGKILL);
+            signal(child.id(), Signal::SIGKILL);
             // A killed process ends only once its disk has answered.
             self.set_disk(node, None);
             end(&mut child);
@@ -370,7 +390,7 @@ impl Cluster {
             now()
         });
         if now() - since >= STOPPED_AT_MARK {
-            signal(child, Signal::SIGCONT);
+            signal(child.id(), Signal::SIGCONT);
         }
     }
 
@@ -438,6 +458,11 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if self.scratch.is_some() {
+            // No worker may keep the filesystem, and kvm-b must not take over meanwhile.
+            self.pause(B, true);
+            HOSTS.into_iter().for_each(|host| self.crash(host));
+        }
         for node in 0..NODES {
             self.signal(node, Signal::SIGKILL);
         }
@@ -445,6 +470,7 @@ impl Drop for Cluster {
         // without nbdfuse the kernel answers.
         self.disks.iter_mut().flatten().for_each(FaultDisk::unplug);
         self.kill_all(&[A, B, ARBITRATOR]);
+        HOSTS.into_iter().for_each(|host| self.kill_libvirt(host));
         if self.keep {
             drop(self.release_disks());
         } else {
@@ -514,15 +540,6 @@ fn program(dir: &Path, program: &'static str) -> Result<PathBuf, TestError> {
         program,
         dir: dir.display().to_string(),
     })
-}
-
-/// Sends a signal to a child. Its process id cannot belong to another process yet, since only this one reaps
-/// it.
-fn signal(child: &Child, signal: Signal) {
-    if let Ok(id) = i32::try_from(child.id()) {
-        // This fails only if the child has ended.
-        kill(Pid::from_raw(id), signal).ok();
-    }
 }
 
 fn is_stopped(child: &Child) -> bool {

@@ -19,6 +19,8 @@ use nbd_frontend::proto::constants::{INIT_MAGIC, command, transmission_flag};
 use nbd_frontend::proto::reply::{ReplyStyle, ReplyTo};
 use nbd_frontend::proto::request::{HeaderFormat, RequestHeader};
 
+use crate::process;
+
 /// Bytes that most disks write as a whole: a power cut leaves them as they were or as they were written, and so it may
 /// tear a block.
 pub const SECTOR_LEN: usize = 512;
@@ -40,21 +42,9 @@ pub const BOOTED: [&str; 5] = [
 
 /// Why hosts cannot lose power on this machine; `None` if they can.
 pub fn obstacle() -> Option<String> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("needs root".to_owned());
-    }
     let fuse = File::options().read(true).write(true).open("/dev/fuse");
-    if let Err(error) = fuse {
-        return Some(format!("needs /dev/fuse: {error}"));
-    }
-    let is_missing = |program: &&str| {
-        let mut command = Command::new(program);
-        silent(command.arg("--version")).status().is_err()
-    };
-    let missing = ["nbdfuse", "mount", "umount", "unshare"]
-        .into_iter()
-        .find(is_missing);
-    missing.map(|program| format!("needs {program}"))
+    process::obstacle(&["nbdfuse", "mount", "umount", "unshare"])
+        .or_else(|| fuse.err().map(|error| format!("needs /dev/fuse: {error}")))
 }
 
 /// What a disk does wrong with some of its bytes.

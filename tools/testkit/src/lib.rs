@@ -5,13 +5,14 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | [`cluster`] | directory, configuration and processes of two data nodes and an arbitrator |
+//! | [`cluster`] | directory, configuration, processes, faults and transcript of two data nodes and an arbitrator |
 //! | [`network`], [`relay`] | namespaces in which the kernel drops packets; a proxy that cuts, delays and reorders |
 //! | [`fault_disk`] | a disk with a volatile cache, which can fail, stall or lose writes |
 //! | [`libvirt`], [`guest`] | a libvirt for each host; a guest that can be paused, asleep, crashed or deaf |
 //! | [`scratch`] | a directory in memory, with or without snapshots |
 //! | [`advice`] | the commands in a `next` or `action`, and their nodes |
 //! | [`report`] | figures, tables and plots of measurements |
+//! | [`process`] | other programs: to their end, or in the background |
 //! | [`nbd`] | a blocking NBD connection |
 //! | [`writer`], [`journal`], [`verdict`] | a client that journals its requests, and the check of disks or a served volume against the journal |
 //! | [`wait`], [`parallel`] | polling that ends at Ctrl-C; clusters side by side |
@@ -33,6 +34,7 @@ pub mod network;
 pub mod parallel;
 pub mod pattern;
 pub mod ports;
+pub mod process;
 pub mod relay;
 pub mod report;
 pub mod scratch;

@@ -1,6 +1,8 @@
 //! A separate libvirt for one node (root only). It is started in its own mount namespace, so that it shares nothing
 //! with the other node's or with the machine's own.
 
+mod twice;
+
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -10,13 +12,15 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::sys::signal::Signal;
 
 use crate::cluster::{Cluster, NAMES, command_behind};
 use crate::error::TestError;
+use crate::process::{self, Ran, run};
 use crate::wait;
+pub use twice::{Watcher, runs_twice};
 
+const SOCKET: &str = "libvirt-sock";
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Binds private directories over the five that are compiled into Debian's libvirt, and two of swtpm. The user that its
@@ -51,17 +55,7 @@ exec libvirtd -f "$0/libvirtd.conf" -p "$0/libvirtd.pid"
 
 /// Why guests cannot run under libvirt on this machine; `None` if they can.
 pub fn obstacle() -> Option<String> {
-    if !nix::unistd::geteuid().is_root() {
-        return Some("needs root".to_owned());
-    }
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let is_missing =
-        |program: &&str| !std::env::split_paths(&path).any(|dir| dir.join(program).is_file());
-    let programs = ["libvirtd", "virsh", "qemu-system-x86_64", "unshare", "perl"];
-    programs
-        .into_iter()
-        .find(is_missing)
-        .map(|program| format!("needs {program}"))
+    process::obstacle(&["libvirtd", "virsh", "qemu-system-x86_64", "unshare", "perl"])
 }
 
 /// One host's libvirt. Its guests outlive it: see [`Self::kill_guests`].
@@ -74,6 +68,13 @@ impl Libvirt {
     /// Gives a data node whose daemon does not run yet a libvirt in `libvirt-NODE`, with the hook that the package
     /// installs, and names it in every node's configuration.
     pub fn install(cluster: &mut Cluster, node: usize) -> Result<Self, TestError> {
+        let libvirt = Self::of_node(cluster, node)?;
+        libvirt.register(cluster, node)?;
+        Ok(libvirt)
+    }
+
+    /// Tells the daemons that this is the libvirt of `node`. It must be in [`Cluster::libvirt_dir`].
+    pub fn register(&self, cluster: &mut Cluster, node: usize) -> Result<(), TestError> {
         let root = (
             "TWINBLK_TEST_LIBVIRT_ROOT",
             cluster.dir.join("libvirt-").display().to_string(),
@@ -81,9 +82,8 @@ impl Libvirt {
         if !cluster.environment.contains(&root) {
             cluster.environment.push(root);
         }
-        let libvirt = Self::of_node(cluster, node)?;
         let table = format!("[node.{}]\n", NAMES[node]);
-        let with = format!("{table}libvirt = \"{}\"\n", libvirt.uri());
+        let with = format!("{table}libvirt = \"{}\"\n", self.uri());
         for file in (0..NAMES.len()).map(|it| cluster.config_dir(it).join("twinblk.toml")) {
             let text = fs::read_to_string(&file);
             text.and_then(|text| {
@@ -91,12 +91,12 @@ impl Libvirt {
             })
             .map_err(|error| TestError::io("naming libvirt in the configuration", error))?;
         }
-        Ok(libvirt)
+        Ok(())
     }
 
     /// Starts the libvirt of a data node, with the hook that the package installs.
     pub fn of_node(cluster: &Cluster, node: usize) -> Result<Self, TestError> {
-        let dir = cluster.dir.join(format!("libvirt-{node}"));
+        let dir = cluster.libvirt_dir(node);
         let hook = dir.join("etc/libvirt/hooks/qemu.d/twinblk");
         let install = || {
             let mut daemon = Command::new(cluster.program(node));
@@ -192,11 +192,11 @@ impl Libvirt {
     }
 
     pub fn uri(&self) -> String {
-        format!("qemu+unix:///system?socket={}", self.socket().display())
+        uri_in(&self.dir)
     }
 
     pub fn socket(&self) -> PathBuf {
-        self.dir.join("libvirt-sock")
+        self.dir.join(SOCKET)
     }
 
     /// A command that sees this libvirt's directories in their usual places.
@@ -210,10 +210,33 @@ impl Libvirt {
 
     /// The command that runs `virsh` for this libvirt, in English.
     pub fn virsh_command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new("virsh");
-        command.args(["--quiet", "--connect", &self.uri()]);
-        command.args(words).env("LC_ALL", "C").stdin(Stdio::null());
-        command
+        virsh_in(&self.dir, words)
+    }
+
+    /// Runs `virsh`, for a test that looks at its exit code.
+    pub fn virsh(&self, words: &[&str]) -> Ran {
+        run(&mut self.virsh_command(words))
+    }
+
+    /// Defines a guest with one disk; `disk` is an XML element of the domain. A guest that exists already is changed
+    /// for its next start. It lacks libvirt's default devices, since the BIOS spins while it probes USB. Panics if
+    /// libvirt refuses it.
+    pub fn define(&self, domain: &str, disk: &str) {
+        let known = self.virsh(&["domuuid", domain]);
+        let uuid = match known.code {
+            Some(0) => format!("<uuid>{}</uuid>", known.stdout.trim()),
+            _ => String::new(),
+        };
+        let file = self.dir().join(format!("{domain}.xml"));
+        let text = format!(
+            "<domain type='qemu'><name>{domain}</name>{uuid}<memory unit='MiB'>64</memory>\
+             <vcpu>1</vcpu><iothreads>1</iothreads><os><type arch='x86_64' machine='q35'>hvm\
+             </type></os><features><acpi/></features><devices>{disk}\
+             <controller type='usb' model='none'/><memballoon model='none'/></devices></domain>\n"
+        );
+        fs::write(&file, text).expect("the definition is written");
+        let path = file.display().to_string();
+        self.virsh(&["define", "--validate", &path]).ok();
     }
 
     /// Runs `virsh`, and returns what it printed.
@@ -233,13 +256,7 @@ impl Libvirt {
 
     /// The process of a domain, unless it has ended or is only a zombie. This works while libvirt hangs.
     pub fn process(&self, domain: &str) -> Option<i32> {
-        let id =
-            fs::read_to_string(self.dir.join(format!("run/libvirt/qemu/{domain}.pid"))).ok()?;
-        let id: i32 = id.trim().parse().ok()?;
-        // The file may be stale, and its number that of another process.
-        let line = fs::read(format!("/proc/{id}/cmdline")).ok()?;
-        let name = format!("guest={domain},");
-        String::from_utf8_lossy(&line).contains(&name).then_some(id)
+        process_in(&self.dir, domain)
     }
 
     /// Sends SIGKILL to the processes of all domains.
@@ -248,14 +265,13 @@ impl Libvirt {
         for file in files.into_iter().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();
             if let Some(id) = name.strip_suffix(".pid").and_then(|it| self.process(it)) {
-                kill(Pid::from_raw(id), Signal::SIGKILL).ok();
+                process::signal(id.cast_unsigned(), Signal::SIGKILL);
             }
         }
     }
 
     pub fn signal(&self, signal: Signal) {
-        // This fails only if it has ended.
-        kill(Pid::from_raw(self.daemon.id().cast_signed()), signal).ok();
+        process::signal(self.daemon.id(), signal);
     }
 }
 
@@ -264,4 +280,24 @@ impl Drop for Libvirt {
         self.daemon.kill().ok();
         self.daemon.wait().ok();
     }
+}
+
+fn uri_in(dir: &Path) -> String {
+    format!("qemu+unix:///system?socket={}", dir.join(SOCKET).display())
+}
+
+fn virsh_in(dir: &Path, words: &[&str]) -> Command {
+    let mut command = Command::new("virsh");
+    command.args(["--quiet", "--connect", &uri_in(dir)]);
+    command.args(words).env("LC_ALL", "C").stdin(Stdio::null());
+    command
+}
+
+fn process_in(dir: &Path, domain: &str) -> Option<i32> {
+    let id = fs::read_to_string(dir.join(format!("run/libvirt/qemu/{domain}.pid"))).ok()?;
+    let id: i32 = id.trim().parse().ok()?;
+    // The file may be stale, and its number that of another process.
+    let line = fs::read(format!("/proc/{id}/cmdline")).ok()?;
+    let name = format!("guest={domain},");
+    String::from_utf8_lossy(&line).contains(&name).then_some(id)
 }

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `model` | pure: the verbs, their effect, and the comparison with an observation |
 //! | `schedule` | pure: what each round does |
-//! | `lab` | one real cluster: runs verbs, breaks hosts, observes |
+//! | `lab` | on a real cluster: runs verbs, breaks hosts, observes |
 //! | `race` | overlaps verbs and a fault |
 //! | `session` | the rounds of one cluster, and their checks |
 //! | `tally` | what a run has covered |
@@ -28,8 +28,6 @@ mod tally;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -128,36 +126,28 @@ pub fn run(options: &Options) -> bool {
     let (seed, begun) = (options.seed.unwrap_or_else(fresh_seed), now());
     println!("seed {seed}");
     let end = options.from.saturating_add(options.rounds);
-    let (next, stop) = (&AtomicUsize::new(options.from), &AtomicBool::new(false));
+    let stop = &AtomicBool::new(false);
     // Clusters run side by side and end together, so an estimate from those that have ended would be far too long.
     let played = &AtomicUsize::new(0);
     let (mut total, mut failures) = (Tally::default(), 0);
-    let (sender, results) = mpsc::channel();
-    thread::scope(|scope| {
-        for sender in vec![sender; options.jobs.min(options.rounds)] {
-            scope.spawn(move || {
-                loop {
-                    let first = next.fetch_add(options.per_cluster, Ordering::Relaxed);
-                    if first >= end || stop.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    let rounds = first..end.min(first + options.per_cluster);
-                    let mut tally = Tally::default();
-                    let failure = run_cluster(options, seed, rounds, stop, played, &mut tally);
-                    stop.fetch_or(failure.is_some() && !options.keep_going, Ordering::Relaxed);
-                    drop(sender.send((tally, failure)));
-                }
-            });
+    let firsts = (options.from..end).step_by(options.per_cluster);
+    let firsts = firsts.take_while(|_| !stop.load(Ordering::Relaxed));
+    let play = |first: usize| {
+        let rounds = first..end.min(first + options.per_cluster);
+        let mut tally = Tally::default();
+        let failure = run_cluster(options, seed, rounds, stop, played, &mut tally);
+        stop.fetch_or(failure.is_some() && !options.keep_going, Ordering::Relaxed);
+        (tally, failure)
+    };
+    let jobs = options.jobs.min(options.rounds);
+    testkit::parallel::for_each(jobs, firsts, play, |(tally, failure)| {
+        total.add(tally);
+        if let Some(report) = failure {
+            failures += 1;
+            println!("{report}");
         }
-        for (tally, failure) in results {
-            total.add(tally);
-            if let Some(report) = failure {
-                failures += 1;
-                println!("{report}");
-            }
-            let done = played.load(Ordering::Relaxed);
-            println!("{}", progress(done, options.rounds, begun.elapsed()));
-        }
+        let done = played.load(Ordering::Relaxed);
+        println!("{}", progress(done, options.rounds, begun.elapsed()));
     });
     let mut gaps = total.gaps();
     gaps.retain(|_| options.deck().is_full());
@@ -198,7 +188,7 @@ fn run_cluster(
     });
     let result = result.and_then(|()| session.finish());
     if options.verbose {
-        print!("{}", lab.transcript());
+        print!("{}", lab.cluster.transcript());
     }
     let error = result.err()?;
     let count = last + 1 - first;
@@ -210,10 +200,7 @@ fn run_cluster(
     );
     if let Some(dir) = &options.reports {
         let dir = dir.join(format!("{seed}-{last}"));
-        report += &match lab.save(&dir) {
-            Ok(()) => format!("\n  logs: {}", dir.display()),
-            Err(error) => format!("\n  no logs: {error}"),
-        };
+        report += &format!("\n  {}", lab.cluster.save(&dir));
     }
     Some(report)
 }

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use testkit::clock::pause;
-use testkit::cluster::NAMES;
+use testkit::cluster::{HOSTS, NAMES};
+use testkit::wait::holds_within;
 
 use crate::error::Result;
-use crate::lab::{HOSTS, Lab, Running, TIMEOUT, holds_within, peer};
+use crate::lab::{Lab, Running, TIMEOUT, peer};
 use crate::model::{Action, Outcome, Upset, World, check_served, successors};
 use crate::schedule::{Disturbance, Fault, Moment};
 
@@ -90,7 +91,7 @@ impl Race<'_> {
         let modified = || fs::metadata(&disk).and_then(|it| it.modified()).ok();
         let (before, usual) = (modified(), self.lab.usual_duration(action.kind()));
         let mut running = self.lab.begin(action)?;
-        self.lab.note(format!(
+        self.lab.cluster.note(format!(
             "{:?} begins on {}",
             action.kind(),
             NAMES[action.host]
@@ -128,7 +129,9 @@ impl Race<'_> {
 
     /// Returns the fault that has happened: a host with the only current replica is not replaced.
     fn strike(&mut self, fault: Fault, host: usize) -> Result<Fault> {
-        self.lab.note(format!("{fault:?} ({})", NAMES[host]));
+        self.lab
+            .cluster
+            .note(format!("{fault:?} ({})", NAMES[host]));
         match fault {
             Fault::KillCommand => self.running[0].signal(Signal::SIGKILL),
             Fault::InterruptCommand => self.running[0].signal(Signal::SIGINT),
@@ -136,12 +139,12 @@ impl Race<'_> {
             Fault::KillDaemon => {
                 self.lab.upsets.note(host, Upset::Restart);
                 self.lab.cluster.kill(host);
-                self.lab.boot(host)?;
+                self.lab.cluster.boot(host)?;
             }
             Fault::RestartDaemon => {
                 self.lab.upsets.note(host, Upset::Restart);
                 self.lab.cluster.stop(host, TIMEOUT)?;
-                self.lab.boot(host)?;
+                self.lab.cluster.boot(host)?;
             }
             Fault::StallDaemon => {
                 self.lab.upsets.note(host, Upset::Failure);
@@ -152,8 +155,8 @@ impl Race<'_> {
             }
             Fault::CrashBoth => {
                 HOSTS.into_iter().for_each(|it| self.crash(it));
-                self.lab.boot(host)?;
-                self.lab.boot(peer(host))?;
+                self.lab.cluster.boot(host)?;
+                self.lab.cluster.boot(peer(host))?;
             }
             Fault::CrashHost | Fault::LoseRootDisk | Fault::ReplaceHost => {
                 self.crash(host);
@@ -166,7 +169,7 @@ impl Race<'_> {
                     || !is_idle
                     || !self.lab.status().serves_alone(peer(host))
                 {
-                    self.lab.boot(host)?;
+                    self.lab.cluster.boot(host)?;
                     return Ok(Fault::CrashHost);
                 }
                 self.lab.replace(host, fault == Fault::LoseRootDisk)?;

@@ -113,11 +113,12 @@ impl Lab {
             .filter(|_| !dice.one_in(4))
         {
             Some(block) => {
-                self.note(format!("block {block} of {} rots", path.display()));
+                self.cluster
+                    .note(format!("block {block} of {} rots", path.display()));
                 file.write_all_at(b"rot", (block * BLOCK_LEN + 100) as u64)?;
             }
             None => {
-                self.note(format!("{} is cut off", path.display()));
+                self.cluster.note(format!("{} is cut off", path.display()));
                 file.set_len(dice.below(bytes.len().max(1)) as u64)?;
             }
         }

@@ -1,21 +1,19 @@
 //! Turns actions into processes and NBD requests, and records them in the transcript.
 
-use std::fs::File;
-use std::io::{self, Read, Seek};
-use std::os::unix::fs::OpenOptionsExt;
-use std::process::{Child, Command, Stdio};
+use std::io;
+use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use testkit::clock::{now, pause};
-use testkit::cluster::NAMES;
+use testkit::cluster::{HOSTS, NAMES};
 use testkit::nbd::{Nbd, NbdError};
+use testkit::process::{Background, kill_tree, signal};
+use testkit::wait::holds_within;
 
-use super::hosts::{kill_tree, signal};
-use super::{HOSTS, Lab, TIMEOUT, holds_within};
+use super::{Lab, TIMEOUT};
 use crate::error::{Error, Result};
 use crate::model::{Action, BLOCK_LEN, Kind, Stamp, Verb, block_bytes};
 
@@ -31,23 +29,22 @@ pub(crate) struct Running {
 }
 
 enum Work {
-    Command { child: Child, output: File },
+    Command(Background),
     Client(Option<JoinHandle<std::result::Result<(), NbdError>>>),
 }
 
 impl Running {
     pub(crate) fn has_ended(&mut self) -> bool {
         match &mut self.work {
-            Work::Command { child, .. } => !matches!(child.try_wait(), Ok(None)),
+            Work::Command(command) => command.exit_code().is_some(),
             Work::Client(thread) => thread.as_ref().is_none_or(JoinHandle::is_finished),
         }
     }
 
-    /// `None` once the process is reaped, since its id may then be another's.
     fn process_id(&mut self) -> Option<u32> {
-        match (self.has_ended(), &self.work) {
-            (false, Work::Command { child, .. }) => Some(child.id()),
-            _ => None,
+        match &mut self.work {
+            Work::Command(command) => command.id(),
+            Work::Client(_) => None,
         }
     }
 
@@ -68,26 +65,12 @@ impl Running {
             return Err(Error::Hangs(self.line.clone()));
         }
         Ok(match &mut self.work {
-            Work::Command { child, output } => {
-                let mut text = String::new();
-                output.rewind()?;
-                output.read_to_string(&mut text)?;
-                (child.wait()?.success(), text)
-            }
+            Work::Command(command) => (command.exit_code() == Some(0), command.output()?),
             Work::Client(thread) => match thread.take().map(JoinHandle::join) {
                 Some(Ok(Ok(()))) => (true, String::new()),
                 other => (false, format!("{other:?}")),
             },
         })
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.crash();
-        if let Work::Command { child, .. } = &mut self.work {
-            drop(child.wait());
-        }
     }
 }
 
@@ -97,30 +80,14 @@ impl Lab {
         &self,
         host: usize,
         line: &str,
-        mut command: Command,
+        command: Command,
         with_errors: bool,
     ) -> io::Result<Running> {
-        let mut options = File::options();
-        options
-            .read(true)
-            .append(true)
-            .custom_flags(OFlag::O_TMPFILE.bits());
-        let output = options.open(&self.cluster.dir)?;
-        let errors = if with_errors {
-            output.try_clone()?.into()
-        } else {
-            Stdio::null()
-        };
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(errors)
-            .spawn()?;
         Ok(Running {
             host,
             begun: now(),
             line: line.to_owned(),
-            work: Work::Command { child, output },
+            work: Work::Command(Background::start(command, &self.cluster.dir, with_errors)?),
         })
     }
 
@@ -152,7 +119,8 @@ impl Lab {
                 .split_inclusive('\n')
                 .filter(|it| !it.starts_with('[')),
         );
-        self.note(format!("{node}$ {line} -> {result}\n{without_progress}"));
+        self.cluster
+            .note(format!("{node}$ {line} -> {result}\n{without_progress}"));
         match output.contains("panicked at") {
             true => Err(Error::Unreadable(format!("the panic of `{line}`"))),
             false => Ok((succeeded, output)),
@@ -243,8 +211,8 @@ impl Lab {
             Verb::Apply { force, .. } => format!("apply {resource}{}", flag(force, " --force")),
             Verb::Move { to } => format!("move {resource} {}", NAMES[*to]),
             Verb::Create { blocks } => {
-                let [a, b] =
-                    HOSTS.map(|it| format!("--pool {}:{}", NAMES[it], self.pool(it).display()));
+                let [a, b] = HOSTS
+                    .map(|it| format!("--pool {}:{}", NAMES[it], self.cluster.pool(it).display()));
                 format!("create {resource} {} {a} {b}", size(blocks))
             }
             Verb::Remove => {

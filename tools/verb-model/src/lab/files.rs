@@ -5,9 +5,9 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use serde_json::Value;
-use testkit::cluster::{A, NAMES, resource_table};
+use testkit::cluster::{A, HOSTS, NAMES, resource_table};
 
-use super::{HOSTS, Lab, entries, file_name, items};
+use super::{Lab, entries, file_name, items};
 use crate::error::{Error, Result};
 use crate::model::{BLOCK_LEN, SeenFile, Settings, World};
 
@@ -32,15 +32,9 @@ fn parse(text: &str, name: &str) -> Option<SeenFile> {
 }
 
 impl Lab {
-    pub(crate) fn file(&self, host: usize, name: &str) -> PathBuf {
-        self.cluster
-            .config_dir(host)
-            .join(format!("resources.d/{name}.toml"))
-    }
-
     /// Where `create` and `volume add` put a disk.
     pub(crate) fn disk(&self, host: usize, name: &str, volume: u64) -> PathBuf {
-        self.pool(host).join(match volume {
+        self.cluster.pool(host).join(match volume {
             0 => format!("{name}.img"),
             _ => format!("{name}.{volume}.img"),
         })
@@ -56,7 +50,7 @@ impl Lab {
     }
 
     pub(super) fn read_file(&self, host: usize, name: &str) -> Result<SeenFile> {
-        let text = fs::read_to_string(self.file(host, name))?;
+        let text = fs::read_to_string(self.cluster.definition(host, name))?;
         parse(&text, name)
             .ok_or_else(|| Error::Unreadable(format!("this file of {}:\n{text}", NAMES[host])))
     }
@@ -78,15 +72,15 @@ impl Lab {
     pub(crate) fn write_file(&self, host: usize, name: &str, text: &str) -> Result<()> {
         let draft = self.cluster.dir.join("draft");
         fs::write(&draft, text)?;
-        Ok(fs::rename(draft, self.file(host, name))?)
+        Ok(fs::rename(draft, self.cluster.definition(host, name))?)
     }
 
     pub(super) fn set_priority(&self, host: usize, name: &str, priority: u64) -> Result<()> {
         // A concurrent `remove` may have won.
-        let Ok(text) = fs::read_to_string(self.file(host, name)) else {
+        let Ok(text) = fs::read_to_string(self.cluster.definition(host, name)) else {
             return Ok(());
         };
-        self.note(format!(
+        self.cluster.note(format!(
             "{}: {name}.toml gets priority = {priority}",
             NAMES[host]
         ));
@@ -109,11 +103,11 @@ impl Lab {
             if file.layout.is_some() {
                 return Ok(false);
             }
-            let text = fs::read_to_string(self.file(host, name))?;
+            let text = fs::read_to_string(self.cluster.definition(host, name))?;
             if let Some((before, last)) = text.rsplit_once("[[")
                 && file.blocks.keys().max() == Some(&number)
             {
-                self.note(format!(
+                self.cluster.note(format!(
                     "{}: {name}.toml loses volume {number}",
                     NAMES[host]
                 ));
@@ -162,7 +156,8 @@ impl Lab {
 
     /// Changes a block of volume 0 behind the daemon's back.
     pub(crate) fn damage_block(&self, host: usize, name: &str, block: usize) -> Result<()> {
-        self.note(format!("block {block} of {name}/0 rots on {}", NAMES[host]));
+        self.cluster
+            .note(format!("block {block} of {name}/0 rots on {}", NAMES[host]));
         let disk = File::options().write(true).open(self.disk(host, name, 0))?;
         disk.write_all_at(b"rot", (block * BLOCK_LEN + 100) as u64)?;
         Ok(disk.sync_all()?)
@@ -171,7 +166,7 @@ impl Lab {
     /// Deletes the disks that `remove` and `volume del` leave to the administrator.
     pub(crate) fn delete_unused_disks(&self, world: &World) -> Result<()> {
         for host in HOSTS {
-            for path in entries(&self.pool(host))? {
+            for path in entries(&self.cluster.pool(host))? {
                 let file = file_name(&path);
                 let parts = Vec::from_iter(file.split('.'));
                 let is_unused =
@@ -195,7 +190,7 @@ impl Lab {
     /// Deletes the images of a resource that no host knows.
     pub(crate) fn delete_disks_of(&self, name: &str) -> Result<()> {
         for host in HOSTS {
-            for path in entries(&self.pool(host))? {
+            for path in entries(&self.cluster.pool(host))? {
                 if file_name(&path).starts_with(&format!("{name}.img")) {
                     fs::remove_file(path)?;
                 }

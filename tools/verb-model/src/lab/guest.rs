@@ -1,19 +1,20 @@
 //! The real guest: defines it, puts it into a condition, and observes it.
 
 use std::fs;
-use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use testkit::clock::pause;
-use testkit::cluster::{A, Cluster, NAMES};
+use testkit::cluster::{A, Cluster, HOSTS, NAMES};
 use testkit::guest::{Condition, Guest, Key, Manner};
+use testkit::libvirt::{Libvirt, Watcher};
+use testkit::wait::holds_within;
 
-use super::libvirts::{DOMAIN, Libvirts};
-use super::{HOSTS, Lab, Status, holds_within};
+use super::{Lab, Status};
 use crate::error::{Error, Result};
 use crate::model::{Activity, Counters, SeenGuest};
 
+pub(crate) const DOMAIN: &str = "web";
 /// A deaf guest takes all of this time. Any other one must manage with it, also on a busy machine.
 const ON_DEMOTE: &str = "shutdown:20s,destroy";
 
@@ -34,7 +35,7 @@ const PASSING: [&str; 9] = [
 ];
 
 pub(crate) struct RealGuest {
-    pub(super) libvirts: Arc<Libvirts>,
+    watcher: Watcher,
     guest: Guest,
     /// The process that has answered a key since the guest was last put into a condition.
     answered: Option<i32>,
@@ -44,46 +45,41 @@ pub(crate) struct RealGuest {
 
 impl RealGuest {
     pub(super) fn new(cluster: &mut Cluster) -> Result<Self> {
+        cluster.install_libvirts()?;
         Ok(Self {
-            libvirts: Libvirts::install(cluster)?,
+            watcher: Watcher::start(cluster, DOMAIN),
             guest: Guest::new(DOMAIN, &cluster.disk(A), &cluster.dir)?,
             answered: None,
             remedy: None,
         })
     }
 
-    /// The hosts on which it has a process.
-    pub(crate) fn hosts(&self) -> Vec<usize> {
-        Vec::from_iter(
-            HOSTS
-                .into_iter()
-                .filter(|&it| self.libvirts.process(it).is_some()),
-        )
-    }
-
     /// Fails if it has ever run on both hosts.
     pub(crate) fn check(&self) -> Result<()> {
-        self.libvirts.check()
+        match self.watcher.has_run_twice() {
+            true => Err(Error::RunsTwice),
+            false => Ok(()),
+        }
     }
 
-    /// Puts it into `condition` on `host`, where it runs. An I/O error or a slow exit lasts for `duration`.
+    /// Puts it into `condition` under `libvirt`, where it runs. An I/O error or a slow exit lasts for `duration`.
     pub(crate) fn enter(
         &mut self,
-        host: usize,
+        libvirt: &Libvirt,
         condition: Condition,
         duration: Duration,
     ) -> Result<()> {
-        let (libvirt, guest) = (self.libvirts.get(host)?, self.guest.clone());
+        let guest = self.guest.clone();
         drop(self.remedy.take().map(JoinHandle::join));
         self.answered = None;
         if condition == Condition::ShuttingDown {
             // This one finishes by itself, on whichever host it is by then.
-            guest.tell(&libvirt, Key::Manner(Manner::Slow))?;
+            guest.tell(libvirt, Key::Manner(Manner::Slow))?;
             libvirt.run(&["shutdown", DOMAIN])?;
             guest.wait_record("begins to shut down", |it| it.is_shutting_down)?;
             return Ok(());
         }
-        let entered = guest.enter(&libvirt, condition);
+        let entered = guest.enter(libvirt, condition);
         let (hold, result) = entered.map_or_else(|error| (None, Err(error)), |it| (it, Ok(())));
         if matches!(
             condition,
@@ -97,10 +93,9 @@ impl RealGuest {
         Ok(result?)
     }
 
-    /// What it does on `host`. To count as running, it has to write to its disk when it is told to.
-    fn activity(&mut self, host: usize) -> Result<Activity> {
-        let libvirt = self.libvirts.get(host)?;
-        let (process, state) = (libvirt.process(DOMAIN), self.guest.state(&libvirt)?);
+    /// What it does under `libvirt`. To count as running, it has to write to its disk when it is told to.
+    fn activity(&mut self, libvirt: &Libvirt) -> Result<Activity> {
+        let (process, state) = (libvirt.process(DOMAIN), self.guest.state(libvirt)?);
         let unsettled = |what: &str| Err(Error::Unhealthy(format!("the guest {what}")));
         match state.split_once(' ').unwrap_or_default() {
             ("running", _) => {}
@@ -111,7 +106,7 @@ impl RealGuest {
         }
         if self.answered != process {
             let before = self.guest.record()?.keys;
-            self.guest.press(&libvirt, Key::Write)?;
+            self.guest.press(libvirt, Key::Write)?;
             if !holds_within(KEY_TIMEOUT, || {
                 self.guest.record().is_ok_and(|it| it.keys != before)
             }) {
@@ -129,15 +124,12 @@ impl RealGuest {
 impl Lab {
     /// Makes it the managed guest of a resource that has its boot sector, and starts it.
     pub(crate) fn protect_guest(&self, name: &str) -> Result<()> {
-        let Some(RealGuest {
-            libvirts, guest, ..
-        }) = &self.guest
-        else {
+        let Some(RealGuest { guest, .. }) = &self.guest else {
             return Ok(());
         };
         for host in HOSTS {
-            let libvirt = libvirts.get(host)?;
-            guest.define(&libvirt, &self.cluster.run(host, &["guest", "xml", name])?)?;
+            let libvirt = self.cluster.libvirt(host)?;
+            guest.define(libvirt, &self.cluster.run(host, &["guest", "xml", name])?)?;
             let definition = libvirt.run(&["dumpxml", "--migratable", DOMAIN])?;
             fs::write(
                 self.cluster.dir.join(format!("{}.xml", NAMES[host])),
@@ -180,9 +172,9 @@ impl Lab {
             .filter(|_| is_settled)
             .ok_or_else(unsettled)?;
         real.guest.disk = disk;
-        let (host, activity) = match real.hosts()[..] {
+        let (host, activity) = match self.cluster.guest_hosts(DOMAIN)[..] {
             [] => (None, Activity::Off),
-            [host] => (Some(host), real.activity(host)?),
+            [host] => (Some(host), real.activity(self.cluster.libvirt(host)?)?),
             _ => return Err(Error::Unhealthy("the guest has two processes".to_owned())),
         };
         if (activity == Activity::Running) != (state == "running") {

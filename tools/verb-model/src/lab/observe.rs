@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use nix::fcntl::OFlag;
 use serde_json::Value;
-use testkit::cluster::{A, B, NAMES};
+use testkit::cluster::{A, B, HOSTS, NAMES};
 use testkit::nbd::Nbd;
 
-use super::{HOSTS, Lab, Status, entries, file_name, items};
+use super::{Lab, Status, entries, file_name, items};
 use crate::error::{Error, Result};
 use crate::model::{BLOCK_LEN, Image, Images, Observation, SeenResource};
 

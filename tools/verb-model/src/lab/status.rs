@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use testkit::advice::steps;
-use testkit::cluster::NAMES;
+use testkit::cluster::{HOSTS, NAMES};
 
-use super::{HOSTS, Lab, items};
+use super::{Lab, items};
 use crate::error::{Error, Result};
 use crate::model::{Holds, SeenPlacement};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, HOSTS};
 
-use super::{HOSTS, peer};
+use super::peer;
 use crate::model::Upset;
 
 /// What a daemon logs if its own lease has expired, and if that of its peer has.

@@ -3,12 +3,13 @@
 //! The verb may fail. If it succeeds, it must outlast the loss of the other host: a guest that was started, for example,
 //! runs after the failover. What a host could not store is a problem on both, until there is space again.
 
-use testkit::cluster::A;
+use testkit::cluster::{A, HOSTS};
+use testkit::wait::holds_within;
 
 use super::guest;
 use super::judge::{DIFFERENCE_TIMEOUT, Judge};
 use crate::error::Result;
-use crate::lab::{HOSTS, holds_within, peer};
+use crate::lab::peer;
 use crate::model::{Action, Difference, Kind};
 use crate::schedule::Dice;
 
@@ -31,7 +32,7 @@ pub(super) fn play(judge: &mut Judge<'_>, dice: &mut Dice, action: &Action) -> R
         }
         judge.lab.crash(primary);
         judge.settle_placement(peer(primary))?;
-        judge.lab.boot(primary)?;
+        judge.lab.cluster.boot(primary)?;
     }
     judge.lab.free_state_dir(full)?;
     judge.settle()?;

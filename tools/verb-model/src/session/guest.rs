@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use testkit::cluster::A;
 use testkit::guest::Condition;
+use testkit::wait::holds_within;
 
 use super::judge::Judge;
 use crate::error::Result;
-use crate::lab::{TIMEOUT, holds_within};
+use crate::lab::TIMEOUT;
 use crate::model::{Action, Activity, GUEST, Guest, Upset, Verb};
 use crate::schedule::Dice;
 
@@ -71,6 +72,7 @@ pub(super) fn draw_condition(judge: &mut Judge<'_>, dice: &mut Dice) -> Result<O
     };
     judge
         .lab
+        .cluster
         .note(format!("the guest is to be {}", condition.name()));
     let is_stopped = condition == Condition::Off && dice.one_in(2);
     match guest.activity {
@@ -104,7 +106,7 @@ pub(super) fn enter(judge: &mut Judge<'_>, condition: Condition, dice: &mut Dice
         .lab
         .guest
         .as_mut()
-        .map(|it| it.enter(host, condition, duration));
+        .map(|it| it.enter(judge.lab.cluster.libvirt(host)?, condition, duration));
     if let Some(Err(error)) = entered {
         // A busy machine may have cost it its lease meanwhile.
         return match judge.lab.upsets.all(&judge.lab.cluster).is_empty() {

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use testkit::advice::steps;
 use testkit::clock::{now, pause};
+use testkit::wait::holds_within;
 
 use super::tracker::{Tracker, any};
 use crate::error::{Error, Result};
-use crate::lab::{Lab, RealGuest, Status, TIMEOUT, holds_within};
+use crate::lab::{Lab, RealGuest, Status, TIMEOUT};
 use crate::model::{Action, Holds, Images, Kind, Outcome, Verb, World, check_served, successors};
 use crate::tally::{Event, Tally};
 
@@ -153,7 +154,7 @@ impl<'a> Judge<'a> {
             if !status.is_connected() {
                 quiet_since = now();
             } else if quiet_since.elapsed() > GRACE * (1 << interventions) {
-                self.lab.note(format!("not yet: {error}"));
+                self.lab.cluster.note(format!("not yet: {error}"));
                 self.intervene(&status, interventions)?;
                 (quiet_since, interventions) = (now(), interventions + 1);
             }
@@ -164,7 +165,7 @@ impl<'a> Judge<'a> {
     /// Crashes these hosts, and boots them.
     pub(super) fn reboot(&mut self, hosts: &[usize]) -> Result<()> {
         hosts.iter().for_each(|&it| self.lab.crash(it));
-        hosts.iter().try_for_each(|&it| self.lab.boot(it))?;
+        hosts.iter().try_for_each(|&it| self.lab.cluster.boot(it))?;
         self.settle()
     }
 

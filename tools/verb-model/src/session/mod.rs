@@ -9,10 +9,11 @@ mod unstartable;
 use std::fs;
 use std::time::Duration;
 
-use testkit::cluster::{A, NAMES};
+use testkit::cluster::{A, HOSTS, NAMES};
+use testkit::wait::holds_within;
 
 use crate::error::{Error, Result};
-use crate::lab::{HOSTS, Lab, holds_within, peer};
+use crate::lab::{Lab, peer};
 use crate::model::{Action, Difference, Kind, Outcome, Resource, Verb};
 use crate::race::race;
 use crate::schedule::{Deck, Dice, Disturbance, Fault, Round};
@@ -316,7 +317,7 @@ impl<'a> Session<'a> {
         if has_taken_over && served.get(&self.subject).is_some_and(|it| it.is_empty()) {
             self.judge.tally.note(Event::LockLearned);
         }
-        self.judge.lab.boot(peer(host))
+        Ok(self.judge.lab.cluster.boot(peer(host))?)
     }
 
     fn with_damaged_backup(&mut self, kind: Kind) -> Result<()> {
@@ -420,7 +421,7 @@ impl<'a> Session<'a> {
             Lab::retry(&format!("{kind:?}"), || self.judge.attempt(&action))?;
             self.judge.probe(&self.judge.lab.status())?;
         }
-        self.judge.lab.boot(peer(action.host))?;
+        self.judge.lab.cluster.boot(peer(action.host))?;
         self.judge.settle()
     }
 
@@ -466,7 +467,7 @@ impl<'a> Session<'a> {
     /// Applies a file from before a volume was added, as one from version control would be.
     fn apply_wrong_file(&mut self) -> Result<()> {
         let (host, name) = (self.dice.below(2), self.subject.clone());
-        let files = HOSTS.map(|it| self.judge.lab.file(it, &name));
+        let files = HOSTS.map(|it| self.judge.lab.cluster.definition(it, &name));
         let read = |host: usize| fs::read_to_string(&files[host]);
         let stale = read(host)?;
         self.run(Kind::VolumeAdd)?;
@@ -476,6 +477,7 @@ impl<'a> Session<'a> {
         let (here, there) = (read(host)?, read(peer(host))?);
         self.judge
             .lab
+            .cluster
             .note(format!("{} gets its earlier file back", NAMES[host]));
         self.judge.lab.write_file(host, &name, &stale)?;
         self.judge.lab.attempt(host, &format!("apply {name}"))?;

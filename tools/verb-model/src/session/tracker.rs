@@ -5,11 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use testkit::cluster::{A, NAMES};
+use testkit::cluster::{A, HOSTS, NAMES};
+use testkit::wait::holds_within;
 
 use super::judge::DIFFERENCE_TIMEOUT;
 use crate::error::{Error, Result};
-use crate::lab::{HOSTS, Lab, RealGuest, Status, holds_within};
+use crate::lab::{DOMAIN, Lab, Status};
 use crate::model::{
     Action, Difference, Guest, Holds, Outcome, Placement, SeenGuest, placements_after,
 };
@@ -60,7 +61,7 @@ impl Tracker {
     /// Checks what `node drain` and `cluster stop` have left, before [`Self::release`] ends it.
     pub(super) fn check_holds(&self, lab: &mut Lab) -> Result<()> {
         let possible = self.possible(lab);
-        let hosts = lab.guest.as_ref().map(RealGuest::hosts).unwrap_or_default();
+        let hosts = lab.cluster.guest_hosts(DOMAIN);
         // No waiting helps here, since the power goes off when the command returns.
         if !hosts.is_empty() && possible.iter().all(|it| it.holds.is_cluster_stopped) {
             return Err(Difference::new("the guest's hosts after the stop", hosts, "none").into());
@@ -96,7 +97,7 @@ impl Tracker {
         let name = self.guest().map(|it| it.resource.as_str());
         let name = name.filter(|it| seen.primaries.contains_key(*it));
         let seen_guest = name.map(|it| lab.observe_guest(status, it)).transpose()?;
-        let hosts = lab.guest.as_ref().map(RealGuest::hosts).unwrap_or_default();
+        let hosts = lab.cluster.guest_hosts(DOMAIN);
         if seen_guest.is_none() && !hosts.is_empty() {
             return Err(Difference::new("the hosts of a removed guest", hosts, "none").into());
         }

@@ -6,11 +6,11 @@ use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-use testkit::cluster::{A, ARBITRATOR, B};
+use testkit::cluster::{A, ARBITRATOR, B, HOSTS};
 
 use super::judge::Judge;
 use crate::error::Result;
-use crate::lab::{HOSTS, Lab};
+use crate::lab::Lab;
 use crate::model::Difference;
 use crate::schedule::Dice;
 
