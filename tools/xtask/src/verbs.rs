@@ -66,7 +66,7 @@ pub(crate) fn build() -> Result<PathBuf> {
     // In the common directory they would take the place of the real programs.
     let (tree, target) = (dir.join("tree"), dir.join("target"));
     copy::update(&run::root(), &tree, &planted(&run::root())?)?;
-    let mut command = run::cargo(&format!("{} -p verb-model", plan::BUILD_CHECKED));
+    let mut command = run::cargo(&format!("{} -p model-tests", plan::BUILD_CHECKED));
     run::succeed(command.current_dir(tree).env("CARGO_TARGET_DIR", &target))?;
     Ok(target.join("sim"))
 }
@@ -83,7 +83,7 @@ pub(crate) fn verbs(arguments: &[String]) -> Outcome {
     let (mut command, programs) = match take(&mut words, "--programs") {
         Some(_) if bug.is_some() => return Err("--plant builds its own programs".into()),
         Some(dir) => (
-            run::cargo("run --quiet --locked --profile sim -p verb-model --"),
+            run::cargo("run --quiet --locked --profile sim -p model-tests --bin verb-model --"),
             std::path::absolute(dir).map_err(|error| error.to_string())?,
         ),
         None => build().map(|dir| (Command::new(dir.join("verb-model")), dir))?,

@@ -1,4 +1,4 @@
-//! `cargo xtask conditions`: builds the programs, and runs `tools/guest-conditions` in namespaces of its own, with this
+//! `cargo xtask conditions`: builds the programs, and runs `guest-conditions` in namespaces of its own, with this
 //! machine's libvirt and QEMU or with those of a Debian release.
 
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ pub(crate) fn conditions(arguments: &[String]) -> Outcome {
         return Err("needs root".into());
     }
     let tree = suite.as_deref().map_or(Ok("/".into()), install)?;
-    let packages = [&targets::PRODUCT[..], &["guest-conditions"]].concat();
+    let packages = [&targets::PRODUCT[..], &["model-tests"]].concat();
     if !run::passes(&mut targets::cargo("build", &packages, "--bins"))? {
         return Ok(false);
     }

@@ -20,8 +20,7 @@ const STARTED_BY: [(&str, &[&str]); 5] = [
     ("tests/process/", &["twinblk", "twinblk-tools"]),
     ("tests/process/nbd/conformance", &["nbd-conformance"]),
     ("tools/campaigns/", &["twinblk", "twinblk-tools", "sim"]),
-    ("tools/guest-conditions/", &["twinblk", "twinblk-tools"]),
-    ("tools/verb-model/", &["twinblk", "twinblk-tools"]),
+    ("tests/model/", &["twinblk", "twinblk-tools"]),
 ];
 
 /// Tests that bound the resident memory of the programs. Unoptimised code alone would exceed their bounds.

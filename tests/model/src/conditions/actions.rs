@@ -1,0 +1,188 @@
+//! The command of each action, and what it must have made besides the guest's fate.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use testkit::cluster::{A, B, Cluster, HOSTS, NAMES};
+use testkit::error::{Result, TestError, failed};
+use testkit::guest::{Condition, Record};
+use testkit::scratch::system;
+
+use crate::conditions::subject::Subject;
+use crate::conditions::table::{Action, Fate, State, Transfer};
+
+const GROWN_LEN: u64 = 4 << 20;
+
+fn backups(cluster: &Cluster, subject: &Subject) -> PathBuf {
+    cluster
+        .dir()
+        .join(format!("xfs/backups-{}", subject.resource))
+}
+
+/// The arguments of `twinadm` on `kvm-a`; a host-wide action ignores `subject`.
+pub(crate) fn command(cluster: &Cluster, action: Action, subject: &Subject) -> Option<String> {
+    let (name, resource) = (&subject.guest.name, &subject.resource);
+    let pools = HOSTS
+        .map(|host| format!("--pool {}:{}", NAMES[host], cluster.pool(host).display()))
+        .join(" ");
+    Some(match action {
+        Action::Start => format!("start {name}"),
+        Action::Stop => format!("stop {name}"),
+        Action::Restart => format!("restart {name}"),
+        Action::Move(_) => format!("move {resource} {}", NAMES[B]),
+        Action::Drain(_) => format!("node drain {}", NAMES[A]),
+        Action::Failback(_) => format!("set {resource}.prefer {}", NAMES[B]),
+        // That is what twinblk-drain.service runs.
+        Action::HostReboot(_) => "node evacuate".to_owned(),
+        Action::ClusterStop => "cluster stop --within 10m".to_owned(),
+        Action::Backup(_) => {
+            let (to, scratch) = (backups(cluster, subject), cluster.pool(A));
+            format!(
+                "backup {resource} --to {} --scratch-dir {}",
+                to.display(),
+                scratch.display()
+            )
+        }
+        Action::Snapshot => format!("snapshot create {resource} cell"),
+        Action::Resize => format!("resize {resource} --size {}MiB --extend", GROWN_LEN >> 20),
+        Action::Attach => format!("volume add {resource} --size 1MiB --attach {pools}"),
+        Action::Reexec => "reexec".to_owned(),
+        Action::Protect => format!("guest protect {name} {pools}"),
+        Action::Release => format!("guest release {name} --to {}", cluster.pool(A).display()),
+        Action::Failover => return None,
+    })
+}
+
+/// Follows the guest to its new disk after its command has succeeded.
+pub(crate) fn follow_disk(cluster: &Cluster, action: Action, subject: &mut Subject) -> Result<()> {
+    match action {
+        Action::Protect => subject.switch_disk(cluster.replica(B, &subject.resource), true),
+        Action::Release => {
+            let first = sources(cluster, subject, &["--inactive"])?
+                .into_iter()
+                .next();
+            subject.switch_disk(first.unwrap_or_default().into(), false);
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+pub(crate) fn check_product(
+    cluster: &Cluster,
+    action: Action,
+    subject: &Subject,
+    fate: Fate,
+) -> Result<()> {
+    let require =
+        |holds: bool, what: String| holds.then_some(()).ok_or(TestError::Unexpected(what));
+    let check_copy = |copy: &Path| {
+        let (record, before) = (
+            Record::read(copy).map_err(failed("reading a copy"))?,
+            subject.before,
+        );
+        let is_current = record.boots == before.boots && record.writes >= before.writes;
+        require(
+            is_current,
+            format!("{} has {record:?}, after {before:?}", copy.display()),
+        )
+    };
+    // In the process, if there is one, and in the definition.
+    let check_source = |index: usize, wanted: &str| {
+        [&[][..], &["--inactive"]]
+            .into_iter()
+            .try_for_each(|options| {
+                let all = sources(cluster, subject, options)?;
+                let has_it = all.iter().skip(index).any(|it| it == wanted);
+                require(
+                    has_it,
+                    format!("its disks {options:?} are {all:?}, without {wanted}"),
+                )
+            })
+    };
+    let resource = &subject.resource;
+    match action {
+        Action::Backup(_) => {
+            let (image, raw) = (
+                find(&backups(cluster, subject), ".qcow2")?,
+                cluster.dir().join("restored"),
+            );
+            system("qemu-img convert -O raw", &[&image, &raw])
+                .map_err(failed("reading the backup"))?;
+            check_copy(&raw)
+        }
+        Action::Snapshot => HOSTS.into_iter().try_for_each(|host| {
+            check_copy(&find(
+                &cluster.pool(host),
+                &format!("{resource}.img.snap.cell"),
+            )?)
+        }),
+        Action::Resize if fate.state == State::Off => {
+            let len = fs::metadata(cluster.replica(B, resource))
+                .map_err(failed("reading a replica"))?
+                .len();
+            require(len == GROWN_LEN, format!("its replica has {len} bytes"))
+        }
+        Action::Resize => {
+            let info = cluster
+                .libvirt(A)?
+                .run(&["domblkinfo", &subject.guest.name, "vda"])?;
+            let capacity = info.split_whitespace().nth(1);
+            require(
+                capacity == Some(&GROWN_LEN.to_string()),
+                format!("its disk has {capacity:?} bytes"),
+            )
+        }
+        // QEMU leaves the disks of a guest that arrives paused inactive, and may abort if they are used.
+        Action::Move(Transfer::Live) if subject.condition == Condition::Paused => {
+            if let Some(resize) = command(cluster, Action::Resize, subject) {
+                cluster.run_line(B, &resize)?;
+            }
+            subject.migrate_to(cluster, A)?;
+            subject.migrate_to(cluster, B)?;
+            let found = subject.fate(cluster)?;
+            require(
+                found == fate,
+                format!("after a resize and two more moves: {found}"),
+            )
+        }
+        Action::Attach => check_source(1, &format!("{resource}/1")),
+        Action::Protect if subject.condition == Condition::Disconnected => {
+            check_source(1, &format!("{resource}/1"))
+        }
+        Action::Protect => check_source(0, resource),
+        Action::Release => {
+            let disk = &subject.guest.disk;
+            require(
+                disk.starts_with(cluster.pool(A)),
+                format!("its disk is {}", disk.display()),
+            )?;
+            check_source(0, &disk.display().to_string())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The files or exports of the guest's disks on `kvm-a`.
+fn sources(cluster: &Cluster, subject: &Subject, options: &[&str]) -> Result<Vec<String>> {
+    let list = cluster
+        .libvirt(A)?
+        .run(&[&["domblklist", &subject.guest.name], options].concat())?;
+    Ok(list
+        .lines()
+        .filter_map(|it| Some(it.split_whitespace().nth(1)?.to_owned()))
+        .collect())
+}
+
+/// A file in `dir` whose name ends with `end`.
+fn find(dir: &Path, end: &str) -> Result<PathBuf> {
+    let entries = fs::read_dir(dir)
+        .map_err(failed("listing a directory"))?
+        .flatten();
+    let all = Vec::from_iter(entries.map(|it| it.file_name().to_string_lossy().into_owned()));
+    let found = all
+        .iter()
+        .find(|it| it.ends_with(end))
+        .map(|it| dir.join(it));
+    found.ok_or_else(|| TestError::Unexpected(format!("no *{end} among {all:?}")))
+}

@@ -1,0 +1,326 @@
+//! The cells of one action: a cluster with one guest for each condition, the action, and the checks.
+//!
+//! An action on one guest takes the guests in turn. An action on the host meets all of them at once, as it does on a real
+//! host.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use testkit::clock::{now, pause};
+use testkit::cluster::{A, B, Cluster, HOSTS};
+use testkit::error::{Result, failed};
+use testkit::guest::Condition;
+use testkit::process::Background;
+use testkit::wait::holds_within;
+
+use crate::conditions::TIMEOUT;
+use crate::conditions::actions;
+use crate::conditions::plan::Row;
+use crate::conditions::subject::{SHUTDOWN_TIME, Subject, status};
+use crate::conditions::table::{self, Action, Ending, Source, Transfer};
+
+const ATTEND_INTERVAL: Duration = Duration::from_millis(200);
+/// A command gets this for each of its guests, in addition to [`TIMEOUT`].
+const TIME_PER_GUEST: Duration = Duration::from_secs(20);
+/// How long the daemons get to do something that they should not: fail a guest back, resume it, or start it.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// The result of one cell.
+pub(crate) struct Verdict {
+    pub(crate) condition: Condition,
+    pub(crate) faults: Vec<String>,
+    /// What the action's command printed.
+    pub(crate) output: String,
+    history: String,
+}
+
+impl Verdict {
+    pub(crate) fn has_passed(&self) -> bool {
+        self.faults.is_empty()
+    }
+
+    fn note<T>(&mut self, result: Result<T>) -> Option<T> {
+        result
+            .map_err(|error| self.faults.push(error.to_string()))
+            .ok()
+    }
+}
+
+struct Cell {
+    subject: Subject,
+    verdict: Verdict,
+}
+
+/// Returns a verdict for each condition of the row. After a failure, the logs are in a directory in `reports`.
+pub(crate) fn run(row: &Row, programs: &Path, reports: Option<&Path>) -> Vec<Verdict> {
+    let all_fail = |error: &dyn fmt::Display| {
+        let failed = |condition: &Condition| Verdict {
+            faults: vec![format!("not run: {error}")],
+            ..new_verdict(*condition)
+        };
+        Vec::from_iter(row.conditions.iter().map(failed))
+    };
+    let has_snapshots = row.action != Action::Backup(Source::Qemu);
+    // No lease may end because the machine is busy.
+    let mut cluster = match Cluster::in_memory(programs, "relaxed", has_snapshots) {
+        Ok(cluster) => cluster,
+        Err(error) => return all_fail(&error),
+    };
+    let mut verdicts = play_row(&mut cluster, row).unwrap_or_else(|error| all_fail(&error));
+    if let Some(reports) = reports
+        && let Some(verdict) = verdicts.iter_mut().find(|it| !it.has_passed())
+    {
+        let dir = reports.join(row.action.name());
+        for host in cluster.hosts_on() {
+            let status = cluster.run_line(host, "status");
+            cluster.note(status.unwrap_or_else(|error| error.to_string()));
+        }
+        verdict.faults.push(cluster.save(&dir));
+    }
+    verdicts
+}
+
+fn new_verdict(condition: Condition) -> Verdict {
+    Verdict {
+        condition,
+        faults: Vec::new(),
+        output: String::new(),
+        history: String::new(),
+    }
+}
+
+fn play_row(cluster: &mut Cluster, row: &Row) -> Result<Vec<Verdict>> {
+    let mut cells = set_up(cluster, row)?;
+    let round_len = if row.action.is_host_wide() {
+        cells.len()
+    } else {
+        1
+    };
+    for round in cells.chunks_mut(round_len) {
+        if let Err(error) = play(cluster, row.action, round) {
+            for cell in round {
+                cell.verdict.faults.push(error.to_string());
+                drop(cell.subject.release(cluster));
+            }
+        }
+    }
+    pause(SETTLE_TIME);
+    cells
+        .iter_mut()
+        .for_each(|cell| judge(cluster, row.action, cell));
+    cluster.check()?;
+    Ok(cells.into_iter().map(|it| it.verdict).collect())
+}
+
+/// Boots the guests on `kvm-a`.
+fn set_up(cluster: &mut Cluster, row: &Row) -> Result<Vec<Cell>> {
+    cluster.make_keys()?;
+    cluster.install_libvirts()?;
+    let mut cells = Vec::new();
+    for (index, &condition) in row.conditions.iter().enumerate() {
+        // An exit lasts only seconds, so a host-wide action comes to that guest first.
+        let priority = if condition == Condition::Exiting {
+            0
+        } else {
+            index + 1
+        };
+        let subject = Subject::define(cluster, row.action, condition, priority)?;
+        cells.push(Cell {
+            subject,
+            verdict: new_verdict(condition),
+        });
+    }
+    cluster.start_nodes()?;
+    if cells.iter().any(|it| it.subject.is_managed) {
+        HOSTS
+            .into_iter()
+            .try_for_each(|host| cluster.run_line(host, "up all").map(drop))?;
+        cluster.run_line(A, "primary all")?;
+    }
+    let await_ready = || {
+        cells
+            .iter()
+            .try_for_each(|it| it.subject.await_ready(cluster))
+    };
+    await_ready()?;
+    if row.conditions.contains(&Condition::Disconnected) {
+        cluster.run_line(A, "reexec")?;
+        await_ready()?;
+    }
+    // libvirt answers few questions while a process exits, so that guest enters its condition last.
+    cells.sort_by_key(|it| it.subject.condition == Condition::Exiting);
+    Ok(cells)
+}
+
+/// Puts these guests into their conditions, carries out the action once, and waits for its effects.
+fn play(cluster: &mut Cluster, action: Action, round: &mut [Cell]) -> Result<()> {
+    round
+        .iter_mut()
+        .try_for_each(|it| it.subject.enter(cluster))?;
+    if let Some(line) = actions::command(cluster, action, &round[0].subject) {
+        run_command(cluster, action, &line, round)?;
+    }
+    match action {
+        Action::Failback(_) => await_failback(cluster, action, &mut round[0].subject)?,
+        Action::HostReboot(_) => {
+            round
+                .iter_mut()
+                .for_each(|cell| read_history(cluster, A, cell));
+            cluster.note("kvm-a: SIGTERM");
+            cluster.stop(A, TIMEOUT)?;
+            cluster.crash(A);
+        }
+        Action::Failover => cluster.crash(A),
+        _ => {}
+    }
+    round
+        .iter_mut()
+        .try_for_each(|it| it.subject.release(cluster))?;
+    let begun = now();
+    for Cell { subject, verdict } in round {
+        let expected = table::fate(action, subject.condition);
+        // After a failed command, the fate is only evidence.
+        let limit = if verdict.has_passed() {
+            TIMEOUT.saturating_sub(begun.elapsed())
+        } else {
+            Duration::ZERO
+        };
+        holds_within(limit, || {
+            subject.fate(cluster).is_ok_and(|it| it == expected)
+        });
+    }
+    Ok(())
+}
+
+fn run_command(cluster: &Cluster, action: Action, line: &str, round: &mut [Cell]) -> Result<()> {
+    cluster.note(format!("kvm-a$ {line}"));
+    let command = cluster.twinadm(A, &Vec::from_iter(line.split(' ')));
+    let started = Background::start(command, cluster.dir(), true);
+    let (mut command, begun) = (started.map_err(failed("starting twinadm"))?, now());
+    let limit = round.iter().fold(TIMEOUT, |sum, _| sum + TIME_PER_GUEST);
+    while command.exit_code().is_none() && begun.elapsed() < limit {
+        for Cell { subject, .. } in round.iter_mut() {
+            let (name, resource) = (subject.guest.name.clone(), subject.resource.clone());
+            subject.attend(cluster, || match action {
+                Action::Failback(_) => false,
+                _ => {
+                    !action.is_host_wide()
+                        || command.output().is_ok_and(|text| text.contains(&name))
+                        || is_leaving(cluster, &resource)
+                }
+            })?;
+        }
+        pause(ATTEND_INTERVAL);
+    }
+    let (code, took) = (command.exit_code(), begun.elapsed());
+    let output = command.output().map_err(failed("reading twinadm"))?;
+    cluster.note(format!("{output}exit code: {code:?}"));
+    let is_alone = round.len() == 1;
+    for Cell { subject, verdict } in round {
+        let wanted = table::exit_code(action, subject.condition);
+        verdict.output.clone_from(&output);
+        match code {
+            Some(code) if code == wanted => {}
+            Some(code) => verdict
+                .faults
+                .push(format!("`{line}` exits with {code}, not {wanted}")),
+            None => verdict
+                .faults
+                .push(format!("`{line}` has not ended after {} s", took.as_secs())),
+        }
+        if is_alone && action.shuts_down() && took >= SHUTDOWN_TIME {
+            verdict
+                .faults
+                .push("the command has waited for all of the shutdown time".to_owned());
+        }
+        if code == Some(0) {
+            let ends_process = action.shuts_down() || action.transfer() == Some(Transfer::Live);
+            if ends_process
+                && !matches!(action, Action::Failback(_))
+                && subject.has_first_process(cluster)
+            {
+                verdict
+                    .faults
+                    .push("the command has ended, but the guest's process has not".to_owned());
+            }
+            actions::follow_disk(cluster, action, subject)?;
+        }
+    }
+    Ok(())
+}
+
+fn is_leaving(cluster: &Cluster, resource: &str) -> bool {
+    let state = status(cluster, A, resource)["guest"]["state"].clone();
+    state == "stopping" || state == "running-migrating"
+}
+
+/// No command waits for a failback. One that must not happen gets time to begin, and to end again.
+fn await_failback(cluster: &Cluster, action: Action, subject: &mut Subject) -> Result<()> {
+    let (moves, resource) = (
+        table::fate(action, subject.condition).host == B,
+        subject.resource.clone(),
+    );
+    let begun = now();
+    while begun.elapsed() < TIMEOUT {
+        let is_leaving = is_leaving(cluster, &resource);
+        subject.attend(cluster, || is_leaving)?;
+        let stays = !moves && !is_leaving && !subject.is_held() && begun.elapsed() > SETTLE_TIME;
+        if stays || subject.host(cluster) == Some(B) && !is_handing_over(cluster, &resource) {
+            break;
+        }
+        pause(ATTEND_INTERVAL);
+    }
+    Ok(())
+}
+
+/// A guest that has arrived, but is not resumed yet, would lose the key that ends its shutdown.
+fn is_handing_over(cluster: &Cluster, resource: &str) -> bool {
+    let state = status(cluster, B, resource)["guest"]["state"].clone();
+    state == "incoming" || state == "waiting-for-disk" || state == "starting"
+}
+
+fn read_history(cluster: &Cluster, host: usize, Cell { subject, verdict }: &mut Cell) {
+    let history = cluster.run_line(host, &format!("history {} --last 100", subject.resource));
+    let history = verdict.note(history).unwrap_or_default();
+    verdict.history += &history;
+}
+
+fn judge(cluster: &Cluster, action: Action, cell: &mut Cell) {
+    // The host that has killed a guest must know it.
+    if cell.subject.is_managed && cluster.libvirt(A).is_ok() {
+        read_history(cluster, A, cell);
+    }
+    let Cell { subject, verdict } = cell;
+    let expected = table::fate(action, subject.condition);
+    let Some(fate) = verdict.note(subject.fate(cluster)) else {
+        return;
+    };
+    if fate != expected {
+        verdict
+            .faults
+            .push(format!("expected: {expected}; found: {fate}"));
+    }
+    if action != Action::Failover {
+        let is_killed = fate.ending == Ending::Killed;
+        // The result of a drain is in the history of each guest, with the kills of the others.
+        let tells_kill = |text: &str| {
+            let mut about_it = text.lines().filter(|it| it.contains(&subject.guest.name));
+            about_it.any(|line| line.contains("killed"))
+        };
+        let told = [
+            ("the output", tells_kill(&verdict.output)),
+            ("`history`", tells_kill(&verdict.history)),
+        ];
+        for (place, _) in told.into_iter().filter(|(_, tells)| *tells != is_killed) {
+            verdict.faults.push(match is_killed {
+                true => format!("{place} does not name the kill"),
+                false => format!("{place} names a kill, but there was none"),
+            });
+        }
+    }
+    if verdict.has_passed() {
+        verdict.note(actions::check_product(cluster, action, subject, fate));
+        verdict.note(subject.check_alive(cluster, fate));
+    }
+}

@@ -1,0 +1,8 @@
+//! Compares real daemons, libvirt and QEMU with models of what an administrator expects.
+//!
+//! The two models judge independently. They share the test kit, but no code with each other or with the product.
+
+// SPDX-License-Identifier: MIT OR Apache-2.0
+
+pub mod conditions;
+pub mod verbs;
