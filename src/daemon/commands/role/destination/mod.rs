@@ -87,7 +87,8 @@ impl<'a> Destination<'a> {
             // The table needs nothing of the status, and a drain may have hundreds of volumes.
             return Ok(());
         }
-        let mut wait = Wait::new(Timeout::Peer).slow();
+        let [mut next_probe, mut first_probe] =
+            [Timeout::Peer, Timeout::Query].map(|class| Wait::new(class).slow());
         loop {
             let view = self.view();
             self.was_in_service |= view.fact(|status| status.cluster.standby) == Fact::No;
@@ -102,10 +103,10 @@ impl<'a> Destination<'a> {
                     return Ok(());
                 }
                 // The peer's last probe may be older than a `virsh define`. The question causes another.
-                Err(
-                    Objection::Unmet(Requirement::CanStart)
-                    | Objection::Unknown(Requirement::CanStart),
-                ) if has_memory && wait.pause().is_ok() => {}
+                Err(Objection::Unmet(Requirement::CanStart))
+                    if has_memory && next_probe.pause().is_ok() => {}
+                // Its daemon has just started.
+                Err(Objection::Unknown(Requirement::CanStart)) if first_probe.pause().is_ok() => {}
                 Err(objection) => return Err(refusal::report(self, objection, load, &view)),
             }
         }

@@ -26,7 +26,6 @@ pub(super) fn report(
         let cause = error.map_or_else(String::new, |error| format!(" ({error})"));
         ErrorReport::new(id, &stays, why + &cause)
             .next(format!("check {there}, then run the command again"))
-            .next(&regardless)
     };
     let drained = |how: &str| {
         ErrorReport::new(ErrorId::NotDrained, &stays, format!("{there} {how}"))
@@ -60,7 +59,7 @@ pub(super) fn report(
             };
             let why = format!("it is not known whether {there} can run {}", guest.domain);
             let answer = destination.readiness.as_ref();
-            unanswered(id, why, answer.and_then(|answer| answer.as_ref().err()))
+            unanswered(id, why, answer.and_then(|answer| answer.as_ref().err())).next(regardless)
         }
         (Unmet(Requirement::NotDrainedMeanwhile), _) => {
             drained("was drained while this command was waiting")
