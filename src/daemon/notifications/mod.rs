@@ -128,7 +128,7 @@ impl Notifier {
             return Vec::new();
         }
         Receiver::all(
-            &self.settings.extensions().notify,
+            &self.settings.extensions().notify(),
             self.settings.config_dir(),
         )
     }
@@ -236,7 +236,7 @@ impl Notifier {
     }
 
     fn decide(&self, mut seen: Observation, receivers: &[Receiver]) {
-        let table = &self.settings.extensions().notify;
+        let table = &self.settings.extensions().notify();
         (seen.intent, seen.delay, seen.downtime) = (self.intent(), table.delay, table.downtime);
         let mut state = self.state();
         for notice in state.incidents.observe(clock::now(), &seen) {

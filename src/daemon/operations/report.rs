@@ -60,7 +60,7 @@ pub(crate) fn with_operations(
     let mut report = StatusReport::from(status);
     report.workloads = board.read(|board| workloads(&board.power, &report.status));
     sort_in_start_order(&mut report.workloads, &settings.resources().all());
-    let configured = settings.extensions().compression;
+    let configured = settings.extensions().compression();
     report.compression = board.read(|board| compression(board, configured, &report.status));
     let allows_fua = settings.extensions().allows_fua();
     report.durability = board.read(|board| durability(board, allows_fua, &report.status));

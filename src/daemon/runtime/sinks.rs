@@ -156,7 +156,7 @@ impl ShardSink for NodeSink {
     }
 
     fn compression(&self) -> Compression {
-        self.node.settings.extensions().compression
+        self.node.settings.extensions().compression()
     }
 
     fn tell_client_error(&self, resource: ResourceId, at: Instant, error: GuestError) {

@@ -3,19 +3,13 @@
 use std::time::Duration;
 
 use replicator::admin::ErrorId;
-use replicator::types::{AheadTerms, CongestionPolicy, ReplicationProtocol};
+use replicator::types::{AheadTerms, ReplicationProtocol};
 
-use super::canonical::{Entry, Value, optional, text};
+use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
+use super::keys::{self, congestion};
 use super::reader::Section;
 use super::source::Span;
-use super::units::{duration_text, size_text};
-
-const POLICIES: [(&str, CongestionPolicy); 3] = [
-    ("block", CongestionPolicy::Block),
-    ("pull-ahead", CongestionPolicy::PullAhead),
-    ("disconnect", CongestionPolicy::Disconnect),
-];
 
 /// Least `bytes`: a guest writes as much at once.
 const BYTES_MIN: u64 = 64 << 10;
@@ -30,37 +24,38 @@ pub(super) struct DraftAhead {
 }
 
 /// Reads `flush-sync` and `congestion` from a resource's table.
-pub(super) fn read(section: &mut Section<'_>, found: &mut Findings) -> DraftAhead {
-    let mut terms = AheadTerms::default();
-    let flush_sync = section.boolean("flush-sync", found);
-    terms.flush_sync = flush_sync.unwrap_or(terms.flush_sync);
-    let flush_sync = section.key_span("flush-sync").filter(|_| !terms.flush_sync);
-    let what = format!("congestion of {}", section.what());
-    let own = section.section("congestion", what, found);
+pub(super) fn read(
+    resource: &str,
+    section: &mut Section<'_>,
+    extensions: &mut DraftExtensions,
+    found: &mut Findings,
+) -> DraftAhead {
+    let flush_sync = keys::resource::FLUSH_SYNC.read(section, found);
+    let mut terms = AheadTerms {
+        flush_sync,
+        ..AheadTerms::default()
+    };
+    let own = section.section("congestion", found);
     let congestion = section.key_span("congestion").filter(|_| own.is_some());
     if let Some(mut own) = own {
-        if let Some(policy) = own.word("policy", &POLICIES, found) {
-            terms.beyond = policy.value;
+        terms.beyond = congestion::POLICY.read(&mut own, found);
+        terms.bytes = congestion::BYTES.read(&mut own, found);
+        terms.age = congestion::AGE.read(&mut own, found);
+        let fits = (BYTES_MIN..=AheadTerms::BYTES_MAX).contains(&terms.bytes);
+        if let Some(span) = own.value_span("bytes").filter(|_| !fits) {
+            let message = "`bytes` is too small or too large";
+            found.at(ErrorId::BadValue, span, message, "64KiB to 64MiB");
         }
-        if let Some(bytes) = own.size("bytes", found) {
-            terms.bytes = bytes.value.clamp(BYTES_MIN, AheadTerms::BYTES_MAX);
-            if terms.bytes != bytes.value {
-                let message = "`bytes` is too small or too large";
-                found.at(ErrorId::BadValue, bytes.span, message, "64KiB to 64MiB");
-            }
+        if let Some(span) = own.key_span("age").filter(|_| terms.age < AGE_MIN) {
+            let message = "`age` is too short";
+            found.at(ErrorId::BadValue, span, message, "at least 100ms");
         }
-        if let Some(age) = own.duration("age", found) {
-            terms.age = age.max(AGE_MIN);
-            if let Some(span) = own.key_span("age").filter(|_| age < AGE_MIN) {
-                let message = "`age` is too short";
-                found.at(ErrorId::BadValue, span, message, "at least 100ms");
-            }
-        }
+        extensions.read(&congestion::TABLE, Some(resource), &mut own, found);
         own.finish(found);
     }
     DraftAhead {
         terms,
-        flush_sync,
+        flush_sync: section.key_span("flush-sync").filter(|_| !flush_sync),
         congestion,
     }
 }
@@ -88,26 +83,4 @@ pub(super) fn check(
             found.at(ErrorId::OnlyUnderA, span, message, label);
         }
     }
-}
-
-/// The keys of the `congestion` table in canonical form.
-pub(super) fn congestion_entries(terms: &AheadTerms) -> Vec<Entry> {
-    let default = AheadTerms::default();
-    let policy = |policy: CongestionPolicy| {
-        let known = POLICIES.iter().find(|(_, value)| *value == policy);
-        text(known.map_or("block", |(word, _)| word))
-    };
-    let bytes = |bytes: u64| text(&size_text(bytes));
-    let age = |age: Duration| text(&duration_text(age));
-    vec![
-        optional("policy", policy(terms.beyond), &policy(default.beyond)),
-        optional("bytes", bytes(terms.bytes), &bytes(default.bytes)),
-        optional("age", age(terms.age), &age(default.age)),
-    ]
-}
-
-/// The key `flush-sync` in canonical form.
-pub(super) fn flush_entry(terms: &AheadTerms) -> Entry {
-    let value = Value::Truth(terms.flush_sync);
-    optional("flush-sync", value, &Value::Truth(true))
 }

@@ -1,47 +1,23 @@
 //! `[backup]` and `[resource.NAME.backup]`. Each key of a resource overrides the cluster's.
 
-use std::path::{Component, PathBuf};
-use std::time::Duration;
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::path::{Component, Path, PathBuf};
 
-use replicator::admin::ErrorId;
+use replicator::admin::{BackupPlan, ErrorId};
 use replicator::types::Zone;
 
-use super::canonical::{Entry, Value, text};
 use super::diagnostic::Findings;
+use super::keys::{Values, backup as keys};
 use super::quantity::parse_rate;
-use super::reader::Section;
-use super::schedule::{self, Schedule, parse_schedule, schedule_text, zone_of};
+use super::schedule::{Schedule, zone_of};
 use super::source::Span;
 use super::types::Rate;
-use super::units::{duration_text, size_text};
 
-const KEEP_KEYS: [&str; 5] = [
-    "keep-last",
-    "keep-hourly",
-    "keep-daily",
-    "keep-weekly",
-    "keep-monthly",
-];
-const KEEP_MAX: u32 = 100_000;
-
-/// The keys as they are written. A zero switches off what the cluster's table has switched on.
+/// The keys that hold for a resource. A zero switches off what the cluster's table has switched on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BackupTable {
-    directory: Option<PathBuf>,
-    mount_point: Option<PathBuf>,
-    /// `Some(None)`: never.
-    schedule: Option<Option<Schedule>>,
-    /// In the order of [`KEEP_KEYS`].
-    keep: [Option<u32>; 5],
-    verify_every: Option<Duration>,
-    bytes_per_second_max: Option<u64>,
-    snapshot_bytes: Option<u64>,
-    scratch_dir: Option<PathBuf>,
-    freeze: Option<bool>,
-    guest_state: Option<bool>,
-}
+pub struct BackupTable(Values);
 
-fn parse_path(text: &str) -> Result<PathBuf, String> {
+pub(super) fn parse_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     let is_plain =
         !text.contains(char::is_control) && path.components().all(|it| it != Component::ParentDir);
@@ -51,69 +27,32 @@ fn parse_path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-fn parse_limit(text: &str) -> Result<u64, String> {
+pub(super) fn parse_limit(text: &str) -> Result<Rate, String> {
     match parse_rate(text)? {
-        Rate::BytesPerSecond(rate) => Ok(rate),
-        Rate::Unlimited => Ok(0),
+        rate @ (Rate::BytesPerSecond(_) | Rate::Unlimited) => Ok(rate),
         Rate::Auto => Err("write a rate such as \"100MiB/s\", or \"unlimited\"".to_owned()),
     }
 }
 
 impl BackupTable {
-    pub(super) fn read(mut section: Section<'_>, found: &mut Findings) -> Self {
-        let [directory, mount_point, scratch_dir] = ["directory", "mount-point", "scratch-dir"]
-            .map(|key| {
-                section
-                    .parsed(key, "a path", parse_path, found)
-                    .map(|it| it.value)
-            });
-        let schedule = section.parsed("schedule", schedule::WANTED, parse_schedule, found);
-        let rate = section.quantity(
-            "max-rate",
-            "a rate such as \"100MiB/s\"",
-            parse_limit,
-            found,
-        );
-        let table = Self {
-            directory,
-            mount_point,
-            scratch_dir,
-            schedule: schedule.map(|it| it.value),
-            keep: KEEP_KEYS.map(|key| section.integer(key, 0..=KEEP_MAX, found).map(|it| it.value)),
-            verify_every: section.duration("verify-every", found),
-            bytes_per_second_max: rate.map(|it| it.value),
-            snapshot_bytes: section.size("snapshot-size", found).map(|it| it.value),
-            freeze: section.boolean("freeze", found),
-            guest_state: section.boolean("guest-state", found),
-        };
-        section.finish(found);
-        table
-    }
-
-    /// This table, with the keys of `cluster` that it lacks.
-    pub(super) fn over(self, cluster: Self) -> Self {
+    /// The keys of `own`, and those of `inherited` that it lacks.
+    pub(super) fn new(own: Values, mut inherited: Values) -> Self {
         // `/` allows the root filesystem only for the directory that it was written for.
-        let holds_it = |point: &PathBuf| {
-            (self.directory.as_ref())
-                .is_none_or(|it| it.starts_with(point) && point.parent().is_some())
-        };
-        Self {
-            mount_point: self.mount_point.or(cluster.mount_point.filter(holds_it)),
-            directory: self.directory.or(cluster.directory),
-            schedule: self.schedule.or(cluster.schedule),
-            keep: std::array::from_fn(|at| self.keep[at].or(cluster.keep[at])),
-            verify_every: self.verify_every.or(cluster.verify_every),
-            bytes_per_second_max: self.bytes_per_second_max.or(cluster.bytes_per_second_max),
-            snapshot_bytes: self.snapshot_bytes.or(cluster.snapshot_bytes),
-            scratch_dir: self.scratch_dir.or(cluster.scratch_dir),
-            freeze: self.freeze.or(cluster.freeze),
-            guest_state: self.guest_state.or(cluster.guest_state),
+        if let Some(directory) = own.written(&keys::DIRECTORY)
+            && let Some(point) = inherited.written(&keys::MOUNT_POINT)
+            && !(directory.starts_with(&point) && point.parent().is_some())
+        {
+            inherited.0.remove(keys::MOUNT_POINT.name);
         }
+        inherited.0.extend(own.0);
+        Self(inherited)
     }
 
     /// Checks a table that has its inherited keys.
     pub(super) fn check(&self, span: Span, found: &mut Findings) {
-        match (&self.directory, &self.mount_point, self.schedule) {
+        let [directory, point] =
+            [keys::DIRECTORY, keys::MOUNT_POINT].map(|key| self.0.written(&key));
+        match (&directory, &point, self.0.written(&keys::SCHEDULE)) {
             (None, _, Some(Some(_))) => {
                 let message = "backups are scheduled, but have no `directory`";
                 found.at(
@@ -145,88 +84,42 @@ impl BackupTable {
         }
     }
 
-    /// The written keys in canonical form. None counts as a default: it may override an inherited one.
-    pub(super) fn entries(&self) -> Vec<Entry> {
-        let path = |it: &Option<PathBuf>| it.as_ref().map(|it| text(&it.to_string_lossy()));
-        let rate = |rate| match rate {
-            0 => text("unlimited"),
-            _ => text(&format!("{}/s", size_text(rate))),
-        };
-        let mut values = vec![
-            ("directory", path(&self.directory)),
-            ("mount-point", path(&self.mount_point)),
-            ("schedule", self.schedule.map(|it| text(&schedule_text(it)))),
-        ];
-        values.extend(
-            KEEP_KEYS
-                .into_iter()
-                .zip(self.keep.map(|it| Some(Value::Number(it?.into())))),
-        );
-        values.extend([
-            (
-                "verify-every",
-                self.verify_every.map(|it| text(&duration_text(it))),
-            ),
-            ("max-rate", self.bytes_per_second_max.map(rate)),
-            (
-                "snapshot-size",
-                self.snapshot_bytes.map(|it| text(&size_text(it))),
-            ),
-            ("scratch-dir", path(&self.scratch_dir)),
-            ("freeze", self.freeze.map(Value::Truth)),
-            ("guest-state", self.guest_state.map(Value::Truth)),
-        ]);
-        let entry = |(key, value): (_, Option<Value>)| {
-            Some(Entry {
-                key,
-                value: value?,
-                is_default: false,
-            })
-        };
-        values.into_iter().filter_map(entry).collect()
-    }
-
     /// What must be mounted for a backup in `to`, if that lies in this table's directory.
-    pub(super) fn mount_point_for(self, to: &std::path::Path) -> Option<PathBuf> {
-        let directory = self.directory.filter(|it| to.starts_with(it))?;
-        Some(self.mount_point.unwrap_or(directory))
+    pub(super) fn mount_point_for(&self, to: &Path) -> Option<PathBuf> {
+        let directory = self.0.written(&keys::DIRECTORY)?;
+        self.required_mount().filter(|_| to.starts_with(directory))
     }
 
     /// What must be mounted for this table's directory.
-    pub(super) fn required_mount(self) -> Option<PathBuf> {
-        self.mount_point.or(self.directory)
+    pub(super) fn required_mount(&self) -> Option<PathBuf> {
+        let point = self.0.written(&keys::MOUNT_POINT);
+        point.or(self.0.written(&keys::DIRECTORY))
     }
 
     /// When and how `resource` is backed up; `None`: never.
-    pub fn plan(self, resource: &str) -> Option<(Schedule, replicator::admin::BackupPlan)> {
-        let (schedule, directory) = (self.schedule??, self.directory?);
-        let mut plan = replicator::admin::BackupPlan::default();
+    pub fn plan(self, resource: &str) -> Option<(Schedule, BackupPlan)> {
+        let values = &self.0;
+        let schedule = values.written(&keys::SCHEDULE)??;
+        let kept = |key| NonZeroUsize::new(usize::try_from(values.written::<u32>(key)?).ok()?);
+        let mut plan = BackupPlan::default();
         resource.clone_into(&mut plan.resource);
-        plan.to = directory.join(resource);
-        plan.mount_point = self.mount_point.unwrap_or(directory);
-        [
-            plan.keep_last,
-            plan.keep_hourly,
-            plan.keep_daily,
-            plan.keep_weekly,
-            plan.keep_monthly,
-        ] = self
-            .keep
-            .map(|it| std::num::NonZeroUsize::new(usize::try_from(it?).ok()?));
+        plan.to = values.written(&keys::DIRECTORY)?.join(resource);
+        plan.mount_point = self.required_mount()?;
+        plan.keep_last = kept(&keys::KEEP_LAST);
+        plan.keep_hourly = kept(&keys::KEEP_HOURLY);
+        plan.keep_daily = kept(&keys::KEEP_DAILY);
+        plan.keep_weekly = kept(&keys::KEEP_WEEKLY);
+        plan.keep_monthly = kept(&keys::KEEP_MONTHLY);
         let zone = zone_of(schedule);
         plan.time_zone = (zone != Zone::UTC).then(|| zone.name().to_owned());
-        plan.verify_every = Some(
-            self.verify_every
-                .unwrap_or(replicator::admin::BackupPlan::VERIFY_EVERY),
-        )
-        .filter(|it| !it.is_zero());
-        plan.bytes_per_second_max = self
-            .bytes_per_second_max
-            .and_then(std::num::NonZeroU64::new);
-        plan.snapshot_bytes = self.snapshot_bytes.filter(|it| *it > 0);
-        plan.scratch_dir = self.scratch_dir;
-        plan.no_freeze = self.freeze == Some(false);
-        plan.no_guest_state = self.guest_state == Some(false);
+        plan.verify_every = Some(values.get(&keys::VERIFY_EVERY)).filter(|time| !time.is_zero());
+        if let Rate::BytesPerSecond(rate) = values.get(&keys::MAX_RATE) {
+            plan.bytes_per_second_max = NonZeroU64::new(rate);
+        }
+        plan.snapshot_bytes = values.written(&keys::SNAPSHOT_SIZE).filter(|len| *len > 0);
+        plan.scratch_dir = values.written(&keys::SCRATCH_DIR);
+        plan.no_freeze = !values.get(&keys::FREEZE);
+        plan.no_guest_state = !values.get(&keys::GUEST_STATE);
         Some((schedule, plan))
     }
 }

@@ -1,7 +1,7 @@
 //! The open successor of [`Config`], which outside programs construct, so that it cannot grow.
 //!
-//! A new table is a field of [`Extensions`], and a line in each of its methods. It then shows in `dump` and in the drift
-//! check, `adjust` applies it at once, and `apply` keeps it from nodes that cannot read it.
+//! A key that has `since` in [`keys`] is held by [`Extensions`]. It shows in `dump` and in the drift check, `adjust`
+//! applies it at once, and `apply` keeps it from nodes that cannot read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,20 +9,13 @@ use std::path::{Path, PathBuf};
 use replicator::types::Compression;
 
 use super::backup::BackupTable;
-use super::canonical::{Entry, Table, Value, optional, text, toml_of};
+use super::canonical::{Table, toml_of};
 use super::diagnostic::{Diagnostic, Findings};
-use super::guest::{RestartPolicy, restart_entry};
-use super::notify::NotifyTable;
+use super::guest::RestartPolicy;
+use super::keys::{self, Key, TableKeys, Values};
 use super::reader::Section;
 use super::source::{SourceFile, Span};
 use super::types::Config;
-
-/// The values of `[net] compression`.
-const COMPRESSIONS: [(&str, Compression); 2] =
-    [("off", Compression::Off), ("lz4", Compression::Lz4)];
-
-/// The values of `[cluster] timeout-scale`.
-const TIMEOUT_SCALES: std::ops::RangeInclusive<u32> = 1..=10;
 
 /// The whole configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,24 +50,14 @@ impl Configuration {
         let is_defined =
             |it: &Table| resource_of(it).is_none_or(|name| self.base.resource(&name).is_some());
         for table in &mut tables {
-            if table.path == ["cluster"] {
-                table.entries.push(self.extensions.timeout_scale_entry());
+            let owner = resource_of(table);
+            let mut path = table.path.clone();
+            if owner.is_some() {
+                path.remove(1);
             }
-            if table.path == ["net"] {
-                table.entries.push(self.extensions.compression_entry());
-            }
-            if let [first, resource] = &table.path[..]
-                && first == "resource"
-            {
-                table
-                    .entries
-                    .push(self.extensions.unmanaged_entry(resource));
-            }
-            if let [first, resource, last] = &table.path[..]
-                && [first, last] == ["resource", "guest"]
-            {
-                let restart = self.extensions.restart_of(resource);
-                table.entries.push(restart_entry(restart));
+            if let Some(keys) = keys::table_at(&path.join(".")) {
+                let added = self.extensions.values(keys.path, owner.as_deref());
+                table.entries.extend(added.entries(keys));
             }
         }
         tables.extend(self.extensions.tables().into_iter().filter(is_defined));
@@ -88,8 +71,8 @@ impl Configuration {
     pub fn backup_mount_point(&self, resource: &str, to: &Path) -> Option<PathBuf> {
         let table = |owner| self.extensions.backup_of(owner);
         table(Some(resource)).mount_point_for(to).or_else(|| {
-            let owners = self.extensions.backup.keys();
-            let points = owners.filter_map(|owner| table(owner.as_deref()).required_mount());
+            let owners = self.extensions.owners_of(&keys::backup::TABLE);
+            let points = owners.filter_map(|owner| table(owner).required_mount());
             points.filter(|point| to.starts_with(point)).max()
         })
     }
@@ -101,22 +84,11 @@ impl Configuration {
     }
 }
 
-/// The tables and keys that version 0.2.0 does not know, by resource; `None` stands for the cluster.
+/// The tables and keys that version 0.2.0 does not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extensions {
-    backup: BTreeMap<Option<String>, BackupTable>,
-    /// The table `[notify]`.
-    pub notify: NotifyTable,
-    /// The key `compression` of `[net]`.
-    pub compression: Compression,
-    /// `[disk] fua` is `false`.
-    is_fua_disabled: bool,
-    /// `[cluster] timeout-scale`. The default is left out.
-    timeout_scale: Option<u32>,
-    /// `restart` of the guests' tables. The default is left out.
-    restart: BTreeMap<String, RestartPolicy>,
-    /// `unmanaged` of the resources. The default is left out.
-    unmanaged: BTreeMap<String, bool>,
+    /// By the path of the table and its resource; `None` stands for the cluster.
+    tables: BTreeMap<(&'static str, Option<String>), Values>,
 }
 
 /// [`Extensions`] while files are read.
@@ -127,61 +99,37 @@ pub(super) struct DraftExtensions {
 }
 
 impl DraftExtensions {
-    /// Reads those within the table of `resource`, or at the top of `twinblk.toml`.
+    /// Reads the added keys of one table, and returns them.
     pub(super) fn read(
+        &mut self,
+        table: &TableKeys,
+        resource: Option<&str>,
+        section: &mut Section<'_>,
+        found: &mut Findings,
+    ) -> Values {
+        let values = Values::read(table, section, found);
+        // Even an empty table would change the digest, which is compared with that of older nodes. They count an empty
+        // `[backup]`, though.
+        if !values.0.is_empty() || table.is_inherited {
+            let place = (table.path, resource.map(str::to_owned));
+            self.read.tables.insert(place, values.clone());
+        }
+        values
+    }
+
+    /// Reads `backup` within the table of `resource`, or at the top of `twinblk.toml`.
+    pub(super) fn read_backup(
         &mut self,
         resource: Option<&str>,
         parent: &mut Section<'_>,
         found: &mut Findings,
     ) {
-        if resource.is_none()
-            && let Some(section) = parent.section("notify", "`[notify]`".to_owned(), found)
+        if let Some(mut section) = parent.section("backup", found)
+            && let Some(span) = parent.key_span("backup")
         {
-            self.read.notify = NotifyTable::read(section, found);
-        }
-        if resource.is_none()
-            && let Some(mut section) = parent.section("disk", "`[disk]`".to_owned(), found)
-        {
-            self.read.is_fua_disabled = section.boolean("fua", found) == Some(false);
+            self.backup_spans.push((resource.map(str::to_owned), span));
+            self.read(&keys::backup::TABLE, resource, &mut section, found);
             section.finish(found);
-        }
-        if let Some(resource) = resource
-            && parent.boolean("unmanaged", found) == Some(true)
-        {
-            self.read.unmanaged.insert(resource.to_owned(), true);
-        }
-        let what = match resource {
-            Some(_) => format!("backup of {}", parent.what()),
-            None => "`[backup]`".to_owned(),
-        };
-        if let Some((section, span)) = parent
-            .section("backup", what, found)
-            .zip(parent.key_span("backup"))
-        {
-            let owner = resource.map(str::to_owned);
-            self.backup_spans.push((owner.clone(), span));
-            self.read
-                .backup
-                .insert(owner, BackupTable::read(section, found));
-        }
-    }
-
-    /// Reads those within `[cluster]`.
-    pub(super) fn read_cluster(&mut self, cluster: &mut Section<'_>, found: &mut Findings) {
-        let scale = cluster.integer("timeout-scale", TIMEOUT_SCALES, found);
-        self.read.timeout_scale = scale.map(|scale| scale.value).filter(|scale| *scale > 1);
-    }
-
-    /// Reads those within `[net]`.
-    pub(super) fn read_net(&mut self, net: &mut Section<'_>, found: &mut Findings) {
-        if let Some(word) = net.word("compression", &COMPRESSIONS, found) {
-            self.read.compression = word.value;
-        }
-    }
-
-    pub(super) fn set_restart(&mut self, resource: &str, restart: RestartPolicy) {
-        if restart != RestartPolicy::default() {
-            self.read.restart.insert(resource.to_owned(), restart);
         }
     }
 
@@ -204,27 +152,40 @@ impl Extensions {
         Configuration { base, extensions }
     }
 
+    /// The value of an added key that has a default. `resource` is `None` for a key of the cluster.
+    #[must_use]
+    pub fn get<T: Clone>(&self, resource: Option<&str>, key: &Key<T>) -> T {
+        self.values(key.table, resource).get(key)
+    }
+
+    /// Like [`Self::get`], for a key without a default.
+    #[must_use]
+    pub fn written<T: Clone>(&self, resource: Option<&str>, key: &Key<T>) -> Option<T> {
+        self.values(key.table, resource).written(key)
+    }
+
     /// The backup keys of a resource, with those that it inherits.
     pub fn backup_of(&self, resource: Option<&str>) -> BackupTable {
-        let of = |owner: Option<&str>| {
-            self.backup
-                .get(&owner.map(str::to_owned))
-                .cloned()
-                .unwrap_or_default()
-        };
-        of(resource).over(of(None))
+        let of = |owner| self.values(keys::backup::TABLE.path, owner).clone();
+        BackupTable::new(of(resource), of(None))
     }
 
     /// After which exits the guest of a resource is started again.
     #[must_use]
     pub fn restart_of(&self, resource: &str) -> RestartPolicy {
-        self.restart.get(resource).copied().unwrap_or_default()
+        self.get(Some(resource), &keys::guest::RESTART)
+    }
+
+    /// The key `compression` of `[net]`.
+    #[must_use]
+    pub fn compression(&self) -> Compression {
+        self.get(None, &keys::net::COMPRESSION)
     }
 
     /// The key `timeout-scale` of `[cluster]`.
     #[must_use]
     pub fn timeout_scale(&self) -> u32 {
-        self.timeout_scale.unwrap_or(1)
+        self.get(None, &keys::cluster::TIMEOUT_SCALE)
     }
 
     /// The same from the `twinblk.toml` in `directory`, or the default if that is unreadable or wrong.
@@ -234,68 +195,38 @@ impl Extensions {
         file.map_or(1, |file| Self::of(&[file]).timeout_scale())
     }
 
-    fn timeout_scale_entry(&self) -> Entry {
-        optional(
-            "timeout-scale",
-            Value::Number(self.timeout_scale().into()),
-            &Value::Number(1),
-        )
-    }
-
     /// The key `fua` of `[disk]`.
     #[must_use]
     pub fn allows_fua(&self) -> bool {
-        !self.is_fua_disabled
+        self.get(None, &keys::disk::FUA)
     }
 
     /// Whether guests that do not fail over are meant to use the resource.
     #[must_use]
     pub fn is_unmanaged(&self, resource: &str) -> bool {
-        self.unmanaged.contains_key(resource)
+        self.get(Some(resource), &keys::resource::UNMANAGED)
     }
 
-    fn unmanaged_entry(&self, resource: &str) -> Entry {
-        optional(
-            "unmanaged",
-            Value::Truth(self.is_unmanaged(resource)),
-            &Value::Truth(false),
-        )
+    fn values(&self, table: &'static str, resource: Option<&str>) -> &Values {
+        static NONE: Values = Values(BTreeMap::new());
+        let place = (table, resource.map(str::to_owned));
+        self.tables.get(&place).unwrap_or(&NONE)
     }
 
-    fn compression_entry(&self) -> Entry {
-        let value = |compression| {
-            let word = COMPRESSIONS.iter().find(|it| it.1 == compression);
-            text(word.map_or("", |it| it.0))
-        };
-        let default = value(Compression::default());
-        optional("compression", value(self.compression), &default)
+    fn owners_of(&self, table: &TableKeys) -> impl Iterator<Item = Option<&str>> {
+        let places = self.tables.keys().filter(|(path, _)| *path == table.path);
+        places.map(|(_, owner)| owner.as_deref())
     }
 
+    fn print(&self, table: &TableKeys, owner: Option<&str>) -> Table {
+        table.print(owner, self.values(table.path, owner).entries(table))
+    }
+
+    /// The tables that version 0.2.0 does not know at all.
     fn tables(&self) -> Vec<Table> {
-        let table = |(owner, backup): (&Option<String>, &BackupTable)| {
-            let parent = owner.iter().flat_map(|name| ["resource", name]);
-            Table {
-                path: parent.chain(["backup"]).map(str::to_owned).collect(),
-                repeated: false,
-                entries: backup.entries(),
-            }
-        };
-        let notify = (self.notify != NotifyTable::default()).then(|| Table {
-            path: vec!["notify".to_owned()],
-            repeated: false,
-            entries: self.notify.entries(),
-        });
-        // Even an empty table would change the digest, which is compared with that of older nodes.
-        let disk = self.is_fua_disabled.then(|| Table {
-            path: vec!["disk".to_owned()],
-            repeated: false,
-            entries: vec![optional("fua", Value::Truth(false), &Value::Truth(true))],
-        });
-        self.backup
-            .iter()
-            .map(table)
-            .chain(notify)
-            .chain(disk)
+        let added = keys::TABLES.iter().filter(|table| table.since.is_some());
+        added
+            .flat_map(|table| self.owners_of(table).map(|owner| self.print(table, owner)))
             .collect()
     }
 }
@@ -321,92 +252,59 @@ impl Extensions {
     /// The name of such a table in the text of a file.
     pub fn first_in(text: &str) -> Option<&'static str> {
         let top = text.parse::<toml::Table>().ok()?;
-        let resources = top.get("resource").and_then(toml::Value::as_table);
-        let is_written = |name: &&str| {
-            top.contains_key(*name)
-                || resources.is_some_and(|all| all.values().any(|it| it.get(*name).is_some()))
-        };
-        ["backup", "notify", "disk"].into_iter().find(is_written)
+        let mut added = keys::TABLES.iter().filter(|table| table.since.is_some());
+        Some(
+            added
+                .find(|table| !occurrences(&top, table).is_empty())?
+                .path,
+        )
     }
 
-    /// Whether the text of a file has a key that some versions refuse whatever its value: `[net] compression` before
-    /// 0.4.0, or `[disk]`, `timeout-scale` and `unmanaged` before 0.5.0.
+    /// Whether the text of a file has a key or table that version 0.3.0 or a later one refuses whatever its value.
     pub fn has_newer_key(text: &str) -> bool {
         let top = text.parse::<toml::Table>().unwrap_or_default();
-        let resources = top.get("resource").and_then(toml::Value::as_table);
-        top.contains_key("disk")
-            || top
-                .get("cluster")
-                .is_some_and(|cluster| cluster.get("timeout-scale").is_some())
-            || resources
-                .is_some_and(|all| all.values().any(|table| table.get("unmanaged").is_some()))
-            || top
-                .get("net")
-                .is_some_and(|net| net.get("compression").is_some())
+        let is_newer = |release| release > Some((0, 3));
+        keys::TABLES.iter().any(|table| {
+            occurrences(&top, table).iter().any(|written| {
+                let mut newer = table.added().filter(|key| is_newer(key.release()));
+                is_newer(table.since) || newer.any(|key| written.get(key.name()).is_some())
+            })
+        })
     }
 
     /// These tables, with those of `new` for the selected owners.
     pub fn with(&self, new: &Self, is_selected: impl Fn(Option<&str>) -> bool) -> Self {
-        Self {
-            backup: mixed(&self.backup, &new.backup, |it| is_selected(it.as_deref())),
-            restart: mixed(&self.restart, &new.restart, |it| is_selected(Some(it))),
-            unmanaged: mixed(&self.unmanaged, &new.unmanaged, |name| {
-                is_selected(Some(name))
-            }),
-            notify: if is_selected(None) { new } else { self }.notify.clone(),
-            compression: if is_selected(None) { new } else { self }.compression,
-            is_fua_disabled: if is_selected(None) { new } else { self }.is_fua_disabled,
-            timeout_scale: if is_selected(None) { new } else { self }.timeout_scale,
-        }
+        let (mut tables, mut taken) = (self.tables.clone(), new.tables.clone());
+        tables.retain(|(_, owner), _| !is_selected(owner.as_deref()));
+        taken.retain(|(_, owner), _| is_selected(owner.as_deref()));
+        tables.extend(taken);
+        Self { tables }
     }
 
     /// The keys that have other values in `new`.
     pub fn differences(&self, new: &Self) -> Vec<super::Difference> {
-        let resources = BTreeSet::from_iter(self.restart.keys().chain(new.restart.keys()));
-        let unmanaged = BTreeSet::from_iter(self.unmanaged.keys().chain(new.unmanaged.keys()));
+        let places = BTreeSet::from_iter(self.tables.keys().chain(new.tables.keys()));
         let tables = |side: &Self| {
-            let unmanaged = unmanaged.iter().map(|resource| Table {
-                path: ["resource", resource].map(str::to_owned).into(),
-                repeated: false,
-                entries: vec![side.unmanaged_entry(resource)],
-            });
-            let guests = resources.iter().map(|resource| Table {
-                path: ["resource", resource, "guest"].map(str::to_owned).into(),
-                repeated: false,
-                entries: vec![restart_entry(side.restart_of(resource))],
-            });
-            let cluster = Table {
-                path: vec!["cluster".to_owned()],
-                repeated: false,
-                entries: vec![side.timeout_scale_entry()],
-            };
-            let net = Table {
-                path: vec!["net".to_owned()],
-                repeated: false,
-                entries: vec![side.compression_entry()],
-            };
-            Vec::from_iter(
-                side.tables()
-                    .into_iter()
-                    .chain(unmanaged)
-                    .chain(guests)
-                    .chain([cluster, net]),
-            )
+            Vec::from_iter(places.iter().filter_map(|(path, owner)| {
+                Some(side.print(keys::table_at(path)?, owner.as_deref()))
+            }))
         };
         super::difference::changed_keys(&tables(self), &tables(new))
     }
 }
 
-/// The entries of `new` whose keys are selected, and the others of `old`.
-fn mixed<K: Clone + Ord, V: Clone>(
-    old: &BTreeMap<K, V>,
-    new: &BTreeMap<K, V>,
-    is_selected: impl Fn(&K) -> bool,
-) -> BTreeMap<K, V> {
-    let kept = old.iter().filter(|it| !is_selected(it.0));
-    let taken = new.iter().filter(|it| is_selected(it.0));
-    let all = kept.chain(taken);
-    all.map(|(key, it)| (key.clone(), it.clone())).collect()
+/// Where a file has `table`, at its top or within its resources.
+fn occurrences<'t>(top: &'t toml::Table, table: &TableKeys) -> Vec<&'t toml::Value> {
+    let resources = top.get("resource").and_then(toml::Value::as_table);
+    let resources = resources.into_iter().flat_map(|all| all.values());
+    match table.path.trim_start_matches("resource.") {
+        "resource" => resources.collect(),
+        name => Vec::from_iter(
+            resources
+                .filter_map(|own| own.get(name))
+                .chain(top.get(name)),
+        ),
+    }
 }
 
 #[cfg(test)]
@@ -451,6 +349,27 @@ mod tests {
         assert_eq!(new.with(old, |_| true), *old);
     }
 
+    /// A row without a field and without `since`, or in a table that has no extensions, would be in the schema only.
+    #[test]
+    fn every_row_of_the_table_of_keys_is_read() {
+        for table in keys::TABLES {
+            let owner = ["node", "resource"]
+                .iter()
+                .any(|name| table.path.starts_with(name));
+            for key in table.keys {
+                let path = table.print(owner.then_some("x"), Vec::new()).path.join(".");
+                let header = match (path.is_empty(), table.is_repeated) {
+                    (true, _) => String::new(),
+                    (_, true) => format!("[[{path}]]"),
+                    (_, false) => format!("[{path}]"),
+                };
+                let found = read(format!("{header}\n{} = 2001-01-01", key.name())).unwrap_err();
+                let is_read = found.iter().any(|error| error.id == ErrorId::WrongType);
+                assert!(is_read, "{header} {}: {found:?}", key.name());
+            }
+        }
+    }
+
     #[test]
     fn unmanaged_is_kept_from_older_nodes() {
         assert!(Extensions::has_newer_key(
@@ -471,7 +390,7 @@ mod tests {
         assert!(Extensions::has_newer_key(&usual.to_toml(true)));
         assert!(!Extensions::has_newer_key(&usual.to_toml(false)));
         let (old, new) = (&usual.extensions, &lz4.extensions);
-        assert_eq!(new.compression, Compression::Lz4);
+        assert_eq!(new.compression(), Compression::Lz4);
         assert_eq!(old.differences(new).len(), 1);
         assert_eq!(old.with(new, |it| it.is_some()), *old);
         assert_eq!(old.with(new, |it| it.is_none()), *new);

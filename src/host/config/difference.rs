@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use replicator::types::NodeId;
 
 use super::canonical::{Table, toml_text};
+use super::keys;
 use super::types::GuestConfig;
 use super::types::{Config, ResourceConfig, VolumeConfig};
 
@@ -117,33 +118,11 @@ fn place_of(table: &Table, nr: usize) -> (Option<String>, String) {
 /// Whether a key of the cluster (see [`Difference::Key`]) may change while the daemon runs.
 #[must_use]
 pub fn is_live_cluster_key(key: &str) -> bool {
-    match key.split_once('.') {
-        Some(
-            ("resync" | "verify" | "backup" | "notify" | "disk", _)
-            | ("net", "protocol" | "compression")
-            | ("log", "level"),
-        ) => true,
-        Some(("node", own)) => own.ends_with(".guest-memory"),
-        _ => false,
+    match key.split_once('.').zip(key.rsplit_once('.')) {
+        Some((("resource", _), _)) | None => false,
+        Some(((table, _), (_, name))) => keys::is_live(table, name),
     }
 }
-
-/// Keys of a resource that may change while it is up. The `size` of a volume may, too, and its guest's table.
-const LIVE: [&str; 13] = [
-    "flush-sync",
-    "congestion.policy",
-    "congestion.bytes",
-    "congestion.age",
-    "protocol",
-    "prefer",
-    "failback",
-    "hold-down",
-    "priority",
-    "failover",
-    "resync-snapshot",
-    "nbd-allow",
-    "nbd-allow-read",
-];
 
 impl ResourceConfig {
     /// This configuration with those values of `new` that may change while the resource is up.
@@ -260,8 +239,11 @@ impl ResourceConfig {
         let own = key
             .strip_prefix(&self.name)
             .and_then(|it| it.strip_prefix('.'));
-        let is_workload = |own: &str| own.starts_with("guest.") || own.starts_with("service.");
-        own.is_some_and(|own| LIVE.contains(&own) || is_workload(own)) || self.is_size(key)
+        let is_live = |own: &str| match own.split_once('.') {
+            Some((table, name)) => keys::is_live(&format!("resource.{table}"), name),
+            None => keys::is_live("resource", own),
+        };
+        own.is_some_and(is_live) || self.is_size(key)
     }
 
     /// Whether a key decides which volumes there are, or where one of them starts. That is fixed when the metadata

@@ -1,22 +1,15 @@
 //! `[resource.NAME.guest]`: which guest has the resource as its disk, and how it is started, stopped and migrated.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use replicator::admin::ErrorId;
 
-use super::canonical::{Entry, optional, text};
+use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
+use super::keys::guest as keys;
 use super::reader::{Section, shown};
 use super::rules::path;
-use super::types::{DemoteStep, GuestConfig, QemuConfig};
-use super::units::parse_demote_steps;
-
-/// Default of `on-demote`: a guest gets a minute to shut down, and is killed then.
-pub(super) const ON_DEMOTE: [DemoteStep; 2] = [
-    DemoteStep::Shutdown(Duration::from_secs(60)),
-    DemoteStep::Destroy,
-];
+use super::types::{GuestConfig, QemuConfig};
 
 /// The key `restart`: after which exits a guest is started again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,12 +20,6 @@ pub enum RestartPolicy {
     /// After any exit that no command asked for.
     Always,
 }
-
-/// The values of `restart`, named as in systemd.
-const RESTARTS: [(&str, RestartPolicy); 2] = [
-    ("on-failure", RestartPolicy::OnFailure),
-    ("always", RestartPolicy::Always),
-];
 
 /// Options of `virsh migrate` that are refused, by a part of their name, and what each would do.
 const HARMFUL_OPTIONS: [(&str, &str); 7] = [
@@ -98,7 +85,7 @@ pub fn is_no_domain_name(name: &str) -> bool {
 
 /// Reads how a guest is started and reached without libvirt: either both or nothing.
 fn read_qemu(section: &mut Section<'_>, found: &mut Findings) -> Option<QemuConfig> {
-    let [program, monitor] = ["qemu", "qmp"].map(|key| {
+    let [program, monitor] = [keys::QEMU.name, keys::QMP.name].map(|key| {
         let text = section.string(key, found)?;
         path(&text, key, found)
     });
@@ -113,16 +100,13 @@ fn read_qemu(section: &mut Section<'_>, found: &mut Findings) -> Option<QemuConf
     })
 }
 
-/// Reads the table. `restart` is returned beside it, since [`GuestConfig`] is released and cannot grow.
 pub(super) fn read_guest(
+    resource: &str,
     mut section: Section<'_>,
+    extensions: &mut DraftExtensions,
     found: &mut Findings,
-) -> Option<(GuestConfig, RestartPolicy)> {
-    let actions = [("start", true), ("leave", false)];
-    let domain = section
-        .string("domain", found)
-        .map(|text| text.value.to_owned());
-    section.require("domain", "domain = \"NAME\"", found);
+) -> Option<GuestConfig> {
+    let domain = keys::DOMAIN.written(&mut section, found);
     if let Some(at) = section.key_span("domain")
         && let Some(name) = domain.as_deref()
         && is_no_domain_name(name)
@@ -131,16 +115,21 @@ pub(super) fn read_guest(
         let label = "virsh reads it as an option, an id or a UUID: rename the domain";
         found.at(ErrorId::BadValue, at, message, label);
     }
-    let target = section
-        .string("target", found)
-        .map(|text| text.value.to_owned());
+    let target = keys::TARGET.written(&mut section, found);
     let qemu = read_qemu(&mut section, found);
-    let start = section.word("on-failover", &actions, found);
-    let start_on_failover = start.is_none_or(|word| word.value);
-    let restart = read_restart(&mut section, start_on_failover, found);
-    let on_demote = read_on_demote(&mut section, found);
+    let start_on_failover = keys::ON_FAILOVER.read(&mut section, found);
+    let added = extensions.read(&keys::TABLE, Some(resource), &mut section, found);
+    if let Some(at) = section.value_span("restart")
+        && added.get(&keys::RESTART) == RestartPolicy::Always
+        && !start_on_failover
+    {
+        let message = "a guest with on-failover = \"leave\" is never started automatically";
+        let label = "remove this key, or `on-failover`";
+        found.at(ErrorId::BadValue, at, message, label);
+    }
+    let on_demote = keys::ON_DEMOTE.read(&mut section, found);
     let migration = read_migration(&mut section, found);
-    let replicate_state = section.boolean("replicate-state", found) == Some(true);
+    let replicate_state = keys::REPLICATE_STATE.read(&mut section, found);
     if let Some(at) = section.key_span("replicate-state")
         && replicate_state
         && qemu.is_some()
@@ -149,9 +138,10 @@ pub(super) fn read_guest(
         let label = "remove this key, or `qemu` and `qmp`";
         found.at(ErrorId::BadValue, at, message, label);
     }
-    let [after, apart_from] = read_rules(&mut section, found);
+    let after = keys::AFTER.read(&mut section, found);
+    let apart_from = keys::APART_FROM.read(&mut section, found);
     section.finish(found);
-    let guest = GuestConfig {
+    Some(GuestConfig {
         domain: domain?,
         target,
         qemu,
@@ -162,58 +152,12 @@ pub(super) fn read_guest(
         replicate_state,
         after,
         apart_from,
-    };
-    Some((guest, restart))
-}
-
-/// The key `restart` in canonical form.
-pub(super) fn restart_entry(restart: RestartPolicy) -> Entry {
-    let value = |restart| {
-        let word = RESTARTS.iter().find(|it| it.1 == restart);
-        text(word.map_or("", |it| it.0))
-    };
-    optional("restart", value(restart), &value(RestartPolicy::default()))
-}
-
-fn read_restart(
-    section: &mut Section<'_>,
-    is_started: bool,
-    found: &mut Findings,
-) -> RestartPolicy {
-    let Some(restart) = section.word("restart", &RESTARTS, found) else {
-        return RestartPolicy::default();
-    };
-    if restart.value == RestartPolicy::Always && !is_started {
-        let message = "a guest with on-failover = \"leave\" is never started automatically";
-        let label = "remove this key, or `on-failover`";
-        found.at(ErrorId::BadValue, restart.span, message, label);
-    }
-    restart.value
-}
-
-pub(super) fn read_on_demote(section: &mut Section<'_>, found: &mut Findings) -> Vec<DemoteStep> {
-    let wanted = "steps such as \"shutdown:60s,destroy\"";
-    let steps = section.parsed("on-demote", wanted, parse_demote_steps, found);
-    steps.map_or_else(|| ON_DEMOTE.to_vec(), |steps| steps.value)
-}
-
-/// Reads `after` and `apart-from`.
-pub(super) fn read_rules(section: &mut Section<'_>, found: &mut Findings) -> [Vec<String>; 2] {
-    ["after", "apart-from"].map(|key| {
-        let names = section.strings(key, found).unwrap_or_default();
-        names.iter().map(|it| it.value.to_owned()).collect()
     })
 }
 
 fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<MigrationConfig> {
-    let to = section.parsed(
-        "migrate-to",
-        "\"peer\" or a URI of libvirt",
-        parse_target,
-        found,
-    );
-    let wanted = "options of virsh migrate";
-    let options = section.parsed("migrate-options", wanted, parse_options, found);
+    let to = keys::MIGRATE_TO.written(section, found);
+    let options = keys::MIGRATE_OPTIONS.read(section, found);
     if section.key_span("migrate-options").is_some() {
         let example = "migrate-to = \"peer\"";
         section.require("migrate-to", example, found);
@@ -228,22 +172,17 @@ fn read_migration(section: &mut Section<'_>, found: &mut Findings) -> Option<Mig
         options.iter().any(|it| it.contains("tcp://")) && !options.iter().any(|it| it == "--tls")
     };
     if let Some(at) = section.key_span("migrate-options")
-        && to
-            .as_ref()
-            .is_some_and(|it| it.value == MigrationConfig::PEER)
-        && options.as_ref().is_some_and(|it| is_clear_text(&it.value))
+        && to.as_deref() == Some(MigrationConfig::PEER)
+        && is_clear_text(&options)
     {
         let message = "the guest's memory would bypass the cluster's TLS, in clear text";
         let label = "remove --migrateuri: \"peer\" uses the replication link already";
         found.at(ErrorId::BadValue, at, message, label);
     }
-    Some(MigrationConfig {
-        to: to?.value,
-        options: options.map(|it| it.value).unwrap_or_default(),
-    })
+    Some(MigrationConfig { to: to?, options })
 }
 
-fn parse_target(text: &str) -> Result<String, String> {
+pub(super) fn parse_target(text: &str) -> Result<String, String> {
     if text == MigrationConfig::PEER {
         return Ok(text.to_owned());
     }
@@ -260,7 +199,7 @@ fn parse_target(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-fn parse_options(text: &str) -> Result<Vec<String>, String> {
+pub(super) fn parse_options(text: &str) -> Result<Vec<String>, String> {
     check_placeholders(text)?;
     let words = text.split_whitespace();
     for option in words.clone().filter(|it| it.starts_with("--")) {

@@ -8,9 +8,11 @@ use super::diagnostic::Findings;
 use super::nbd::{NEEDS_NO_SCOPE, refuse_taken};
 use super::reader::{PerNode, bad_value, shown};
 use super::rules::node_hint;
-use super::shape::default_metrics;
 use super::source::Located;
 use super::types::{Config, MetricsConfig, NodeConfig};
+
+/// Where the metrics page listens when nothing is written.
+pub(super) const LISTEN_DEFAULT: &str = "127.0.0.1:9943";
 
 /// Notes the addresses of single nodes in `nodes`, and returns what holds for the others.
 pub(super) fn resolve(
@@ -37,7 +39,10 @@ pub(super) fn resolve(
             }
         }
     }
-    default_metrics()
+    MetricsConfig {
+        listen: LISTEN_DEFAULT.parse().ok(),
+        explicit: false,
+    }
 }
 
 fn read(text: &Located<&str>, nodes: &[NodeConfig], found: &mut Findings) -> MetricsConfig {

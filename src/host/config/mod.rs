@@ -21,6 +21,7 @@ mod diagnostic;
 mod difference;
 mod failback;
 mod guest;
+pub mod keys;
 mod layout;
 mod lexical;
 mod load;

@@ -11,7 +11,7 @@ use super::canonical::key_text;
 use super::diagnostic::Findings;
 use super::reader::{PerNode, bad_value};
 use super::rules::{data_node, path};
-use super::shape::{DraftNbd, default_nbd};
+use super::shape::DraftNbd;
 use super::source::{Located, Span};
 use super::types::{NODE_IN_PATH, NbdConfig, NodeConfig};
 
@@ -60,9 +60,7 @@ pub(super) fn resolve(
         Some(text) => path(&text, "tls-dir", found).map(|it| it.value),
     };
     NbdConfig {
-        max_connections: draft
-            .max_connections
-            .unwrap_or(default_nbd().max_connections),
+        max_connections: draft.max_connections,
         listen: by_node,
         tls_dir,
         socket_dir: draft

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use replicator::admin::ErrorId;
 
-use super::canonical::{Entry, Value, text};
+use super::Extensions;
 use super::diagnostic::Findings;
+use super::keys::notify as keys;
 use super::quantity::parse_duration;
-use super::reader::Section;
-use super::units::{duration_text, name_fault};
+use super::source::Located;
+use super::units::name_fault;
 
 const LIST_LEN_MAX: usize = 16;
 const ADDRESS_LEN_MAX: usize = 254;
@@ -30,20 +31,22 @@ pub struct NotifyTable {
     pub downtime: Duration,
 }
 
-impl Default for NotifyTable {
-    fn default() -> Self {
-        Self {
-            mail: Vec::new(),
-            from: None,
-            webhooks: Vec::new(),
-            delay: Duration::from_secs(30),
-            downtime: Duration::from_secs(15 * 60),
+impl Extensions {
+    /// The table `[notify]`.
+    #[must_use]
+    pub fn notify(&self) -> NotifyTable {
+        NotifyTable {
+            mail: self.get(None, &keys::MAIL),
+            from: self.written(None, &keys::FROM),
+            webhooks: self.get(None, &keys::WEBHOOKS),
+            delay: self.get(None, &keys::DELAY),
+            downtime: self.get(None, &keys::DOWNTIME),
         }
     }
 }
 
 /// Accepts nothing that sendmail could take for an option, a file, a program or another header.
-fn parse_address(text: &str) -> Result<String, String> {
+pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let is_word = |part: &str| {
         part.starts_with(|it: char| it.is_ascii_alphanumeric() || it == '_')
             && part
@@ -56,27 +59,27 @@ fn parse_address(text: &str) -> Result<String, String> {
     }
 }
 
-fn parse_webhook(text: &str) -> Result<String, String> {
+pub(super) fn parse_webhook(text: &str) -> Result<String, String> {
     match name_fault(text) {
         None => Ok(text.to_owned()),
         Some(_) => Err("write a name such as \"chat\"; its URL is secret, and belongs in /etc/twinblk/webhooks/chat".to_owned()),
     }
 }
 
-fn parse_delay(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_delay(text: &str) -> Result<Duration, String> {
     Some(parse_duration(text)?)
         .filter(|it| (DELAY_MIN..=DELAY_MAX).contains(it))
         .ok_or_else(|| "write a time from \"1s\" to \"1h\"".to_owned())
 }
 
-fn read_list(
-    section: &mut Section<'_>,
-    key: &'static str,
+pub(super) fn read_list(
+    key: &str,
+    items: &[Located<&str>],
     parse: fn(&str) -> Result<String, String>,
     found: &mut Findings,
 ) -> Vec<String> {
     let mut list = Vec::new();
-    for item in section.strings(key, found).unwrap_or_default() {
+    for item in items {
         let hint = match parse(item.value) {
             Ok(value) if list.contains(&value) => "it is listed twice".to_owned(),
             Ok(_) if list.len() == LIST_LEN_MAX => format!("write at most {LIST_LEN_MAX}"),
@@ -97,47 +100,6 @@ fn read_list(
     list
 }
 
-impl NotifyTable {
-    pub(super) fn read(mut section: Section<'_>, found: &mut Findings) -> Self {
-        let default = Self::default();
-        let from = section.parsed("from", "a mail address", parse_address, found);
-        let delay = section.quantity("delay", "a time such as \"30s\"", parse_delay, found);
-        let table = Self {
-            mail: read_list(&mut section, "mail", parse_address, found),
-            from: from.map(|it| it.value),
-            webhooks: read_list(&mut section, "webhooks", parse_webhook, found),
-            delay: delay.map_or(default.delay, |it| it.value),
-            downtime: section
-                .duration("downtime", found)
-                .unwrap_or(default.downtime),
-        };
-        section.finish(found);
-        table
-    }
-
-    /// The keys that differ from their defaults.
-    pub(super) fn entries(&self) -> Vec<Entry> {
-        let default = Self::default();
-        let list = |it: &[String]| (!it.is_empty()).then(|| Value::List(it.to_vec()));
-        let time = |it: Duration, default| (it != default).then(|| text(&duration_text(it)));
-        let values = [
-            ("mail", list(&self.mail)),
-            ("from", self.from.as_deref().map(text)),
-            ("webhooks", list(&self.webhooks)),
-            ("delay", time(self.delay, default.delay)),
-            ("downtime", time(self.downtime, default.downtime)),
-        ];
-        let entry = |(key, value): (_, Option<Value>)| {
-            Some(Entry {
-                key,
-                value: value?,
-                is_default: false,
-            })
-        };
-        values.into_iter().filter_map(entry).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use crate::config::{Configuration, Diagnostic, FileKind, SourceFile};
@@ -153,7 +115,7 @@ mod tests {
     fn a_dump_keeps_every_key() {
         let keys = "mail = ['root', 'a+b@c.org']\nfrom = 'x@c.org'\nwebhooks = ['chat']\ndelay = '5s'\ndowntime = '2h'";
         let config = read(format!("{HEAD}{keys}")).unwrap();
-        assert_eq!(config.extensions.notify.entries().len(), 5);
+        assert_eq!(config.tables().last().unwrap().entries.len(), 5);
         assert_eq!(read(config.to_toml(false)).unwrap(), config);
     }
 

@@ -1,13 +1,12 @@
 //! Reads one table of a file key by key. A key that nobody reads is reported as a mistake.
 
-use std::time::Duration;
+use std::sync::LazyLock;
 
 use replicator::admin::ErrorId;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
 
 use super::diagnostic::{Findings, printable};
-use super::quantity::{parse_duration, parse_size};
 use super::source::{Located, Span};
 use super::units::{NAME_LEN_MAX, did_you_mean};
 
@@ -18,6 +17,7 @@ pub(super) struct Section<'a> {
     what: String,
     table: &'a DeTable<'a>,
     span: Span,
+    is_root: bool,
     known: Vec<&'static str>,
 }
 
@@ -28,7 +28,10 @@ impl<'a> Section<'a> {
     /// The top table of a file.
     pub(super) fn root(file: usize, table: &'a DeTable<'a>) -> Self {
         let what = "this file".to_owned();
-        Self::new(file, what, table, Span::new(file, 0..0))
+        Self {
+            is_root: true,
+            ..Self::new(file, what, table, Span::new(file, 0..0))
+        }
     }
 
     fn new(file: usize, what: String, table: &'a DeTable<'a>, span: Span) -> Self {
@@ -37,6 +40,7 @@ impl<'a> Section<'a> {
             what,
             table,
             span,
+            is_root: false,
             known: Vec::new(),
         }
     }
@@ -54,13 +58,20 @@ impl<'a> Section<'a> {
 
     /// Makes `key` known without reading it.
     pub(super) fn accept(&mut self, key: &'static str) {
-        self.known.push(key);
+        if !self.known.contains(&key) {
+            self.known.push(key);
+        }
     }
 
     /// Place of a key.
     pub(super) fn key_span(&self, key: &str) -> Option<Span> {
         let (name, _) = self.table.get_key_value(key)?;
         Some(Span::new(self.file, name.span()))
+    }
+
+    /// Place of the value of a key.
+    pub(super) fn value_span(&self, key: &str) -> Option<Span> {
+        Some(self.span_of(self.table.get(key)?))
     }
 
     /// To be called last: reports the keys that were not read.
@@ -109,12 +120,22 @@ impl<'a> Section<'a> {
     pub(super) fn section(
         &mut self,
         key: &'static str,
-        what: String,
         found: &mut Findings,
     ) -> Option<Section<'a>> {
         let value = self.value(key)?;
+        let what = match self.is_root {
+            true => format!("`[{key}]`"),
+            false => format!("{key} of {}", self.what),
+        };
         let at = self.key_span(key);
         self.as_section(value, at, what, found)
+    }
+
+    /// A sub-table, or an empty one in its place, in which every key has its default.
+    pub(super) fn section_or_empty(&mut self, key: &'static str, found: &mut Findings) -> Self {
+        static EMPTY: LazyLock<DeTable<'static>> = LazyLock::new(DeTable::new);
+        let section = self.section(key, found);
+        section.unwrap_or_else(|| Self::root(self.file, &EMPTY))
     }
 
     /// The sub-tables of a table whose keys are names, `[node.NAME]`: name and table. `inner`: keys of
@@ -253,51 +274,6 @@ impl<'a> Section<'a> {
             None => self.as_string(key, value, wanted, found)?,
         };
         parse_text(key, &text, parse, found)
-    }
-
-    /// A size in bytes.
-    pub(super) fn size(&mut self, key: &'static str, found: &mut Findings) -> Option<Located<u64>> {
-        self.quantity(key, "a size such as \"40GiB\"", parse_size, found)
-    }
-
-    /// A length of time.
-    pub(super) fn duration(&mut self, key: &'static str, found: &mut Findings) -> Option<Duration> {
-        let wanted = "a time such as \"6s\"";
-        self.quantity(key, wanted, parse_duration, found)
-            .map(|located| located.value)
-    }
-
-    /// A time limit: 0 for none, or at least `min`.
-    pub(super) fn patience(
-        &mut self,
-        key: &'static str,
-        min: Duration,
-        found: &mut Findings,
-    ) -> Option<Duration> {
-        let parse = |text: &str| match parse_duration(text)? {
-            short if short < min && !short.is_zero() => Err(format!(
-                "write at least \"{}ms\", or \"0s\" for no limit",
-                min.as_millis()
-            )),
-            time => Ok(time),
-        };
-        self.quantity(key, "a time such as \"5s\"", parse, found)
-            .map(|located| located.value)
-    }
-
-    /// A time limit of at least `min`; there must be one.
-    pub(super) fn limit(
-        &mut self,
-        key: &'static str,
-        min: Duration,
-        found: &mut Findings,
-    ) -> Option<Duration> {
-        let parse = |text: &str| match parse_duration(text)? {
-            short if short < min => Err(format!("write at least \"{}ms\"", min.as_millis())),
-            time => Ok(time),
-        };
-        self.quantity(key, "a time such as \"3s\"", parse, found)
-            .map(|located| located.value)
     }
 
     /// One of `words`.

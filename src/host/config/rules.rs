@@ -12,7 +12,7 @@ use super::canonical::key_text;
 use super::diagnostic::Findings;
 use super::meta_place::INTERNAL;
 use super::reader::{PerNode, bad_value, shown};
-use super::shape::{Draft, DraftNode, DraftResource, default_log, default_net, default_resync};
+use super::shape::{Draft, DraftNet, DraftNode, DraftResource};
 use super::source::{Located, Span};
 use super::types::{Config, NetConfig, NodeConfig, NodeRole, ResourceConfig, Tls};
 use super::units::{did_you_mean, is_same_host};
@@ -23,18 +23,13 @@ use super::{metrics, nbd};
 /// to `found`, which the caller has to check.
 pub(super) fn check(draft: Draft<'_>, found: &mut Findings) -> Option<Config> {
     let nodes = check_nodes(draft.nodes, found);
-    let (tls_span, protocol_span, net) = match draft.net {
-        Some(draft) => (draft.tls, draft.protocol, draft.net),
-        None => (None, None, default_net()),
-    };
+    let DraftNet { net, protocol, tls } = draft.net?;
     let mut nodes = nodes?;
-    found.given(&["insecure"], |found| {
-        check_tls(&net, tls_span, &nodes, found)
-    });
+    found.given(&["insecure"], |found| check_tls(&net, tls, &nodes, found));
     check_pinged(&draft.pinged, &nodes, found);
     let mut devices = Devices::default();
     for resource in &draft.resources {
-        check_protocol(resource, &net, protocol_span, found);
+        check_protocol(resource, &net, protocol, found);
     }
     let resources = unique_resources(draft.resources, found).into_iter();
     let resources: Vec<_> = resources
@@ -61,11 +56,11 @@ pub(super) fn check(draft: Draft<'_>, found: &mut Findings) -> Option<Config> {
         nodes,
         quorum: draft.quorum,
         net,
-        resync: draft.resync.unwrap_or_else(default_resync),
+        resync: draft.resync?,
         verify: draft.verify,
         nbd,
         metrics,
-        log: draft.log.unwrap_or_else(default_log),
+        log: draft.log?,
         resources,
     })
 }

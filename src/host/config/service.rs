@@ -8,13 +8,12 @@ use std::path::{Component, Path, PathBuf};
 use replicator::admin::ErrorId;
 use serde::{Deserialize, Serialize};
 
-use super::canonical::{Entry, Table, Value, optional, required};
+use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
-use super::guest::{ON_DEMOTE, read_on_demote, read_rules};
+use super::keys::{floating_address, mount, service};
 use super::reader::{Section, bad_value, shown};
 use super::source::Located;
 use super::types::{GuestConfig, NodeConfig, ResourceConfig};
-use super::units::demote_steps_text;
 
 /// `IFNAMSIZ` without the final NUL.
 const INTERFACE_LEN_MAX: usize = 15;
@@ -75,13 +74,14 @@ impl fmt::Display for Mac {
 pub(super) fn read_service(
     resource: &str,
     mut section: Section<'_>,
+    extensions: &mut DraftExtensions,
     found: &mut Findings,
 ) -> GuestConfig {
     let mounts = section.repeated_sections("mount", found).into_iter();
     let mounts = mounts.filter_map(|it| read_mount(it, found)).collect();
     let addresses = section.repeated_sections("address", found).into_iter();
     let addresses = addresses.filter_map(|it| read_address(it, found)).collect();
-    let units = section.strings("units", found).unwrap_or_default();
+    let units = service::UNITS.items(&mut section, found);
     for unit in &units {
         if let Err(hint) = check_unit(unit.value) {
             bad_value(found, "units", unit.value, unit.span, hint);
@@ -90,8 +90,10 @@ pub(super) fn read_service(
     if section.key_span("mount").is_none() && section.key_span("address").is_none() {
         section.require("units", "units = [\"NAME.service\"]", found);
     }
-    let on_demote = read_on_demote(&mut section, found);
-    let [after, apart_from] = read_rules(&mut section, found);
+    let on_demote = service::ON_DEMOTE.read(&mut section, found);
+    let after = service::AFTER.read(&mut section, found);
+    let apart_from = service::APART_FROM.read(&mut section, found);
+    extensions.read(&service::TABLE, Some(resource), &mut section, found);
     section.finish(found);
     GuestConfig {
         domain: resource.to_owned(),
@@ -112,34 +114,30 @@ pub(super) fn read_service(
 }
 
 fn read_mount(mut section: Section<'_>, found: &mut Findings) -> Option<Mount> {
-    let volume = section.integer("volume", 0..=u16::MAX.into(), found);
-    let path = section.parsed("path", "a directory", parse_mount_point, found);
-    let fs_type = section.parsed("type", "a type of filesystem", parse_fs_type, found);
-    let options = section.parsed("options", "options of mount", parse_options, found);
-    section.require("path", "path = \"/srv/NAME\"", found);
-    section.require("type", "type = \"ext4\"", found);
+    let volume = mount::VOLUME.read(&mut section, found);
+    let path = mount::PATH.written(&mut section, found);
+    let fs_type = mount::TYPE.written(&mut section, found);
+    let options = mount::OPTIONS.written(&mut section, found);
     section.finish(found);
     Some(Mount {
-        volume: u16::try_from(volume.map_or(0, |it| it.value)).ok()?,
-        path: path?.value,
-        fs_type: fs_type?.value,
-        options: options.map(|it| it.value),
+        volume: u16::try_from(volume).ok()?,
+        path: path?,
+        fs_type: fs_type?,
+        options,
     })
 }
 
 fn read_address(mut section: Section<'_>, found: &mut Findings) -> Option<Address> {
-    let ip = section.parsed("ip", "an address with its prefix", parse_ip, found);
-    let interface = section.parsed("dev", "a network interface", parse_interface, found);
-    let mac = section.parsed("mac", "a MAC address", parse_mac, found);
-    section.require("ip", "ip = \"192.168.1.50/24\"", found);
-    section.require("dev", "dev = \"eth0\"", found);
+    let ip = floating_address::IP.written(&mut section, found);
+    let interface = floating_address::DEV.written(&mut section, found);
+    let mac = floating_address::MAC.written(&mut section, found);
     section.finish(found);
-    let (ip, prefix_len) = ip?.value;
+    let (ip, prefix_len) = ip?;
     Some(Address {
         ip,
         prefix_len,
-        interface: interface?.value,
-        mac: mac.map(|it| it.value),
+        interface: interface?,
+        mac,
     })
 }
 
@@ -158,7 +156,7 @@ fn check_unit(name: &str) -> Result<(), &'static str> {
     }
 }
 
-fn parse_mount_point(text: &str) -> Result<PathBuf, String> {
+pub(super) fn parse_mount_point(text: &str) -> Result<PathBuf, String> {
     let path = Path::new(text);
     let is_plain = path.components().all(|it| it != Component::ParentDir);
     let is_printable = !text.contains(char::is_control);
@@ -168,14 +166,14 @@ fn parse_mount_point(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-fn parse_fs_type(text: &str) -> Result<String, String> {
+pub(super) fn parse_fs_type(text: &str) -> Result<String, String> {
     match is_word(text, "") && text != "auto" {
         true => Ok(text.to_owned()),
         false => Err("write the type as blkid prints it, such as \"ext4\" or \"xfs\"".to_owned()),
     }
 }
 
-fn parse_options(text: &str) -> Result<String, String> {
+pub(super) fn parse_mount_options(text: &str) -> Result<String, String> {
     // With these, mount(8) reports success although the volume is not what is mounted there.
     let harmful = ["bind", "rbind", "move", "remount", "loop", "nofail"];
     if let Some(option) = text.split(',').find(|it| harmful.contains(it)) {
@@ -187,7 +185,7 @@ fn parse_options(text: &str) -> Result<String, String> {
     }
 }
 
-fn parse_ip(text: &str) -> Result<(IpAddr, u8), String> {
+pub(super) fn parse_ip(text: &str) -> Result<(IpAddr, u8), String> {
     let parts = text.split_once('/');
     let parts = parts.and_then(|(ip, len)| Some((ip.parse().ok()?, len.parse().ok()?)));
     let hint = "write it like \"192.168.1.50/24\" or \"2001:db8::50/64\"";
@@ -205,14 +203,14 @@ fn parse_ip(text: &str) -> Result<(IpAddr, u8), String> {
     }
 }
 
-fn parse_interface(text: &str) -> Result<String, String> {
+pub(super) fn parse_interface(text: &str) -> Result<String, String> {
     match is_word(text, "-_.") && text.len() <= INTERFACE_LEN_MAX {
         true => Ok(text.to_owned()),
         false => Err("write its name as `ip link` prints it, such as \"eth0\"".to_owned()),
     }
 }
 
-fn parse_mac(text: &str) -> Result<Mac, String> {
+pub(super) fn parse_mac(text: &str) -> Result<Mac, String> {
     let byte = |it: &str| {
         let is_hex = it.len() == 2 && is_word(it, "");
         u8::from_str_radix(it, 16).ok().filter(|_| is_hex)
@@ -303,45 +301,6 @@ impl ServiceDefinition {
             claims.extend(mac.map(|mac| format!("MAC address {mac}")));
         }
         claims
-    }
-
-    /// Its tables in canonical form; `guest` has what it shares with guests.
-    pub(super) fn tables(&self, resource: &str, guest: &GuestConfig) -> Vec<Table> {
-        let table = |list: Option<&str>, entries: Vec<Entry>| {
-            let path = ["resource", resource, "service"].into_iter().chain(list);
-            Table {
-                path: path.map(str::to_owned).collect(),
-                repeated: list.is_some(),
-                entries,
-            }
-        };
-        let text = |key, text: &dyn fmt::Display| required(key, Value::Text(text.to_string()));
-        let lists = [
-            ("units", &self.units),
-            ("after", &guest.after),
-            ("apart-from", &guest.apart_from),
-        ];
-        let lists = lists.into_iter().filter(|(_, names)| !names.is_empty());
-        let lists = lists.map(|(key, names)| required(key, Value::List(names.clone())));
-        let steps = |steps| Value::Text(demote_steps_text(steps));
-        let on_demote = optional("on-demote", steps(&guest.on_demote), &steps(&ON_DEMOTE));
-        let mut tables = vec![table(None, lists.chain([on_demote]).collect())];
-        for mount in &self.mounts {
-            let mut entries = vec![
-                required("volume", Value::Number(mount.volume.into())),
-                text("path", &mount.path.display()),
-                text("type", &mount.fs_type),
-            ];
-            entries.extend(mount.options.as_ref().map(|it| text("options", it)));
-            tables.push(table(Some("mount"), entries));
-        }
-        for address in &self.addresses {
-            let ip = format!("{}/{}", address.ip, address.prefix_len);
-            let mut entries = vec![text("ip", &ip), text("dev", &address.interface)];
-            entries.extend(address.mac.as_ref().map(|it| text("mac", it)));
-            tables.push(table(Some("address"), entries));
-        }
-        tables
     }
 }
 

@@ -1,11 +1,11 @@
 //! First pass: files into drafts. Checks keys, types, units and words; knows nothing of how the
-//! parts must fit together. Every default is here.
+//! parts must fit together. The keys and their defaults are in [`keys`].
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use replicator::admin::ErrorId;
-use replicator::meta::activity_log::{SLOTS_ELASTIC, SLOTS_MAX, SLOTS_MIN};
+use replicator::meta::activity_log::{SLOTS_MAX, SLOTS_MIN};
 use replicator::meta::{Granularity, MetaOptions};
 use replicator::types::{ByteLen, Failback, Failover, ReplicationProtocol, VolumeRow};
 use toml::de::DeTable;
@@ -14,31 +14,21 @@ use super::address::NodeAddress;
 use super::ahead::{self, DraftAhead};
 use super::configuration::DraftExtensions;
 use super::diagnostic::Findings;
-use super::failback::parse_failback;
 use super::guest::read_guest;
-use super::log_level::parse_log_level;
-use super::nbd::tls_dir_default;
-use super::quantity::{parse_rate, parse_size};
+use super::keys::{self, Key, TableKeys};
+use super::quantity::{parse_duration, parse_size};
 use super::reader::{PerNode, Section, bad_value, shown};
-use super::schedule::{self, parse_schedule};
+use super::service::read_service;
 use super::source::{FileKind, Located, Span};
 use super::subject::{CertificateSubject, NbdAllow};
 use super::types::{
-    GuestConfig, LogConfig, LogTarget, MetricsConfig, NbdConfig, NetConfig, NodeRole, OnNoQuorum,
-    QuorumConfig, ResyncConfig, ResyncSnapshot, TimingProfile, Tls, VerifyConfig, WatchdogMode,
+    GuestConfig, LogConfig, NetConfig, NodeRole, QuorumConfig, ResyncConfig, ResyncSnapshot,
+    TimingProfile, VerifyConfig, WatchdogMode,
 };
 
-/// A peer that says nothing for this long is given up.
-const NET_TIMEOUT: Duration = Duration::from_secs(3);
 /// Least `timeout`: with a shorter one, a peer that is busy for a moment would be given up. Without any, a peer that
 /// hangs would hold the guests for ever.
 const NET_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// Guests' p99 write latency above which a resync backs off.
-const GUEST_LATENCY_TARGET: Duration = Duration::from_millis(10);
-/// NBD connections per resource: far more than any client opens, few enough to bound memory.
-const NBD_CONNECTIONS: u32 = 1024;
-/// Where the metrics page listens when nothing is written.
-const METRICS_LISTEN: &str = "127.0.0.1:9943";
 
 /// Everything the files say, part by part.
 #[derive(Default)]
@@ -74,7 +64,7 @@ pub(super) struct DraftNet {
 
 #[derive(Default)]
 pub(super) struct DraftNbd<'a> {
-    pub(super) max_connections: Option<u32>,
+    pub(super) max_connections: u32,
     pub(super) listen: Option<Located<PerNode<'a>>>,
     pub(super) tls_dir: Option<Located<&'a str>>,
     pub(super) socket_dir: Option<Located<&'a str>>,
@@ -171,49 +161,73 @@ fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
 fn read_cluster<'a>(root: &mut Section<'a>, draft: &mut Draft<'a>, found: &mut Findings) {
     read_version(root, found);
     root.require("cluster", "a table: [cluster] with name = \"lab\"", found);
-    if let Some(mut section) = root.section("cluster", "`[cluster]`".into(), found) {
-        draft.extensions.read_cluster(&mut section, found);
-        draft.cluster = read_cluster_name(section, found);
+    if let Some(section) = root.section("cluster", found) {
+        draft.cluster = read_cluster_name(section, &mut draft.extensions, found);
     }
     for (name, section) in root.named_sections("node", &["address"], found) {
         draft.nodes.push(read_node(name, section, found));
     }
-    if let Some(section) = root.section("quorum", "`[quorum]`".into(), found) {
-        draft.quorum = read_quorum(section, &mut draft.pinged, found);
+    let extensions = &mut draft.extensions;
+    let mut top = TopLevel {
+        root,
+        extensions,
+        found,
+    };
+    (draft.quorum, draft.pinged) = top.read(&keys::quorum::TABLE, read_quorum);
+    draft.net = Some(top.read(&keys::net::TABLE, read_net));
+    draft.resync = Some(top.read(&keys::resync::TABLE, read_resync));
+    draft.verify = top.read(&keys::verify::TABLE, read_verify);
+    draft.nbd = top.read(&keys::nbd::TABLE, read_nbd);
+    draft.metrics = top.read(&keys::metrics::TABLE, |section, found| {
+        keys::metrics::LISTEN.by_node("IP:PORT", section, found)
+    });
+    draft.log = Some(top.read(&keys::log::TABLE, read_log));
+    for table in keys::TABLES {
+        if table.since.is_some() && !table.is_inherited {
+            top.read(table, |_, _| ());
+        }
     }
-    draft.net = root
-        .section("net", "`[net]`".into(), found)
-        .map(|s| read_net(s, &mut draft.extensions, found));
-    draft.resync = root
-        .section("resync", "`[resync]`".into(), found)
-        .map(|s| read_resync(s, found));
-    if let Some(section) = root.section("verify", "`[verify]`".into(), found) {
-        draft.verify = read_verify(section, found);
-    }
-    if let Some(section) = root.section("nbd", "`[nbd]`".into(), found) {
-        draft.nbd = read_nbd(section, found);
-    }
-    draft.metrics = root
-        .section("metrics", "`[metrics]`".into(), found)
-        .and_then(|s| read_metrics(s, found));
-    draft.log = root
-        .section("log", "`[log]`".into(), found)
-        .map(|s| read_log(s, found));
-    draft.extensions.read(None, root, found);
+    draft.extensions.read_backup(None, root, found);
 }
 
-fn read_cluster_name(mut section: Section<'_>, found: &mut Findings) -> Option<String> {
-    section.require("name", "name = \"lab\"", found);
-    let name = section.string("name", found);
-    if let Some(name) = &name {
-        check_name(found, "cluster", name.value, name.span);
+/// Reads the tables at the top of `twinblk.toml`.
+struct TopLevel<'r, 'a> {
+    root: &'r mut Section<'a>,
+    extensions: &'r mut DraftExtensions,
+    found: &'r mut Findings,
+}
+
+impl<'a> TopLevel<'_, 'a> {
+    /// `fields` reads the keys that `Config` has fields for.
+    fn read<T>(
+        &mut self,
+        table: &TableKeys,
+        fields: impl FnOnce(&mut Section<'a>, &mut Findings) -> T,
+    ) -> T {
+        let mut section = self.root.section_or_empty(table.path, self.found);
+        let value = fields(&mut section, self.found);
+        self.extensions.read(table, None, &mut section, self.found);
+        section.finish(self.found);
+        value
     }
+}
+
+fn read_cluster_name(
+    mut section: Section<'_>,
+    extensions: &mut DraftExtensions,
+    found: &mut Findings,
+) -> Option<String> {
+    let name = keys::cluster::NAME.located(&mut section, found);
+    if let Some(name) = &name {
+        check_name(found, "cluster", &name.value, name.span);
+    }
+    extensions.read(&keys::cluster::TABLE, None, &mut section, found);
     section.finish(found);
-    name.map(|name| name.value.to_owned())
+    name.map(|name| name.value)
 }
 
 fn read_version(root: &mut Section<'_>, found: &mut Findings) {
-    if let Some(version) = root.integer("config-version", 0..=u32::MAX, found)
+    if let Some(version) = keys::top::CONFIG_VERSION.located(root, found)
         && version.value != 1
     {
         let message = format!("config-version {} is not known here", version.value);
@@ -232,38 +246,22 @@ pub(super) fn check_name(found: &mut Findings, what: &str, name: &str, span: Spa
 
 fn read_node(name: Located<String>, mut section: Section<'_>, found: &mut Findings) -> DraftNode {
     check_name(found, "node", &name.value, name.span);
-    let roles = [
-        ("data", NodeRole::Data),
-        ("arbitrator", NodeRole::Arbitrator),
-    ];
-    let role = section
-        .word("role", &roles, found)
-        .map_or(NodeRole::Data, |role| role.value);
-    let written = section.strings("address", found);
-    section.require("address", "address = [\"10.9.0.1:7790\"]", found);
-    let addresses = written.unwrap_or_default().into_iter();
-    let addresses = addresses
-        .filter_map(|text| read_address(&text, found))
-        .collect::<Vec<_>>();
-    let libvirt = section.string("libvirt", found);
-    let guest_memory = section.quantity(
-        "guest-memory",
-        "a size such as \"56GiB\"",
-        parse_guest_memory,
-        found,
-    );
-    section.finish(found);
-    DraftNode {
+    let role = keys::node::ROLE.read(&mut section, found);
+    let written = keys::node::ADDRESS.items(&mut section, found);
+    let addresses = written.iter().filter_map(|text| read_address(text, found));
+    let node = DraftNode {
         name,
         role,
-        addresses,
-        libvirt: libvirt.map_or(LIBVIRT, |uri| uri.value).to_owned(),
-        guest_memory_bytes: guest_memory.map(|size| size.value),
-    }
+        addresses: addresses.collect(),
+        libvirt: keys::node::LIBVIRT.read(&mut section, found),
+        guest_memory_bytes: keys::node::GUEST_MEMORY.written(&mut section, found),
+    };
+    section.finish(found);
+    node
 }
 
 /// Refuses 0. For times it means "no limit", and here it would keep every guest off after a failover.
-fn parse_guest_memory(text: &str) -> Result<u64, String> {
+pub(super) fn parse_guest_memory(text: &str) -> Result<u64, String> {
     match parse_size(text)? {
         0 => Err("no guest would start here; for no limit leave the key out".to_owned()),
         bytes => Ok(bytes),
@@ -278,44 +276,22 @@ fn read_address(text: &Located<&str>, found: &mut Findings) -> Option<Located<No
 }
 
 fn read_quorum(
-    mut section: Section<'_>,
-    pinged: &mut Vec<Located<IpAddr>>,
+    section: &mut Section<'_>,
     found: &mut Findings,
-) -> QuorumConfig {
-    *pinged = read_pinged(&mut section, found);
-    let timings = [
-        ("fast", TimingProfile::Fast),
-        ("default", TimingProfile::Default),
-        ("relaxed", TimingProfile::Relaxed),
-    ];
-    let answers = [
-        ("suspend-io", OnNoQuorum::SuspendIo),
-        ("io-error", OnNoQuorum::IoError),
-    ];
-    let watchdogs = [
-        ("auto", WatchdogMode::Auto),
-        ("off", WatchdogMode::Off),
-        ("required", WatchdogMode::Required),
-    ];
-    let timing = section
-        .word("timing", &timings, found)
-        .map(|w| w.value)
-        .unwrap_or_default();
-    let watchdog = section.word("watchdog", &watchdogs, found);
+) -> (QuorumConfig, Vec<Located<IpAddr>>) {
+    let pinged = read_pinged(section, found);
+    let timing = keys::quorum::TIMING.read(section, found);
+    let watchdog = keys::quorum::WATCHDOG.located(section, found);
     if let Some(watchdog) = &watchdog {
         check_watchdog(watchdog, timing, found);
     }
     let quorum = QuorumConfig {
         timing,
-        on_no_quorum: section
-            .word("on-no-quorum", &answers, found)
-            .map(|w| w.value)
-            .unwrap_or_default(),
-        watchdog: watchdog.map(|w| w.value).unwrap_or_default(),
+        on_no_quorum: keys::quorum::ON_NO_QUORUM.read(section, found),
+        watchdog: keys::quorum::WATCHDOG.or_default(watchdog.map(|word| word.value)),
         ping: pinged.iter().map(|it| it.value).collect(),
     };
-    section.finish(found);
-    quorum
+    (quorum, pinged)
 }
 
 /// Checks that `timing` leaves time for a watchdog. It counts whole seconds and must reset the host before its guests
@@ -341,12 +317,12 @@ fn check_watchdog(watchdog: &Located<WatchdogMode>, timing: TimingProfile, found
 }
 
 /// Most addresses of `ping`: each is a packet a second.
-const PINGED_MAX: usize = 16;
+pub(super) const PINGED_MAX: usize = 16;
 
 /// Reads the addresses of `ping`. Host names are refused: the network may have failed that resolves them.
 fn read_pinged(section: &mut Section<'_>, found: &mut Findings) -> Vec<Located<IpAddr>> {
     let mut pinged: Vec<Located<IpAddr>> = Vec::new();
-    for text in section.strings("ping", found).unwrap_or_default() {
+    for text in keys::quorum::PING.items(section, found) {
         let fault = match text.value.parse::<IpAddr>() {
             Err(_) => "write IP addresses, such as the gateway's: [\"192.168.1.1\"]",
             Ok(address) if address.is_unspecified() || address.is_multicast() => {
@@ -378,175 +354,60 @@ fn is_bound_to_a_link(address: IpAddr) -> bool {
     }
 }
 
-/// `[net]` when the section is missing.
-pub(super) fn default_net() -> NetConfig {
-    NetConfig {
-        protocol: ReplicationProtocol::C,
-        tls: Tls::Required,
-        insecure: false,
-        timeout: NET_TIMEOUT,
-    }
-}
-
-const PROTOCOLS: [(&str, ReplicationProtocol); 3] = [
-    ("C", ReplicationProtocol::C),
-    ("B", ReplicationProtocol::B),
-    ("A", ReplicationProtocol::A),
-];
-
-pub(super) const RESYNC_SNAPSHOTS: [(&str, ResyncSnapshot); 2] =
-    [("none", ResyncSnapshot::None), ("lvm", ResyncSnapshot::Lvm)];
-
-pub(super) const FAILOVERS: [(&str, Failover); 3] = [
-    ("auto", Failover::Auto),
-    ("bounded", Failover::Bounded),
-    ("manual", Failover::Manual),
-];
-
-fn read_net(
-    mut section: Section<'_>,
-    extensions: &mut DraftExtensions,
-    found: &mut Findings,
-) -> DraftNet {
-    let tls_words = [
-        ("required", Tls::Required),
-        ("control-only", Tls::ControlOnly),
-        ("off", Tls::Off),
-    ];
-    let default = default_net();
-    let protocol = section.word("protocol", &PROTOCOLS, found);
-    let tls = section.word("tls", &tls_words, found);
-    let net = NetConfig {
-        protocol: protocol
-            .as_ref()
-            .map_or(default.protocol, |word| word.value),
-        tls: tls.as_ref().map_or(default.tls, |word| word.value),
-        insecure: section
-            .boolean("insecure", found)
-            .unwrap_or(default.insecure),
-        timeout: section
-            .limit("timeout", NET_TIMEOUT_MIN, found)
-            .unwrap_or(default.timeout),
-    };
-    extensions.read_net(&mut section, found);
-    section.finish(found);
+fn read_net(section: &mut Section<'_>, found: &mut Findings) -> DraftNet {
     DraftNet {
-        net,
-        protocol: protocol.map(|word| word.span),
-        tls: tls.map(|word| word.span),
+        net: NetConfig {
+            protocol: keys::net::PROTOCOL.read(section, found),
+            tls: keys::net::TLS.read(section, found),
+            insecure: keys::net::INSECURE.read(section, found),
+            timeout: keys::net::TIMEOUT.read(section, found),
+        },
+        protocol: section.value_span("protocol"),
+        tls: section.value_span("tls"),
     }
 }
 
-/// `[resync]` when the section is missing.
-pub(super) fn default_resync() -> ResyncConfig {
+pub(super) fn parse_net_timeout(text: &str) -> Result<Duration, String> {
+    match parse_duration(text)? {
+        short if short < NET_TIMEOUT_MIN => Err(at_least(NET_TIMEOUT_MIN)),
+        time => Ok(time),
+    }
+}
+
+fn at_least(min: Duration) -> String {
+    format!("write at least \"{}ms\"", min.as_millis())
+}
+
+fn read_resync(section: &mut Section<'_>, found: &mut Findings) -> ResyncConfig {
     ResyncConfig {
-        max_rate: super::types::Rate::Auto,
-        guest_latency_target: GUEST_LATENCY_TARGET,
-        parallel: 1,
-        checksum_first: false,
+        max_rate: keys::resync::MAX_RATE.read(section, found),
+        guest_latency_target: keys::resync::GUEST_LATENCY_TARGET.read(section, found),
+        parallel: keys::resync::PARALLEL.read(section, found),
+        checksum_first: keys::resync::CHECKSUM_FIRST.read(section, found),
     }
 }
 
-fn read_resync(mut section: Section<'_>, found: &mut Findings) -> ResyncConfig {
-    let default = default_resync();
-    let resync = ResyncConfig {
-        max_rate: section
-            .quantity("max-rate", "a rate such as \"250MiB/s\"", parse_rate, found)
-            .map_or(default.max_rate, |rate| rate.value),
-        guest_latency_target: section
-            .duration("guest-latency-target", found)
-            .unwrap_or(default.guest_latency_target),
-        parallel: section
-            .integer("parallel", 1..=64, found)
-            .map_or(default.parallel, |n| n.value),
-        checksum_first: section
-            .boolean("checksum-first", found)
-            .unwrap_or(default.checksum_first),
-    };
-    section.finish(found);
-    resync
-}
-
-fn read_verify(mut section: Section<'_>, found: &mut Findings) -> VerifyConfig {
-    let schedule = section
-        .parsed("schedule", schedule::WANTED, parse_schedule, found)
-        .and_then(|schedule| schedule.value);
-    let repairs = [("report", false), ("from-primary", true)];
-    let repair = section
-        .word("repair", &repairs, found)
-        .is_some_and(|word| word.value);
-    section.finish(found);
+fn read_verify(section: &mut Section<'_>, found: &mut Findings) -> VerifyConfig {
     VerifyConfig {
-        schedule,
-        repair_from_primary: repair,
+        schedule: keys::verify::SCHEDULE.read(section, found),
+        repair_from_primary: keys::verify::REPAIR.read(section, found),
     }
 }
 
-/// `[nbd]` when the section is missing.
-pub(super) fn default_nbd() -> NbdConfig {
-    NbdConfig {
-        max_connections: NBD_CONNECTIONS,
-        listen: [None; 2],
-        tls_dir: tls_dir_default(&[None; 2]),
-        socket_dir: None,
+fn read_nbd<'a>(section: &mut Section<'a>, found: &mut Findings) -> DraftNbd<'a> {
+    DraftNbd {
+        max_connections: keys::nbd::MAX_CONNECTIONS.read(section, found),
+        listen: keys::nbd::LISTEN.by_node("IP:PORT", section, found),
+        tls_dir: section.string(keys::nbd::TLS_DIR.name, found),
+        socket_dir: section.string(keys::nbd::SOCKET_DIR.name, found),
     }
 }
 
-fn read_nbd<'a>(mut section: Section<'a>, found: &mut Findings) -> DraftNbd<'a> {
-    let connections = section.integer("max-connections", 1..=65_536, found);
-    let nbd = DraftNbd {
-        max_connections: connections.map(|n| n.value),
-        listen: section.string_per_node("listen", "IP:PORT", found),
-        tls_dir: section.string("tls-dir", found),
-        socket_dir: section.string("socket-dir", found),
-    };
-    section.finish(found);
-    nbd
-}
-
-/// `[metrics]` when the section is missing.
-pub(super) fn default_metrics() -> MetricsConfig {
-    MetricsConfig {
-        listen: METRICS_LISTEN.parse().ok(),
-        explicit: false,
-    }
-}
-
-/// `None` if the section has no `listen`.
-fn read_metrics<'a>(
-    mut section: Section<'a>,
-    found: &mut Findings,
-) -> Option<Located<PerNode<'a>>> {
-    let listen = section.string_per_node("listen", "IP:PORT", found);
-    section.finish(found);
-    listen
-}
-
-/// `[log]` when the section is missing.
-pub(super) fn default_log() -> LogConfig {
+fn read_log(section: &mut Section<'_>, found: &mut Findings) -> LogConfig {
     LogConfig {
-        level: "info".to_owned(),
-        target: LogTarget::Auto,
+        level: keys::log::LEVEL.read(section, found),
+        target: keys::log::TARGET.read(section, found),
     }
-}
-
-fn read_log(mut section: Section<'_>, found: &mut Findings) -> LogConfig {
-    let default = default_log();
-    let targets = [
-        ("auto", LogTarget::Auto),
-        ("journald", LogTarget::Journald),
-        ("stderr", LogTarget::Stderr),
-    ];
-    let wanted = "a level such as \"info\", or \"info,replicator=debug\"";
-    let level = section.parsed("level", wanted, parse_log_level, found);
-    let log = LogConfig {
-        level: level.map_or(default.level, |level| level.value),
-        target: section
-            .word("target", &targets, found)
-            .map_or(default.target, |word| word.value),
-    };
-    section.finish(found);
-    log
 }
 
 fn read_resource<'a>(
@@ -556,38 +417,54 @@ fn read_resource<'a>(
     found: &mut Findings,
 ) -> DraftResource<'a> {
     check_name(found, "resource", &name.value, name.span);
-    let prefer = section.string("prefer", found);
-    let wanted = "\"never\", \"when-synced\" or a time such as \"Sat 02:00\"";
-    let failback = section.parsed("failback", wanted, parse_failback, found);
-    let hold_down = section.duration("hold-down", found);
-    let priority = section
-        .integer("priority", 0..=1_000_000, found)
-        .map_or(10, |n| n.value);
-    let protocol = section.word("protocol", &PROTOCOLS, found);
-    let ahead = ahead::read(&mut section, found);
-    let failover = section.word("failover", &FAILOVERS, found);
-    let forward = section.boolean("forward", found).unwrap_or(false);
-    let read_only_export = section.boolean("read-only-export", found).unwrap_or(false);
-    let shareable = section.boolean("shareable", found).unwrap_or(false);
-    let vhost_user = section.boolean("vhost-user", found).unwrap_or(false);
-    let resync_snapshot = section.word("resync-snapshot", &RESYNC_SNAPSHOTS, found);
-    let nbd_allow = read_nbd_allow(&mut section, found);
-    let layout = section.parsed("layout", "a string", super::layout::parse_layout, found);
-    let volumes = section.repeated_sections("volume", found);
-    let example = format!(
-        "a table: [[resource.{}.volume]] with id, disk and meta",
-        super::canonical::key_text(&name.value)
-    );
+    let resource = DraftResource {
+        prefer: section.string(keys::resource::PREFER.name, found),
+        failback: keys::resource::FAILBACK.read(&mut section, found),
+        hold_down: keys::resource::HOLD_DOWN.read(&mut section, found),
+        priority: keys::resource::PRIORITY.read(&mut section, found),
+        protocol: keys::resource::PROTOCOL.located(&mut section, found),
+        ahead: ahead::read(&name.value, &mut section, extensions, found),
+        failover: keys::resource::FAILOVER.read(&mut section, found),
+        forward: keys::resource::FORWARD.read(&mut section, found),
+        read_only_export: keys::resource::READ_ONLY_EXPORT.read(&mut section, found),
+        shareable: keys::resource::SHAREABLE.read(&mut section, found),
+        vhost_user: keys::resource::VHOST_USER.read(&mut section, found),
+        resync_snapshot: keys::resource::RESYNC_SNAPSHOT.read(&mut section, found),
+        nbd_allow: read_nbd_allow(&mut section, found),
+        layout: keys::resource::LAYOUT.located(&mut section, found),
+        volumes: read_volumes(&name.value, &mut section, found),
+        guest: read_workload(&name.value, &mut section, extensions, found),
+        name,
+    };
+    let owner = Some(resource.name.value.as_str());
+    extensions.read(&keys::resource::TABLE, owner, &mut section, found);
+    extensions.read_backup(owner, &mut section, found);
+    section.finish(found);
+    resource
+}
+
+fn read_volumes<'a>(
+    resource: &str,
+    section: &mut Section<'a>,
+    found: &mut Findings,
+) -> Vec<DraftVolume<'a>> {
+    let name = super::canonical::key_text(resource);
+    let example = format!("a table: [[resource.{name}.volume]] with id, disk and meta");
     section.require("volume", &example, found);
-    let what = format!("guest of {}", section.what());
-    let guest = section
-        .section("guest", what, found)
-        .and_then(|s| read_guest(s, found));
-    let (guest, restart) = guest.unzip();
-    extensions.set_restart(&name.value, restart.unwrap_or_default());
-    let what = format!("service of {}", section.what());
-    let service = section.section("service", what, found);
-    let service = service.map(|s| super::service::read_service(&name.value, s, found));
+    let volumes = section.repeated_sections("volume", found).into_iter();
+    Vec::from_iter(volumes.filter_map(|volume| read_volume(volume, found)))
+}
+
+fn read_workload(
+    resource: &str,
+    section: &mut Section<'_>,
+    extensions: &mut DraftExtensions,
+    found: &mut Findings,
+) -> Option<GuestConfig> {
+    let guest = section.section("guest", found);
+    let guest = guest.and_then(|table| read_guest(resource, table, extensions, found));
+    let service = section.section("service", found);
+    let service = service.map(|table| read_service(resource, table, extensions, found));
     if let (Some(_), Some(at)) = (section.key_span("guest"), section.key_span("service")) {
         let message = format!("{} has both a guest and a service", section.what());
         found.at(
@@ -597,38 +474,14 @@ fn read_resource<'a>(
             "give each a resource of its own",
         );
     }
-    extensions.read(Some(&name.value), &mut section, found);
-    section.finish(found);
-    let volumes = volumes
-        .into_iter()
-        .filter_map(|section| read_volume(section, found))
-        .collect();
-    DraftResource {
-        name,
-        prefer,
-        failback: failback.map(|word| word.value).unwrap_or_default(),
-        hold_down: hold_down.unwrap_or(HOLD_DOWN_DEFAULT),
-        priority,
-        protocol,
-        ahead,
-        failover: failover.map_or(Failover::Auto, |word| word.value),
-        forward,
-        read_only_export,
-        shareable,
-        vhost_user,
-        layout,
-        resync_snapshot: resync_snapshot.map_or(ResyncSnapshot::None, |word| word.value),
-        nbd_allow,
-        volumes,
-        guest: guest.or(service),
-    }
+    guest.or(service)
 }
 
 /// Reads `nbd-allow` and `nbd-allow-read`. If only one of them is written, the other one names nobody.
 fn read_nbd_allow(section: &mut Section<'_>, found: &mut Findings) -> Option<NbdAllow> {
-    let write = read_subjects("nbd-allow", &[], section, found);
+    let write = read_subjects(&keys::resource::NBD_ALLOW, &[], section, found);
     let writers = write.as_deref().unwrap_or_default();
-    let read = read_subjects("nbd-allow-read", writers, section, found);
+    let read = read_subjects(&keys::resource::NBD_ALLOW_READ, writers, section, found);
     if write.is_none() && read.is_none() {
         return None;
     }
@@ -641,41 +494,38 @@ fn read_nbd_allow(section: &mut Section<'_>, found: &mut Findings) -> Option<Nbd
 /// Reads the list `key`. A subject that is invalid, or one of the `writers`, is reported and left out, so that it lets
 /// no client in.
 fn read_subjects(
-    key: &'static str,
+    key: &Key<Vec<String>>,
     writers: &[CertificateSubject],
     section: &mut Section<'_>,
     found: &mut Findings,
 ) -> Option<Vec<CertificateSubject>> {
-    let written = section.strings(key, found)?;
+    let written = section.strings(key.name, found)?;
     let subjects = written.into_iter().filter_map(|text| {
         let hint = match CertificateSubject::parse(text.value) {
             Ok(subject) if !writers.contains(&subject) => return Some(subject),
             Ok(_) => "nbd-allow lets this client write: remove it from one of the lists".to_owned(),
             Err(hint) => hint,
         };
-        bad_value(found, key, text.value, text.span, hint);
+        bad_value(found, key.name, text.value, text.span, hint);
         None
     });
     Some(subjects.collect())
 }
 
-/// By then a host that was just repaired has shown that it stays up.
-pub(super) const HOLD_DOWN_DEFAULT: Duration = Duration::from_secs(600);
-
-/// URI of a node's libvirt, unless the node's table has another.
-pub(super) const LIBVIRT: &str = "qemu:///system";
-
-/// Longer than one operation takes on a disk with a full queue. A flush gets more.
-pub(super) const DISK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-
 /// Least `disk-timeout`: with a shorter one, a healthy disk that is busy for a moment would count as failed.
-pub(super) const DISK_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const DISK_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// Values of `integrity`.
-const INTEGRITY: &[(&str, bool)] = &[("off", false), ("crc32c", true)];
+pub(super) fn parse_disk_timeout(text: &str) -> Result<Duration, String> {
+    match parse_duration(text)? {
+        short if short < DISK_TIMEOUT_MIN && !short.is_zero() => {
+            Err(at_least(DISK_TIMEOUT_MIN) + ", or \"0s\" for no limit")
+        }
+        time => Ok(time),
+    }
+}
 
 /// Keys of a volume that are about the whole replica: only those of volume 0 have an effect.
-const OF_REPLICA: [&str; 5] = [
+pub(super) const OF_REPLICA: [&str; 5] = [
     "disk-timeout",
     "al-extents",
     "bitmap-granularity",
@@ -684,16 +534,12 @@ const OF_REPLICA: [&str; 5] = [
 ];
 
 fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<DraftVolume<'a>> {
-    let id = section.integer("id", 0..=u32::from(u16::MAX), found);
-    let size = section.size("size", found);
-    let disk_timeout = section
-        .patience("disk-timeout", DISK_TIMEOUT_MIN, found)
-        .unwrap_or(DISK_TIMEOUT_DEFAULT);
+    let id = keys::volume::ID.located(&mut section, found);
+    let size = keys::volume::SIZE.located(&mut section, found);
+    let disk_timeout = keys::volume::DISK_TIMEOUT.read(&mut section, found);
     let options = read_meta_options(&mut section, found);
-    let disk = section.string_per_node("disk", "path", found);
-    let meta = section.string_per_node("meta", "path", found);
-    section.require("id", "id = 0", found);
-    section.require("disk", "disk = \"/dev/VG/LV\"", found);
+    let disk = keys::volume::DISK.by_node("path", &mut section, found);
+    let meta = keys::volume::META.by_node("path", &mut section, found);
     if id.as_ref().is_none_or(|id| id.value == 0) {
         section.require("meta", "meta = \"/dev/VG/LV.md\"", found);
     }
@@ -715,7 +561,7 @@ fn read_volume<'a>(mut section: Section<'a>, found: &mut Findings) -> Option<Dra
 }
 
 fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOptions {
-    let slots = section.integer("al-extents", 0..=u32::from(SLOTS_MAX), found);
+    let slots = keys::volume::AL_EXTENTS.located(section, found);
     if let Some(few) = slots
         .as_ref()
         .filter(|it| (1..u32::from(SLOTS_MIN)).contains(&it.value))
@@ -728,22 +574,17 @@ fn read_meta_options(section: &mut Section<'_>, found: &mut Findings) -> MetaOpt
         let label = "until that has ended there is only one good copy";
         found.at(ErrorId::NoActivityLog, none.span, message, label);
     }
-    let parse = |text: &str| {
-        let hint = || "write a power of two from \"4KiB\" to \"1MiB\"".to_owned();
-        // Every value here is small, so a bare number can only be bytes.
-        let bytes = text.parse().or_else(|_| parse_size(text))?;
-        Granularity::of(ByteLen(bytes)).ok_or_else(hint)
-    };
-    let granularity = section.quantity(
-        "bitmap-granularity",
-        "a size such as \"64KiB\"",
-        parse,
-        found,
-    );
-    let integrity = section.word("integrity", INTEGRITY, found);
+    let slots = keys::volume::AL_EXTENTS.or_default(slots.map(|slots| slots.value));
     MetaOptions {
-        al_slots: (slots.and_then(|it| u16::try_from(it.value).ok())).unwrap_or(SLOTS_ELASTIC),
-        granularity: granularity.map_or(Granularity::BLOCK, |it| it.value),
-        integrity: integrity.is_some_and(|it| it.value),
+        al_slots: u16::try_from(slots).unwrap_or(SLOTS_MAX),
+        granularity: keys::volume::BITMAP_GRANULARITY.read(section, found),
+        integrity: keys::volume::INTEGRITY.read(section, found),
     }
+}
+
+pub(super) fn parse_granularity(text: &str) -> Result<Granularity, String> {
+    let hint = || "write a power of two from \"4KiB\" to \"1MiB\"".to_owned();
+    // Every value here is small, so a bare number can only be bytes.
+    let bytes = text.parse().or_else(|_| parse_size(text))?;
+    Granularity::of(ByteLen(bytes)).ok_or_else(hint)
 }

@@ -138,7 +138,7 @@ impl Monitor for NotifyMonitor {
 
     fn interval(&self) -> Duration {
         match self.notifier.is_enabled() {
-            true => (self.tables.notify.delay / PASSES_PER_DELAY).min(INTERVAL_MAX),
+            true => (self.tables.notify().delay / PASSES_PER_DELAY).min(INTERVAL_MAX),
             false => IDLE,
         }
     }
@@ -154,7 +154,7 @@ impl Monitor for NotifyMonitor {
         self.is_cluster_stopping = self.board.read(is_cluster_stopping);
         let before = std::mem::replace(&mut self.failovers, self.board.read(failover_counts));
         // Failovers from before the first receiver was configured are history.
-        let was_enabled = !(old.notify.mail.is_empty() && old.notify.webhooks.is_empty());
+        let was_enabled = !(old.notify().mail.is_empty() && old.notify().webhooks.is_empty());
         let new = self
             .failovers
             .iter()

@@ -33,7 +33,7 @@ pub(crate) fn reserve(
 
 pub(crate) fn is_compression_on(context: &Context) -> bool {
     let files = read_sources(&context.config_dir).unwrap_or_default();
-    !files.is_empty() && Extensions::of(&files).compression != Compression::Off
+    !files.is_empty() && Extensions::of(&files).compression() != Compression::Off
 }
 
 /// The part that explains a rate, with its share. Each part comes with the rate as a share of what it achieves alone.

@@ -13,8 +13,6 @@ use twinblk_host::config::{FileKind, ResourceConfig, SourceFile, parse};
 use super::generated;
 use crate::cli::CommandLine;
 
-const SCHEMA: &str = include_str!("../schema/config.json");
-
 /// Everything after this line of `configuration.md` is generated.
 const MARKER: &str = "These tables are generated from that schema.\n";
 
@@ -73,7 +71,7 @@ impl Reference {
             file(FileKind::Resources, "resources.d/vm-web.toml"),
         ];
         Self {
-            schema: serde_json::from_str(SCHEMA).unwrap(),
+            schema: twinblk_host::config::keys::schema(),
             resource: parse(&files).unwrap().config.resources[0].clone(),
         }
     }

@@ -1,17 +1,15 @@
 //! `schema`: prints what programs and editors need to read our output and write our files.
 //!
-//! The schemas of `status --json` and `qualify -o json` are generated from the types. That of the files is written by
-//! hand, and a test compares it with every key that the configuration prints.
+//! The schemas of `status --json` and `qualify -o json` are generated from the types. That of the files comes from
+//! the table of keys.
 
 use replicator::admin::{ErrorId, ErrorReport, StatusReport, exit};
 use serde_json::Value;
+use twinblk_host::config::keys;
 
 use crate::cli::{SchemaArgs, SchemaSubject};
 use crate::context::{Context, Failure};
 use crate::operations::qualify::outcome::Qualification;
-
-/// Schema of the configuration files, in JSON Schema draft 2020-12.
-const CONFIG: &str = include_str!("config.json");
 
 /// Prints one of the schemas.
 ///
@@ -19,7 +17,7 @@ const CONFIG: &str = include_str!("config.json");
 /// If nobody reads it.
 pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Failure> {
     match arguments.of {
-        SchemaSubject::Config => context.put(CONFIG)?,
+        SchemaSubject::Config => context.put_json(&keys::schema(), false)?,
         SchemaSubject::Status => context.put_json(&generated::<StatusReport>()?, false)?,
         SchemaSubject::Qualify => context.put_json(&generated::<Qualification>()?, false)?,
     }
@@ -82,7 +80,7 @@ mod tests {
 
     #[test]
     fn every_key_of_the_configuration_is_in_its_schema_with_its_default() {
-        let root: Value = serde_json::from_str(CONFIG).unwrap();
+        let root = keys::schema();
         let mut keys = 0;
         for table in example().tables() {
             let part = part(&root, &table.path);
@@ -99,7 +97,7 @@ mod tests {
     /// The parser names all words of a key if it finds one there that resembles none of them.
     #[test]
     fn the_words_of_each_key_are_those_that_the_parser_accepts() {
-        let root: Value = serde_json::from_str(CONFIG).unwrap();
+        let root = keys::schema();
         let text = example().to_toml(true);
         let lines: Vec<&str> = text.lines().collect();
         let (mut table, mut keys) = (Vec::new(), 0);
@@ -152,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_examples_show_every_key() {
-        let root: Value = serde_json::from_str(CONFIG).unwrap();
+        let root = keys::schema();
         let lines = CLUSTER
             .lines()
             .chain(RESOURCE.lines())

@@ -5,10 +5,7 @@ use std::sync::LazyLock;
 use serde_json::Value as Json;
 use toml_edit::{Array, Value};
 
-static ROOT: LazyLock<Json> = LazyLock::new(|| {
-    serde_json::from_str(include_str!("../../../commands/schema/config.json"))
-        .expect("the schema is JSON")
-});
+static ROOT: LazyLock<Json> = LazyLock::new(twinblk_host::config::keys::schema);
 
 /// Whether `word` is the full name of a key, such as `quorum.timing` or `node.kvm-a.libvirt`.
 pub(crate) fn is_key(word: &str) -> bool {
