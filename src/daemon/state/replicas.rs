@@ -2,9 +2,9 @@
 
 use replicator::admin::LastVerify;
 use replicator::engine::{Snapshot, VerifyEnd};
-use replicator::types::{Instant, ReplicationState, Role};
+use replicator::types::{Instant, ReplicationState, ResourceId, Role};
 
-use super::board::{BoardState, ResourceBoard};
+use super::board::{Board, BoardState, ResourceBoard};
 use twinblk_host::config::ResourceConfig;
 
 /// Whether both copies are equal, as far as the engine knows.
@@ -54,6 +54,12 @@ pub(crate) const VERIFY_LOST: &str = "result lost";
 /// Whether `verify` only stands in for an unknown result.
 pub(crate) fn is_lost(verify: &LastVerify) -> bool {
     verify.why.as_deref() == Some(VERIFY_LOST)
+}
+
+/// Whether the copies of a resource count as different only because a result is lost.
+pub(crate) fn is_result_lost(board: &Board, resource: ResourceId) -> bool {
+    let found = board.read(|board| board.resources.get(&resource)?.found.clone());
+    found.as_ref().is_some_and(is_lost)
 }
 
 /// Whether both copies differ, as far as is known, and nobody has repaired that. A [lost](is_lost) result counts, too.

@@ -305,6 +305,11 @@ fn leave_guests_to_peer(
     if board.read(differs) {
         // A `move` may choose the other copy, since guests are started again for it.
         let peer = settings.peer_name();
+        if replicas::is_result_lost(board, id) {
+            let why = format!("the record of verifies is lost, so the copy of {peer} may differ");
+            let next = format!("twinadm verify {name} --wait, then: {again}");
+            return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why).next(next));
+        }
         let why = format!("the copy of {peer} differs, and guests would continue with it");
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!(

@@ -633,6 +633,9 @@ pub(crate) fn see_successor_serve(
         || peer_claim(board, resource).is_some_and(|claim| claim.active);
     // Operators move a resource to choose the other copy. One who did not intend that should know.
     let other = match differs {
+        true if replicas::is_result_lost(board, resource.id()) => {
+            format!("; the two copies may differ, and guests now use that of {to}")
+        }
         true => format!("; the two copies differ, and guests now use that of {to}"),
         false => String::new(),
     };

@@ -30,7 +30,7 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::passage::Way;
-use crate::daemon::state::replicas::differs;
+use crate::daemon::state::replicas::{differs, is_result_lost};
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 use twinblk_control::guests::condition::Action;
 use twinblk_host::config::vhost_path;
@@ -306,6 +306,11 @@ impl Creation<'_> {
 
 fn replicas_differ(it: Subject<'_>) -> ErrorReport {
     let (name, node) = (&it.resource.name, it.settings.name());
+    if is_result_lost(it.board, it.resource.id()) {
+        let why = "the record of verifies is lost, so the replicas may differ".to_owned();
+        let next = format!("twinadm verify {name} --wait");
+        return refusal(it, ErrorId::ReplicasDiffer, why).next(next);
+    }
     let why = format!(
         "a verify has found that the replica of {} is not what the guest reads",
         it.settings.peer_name()

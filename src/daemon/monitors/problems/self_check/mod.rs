@@ -33,7 +33,7 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::state_files;
 use crate::daemon::state::board::{Board, Publisher, subject};
-use crate::daemon::state::replicas::is_lost;
+use crate::daemon::state::replicas::is_result_lost;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{TimingProfile, WatchdogMode};
 use twinblk_host::wait::sleep;
@@ -172,8 +172,7 @@ impl SelfCheck {
 fn of_lost_records(settings: &Settings, board: &Board) -> Vec<Problem> {
     let (node, mut problems) = (settings.name(), Vec::new());
     for resource in settings.resources().all() {
-        let found = board.read(|board| board.resources.get(&resource.id())?.found.clone());
-        if found.as_ref().is_some_and(is_lost) {
+        if is_result_lost(board, resource.id()) {
             problems.push(state_files::needs_verify(node, &resource.name, "verifies"));
         }
     }
