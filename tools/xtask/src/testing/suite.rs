@@ -16,7 +16,7 @@ pub(super) enum Selection<'a> {
 }
 
 /// The packages whose binaries the tests in a source file start, by a prefix of that file's path.
-const STARTED_BY: [(&str, &[&str]); 5] = [
+const STARTED_BY: &[(&str, &[&str])] = &[
     ("tests/process/", &["twinblk", "twinblk-tools"]),
     ("tests/process/nbd/conformance", &["nbd-conformance"]),
     ("tools/campaigns/", &["twinblk", "twinblk-tools", "sim"]),
