@@ -106,10 +106,6 @@ pub(super) fn remove(path: &Path) -> Result<(), StateError> {
     files::remove(path).map_err(at(path))
 }
 
-pub(super) fn sync_parent(path: &Path) -> Result<(), StateError> {
-    files::sync_parent(path).map_err(at(path))
-}
-
 /// Takes the lock that swtpm holds while it uses the state `file`, if swtpm has ever run here.
 pub(super) fn lock_out_swtpm(file: &Path) -> Result<Option<File>, StateError> {
     let path = file.with_file_name(".lock");
