@@ -8,6 +8,7 @@ use replicator::admin::{
 };
 use replicator::types::NodeId;
 
+use super::compat::is_unknown_table;
 use super::files::{self, Texts};
 use super::receive::conflict;
 use crate::daemon::commands::Outcome;
@@ -382,9 +383,7 @@ pub(crate) fn deliver(
     if offered.values().any(|it| it.offer.is_some()) {
         fetched = match peers.ask_as(Asker::DAEMON, other, rpc::fetch_files()) {
             Err(RpcError::Refused(report) | RpcError::Older(report)) => {
-                let is_unknown = report.id == ErrorId::UnknownKey.code();
-                let table =
-                    newer_table(&offered).filter(|it| is_unknown && report.why.contains(it));
+                let table = newer_table(&offered).filter(|table| is_unknown_table(&report, table));
                 let node = settings.node_name(other);
                 Err(table.map_or_else(|| refusal_of(node, report), |it| too_old(node, it)))
             }
