@@ -26,9 +26,7 @@ pub(super) fn excluded(new: &Operation, other: &Operation) -> ErrorReport {
     let why = format!("{} is running: {}", name(other), other.command_line());
     let report = ErrorReport::new(Code::OperationRunning, what, why)
         .next("run the command again when that has ended: twinadm tasks shows how far it is");
-    let report = how_to_stop(other)
-        .into_iter()
-        .fold(report, ErrorReport::next);
+    let report = report.steps(how_to_stop(other));
     match new.resource.is_empty() {
         true => report.next("or name another resource in the command"),
         false => report,
@@ -107,10 +105,7 @@ pub(super) fn half_written(new: &Operation, lock: &Operation) -> ErrorReport {
 
 fn incomplete(what: String, lock: &Operation) -> ErrorReport {
     let why = format!("{} has left {} half written", name(lock), volumes(lock));
-    ways_to_complete(lock).fold(
-        ErrorReport::new(Code::VolumesIncomplete, what, why),
-        ErrorReport::next,
-    )
+    ErrorReport::new(Code::VolumesIncomplete, what, why).steps(ways_to_complete(lock))
 }
 
 pub(super) fn not_abandoned(it: &Operation) -> ErrorReport {
@@ -119,7 +114,7 @@ pub(super) fn not_abandoned(it: &Operation) -> ErrorReport {
         return incomplete(what, it);
     }
     let report = ErrorReport::new(Code::OperationRunning, what, "it is running");
-    how_to_stop(it).into_iter().fold(report, ErrorReport::next)
+    report.steps(how_to_stop(it))
 }
 
 pub(super) fn unknown(id: &str) -> ErrorReport {

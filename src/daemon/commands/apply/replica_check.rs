@@ -352,5 +352,5 @@ fn refusal(settings: &Settings, new: &ResourceConfig, misfit: &Misfit) -> ErrorR
     let report = ErrorReport::new(Code::FileMisfit, what, why).next(format!(
         "correct its file before a daemon restarts; this shows the changes: twinadm adjust {name} --dry-run"
     ));
-    step.into_iter().fold(report, ErrorReport::next)
+    report.steps(step)
 }

@@ -70,7 +70,7 @@ pub(crate) fn refusal_for(id: ErrorId, what: String, problems: &[Problem]) -> Er
     let mut steps = Vec::from_iter(problems.iter().filter_map(|problem| problem.next.first()));
     steps.dedup();
     let report = ErrorReport::new(id, what, why.join("; "));
-    steps.into_iter().fold(report, ErrorReport::next)
+    report.steps(steps)
 }
 
 /// Answers [`Command::Readiness`].

@@ -227,8 +227,5 @@ fn report(guest: &Transfer<'_>, refusal: &Refusal) -> ErrorReport {
         ),
     };
     let what = format!("twinblk refuses to start {}", guest.domain);
-    steps.into_iter().fold(
-        ErrorReport::new(Code::LibvirtActionRefused, what, why),
-        ErrorReport::next,
-    )
+    ErrorReport::new(Code::LibvirtActionRefused, what, why).steps(steps)
 }

@@ -331,7 +331,7 @@ fn do_not_run(settings: &Settings, off: &[(String, ErrorReport)]) -> ErrorReport
     let report = ErrorReport::new(id, what, reasons.join("; "));
     let steps = off.first().map(|(_, first)| first.next.as_slice());
     let steps = steps.unwrap_or_default().iter().cloned();
-    steps.fold(report, ErrorReport::next)
+    report.steps(steps)
 }
 
 /// `off`: resources that did move, but whose guests do not run on the peer.

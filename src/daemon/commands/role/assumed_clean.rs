@@ -76,7 +76,7 @@ pub(crate) fn check_said_equal(
     let what = format!("{node} may not become Primary for {name}");
     let report = ErrorReport::new(ErrorId::EqualityDoubtful, what, why);
     let next = next.into_iter().chain([overwrites]);
-    Err(next.fold(report, ErrorReport::next))
+    Err(report.steps(next))
 }
 
 /// Refuses to make a copy Primary that was only declared equal and never compared. If it is not equal, guests

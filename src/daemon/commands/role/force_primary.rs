@@ -241,7 +241,7 @@ fn would_lose(
         _ => "to lose nothing: bring another voter back".to_owned(),
     };
     report = match steps_without_vote(settings, board, resource) {
-        Some(steps) => steps.into_iter().fold(report, ErrorReport::next),
+        Some(steps) => report.steps(steps),
         None => report.next(instead),
     };
     if told.is_left_unwhole() && kept.is_some_and(|it| it.is_way_back()) {

@@ -141,9 +141,6 @@ impl<'a> Preparation<'a> {
                 .and_then(|it| it.next.last().cloned()),
         );
         steps.dedup();
-        steps.into_iter().fold(
-            ErrorReport::new(ErrorId::PeerCannotRunGuest, what, why.join("; ")),
-            ErrorReport::next,
-        )
+        ErrorReport::new(ErrorId::PeerCannotRunGuest, what, why.join("; ")).steps(steps)
     }
 }

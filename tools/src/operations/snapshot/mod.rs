@@ -140,10 +140,7 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
     let steps = report.snapshots.iter();
     let steps =
         steps.map(|it| format!("on {node}: twinadm snapshot remove {resource} {}", it.name));
-    Err(steps.fold(
-        ErrorReport::new(ErrorId::SnapshotExists, what, why),
-        ErrorReport::next,
-    ))
+    Err(ErrorReport::new(ErrorId::SnapshotExists, what, why).steps(steps))
 }
 
 /// Tells the resource's volumes from earlier ones with their numbers. An older daemon knows of none.

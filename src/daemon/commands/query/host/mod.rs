@@ -154,7 +154,7 @@ fn lvm_findings(settings: &Settings) -> Vec<ErrorReport> {
             settings.name()
         );
         let report = ErrorReport::new(ErrorId::DiskVisibleToLvm, what, why);
-        Some(steps.into_iter().fold(report, ErrorReport::next))
+        Some(report.steps(steps))
     });
     findings.collect()
 }

@@ -132,7 +132,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
             quoted(&socket.to_string_lossy())
         );
         let report = ErrorReport::new(ErrorId::SocketConfined, what, why);
-        steps.into_iter().fold(report, ErrorReport::next)
+        report.steps(steps)
     });
     Some(Check::new(
         module,

@@ -440,10 +440,7 @@ fn begin_zeroed(wanted: &Wanted) -> ErrorReport {
     let what = format!("{} holds the rest of older metadata", wanted.meta);
     let why =
         "its beginning was zeroed, as lvcreate does: the rest may describe other disks than these";
-    after_begin_zeroed(resource).into_iter().fold(
-        ErrorReport::new(ErrorId::MetadataExists, what, why),
-        ErrorReport::next,
-    )
+    ErrorReport::new(ErrorId::MetadataExists, what, why).steps(after_begin_zeroed(resource))
 }
 
 /// What to do about an area whose beginning was zeroed. Only somebody who knows the disks can choose.

@@ -37,6 +37,6 @@ pub(super) fn taken(disk: &Path) -> ErrorReport {
 fn report(disk: &Path, why: String, steps: Vec<String>) -> ErrorReport {
     let what = format!("{} is in use", disk.display());
     let report = ErrorReport::new(ErrorId::DeviceInUse, what, why);
-    let report = steps.into_iter().fold(report, ErrorReport::next);
+    let report = report.steps(steps);
     report.next("then run the command again")
 }

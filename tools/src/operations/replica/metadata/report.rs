@@ -422,7 +422,7 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
                 MetaError::BeginZeroed => after_begin_zeroed(&wanted.resource_name).to_vec(),
                 _ => Vec::new(),
             };
-            Some(next.into_iter().fold(report, ErrorReport::next))
+            Some(report.steps(next))
         }
         None if seen.is_damaged() => report(
             ErrorId::MetadataDamaged,

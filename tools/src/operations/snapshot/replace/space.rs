@@ -71,7 +71,7 @@ pub(super) fn check(
         .sharers
         .iter()
         .map(|it| format!("or give up a snapshot: twinadm snapshot remove {name} {it}"));
-    Err(removals.fold(report, ErrorReport::next))
+    Err(report.steps(removals))
 }
 
 fn survey<'a>(replacement: &'a Replacement<'_>) -> Result<Vec<Disk<'a>>, ErrorReport> {
