@@ -14,6 +14,10 @@ use crate::cli::CommandLine;
 /// Stands for a value that the source text does not show.
 const VALUE: &str = "VALUE";
 
+/// Words with which a message continues after a command, or after the name of the program.
+const PROSE: &str =
+    "cannot compares could counts did frees here measures names prints there writes";
+
 /// The errors of the calls of twinadm in a line for a shell.
 fn errors(parser: &mut clap::Command, line: &str) -> Vec<clap::Error> {
     let calls = line.split(['&', '|', '>', '<', '#']).map(str::trim);
@@ -106,7 +110,9 @@ fn every_command_in_a_message_is_accepted() {
         for span in command_spans(&text, &[]) {
             // Elsewhere the program may be the subject of a sentence.
             let is_step = span.start == 0 || text[..span.start].ends_with(": ");
-            commands.extend(is_step.then(|| text[span].to_owned()));
+            let is_argument = |word: &&str| !PROSE.split(' ').any(|prose| prose == *word);
+            let words = Vec::from_iter(text[span].split(' ').take_while(is_argument));
+            commands.extend(is_step.then(|| words.join(" ")));
         }
     }
     assert!(commands.len() > 200, "{}", commands.len());
@@ -123,7 +129,11 @@ fn every_command_in_a_message_is_accepted() {
                 }
                 ErrorKind::InvalidSubcommand => !is_open(ContextKind::InvalidSubcommand),
                 ErrorKind::UnknownArgument => !is_open(ContextKind::InvalidArg),
-                _ => !command.contains(VALUE),
+                // A value may stand for several arguments, and a message may name a verb without any.
+                _ => {
+                    !command.contains(VALUE)
+                        && (command.contains("--") || command.contains(char::is_uppercase))
+                }
             }
         })
     });
