@@ -19,10 +19,7 @@ use crate::{cli, client};
 /// # Errors
 /// If `--node` names a node whose devices are on another host.
 pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorReport> {
-    let anyone = Context {
-        node: None,
-        ..context.clone()
-    };
+    let anyone = context.here();
     let Ok(daemon) = client::query_within(&anyone, Duration::ZERO, rpc::version()) else {
         return named_here(context, verb);
     };
@@ -47,11 +44,7 @@ pub(crate) fn node_name(context: &Context, verb: &str) -> Result<String, ErrorRe
 /// are the same on both hosts, the disks are not. Nodes on loopback are all on this machine.
 fn named_here(context: &Context, verb: &str) -> Result<String, ErrorReport> {
     let named = context.local_node();
-    let host = Context {
-        node: None,
-        ..context.clone()
-    }
-    .local_node();
+    let host = context.here().local_node();
     let config = context.load_usable().ok();
     let config = config.map(|it| it.checked.config);
     let is_other = |it: &Config| !it.is_loopback() && it.node_id(&host).is_some();

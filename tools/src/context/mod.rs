@@ -97,6 +97,22 @@ pub struct Context {
 }
 
 impl Context {
+    /// The same options, with requests addressed to `node`.
+    pub(crate) fn at(&self, node: &str) -> Self {
+        Self {
+            node: Some(node.to_owned()),
+            ..self.clone()
+        }
+    }
+
+    /// The same options, with requests addressed to the daemon of this host.
+    pub(crate) fn here(&self) -> Self {
+        Self {
+            node: None,
+            ..self.clone()
+        }
+    }
+
     /// Reads the options and the environment.
     #[must_use]
     pub fn new(globals: &Globals) -> Self {

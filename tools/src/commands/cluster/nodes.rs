@@ -211,10 +211,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
             let report = ErrorReport::new(ErrorId::NoSuchNode, what, "the command is for one node");
             Err(report.next("leave --node out").into())
         }
-        _ => Ok(Context {
-            node: Some(node.to_owned()),
-            ..context.clone()
-        }),
+        _ => Ok(context.at(node)),
     }
 }
 

@@ -43,10 +43,7 @@ pub(crate) fn order_voter(context: &Context, arguments: &VoterVerb) -> Result<u8
     let (mut code, mut told) = (exit::OK, None);
     for node in nodes {
         // `--node` does not matter: each node decides for its own resources.
-        let there = Context {
-            node: Some(node.clone()),
-            ..context.clone()
-        };
+        let there = context.at(&node);
         match order(&there, &node, verb.clone()) {
             Ok(_) => {}
             // All nodes report the same about an unknown name, which is printed once.

@@ -54,10 +54,7 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
             .into());
     }
     // A drill speaks to both data nodes, whichever one `--node` names.
-    let at = |node: &str| Context {
-        node: Some(node.to_owned()),
-        ..context.clone()
-    };
+    let at = |node: &str| context.at(node);
     let left = at(&outlook.node);
     let mut nodes = vec![left.clone()];
     let primaries = outlook

@@ -65,10 +65,7 @@ fn sides(context: &Context, name: &str) -> Result<Vec<Side>, Failure> {
         });
     }
     for peer in peers {
-        let there = Context {
-            node: Some(peer.clone()),
-            ..context.clone()
-        };
+        let there = context.at(&peer);
         let said = snapshot(&there, Some(name)).and_then(|mut status| {
             let nothing = || {
                 ErrorReport::new(
@@ -237,10 +234,7 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
             ));
         return Err(report.into());
     }
-    let there = Context {
-        node: Some(other.node.clone()),
-        ..context.clone()
-    };
+    let there = context.at(&other.node);
     // `--yes` does not answer this: the loss is reported first, and then has to be typed.
     let invalidate = Verb::Invalidate {
         resource: name.to_owned(),
@@ -252,10 +246,7 @@ pub(crate) fn resolve(context: &Context, arguments: &cli::Resolve) -> Result<u8,
     if code == exit::OK {
         // Both nodes stopped connecting after they had refused each other.
         for node in [&other.node, keep] {
-            let there = Context {
-                node: Some(node.clone()),
-                ..context.clone()
-            };
+            let there = context.at(node);
             let connect = Verb::Connect {
                 resource: name.to_owned(),
                 peer: None,

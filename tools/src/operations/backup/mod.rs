@@ -79,8 +79,5 @@ fn intent(kind: OperationKind, resource: &str, directory: &Path) -> Intent {
 /// Refuses `--node` for another host: the directory is a path of this one.
 fn here(context: &Context, verb: &str) -> Result<Context, ErrorReport> {
     local::node_name(context, verb)?;
-    Ok(Context {
-        node: None,
-        ..context.clone()
-    })
+    Ok(context.here())
 }

@@ -136,13 +136,13 @@ pub(crate) fn apply_resource(
     context: &Context,
     resource: &str,
 ) -> Result<ApplyReport, ErrorReport> {
-    let report = ask(&here(context), Some(resource), false, false)?;
+    let report = ask(&context.here(), Some(resource), false, false)?;
     check_peer(&report, resource).map(|()| report)
 }
 
 /// Refuses, and changes nothing, if an edit of the file that defines `resource` could not reach the peer now.
 pub(crate) fn check_resource(context: &Context, resource: &str) -> Result<(), ErrorReport> {
-    let report = ask(&here(context), Some(resource), true, false)?;
+    let report = ask(&context.here(), Some(resource), true, false)?;
     check_peer(&report, resource)
 }
 
@@ -166,14 +166,6 @@ fn check_peer(report: &ApplyReport, resource: &str) -> Result<(), ErrorReport> {
         }
     }
     Ok(())
-}
-
-/// The context for the daemon of this host, whatever `--node` says.
-pub(super) fn here(context: &Context) -> Context {
-    Context {
-        node: None,
-        ..context.clone()
-    }
 }
 
 pub(super) fn ask(

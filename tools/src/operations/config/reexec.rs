@@ -8,7 +8,6 @@ use replicator::types::Role;
 use serde::Serialize;
 
 use super::disruption::{Disruption, are_guests_known, still_paused};
-use super::rolling::on;
 use crate::client;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{POLL, now};
@@ -72,7 +71,7 @@ pub(super) fn restart(context: &Context) -> Result<Restarted, ErrorReport> {
     let (seconds, words) = (begun.elapsed().as_secs_f64(), places.words());
     let mut disruption = Disruption::of(&status_before, &status);
     if let Some(peer) = &peer_before
-        && let Ok(after) = snapshot(&on(context, &peer.node), None)
+        && let Ok(after) = snapshot(&context.at(&peer.node), None)
     {
         disruption.add_guests(peer, &after);
     }
@@ -106,7 +105,7 @@ fn status_of_peer(context: &Context, own: &Status) -> Option<Status> {
     let with_guests = own.resources.iter().filter(|it| it.guest.is_some());
     let mut peers = with_guests.flat_map(|it| &it.peers);
     let peer = peers.find(|peer| peer.role == Role::Primary)?;
-    snapshot(&on(context, &peer.node), None).ok()
+    snapshot(&context.at(&peer.node), None).ok()
 }
 
 pub(super) fn version(context: &Context) -> Result<VersionInfo, ErrorReport> {

@@ -117,7 +117,7 @@ pub(crate) fn plan(
         let nodes = survey(context)?;
         let wanted = nodes.iter().filter(|it| is_wanted(&it.node));
         wanted
-            .map(|it| Ok(reexec::plan(&on(context, &it.node))?))
+            .map(|it| Ok(reexec::plan(&context.at(&it.node))?))
             .collect()
     })
 }
@@ -149,7 +149,7 @@ pub(crate) fn restart(
                 },
                 ..report
             };
-            let daemon = reexec::restart(&on(context, node)).map_err(stopped)?;
+            let daemon = reexec::restart(&context.at(node)).map_err(stopped)?;
             is_upgrade |= daemon.has_other_version();
             restarted.push(daemon);
             let checked = Deadline::after(watch_time(&before, &order[nr..]));
@@ -185,14 +185,6 @@ fn watch_time(all: &[Status], left: &[&str]) -> Duration {
     }
 }
 
-/// The context for requests to `node`.
-pub(crate) fn on(context: &Context, node: &str) -> Context {
-    Context {
-        node: Some(node.to_owned()),
-        ..context.clone()
-    }
-}
-
 /// The status of each node, in the order of their restarts. Refuses unless the first one may begin.
 fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
     let refused = |report: ErrorReport| {
@@ -204,7 +196,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         .cluster
         .other_nodes
         .iter()
-        .map(|it| snapshot(&on(context, &it.node), None));
+        .map(|it| snapshot(&context.at(&it.node), None));
     let mut nodes = others.collect::<Result<Vec<_>, _>>().map_err(refused)?;
     nodes.push(own);
     if nodes.iter().any(Status::is_cluster_stopped) {
@@ -219,7 +211,7 @@ fn survey(context: &Context) -> Result<Vec<Status>, ErrorReport> {
         .find_map(|it| Some(it.cluster.arbitrator.as_ref()?.node.clone()));
     nodes.sort_by_key(|it| (Some(&it.node) == arbitrator.as_ref(), served_by(it).len()));
     for node in &nodes {
-        let changes = match apply_files(&on(context, &node.node), None, true) {
+        let changes = match apply_files(&context.at(&node.node), None, true) {
             Ok(changes) => changes,
             Err(_) if context.yes => continue,
             Err(report) => {
@@ -270,7 +262,7 @@ fn splits_cluster(change: &ConfigChange) -> bool {
 
 /// The present status of each of these nodes.
 fn statuses(context: &Context, nodes: &[Status]) -> Result<Vec<Status>, ErrorReport> {
-    let ask = |it: &Status| snapshot(&on(context, &it.node), None);
+    let ask = |it: &Status| snapshot(&context.at(&it.node), None);
     nodes.iter().map(ask).collect()
 }
 

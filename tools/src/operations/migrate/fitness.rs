@@ -48,10 +48,7 @@ pub(crate) fn starter(
         return Ok(Some(found.name.to_owned()));
     }
     for node in [NodeId::A, NodeId::B] {
-        let there = Context {
-            node: Some(config.node_name(node).to_owned()),
-            ..context.clone()
-        };
+        let there = context.at(config.node_name(node));
         let status = match snapshot(&there, None) {
             Ok(status) => status,
             Err(report) if report.exit == exit::UNREACHABLE => continue,

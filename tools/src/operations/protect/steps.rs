@@ -24,7 +24,7 @@ use crate::cli::{Pool, Selected};
 use crate::client::nbd::Nbd;
 use crate::client::orders::snapshot;
 use crate::client::wait::{Goal, wait};
-use crate::context::{Context, Failure};
+use crate::context::Failure;
 use crate::operations::config::apply::{self, apply_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::{self, NewResource, NewVolume};
@@ -369,10 +369,7 @@ impl<'a> Executor<'a> {
         node: &str,
         is_wanted: impl Fn(Option<&GuestStatus>) -> Result<bool, ErrorReport>,
     ) -> Result<(), ErrorReport> {
-        let there = Context {
-            node: Some(node.to_owned()),
-            ..self.hosts.context.clone()
-        };
+        let there = self.hosts.context.at(node);
         let resource = &self.checkpoint.resource;
         let mut wait = Wait::new(there.timeout.unwrap_or(Timeout::Change.get()));
         loop {

@@ -14,9 +14,7 @@ use twinblk_host::lvm;
 
 use super::part::has_history;
 use super::plan::{self, AdoptStep, Progress};
-use super::{
-    abandon_rivals, answering, at, check_apart, check_part, is_soon, known, make, order_part,
-};
+use super::{abandon_rivals, answering, check_apart, check_part, is_soon, known, make, order_part};
 use crate::cli;
 use crate::client::local;
 use crate::client::orders::give_one;
@@ -202,7 +200,7 @@ fn serve(context: &Context, source: &str, name: &str) -> Result<(), Failure> {
         force: false,
         yes_lose: None,
     };
-    match give_one(&at(context, source), name, primary) {
+    match give_one(&context.at(source), name, primary) {
         Ok(exit::OK) => Ok(()),
         Ok(code) => Err(Failure::Told(code)),
         Err(Failure::Report(report)) => {

@@ -14,9 +14,7 @@ use twinblk_host::lvm;
 use super::part::{has_history, meta_len};
 use super::plan::{self, CreateStep};
 use super::pool::{self, Place};
-use super::{
-    abandon_rivals, answering, at, check_part, is_soon, known, make, order_disks, order_part,
-};
+use super::{abandon_rivals, answering, check_part, is_soon, known, make, order_disks, order_part};
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;
@@ -175,7 +173,7 @@ impl Creation {
             force: false,
             yes_lose: None,
         };
-        match give_one(&at(context, &self.serving), name, primary)? {
+        match give_one(&context.at(&self.serving), name, primary)? {
             exit::OK => Ok(()),
             code => Err(Failure::Told(code)),
         }

@@ -16,7 +16,7 @@ use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, wait};
 
-use super::{at, order_disks};
+use super::order_disks;
 use crate::cli::selector::Selector;
 use crate::client;
 use crate::client::orders::snapshot;
@@ -327,7 +327,7 @@ fn primary(
 ) -> Result<String, ErrorReport> {
     let mut primary = None;
     for node in [NodeId::A, NodeId::B].map(|it| config.node_name(it)) {
-        let status = snapshot(&at(context, node), Some(name))?.resources;
+        let status = snapshot(&context.at(node), Some(name))?.resources;
         let serving = status.into_iter().find(|it| it.role == Some(Role::Primary));
         primary = primary.or(serving.map(|status| (node, status)));
     }

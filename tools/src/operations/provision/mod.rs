@@ -187,7 +187,7 @@ pub(crate) fn known(
     resource: &str,
     node: &str,
 ) -> Result<Option<ResourceStatus>, ErrorReport> {
-    let there = at(context, node);
+    let there = context.at(node);
     match snapshot(&there, Some(resource)) {
         Ok(status) => Ok(status.resources.into_iter().next()),
         Err(report) if report.id == ErrorId::NoSuchResource.code() => Ok(None),
@@ -223,7 +223,7 @@ fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
     let soon = Context {
         timeout: Some(SOON),
         quiet: true,
-        ..at(context, node)
+        ..context.at(node)
     };
     let selector = Selector {
         resource: Some(resource.to_owned()),
@@ -231,14 +231,6 @@ fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
         peer: None,
     };
     wait(&soon, &Selected { selector }, goal).is_ok()
-}
-
-/// The same context, but for requests to `node`.
-pub(crate) fn at(context: &Context, node: &str) -> Context {
-    Context {
-        node: Some(node.to_owned()),
-        ..context.clone()
-    }
 }
 
 /// The node whose daemon answers here.

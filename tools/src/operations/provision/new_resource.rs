@@ -8,7 +8,7 @@ use super::create::Creation;
 use super::mirrored::Mirrored;
 use super::new_volumes::{NewVolume, look_at_place};
 use super::part::meta_len;
-use super::{at, known, lines_of, plan};
+use super::{known, lines_of, plan};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool, Selected};
 use crate::client::wait::{Goal, wait};
@@ -73,7 +73,7 @@ pub(crate) fn ensure_thin_resource(
     for (number, size) in (0..).zip(&new.sizes).skip(1) {
         // A volume joins only while both replicas are in sync, and each node hears of that by itself.
         for place in &creation.places {
-            wait(&at(context, &place.node), &first, Goal::InSync)?;
+            wait(&context.at(&place.node), &first, Goal::InSync)?;
         }
         let mirrored = Mirrored::read(context, name, &format!("{name}/{number} is not added"))?;
         let addition = Addition::new(&mirrored, Some(number), *size, &creation.places)?;

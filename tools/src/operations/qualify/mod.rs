@@ -49,10 +49,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     if !arguments.last {
         hosts.check_meant(context)?;
     }
-    let context = &Context {
-        node: None,
-        ..context.clone()
-    };
+    let context = &context.here();
     let path = arguments.report.as_deref().filter(|_| !context.dry_run);
     let page = path.map(ReportFile::open).transpose()?;
     if arguments.last {

@@ -340,10 +340,7 @@ pub(super) fn state_directory(context: &Context) -> Result<&'static Path, Failur
     if let Some(path) = STATE_DIRECTORY.get() {
         return Ok(path);
     }
-    let here = Context {
-        node: None,
-        ..context.clone()
-    };
+    let here = context.here();
     let answer = probe::send(&here, &probe::Probe::StateDirectory, Timeout::Change.get())?;
     let path: PathBuf = serde_json::from_value(answer).map_err(|error| misunderstood(&error))?;
     Ok(STATE_DIRECTORY.get_or_init(|| path))

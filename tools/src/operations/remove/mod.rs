@@ -29,7 +29,7 @@ use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::edit::take_out;
-use crate::operations::provision::{answering, ask_part, at, known};
+use crate::operations::provision::{answering, ask_part, known};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;
 use crate::operations::task::{self, Executed, Intent, Task};
@@ -207,7 +207,7 @@ fn end_by_any(context: &Context, name: &str, found: &[(&str, There)]) -> Result<
         let end = Verb::End {
             resource: name.to_owned(),
         };
-        match give_one(&at(context, node), name, end) {
+        match give_one(&context.at(node), name, end) {
             Ok(_) => {
                 context.tell_result(&format!(
                     "{name}: it was in no file any more; now its name can be used again"
@@ -414,7 +414,7 @@ fn end(context: &Context, name: &str, found: &[(&str, There)]) -> Result<(), Fai
     let end = Verb::End {
         resource: name.to_owned(),
     };
-    match give_one(&at(context, node), name, end)? {
+    match give_one(&context.at(node), name, end)? {
         exit::OK => Ok(()),
         code => Err(Failure::Told(code)),
     }

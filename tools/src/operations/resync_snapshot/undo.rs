@@ -31,10 +31,7 @@ use crate::operations::task::{self, Executed, Intent, Task};
 /// # Errors
 /// If there is no snapshot to go back to, the source is there, its loss was not confirmed, or a step fails.
 pub(crate) fn undo_resync(context: &Context, arguments: &cli::UndoResync) -> Result<u8, Failure> {
-    let there = Context {
-        node: Some(local::node_name(context, "undo-resync")?),
-        ..context.clone()
-    };
+    let there = context.at(&local::node_name(context, "undo-resync")?);
     let intent = Intent::new(OperationKind::UndoResync, &arguments.resource);
     task::run(context, intent, |task| {
         let mut replica = Replica::survey(&there, arguments, task)?;

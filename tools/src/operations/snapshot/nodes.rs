@@ -16,10 +16,7 @@ pub(crate) struct Nodes {
 
 impl Nodes {
     pub(super) fn of(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
-        let here = Context {
-            node: None,
-            ..context.clone()
-        };
+        let here = context.here();
         let status = orders::snapshot(&here, Some(resource))?;
         let known = only_resource(&status)?;
         let peers = known.peers.iter();

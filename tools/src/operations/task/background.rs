@@ -57,10 +57,7 @@ pub(crate) fn start(context: &Context, words: &[String]) -> Result<u8, Failure> 
 
 /// Whether `--node` names another node than that of the daemon here.
 pub(crate) fn is_elsewhere(context: &Context) -> bool {
-    let here = Context {
-        node: None,
-        ..context.clone()
-    };
+    let here = context.here();
     context.node.as_ref().is_some_and(|named| {
         let answer = client::query_within(&here, Duration::ZERO, rpc::version());
         matches!(answer, Ok(daemon) if daemon.node != *named)

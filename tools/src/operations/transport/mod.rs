@@ -171,7 +171,7 @@ impl Switch<'_> {
     }
 
     fn status_on(&self, node: &str) -> Result<ResourceStatus, ErrorReport> {
-        let status = snapshot(&rolling::on(self.context, node), Some(&self.resource.name))?;
+        let status = snapshot(&self.context.at(node), Some(&self.resource.name))?;
         only_resource(&status).cloned()
     }
 

@@ -447,10 +447,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
 
 /// Why the keys may still be needed; `None` if it is certain that nothing here uses them.
 fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, ErrorReport> {
-    let anyone = Context {
-        node: None,
-        ..context.clone()
-    };
+    let anyone = context.here();
     let socket = context.run_dir.join("control.sock");
     let absent = match UnixStream::connect(socket) {
         Ok(_) => false,

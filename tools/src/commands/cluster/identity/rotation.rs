@@ -113,10 +113,7 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
 
 /// The nodes that would be locked out, in words.
 fn without_new_keys(context: &Context) -> String {
-    let anyone = Context {
-        node: None,
-        ..context.clone()
-    };
+    let anyone = context.here();
     let missing = match client::query_within(&anyone, Duration::ZERO, rpc::status(None)) {
         Ok(status) => status.cluster.without_new_keys.join(", "),
         _ => String::new(),

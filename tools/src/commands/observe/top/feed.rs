@@ -73,10 +73,7 @@ fn look(context: &Context) -> Result<Looked, ErrorReport> {
     let peers = status.resources.iter().flat_map(|it| &it.peers);
     let mut peers = peers.filter(|peer| peer.role == Role::Primary);
     let there = peers.next().map(|it| it.node.clone());
-    let there = there.map(|node| Context {
-        node: Some(node),
-        ..context.clone()
-    });
+    let there = there.map(|node| context.at(&node));
     let peer = there
         .and_then(|there| client::query_within(&there, Duration::ZERO, rpc::status(None)).ok());
     Ok((status, peer.map(Box::new)))

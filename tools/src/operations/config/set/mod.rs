@@ -129,7 +129,7 @@ fn assignments(arguments: &Set) -> Result<Vec<Assignment<'_>>, ErrorReport> {
 
 /// Refuses another `--node`, with which somebody may expect to change only that one.
 fn of_this_node(context: &Context) -> Result<Context, ErrorReport> {
-    let here = apply::here(context);
+    let here = context.here();
     let daemon = version(&here).map_err(|it| {
         it.next("start the daemon, or add --no-apply to edit only this node's files")
     })?;

@@ -86,10 +86,7 @@ fn run(
     named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
     let wanted = created.map_or(resource, |created| created.resource);
     check_files(&config, wanted, named.number, new)?;
-    let there = Context {
-        node: Some(here.clone()),
-        ..context.clone()
-    };
+    let there = context.at(&here);
     let old = Old {
         replica: worth(&config, resource, &here)?,
         yes_discard: arguments.yes_discard,
@@ -257,10 +254,7 @@ fn check_is_meant(
         return Ok(());
     }
     let peer = known.peers.first().map_or("NODE", |it| it.node.as_str());
-    let at_peer = Context {
-        node: Some(peer.to_owned()),
-        ..there.clone()
-    };
+    let at_peer = there.at(peer);
     let theirs = snapshot(&at_peer, Some(name)).ok();
     let volumes = theirs.iter().flat_map(|it| &it.resources);
     let mut counted = volumes
@@ -315,10 +309,7 @@ fn check_given_up(
     let Some(peer) = known.peers.first() else {
         return Ok(Forget::Blank);
     };
-    let at_peer = Context {
-        node: Some(peer.node.clone()),
-        ..there.clone()
-    };
+    let at_peer = there.at(&peer.node);
     // The view may count on a peer that is dead, so the peer itself is asked.
     let theirs = snapshot(&at_peer, Some(name)).ok();
     let theirs = theirs.as_ref().and_then(|it| it.resources.first());

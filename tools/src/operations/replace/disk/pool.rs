@@ -14,7 +14,6 @@ use crate::client::local;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::config::apply::check_resource;
-use crate::operations::provision::at;
 use crate::operations::provision::new_replica::{ReplicaDisks, order_like};
 use crate::operations::provision::relocation::{NodePool, file_with_paths, first_free};
 use crate::operations::replica::create_md::Forget;
@@ -30,7 +29,7 @@ pub(crate) fn replace_disk_in_pool(
     let here = local::node_name(context, "replace-disk")?;
     let intent = Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&here);
     task::run(context, intent, |task| {
-        replace(&at(context, &here), task, named, arguments, target)
+        replace(&context.at(&here), task, named, arguments, target)
     })
 }
 
@@ -144,7 +143,7 @@ fn check_without_view(
 ) -> Result<(), ErrorReport> {
     let may_go = match &old.replica {
         Some(replica) => replica.data_generation.is_none(),
-        None => snapshot(&at(context, peer), Some(name))?
+        None => snapshot(&context.at(peer), Some(name))?
             .resources
             .iter()
             .any(|it| it.role == Some(Role::Primary) && it.disk(0) == Some(DiskState::UpToDate)),

@@ -19,7 +19,6 @@ use crate::client::orders::{give_one, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::apply::apply_resource;
-use crate::operations::provision::at;
 use crate::operations::provision::relocation::{apply_paths, file_with_paths};
 use crate::operations::replica::create_md::{self, Forget, Holds};
 
@@ -61,7 +60,7 @@ impl Switch<'_> {
     /// Without a Primary the view does not change.
     fn await_drop(&self) {
         let peer = self.before.peers.first().filter(|_| !self.serves());
-        let primary = at(self.context, peer.map_or(self.here, |peer| &peer.node));
+        let primary = self.context.at(peer.map_or(self.here, |peer| &peer.node));
         let counts_on_it = |status: &ResourceStatus| {
             status.role == Some(Role::Primary)
                 && status.in_sync.iter().any(|node| node == self.here)

@@ -8,7 +8,6 @@ use twinblk_host::rpc::{self, Done, Rpc};
 use crate::client::orders::snapshot;
 use crate::client::{self, local};
 use crate::context::Context;
-use crate::operations::provision::at;
 
 pub(super) struct Nodes<'a> {
     pub(super) context: &'a Context,
@@ -64,7 +63,7 @@ impl<'a> Nodes<'a> {
     }
 
     pub(super) fn status(&self, node: &str) -> Result<Status, ErrorReport> {
-        snapshot(&at(self.context, node), None)
+        snapshot(&self.context.at(node), None)
     }
 
     /// The status of the remaining host, and of the new node if that answers beacons and requests.
