@@ -27,8 +27,8 @@ use crate::daemon::net::forward::{Caller, ClientKind, FORMS};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::process_stat::process_began;
 use crate::daemon::shard::api::{ShardCommand, ShardHandle, ShardSetup};
+use crate::daemon::shard::frontend::is_guest;
 use crate::daemon::shard::frontend::{Clients, Context, Frontend, Identity, Stage};
-use crate::daemon::shard::is_guest;
 use crate::daemon::shard::net::Tls;
 use crate::daemon::shard::reactor::{Counted, NbdOp, NbdTimer, Side};
 
