@@ -87,8 +87,11 @@ pub(crate) fn answer_readiness(
     match step {
         ReadinessStep::Assess { resource } => {
             let resource = find_resource(settings, resource)?;
-            // The asking node reads from the status next whether the guest could start.
-            probe(settings, board, &resource, &mut Voice::new(answers));
+            // The asking node reads from the status next whether the guest could start. A domain counts as missing
+            // there only when two probes have missed it.
+            for _ in 0..2 {
+                probe(settings, board, &resource, &mut Voice::new(answers));
+            }
             if resource.guest.iter().any(|guest| guest.qemu.is_some()) {
                 return Ok(Reply::Readiness(ReadinessReport::default()));
             }
