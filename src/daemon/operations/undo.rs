@@ -125,7 +125,7 @@ fn carry_out(
     match undo.action {
         UndoAction::Thaw => {
             let domain = libvirt.domain(&undo.target);
-            match domain.thaw() {
+            match domain.thaw_unconfirmed() {
                 Err(error) if !domain.has_ended() => Err(error.into()),
                 _ => Ok(true),
             }
@@ -153,7 +153,9 @@ fn carry_out(
             let is_served = is_served && !board.read(|board| is_disconnected(board, resource.id()));
             match shown.filter(|it| it.looked) {
                 Some(shown) if shown.pid == pid && is_served => {
-                    Control::of(guest, &libvirt).command("cont").map(|_| true)
+                    let control = Control::of(guest, &libvirt);
+                    control.await_pause()?;
+                    control.command("cont").map(|_| true)
                 }
                 // Another process has got that id.
                 Some(shown) => Ok(shown.pid != pid && (shown.pid.is_some() || !shown.here)),

@@ -64,9 +64,17 @@ impl Domain {
         self.libvirt.execute(&words, None, timeout).map(drop)
     }
 
-    /// Thaws them, even after the caller's deadline. libvirt passes this on only when an earlier freeze has been answered.
+    /// Thaws them, even after the caller's deadline. libvirt passes this on only when a running freeze has been answered.
     pub fn thaw(&self) -> Result<()> {
         detached(|| self.change("domfsthaw", &[], Timeout::Storage))
+    }
+
+    /// Like [`Self::thaw`], after a freeze whose outcome is unknown.
+    pub fn thaw_unconfirmed(&self) -> Result<()> {
+        if self.query("domtime", &[]).is_ok() {
+            super::await_overtaken();
+        }
+        self.thaw()
     }
 
     /// Whether it is certain that the guest can never run again, so that nothing is left to thaw.

@@ -34,6 +34,12 @@ use crate::config::NodeConfig;
 use crate::program::Program;
 use crate::wait::{Deadline, Timeout};
 
+/// Waits for a request that has timed out, but may still be queued in libvirt. Call it when a later request for the same
+/// domain has been answered: libvirt serves those that wait for a domain in any order, so that one may have overtaken it.
+pub fn await_overtaken() {
+    crate::wait::sleep(Timeout::Brief.get());
+}
+
 /// The libvirt of a node that is not configured.
 pub const SYSTEM_URI: &str = "qemu:///system";
 

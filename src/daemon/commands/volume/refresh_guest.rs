@@ -83,10 +83,13 @@ pub(crate) fn refresh_guest(
         )?),
         false => None,
     };
+    let paused = debt.as_ref().map(|_| monitor.command("stop")).transpose();
+    if matches!(paused, Err(Fault::TimedOut)) {
+        // The pause may still take effect, so a monitor takes the debt over.
+        return Err(failed(Fault::TimedOut));
+    }
     let show_size = || {
-        if debt.is_some() {
-            monitor.command("stop")?;
-        }
+        paused?;
         shards.send(ShardCommand::Reconnect {
             resource: resource.id(),
             place,

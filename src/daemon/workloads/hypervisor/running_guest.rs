@@ -13,7 +13,7 @@ use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::risk::{Management, OnDisconnect};
 use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::disk_error_policy;
-use twinblk_host::libvirt::{Libvirt, Xml};
+use twinblk_host::libvirt::{Libvirt, Xml, await_overtaken};
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::Timeout;
 
@@ -146,10 +146,19 @@ impl Control {
         }
     }
 
+    /// QEMU's run state, once a pause that has timed out can no longer take effect.
+    pub(crate) fn await_pause(&self) -> Result<Value, Fault> {
+        let state = self.command("query-status")?;
+        if state["running"] != true || matches!(self, Self::Qmp(_)) {
+            return Ok(state);
+        }
+        await_overtaken();
+        self.command("query-status")
+    }
+
     /// Does nothing unless the guest is paused.
     pub(crate) fn resume(&self) -> Result<(), Fault> {
-        // libvirt queues this question behind a pause that has timed out, but is still under way.
-        let state = self.command("query-status")?;
+        let state = self.await_pause()?;
         match self {
             _ if !matches!(state["status"].as_str(), Some("paused" | "io-error")) => Ok(()),
             Self::Libvirt { uri, uuid } => Ok(Libvirt::new(uri).domain(uuid).resume()?),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use replicator::admin::{Consistency, ErrorId, ErrorReport, Operation, Undo, UndoAction, exit};
 use twinblk_control::guests::condition::Action;
-use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt};
+use twinblk_host::libvirt::{BACKUP_PREFIX, Domain, FreezeError, Libvirt, LibvirtError};
 use twinblk_host::system_error;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
@@ -86,7 +86,7 @@ impl Job {
             debt: Arc::new(Mutex::new(debt)),
         };
         job.domain.end_backup(&job.name)?;
-        job.thaw();
+        job.thaw(Domain::thaw_unconfirmed);
         Ok(job)
     }
 
@@ -117,9 +117,9 @@ impl Job {
     }
 
     /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
-    fn thaw(&self) -> bool {
+    fn thaw(&self, thaw: fn(&Domain) -> std::result::Result<(), LibvirtError>) -> bool {
         let mut debt = locked(&self.debt);
-        debt.may_be_frozen = debt.may_be_frozen && self.domain.thaw().is_err();
+        debt.may_be_frozen = debt.may_be_frozen && thaw(&self.domain).is_err();
         !debt.may_be_frozen
     }
 
@@ -133,7 +133,7 @@ impl Job {
 
     /// Returns what is left of `consistency`.
     pub(super) fn end_freeze(&self, consistency: Consistency) -> Result<Consistency> {
-        if self.thaw() {
+        if self.thaw(Domain::thaw) {
             return locked(&self.debt).record().map(|()| consistency);
         }
         // The daemon takes over only when this process ends.
@@ -155,7 +155,7 @@ impl Drop for Job {
     fn drop(&mut self) {
         // First, since nothing watches its scratch files any more, and the agent may hang.
         let is_ended = self.domain.end_backup(&self.name).is_ok();
-        self.thaw();
+        self.thaw(Domain::thaw_unconfirmed);
         let mut debt = locked(&self.debt);
         debt.may_have_job = !is_ended;
         debt.record().ok();
