@@ -10,12 +10,16 @@ use twinblk_host::wait::Timeout;
 use crate::daemon::state::board::{Board, BoardState};
 
 pub(super) fn await_first_look(board: &Board, verb: &Verb) -> Result<(), ErrorReport> {
+    use replicator::admin::SnapshotStep::{Begin, Create, Reserve, RestoreGuest};
     let depends_on_guests = matches!(
         verb,
         Verb::Move { .. }
             | Verb::NodeDrain
             | Verb::NodeEvacuate
-            | Verb::Snapshot { .. }
+            | Verb::Snapshot {
+                step: Create(_) | Reserve | Begin { .. } | RestoreGuest { .. },
+                ..
+            }
             | Verb::Reserve { .. }
     );
     if !depends_on_guests {
@@ -54,6 +58,7 @@ fn has_looked(board: &BoardState, resource: Option<ResourceId>) -> bool {
 #[cfg(test)]
 mod tests {
 
+    use replicator::admin::SnapshotStep;
     use twinblk_host::wait::simulated;
 
     use super::*;
@@ -72,6 +77,12 @@ mod tests {
         simulated(|| {
             await_first_look(&board, &Verb::NodeDrain).unwrap_err();
             await_first_look(&board, &Verb::NodeEvacuate).unwrap();
+            let snapshot = |step| {
+                let resource = "web".to_owned();
+                await_first_look(&board, &Verb::Snapshot { resource, step })
+            };
+            snapshot(SnapshotStep::Reserve).unwrap_err();
+            snapshot(SnapshotStep::End).unwrap();
         });
     }
 
