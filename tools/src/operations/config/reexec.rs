@@ -13,7 +13,7 @@ use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure, Output};
 use twinblk_host::rpc;
-use twinblk_host::wait::{Deadline, Timeout, Wait};
+use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
 /// Restarts the daemon and waits.
 ///
@@ -198,15 +198,17 @@ fn wait_until_served(
     deadline: Deadline,
 ) -> Result<Status, ErrorReport> {
     let served = &served_by(before);
-    // The status of hundreds of resources takes processor time that the start needs.
-    let mut wait = Wait::new(deadline).slow();
+    let mut wait = Wait::new(deadline);
     loop {
+        let asked = now();
         let status = client::query_within(context, POLL, rpc::status(None)).ok();
         let missing = (status.as_ref()).map_or_else(|| served.clone(), |it| unserved(it, served));
         if let Some(status) = status.filter(|it| missing.is_empty() && are_guests_known(before, it))
         {
             return Ok(status);
         }
+        // The status of hundreds of resources takes processor time that the start needs.
+        sleep(asked.elapsed().min(deadline.left()));
         if wait.pause().is_err() {
             return Err(not_served(&missing));
         }
