@@ -16,7 +16,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, getpgid};
 use replicator::admin::{ErrorReport, Operation, OperationKind};
 use replicator::io::clock;
-use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::wait::{Timeout, Wait, fixed};
 
 use super::background::Tasks;
 use super::running::{Runner, RunningTask, is_backup, running_tasks};
@@ -118,7 +118,7 @@ fn end(
     };
     let cleanup = match cause {
         _ if !interrupt(tasks) => Duration::ZERO,
-        _ if tasks.iter().all(has_stalled_process) => Timeout::Brief.get() / 2,
+        _ if tasks.iter().all(has_stalled_process) => fixed::TASK_EXIT,
         Cause::ClusterStop(left) => Timeout::Disk.get().min(left / 4),
         _ => Timeout::Disk.get(),
     };
@@ -128,7 +128,7 @@ fn end(
         kill(Pid::from_raw(*pid), Signal::SIGKILL).ok();
     }
     let mut result = Ok(());
-    for running in await_end(settings, board, tasks, Timeout::Brief.get() / 2, voice) {
+    for running in await_end(settings, board, tasks, fixed::TASK_EXIT, voice) {
         match running.pid() {
             Some(pid) if is_dead(pid) && processes(&running).into_iter().all(is_dead) => {
                 voice.tell(text::left_in_kernel(&running.task));
@@ -196,8 +196,8 @@ fn await_end(
         let mut left = running_tasks(settings, board);
         left.retain(|it| tasks.iter().any(|own| own.task.id == it.task.id));
         // A process that hangs in its exit cleans nothing up.
-        let is_futile = timeout > Timeout::Brief.get() / 2
-            && left.iter().all(|it| it.pid().is_some_and(is_dead));
+        let is_futile =
+            timeout > fixed::TASK_EXIT && left.iter().all(|it| it.pid().is_some_and(is_dead));
         let Some(first) = left.first().filter(|_| !is_futile && wait.pause().is_ok()) else {
             return left;
         };

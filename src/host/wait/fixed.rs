@@ -37,6 +37,9 @@ pub const STOP_HOOKS: Duration = seconds(15);
 /// A daemon that exits waits for output or hooks, while the leases of its guests run out.
 pub const EXIT_STEP: Duration = Duration::from_millis(500);
 
+/// A task that was killed exits. During a cluster stop, the hosts may run on battery.
+pub const TASK_EXIT: Duration = seconds(1);
+
 /// A step of the rehearsal for `reexec`. A daemon of an older release gives all of it 4 s.
 pub const REHEARSAL_STEP: Duration = Duration::from_millis(3300);
 

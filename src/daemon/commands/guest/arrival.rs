@@ -18,7 +18,7 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::guests::Stop;
 use twinblk_control::policy::workloads::START_TIME_MAX;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Timeout, scaled};
 
 /// How often the other node is asked.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -308,7 +308,7 @@ fn arrival_timeout(
     mut phases: impl Iterator<Item = GuestPhase>,
 ) -> Duration {
     match phases.any(|it| it == GuestPhase::Starting) {
-        true => Timeout::Change + Timeout::Change + waited.min(START_TIME_MAX),
+        true => Timeout::Change + Timeout::Change + waited.min(scaled(START_TIME_MAX)),
         false => timeout,
     }
 }

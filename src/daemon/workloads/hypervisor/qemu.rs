@@ -31,7 +31,7 @@ use twinblk_control::guests::condition::DomainStatus;
 use twinblk_control::guests::{DomainState, Ended, Fault, PauseReason};
 use twinblk_control::policy::workloads::START_TIME_MAX;
 use twinblk_host::config::QemuConfig;
-use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
+use twinblk_host::wait::{Deadline, Timeout, Wait, scaled, sleep};
 
 /// A QEMU that has used no CPU time for this long is not busy.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
@@ -296,7 +296,7 @@ impl Qemu {
                 .ok()
         };
         let mut last = ticks();
-        while clock::now().since(began) < START_TIME_MAX {
+        while clock::now().since(began) < scaled(START_TIME_MAX) {
             sleep(idle_after);
             if std::mem::replace(&mut last, ticks()) == last {
                 break;
