@@ -53,17 +53,16 @@ pub(crate) fn probe(
             shown.any(|shown| shown.here && shown.phase() == GuestPhase::Starting);
         (board.stopping || !board.power.starts.contains(&id) && !is_being_adopted).then_some(())
     };
-    let answer = Wait::new(Timeout::Query).on(|time| {
+    let wait = Wait::new(Timeout::Query).reporting(|| {
         voice.remind_after(Timeout::Brief.get(), || {
             format!("checking whether {} runs", guest.domain)
         });
-        board.wait(time, is_current)
     });
-    if let Err(cause) = answer.result() {
-        tracing::warn!(
-            resource = resource.name,
-            "its guest was not probed: {cause}"
-        );
+    if board.wait(wait, is_current).is_none() {
+        voice.tell(format!(
+            "the hypervisor does not confirm that {} is off",
+            guest.domain
+        ));
     }
     if has_turn {
         workloads.end_turn(id, settings.power());
