@@ -45,7 +45,7 @@ pub(super) fn work_time(command: &Command) -> Duration {
         Command::Readiness(step) => match step {
             ReadinessStep::Fingerprints { .. } => Brief.get(),
             ReadinessStep::MigrationSource { .. } => Query.get(),
-            ReadinessStep::Assess { .. } => Peer + Query + Query,
+            ReadinessStep::Assess { .. } => Change.get(),
             ReadinessStep::Prepare { .. } => Peer + Storage + Change,
             _ => Storage.get(),
         },
@@ -75,19 +75,23 @@ fn of_verb(verb: &Verb) -> Duration {
         Verb::ReleaseGuest { .. } => Query + Thread,
         Verb::DrillIsolate { .. } => Peer + Peer,
         Verb::Adjust { .. } => Cluster.get(),
+        // It waits for other commands, for the disk, and for the voters.
+        Verb::Up { .. } => Change + Change + Peer,
         Verb::FetchFiles => of_verb(&Verb::ListFiles) + Peer + Cluster,
         // Each of the two other nodes checks the files, and then fetches them.
         Verb::Apply { .. } => (of_verb(&Verb::FetchFiles) + Peer) * 4,
         Verb::BenchNet { time_ms, .. } => Duration::from_millis(*time_ms) + Cluster,
-        Verb::GuestCheck { .. } | Verb::RefreshGuest { .. } | Verb::VolumeDel { .. } => Storage + Change,
+        Verb::GuestCheck { .. } | Verb::RefreshGuest { .. } | Verb::VolumeDel { .. } => {
+            Storage + Change
+        }
         Verb::Part { .. }
         | Verb::Disks { .. }
         | Verb::RemovePart { .. }
         | Verb::Resize { .. }
         | Verb::VolumeAdd { .. } => REQUEST_MAX,
         Verb::GuestState { step, .. } => match step {
-            GuestStateStep::Fetch { .. } => Query.get(),
-            GuestStateStep::Pull { .. } => Peer + Query + Disk,
+            GuestStateStep::Fetch { .. } => Cluster.get(),
+            GuestStateStep::Pull { .. } => Peer + Cluster + Disk,
             _ => Change + Change,
         },
         Verb::Snapshot { step, .. } => match step {

@@ -171,8 +171,11 @@ pub(crate) fn with_user_timeout(context: &Context, command: Command) -> Rpc<Done
         true => request.time(),
         false => Timeout::Cluster.get(),
     };
-    let timeout = context.timeout.or(Some(default));
-    request.with_time(timeout).with_callee_timeout(timeout)
+    // The checks before that wait may be silent, too.
+    let time = context.timeout.unwrap_or(request.time() + default);
+    request
+        .with_time(Some(time))
+        .with_callee_timeout(context.timeout.or(Some(default)))
 }
 
 fn end(

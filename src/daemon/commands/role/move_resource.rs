@@ -57,7 +57,7 @@ use twinblk_control::guests::Stop;
 use twinblk_control::policy::reception::{Load, Reason};
 use twinblk_host::config::service_of;
 use twinblk_host::config::{GuestConfig, ResourceConfig, Workloads};
-use twinblk_host::wait::{self, Timeout};
+use twinblk_host::wait::Timeout;
 
 /// Divisor of the order's timeout: at least half of it is for the time until the Primary steps down. What follows
 /// is bounded by the deadlines of the cluster.
@@ -411,7 +411,7 @@ pub(crate) fn node_that_moves(
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
 fn who_serves(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
-    board.wait(wait::scaled(Timeout::Brief.get() / 4), |board| {
+    board.wait(Timeout::Brief.get() / 4, |board| {
         let shard = board.shard_state(resource.id());
         if shard.is_some_and(|it| it.engine.role == Role::Primary) {
             return Some(settings.node());

@@ -332,7 +332,7 @@ impl PeerClient {
             return Err(ErrorReport::new(ErrorId::NodeUnreachable, what, why));
         }
         // For all addresses together. The rest of the round trip is for the answer.
-        let deadline = clock::now().plus(Timeout::Peer.get() * 3 / 4);
+        let deadline = clock::now().plus(Deadline::after(Timeout::Peer.get() * 3 / 4).left());
         let mut reasons = Vec::new();
         // Prefer the path that carries data. On another one a switch may drop large frames, which a greeting does
         // not show.
