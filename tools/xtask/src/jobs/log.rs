@@ -86,7 +86,8 @@ impl Log {
                 "seconds": run.took.as_secs_f64(),
                 "figures": run.figures.to_string(),
             });
-            run::append_line(&self.path, &line.to_string())?;
+            // A crash may have left the previous line without its end.
+            run::append_line(&self.path, &format!("\n{line}"))?;
         }
         self.entries.push(Entry {
             commit: self.commit.clone(),

@@ -115,10 +115,10 @@ fn two_lanes_overlap_and_a_job_that_runs_alone_follows_both() {
 fn the_result_of_the_latest_commit_counts_and_a_named_job_needs_that_of_this_one() {
     let dir = TestDir::new("jobs");
     let table = ["one", "two"].map(|name| job(name, "all", "", 1, Main, Command("true")));
+    fs::write(dir.join("log"), "{\"commit\":").unwrap();
     for (commit, row, verdict) in [("b", 1, Failed), ("a", 0, Passed), ("a", 1, Passed)] {
         record(&mut log(&dir, commit), &table[row], verdict, "");
     }
-    run::append_line(&dir.join("log"), "{\"commit\":").unwrap();
     assert_eq!(due(&table, "all", &log(&dir, "a b c")), "two");
     assert_eq!(due(&table, "one", &log(&dir, "a b c")), "one");
     assert_eq!(due(&table, "all", &log(&dir, "b c")), "one two");
