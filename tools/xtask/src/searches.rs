@@ -41,7 +41,10 @@ pub(crate) fn power_cuts(arguments: &[String]) -> Outcome {
     loop {
         let mut tests = run::xtask("test --show-output _survives_power_cuts");
         // A test that cannot run must not count as one that passed.
-        let output = run::echoed_output(tests.env("CI", "true"))?;
+        let Ok(output) = run::echoed_output(tests.env("CI", "true")) else {
+            jobs::report(report.as_deref(), "tests violations=1")?;
+            return Ok(false);
+        };
         for line in output.lines().filter_map(|line| line.strip_prefix("tier ")) {
             jobs::report(report.as_deref(), line)?;
         }

@@ -51,6 +51,10 @@ impl Figures {
             .collect()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn seeds_used(&self) -> u64 {
         self.of("count")
             .values()

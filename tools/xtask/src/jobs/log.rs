@@ -108,16 +108,20 @@ impl Log {
         self.entries_of(job).last()?.commit.clone()
     }
 
-    /// The job's result at that commit. A campaign that has failed stays so, because its later runs have other seeds.
+    /// The job's result at that commit. A campaign that has failed stays so, because its later runs have other seeds. A run
+    /// without figures, such as one that did not build, has used no seeds.
     pub(super) fn result(&self, job: &Job) -> Run {
         let (commit, mut total) = (self.commit_of(job), Run::default());
+        let mut has_found_fault = false;
         for Entry { run, .. } in self.entries_of(job).filter(|entry| entry.commit == commit) {
             if !job.is_campaign() {
                 total = Run::default();
             }
-            if total.verdict != Verdict::Failed {
+            if !has_found_fault {
                 total.verdict = run.verdict;
             }
+            has_found_fault |=
+                job.is_campaign() && run.verdict == Verdict::Failed && !run.figures.is_empty();
             total.took += run.took;
             total.figures.add(&run.figures);
         }

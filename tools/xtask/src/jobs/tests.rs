@@ -141,17 +141,18 @@ fn a_campaign_continues_with_the_next_seeds_until_its_budget_is_used() {
         assert!(!run_all(&dir, &table, "head", limit).unwrap());
         assert_eq!(fs::read_to_string(dir.join("sim.log")).unwrap(), printed);
     }
+    add(Failed, "");
     add(Passed, "seeds base=6 count=4");
     add(Passed, "");
     assert_eq!(due(&table, "all", &log(&dir, "head")), "");
     assert_eq!(due(&table, "sim", &log(&dir, "head")), "sim");
-    add(Failed, "");
+    add(Failed, "seeds violations=1");
     add(Passed, "");
     let total = log(&dir, "head").result(&table[0]);
     assert_eq!(total.verdict, Failed);
     assert_eq!(
         total.figures.to_string(),
-        "seeds base=1 count=7 skipped=2\n"
+        "seeds base=1 count=7 skipped=2 violations=1\n"
     );
 }
 
