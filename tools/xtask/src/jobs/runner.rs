@@ -90,7 +90,14 @@ impl<'a> Runner<'a> {
             Work::Command(line) => self.run_command(job, line, &mut run.figures),
             Work::Check(work) | Work::Build(work) => work().map(Verdict::of),
             Work::BuildTests(work) | Work::Tests(work) => {
-                work(&mut lock(&self.session)).map(Verdict::of)
+                let mut session = lock(&self.session);
+                let skipped_before = session.output.skipped.len();
+                let verdict = work(&mut session).map(Verdict::of);
+                let has_skipped = session.output.skipped.len() > skipped_before;
+                verdict.map(|verdict| match verdict {
+                    Verdict::Passed if has_skipped => Verdict::Skipped,
+                    other => other,
+                })
             }
         };
         run.took = begun.elapsed();
