@@ -1,6 +1,8 @@
 //! Reads values that released messages and records carry only as sentences. Their key words never change.
 
-use replicator::admin::{ErrorId, ErrorReport, NOT_FROZEN, OUTSIDE_WRITES, Operation};
+use replicator::admin::{
+    ErrorId, ErrorReport, HistoryEntry, NOT_FROZEN, OUTSIDE_WRITES, Operation,
+};
 
 /// The daemon's reason for a resource of which it knows nothing.
 pub(crate) const NOT_CONFIGURED: &str = "it is not configured";
@@ -51,4 +53,8 @@ pub(crate) fn is_unrequested_check(message: &str) -> bool {
         "the guest has not migrated",
     ];
     UNREQUESTED.iter().any(|start| message.starts_with(start))
+}
+
+pub(crate) fn isolates(entry: &HistoryEntry, node: &str) -> bool {
+    entry.kind == "order" && entry.text.starts_with(&format!("drill isolate {node}"))
 }

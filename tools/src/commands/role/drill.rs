@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use crate::client::drill::shortest_drill;
 use crate::client::orders::put_plan;
+use crate::compat;
 use crate::context::clock::now;
 use crate::context::{Context, Failure, Output};
 use crate::render::what_if::what_if_text;
@@ -209,8 +210,7 @@ enum Outcome {
 
 /// What the history says since the newest order of this drill.
 fn outcome(history: &HistoryReport, isolated: &str) -> Outcome {
-    let order = format!("drill isolate {isolated}");
-    let is_order = |entry: &HistoryEntry| entry.kind == "order" && entry.text.starts_with(&order);
+    let is_order = |entry| compat::isolates(entry, isolated);
     let Some(begun) = history.entries.iter().rposition(is_order) else {
         return Outcome::Unaffected;
     };
