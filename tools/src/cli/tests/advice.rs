@@ -67,7 +67,7 @@ fn every_step_of_a_finding_is_accepted_and_the_gravest_finding_comes_first() {
     assert!(commands.is_empty(), "{commands:#?}");
 }
 
-/// The string literals of the product, each with the code before it. [`VALUE`] replaces what they format.
+/// The string literals of the product, each with the code after it. [`VALUE`] replaces what they format.
 fn literals() -> Vec<(String, String)> {
     let root = glob::Pattern::escape(env!("CARGO_MANIFEST_DIR"));
     let files = |dir| glob::glob(&format!("{root}/{dir}/**/*.rs")).unwrap();
@@ -88,9 +88,9 @@ fn literals() -> Vec<(String, String)> {
         let lines = lines.filter(|line| !line.starts_with("//"));
         let text: String = lines.map(|line| line.trim_end_matches('\\')).collect();
         let text = text.replace("\\\"", "").replace("'\"'", "");
-        for pair in Vec::from_iter(text.split('"')).chunks_exact(2) {
-            let literal = Vec::from_iter(pair[1].split(['{', '}']).step_by(2)).join(VALUE);
-            all.push((pair[0].to_owned(), literal.replace("\\n", "\n")));
+        for pair in Vec::from_iter(text.split('"').skip(1)).chunks_exact(2) {
+            let literal = Vec::from_iter(pair[0].split(['{', '}']).step_by(2)).join(VALUE);
+            all.push((pair[1].to_owned(), literal.replace("\\n", "\n")));
         }
     }
     all
@@ -102,11 +102,8 @@ fn every_command_in_a_message_is_accepted() {
     let (mut parser, mut commands) = (CommandLine::command(), BTreeSet::new());
     for (code, text) in literals() {
         let is_general = |id: &Code| id.next() == [&text];
-        let is_lost = code.ends_with(".next(") && Code::ALL.iter().any(is_general);
-        assert!(
-            !is_lost,
-            "a further `next` would drop it; use `steps`: {text}"
-        );
+        let is_lost = code.starts_with(").next(") && Code::ALL.iter().any(is_general);
+        assert!(!is_lost, "the second `next` drops it; use `steps`: {text}");
         for span in command_spans(&text, &[]) {
             // Elsewhere the program may be the subject of a sentence.
             let is_step = span.start == 0 || text[..span.start].ends_with(": ");
