@@ -4,6 +4,7 @@
 
 use super::{Advice, Facts, Text, advice, disks, is_below, votes};
 use crate::admin::Place;
+use crate::admin::compat::DiskFault;
 use crate::types::{Failover, ReplicationProtocol, Role};
 
 /// Longest time from the loss of the connection to the end of a takeover, with the slowest profile.
@@ -172,7 +173,10 @@ pub(crate) fn primary_unreachable(facts: Facts<'_>) -> Option<Text> {
 /// hosts, while the others are not back yet.
 pub(crate) fn cannot_serve_again(facts: Facts<'_>) -> Option<Text> {
     let (name, node, peer) = facts.names();
-    if !facts.is_view_primary(node) || facts.is_primary() || facts.resource.held {
+    // An operator has taken it down, so more voters would not help.
+    let mut volumes = facts.resource.volumes.iter();
+    let is_leaving = volumes.any(|volume| volume.fault() == Some(DiskFault::StillLeaving));
+    if !facts.is_view_primary(node) || facts.is_primary() || facts.resource.held || is_leaving {
         return None;
     }
     let votes = votes::too_few(facts)?;
