@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, Status};
+use replicator::admin::{ErrorId, Problem, Status};
 use replicator::io::clock;
 use replicator::types::{Instant, NodeId, Role};
 
@@ -41,14 +41,24 @@ struct Series {
     newest: Probed,
     /// How many probes in a row have found `newest`.
     count: u8,
+    /// The alarms of the last probe, confirmed or not.
+    alarms: Vec<Problem>,
     was_seen: bool,
     next_at: Instant,
 }
 
 impl Series {
     /// Adds a result, and returns whether it is to be published. The end of all findings needs no confirmation.
-    fn confirms(&mut self, probed: Probed) -> bool {
-        self.count = match without_words(&self.newest) == without_words(&probed) {
+    fn confirms(&mut self, mut probed: Probed) -> bool {
+        // Each alarm counts from its second probe, so one that flaps or changes its words delays no other finding.
+        let before = core::mem::replace(&mut self.alarms, probed.alarms.clone());
+        probed.alarms.retain(|new| {
+            before
+                .iter()
+                .any(|old| (&old.resource, old.severity) == (&new.resource, new.severity))
+        });
+        self.newest.alarms.clone_from(&probed.alarms);
+        self.count = match self.newest == probed {
             true => self.count.saturating_add(1),
             false => 1,
         };
@@ -59,18 +69,6 @@ impl Series {
     fn is_clean(&self) -> bool {
         self.newest == Probed::default()
     }
-}
-
-/// The same finding may have other words each time, such as the time of the last error.
-fn without_words(probed: &Probed) -> Probed {
-    let mut probed = probed.clone();
-    for problem in (probed.alarms.iter_mut())
-        .chain(&mut probed.takeover_blockers)
-        .chain(&mut probed.readiness)
-    {
-        (problem.what, problem.why, problem.next) = Default::default();
-    }
-    probed
 }
 
 /// Probes each other node when that is due.
@@ -258,6 +256,20 @@ mod tests {
         let results = [blocked(), clean(), blocked(), blocked(), blocked(), clean()];
         let published = results.map(|it| series.confirms(it));
         assert_eq!(published, [false, true, false, false, true, true]);
+    }
+
+    #[test]
+    fn a_flapping_alarm_is_not_repeated_and_delays_no_other_finding() {
+        let mut series = Series::default();
+        let results = [1, 0, 1, 1].map(|count| {
+            let is_published = series.confirms(Probed {
+                udp_blocked: true,
+                alarms: vec![Problem::new(ErrorId::Held, ""); count],
+                ..Probed::default()
+            });
+            (is_published, series.newest.alarms.len())
+        });
+        assert_eq!(results, [(false, 0), (false, 0), (true, 0), (true, 1)]);
     }
 
     #[test]
