@@ -272,7 +272,14 @@ tests:
       # Degraded reports this one.
       - {series: 'twinblk_problem{job="twinblk", instance="a", resource="db", id="W0108", severity="warning"}', values: '1x780'}
       - {series: 'twinblk_volume_uptodate_copies{job="twinblk", instance="a", resource="db", volume="0"}', values: '1x780'}
+      - {series: 'twinblk_problem{job="twinblk", instance="a", resource="vm", id="W0421", severity="critical"}', values: '1 stale'}
+      - {series: 'twinblk_problem{job="twinblk", instance="a", resource="vm", id="W0421", severity="note"}', values: '_ 1x779'}
     alert_rule_test:
+      - eval_time: 10m
+        alertname: ClientErrors
+        exp_alerts:
+          - exp_labels: {severity: critical, job: twinblk, resource: vm}
+            exp_annotations: {summary: 'twinblk: clients of vm got I/O errors', runbook: W0421}
       - eval_time: 20m
         alertname: NodeProblem
         exp_alerts:

@@ -52,6 +52,14 @@ groups:
           summary: 'twinblk: no client can connect to {{ $labels.resource }}'
           runbook: '{{ $labels.id }}'
 
+      # A single error can leave a filesystem read-only, so the alert outlasts the problem.
+      - alert: ClientErrors
+        expr: max by (job, resource) (max_over_time(twinblk_problem{id="W0421", severity="critical"}[15m])) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: 'twinblk: clients of {{ $labels.resource }} got I/O errors'
+          runbook: W0421
+
       - alert: Diverged
         expr: max by (job, resource, id) (twinblk_problem{id=~"E03.*"}) == 1
         for: 1m
@@ -162,7 +170,7 @@ groups:
       - alert: ResourceProblem
         expr: >-
           max by (job, instance, resource, id)
-          (twinblk_problem{id!~"E03.*|E050[34]|W0107|W014[05]|W015[025]|W0420", severity!="critical"}) == 1
+          (twinblk_problem{id!~"E03.*|E050[34]|W0107|W014[05]|W015[025]|W042[01]", severity!="critical"}) == 1
           unless on (job, resource) max by (job, resource) (twinblk_volume_uptodate_copies) < 2
         for: 15m
         labels: {severity: warning}

@@ -126,6 +126,8 @@ fn topic_of(problem: &Problem) -> Topic {
         )
     );
     match problem.resource.clone() {
+        // The volume may be available again, while its clients still need a repair.
+        name if problem.is(Code::ClientErrors) => Topic::Problem(problem.id.clone(), name),
         Some(name) if problem.severity == Severity::Critical => Topic::Unavailable(name),
         Some(name) if is_of_replica => Topic::Degraded(name),
         // One topic, so that only one host reports a node that cannot notify.
