@@ -10,6 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use nix::errno::Errno;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use twinblk_host::files;
@@ -148,7 +149,12 @@ impl<T> StateFile<T> {
     /// If the content is unknown; see [`is_damage`].
     pub(crate) fn read(&self) -> io::Result<Option<T>> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is damaged");
-        match read(&self.path()) {
+        let text = match read(&self.path()) {
+            // One failed attempt is no reason to give a file up.
+            Err(error) if is_media_error(&error) => read(&self.path()),
+            text => text,
+        };
+        match text {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             text => (self.kind.format.parse)(&text?)
                 .map(Some)
@@ -260,7 +266,13 @@ impl<T> StateFile<T> {
 
 /// Whether another attempt to read would fail in the same way.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::InvalidData
+    error.kind() == io::ErrorKind::InvalidData || is_media_error(error)
+}
+
+/// A bad sector, or a checksum or structure of the filesystem that is wrong.
+fn is_media_error(error: &io::Error) -> bool {
+    let errno = error.raw_os_error().map(Errno::from_raw);
+    matches!(errno, Some(Errno::EIO | Errno::EBADMSG | Errno::EUCLEAN))
 }
 
 /// The files that [`OnDamage::SetAside`] has kept, by name.
@@ -333,6 +345,12 @@ mod tests {
         }
         assert_eq!(fs::metadata(&kept).unwrap().mode() & 0o077, 0);
         assert_eq!(set_aside(&dir), [kept]);
+    }
+
+    #[test]
+    fn a_bad_sector_is_damage_and_a_lack_of_descriptors_is_not() {
+        assert!(is_damage(&Errno::EIO.into()));
+        assert!(!is_damage(&Errno::EMFILE.into()));
     }
 
     #[test]
