@@ -65,7 +65,7 @@ fn the_guest_waits_for_a_peer_that_takes_no_definition(story: &Story) {
         .hosts
         .cluster
         .state_dir(B)
-        .join("guests/again/domain.xml");
+        .join("guests/again/pending.new");
     let script = story.path("bin/before-pivot");
     fs::write(&script, format!("mkdir '{}'", obstacle.display())).unwrap();
     let mut protect = story.protect(&[]);
