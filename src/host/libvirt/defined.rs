@@ -55,10 +55,12 @@ pub fn uses(libvirt: &Libvirt, definition: &str, disk: &Path) -> Result<bool> {
     }))
 }
 
-/// Like [`reported`], but if the system instance does not answer, its files are read. A host without `virsh` has no other
+/// Like [`reported`], but if the system instance is stopped, its files are read. A host without `virsh` has no other
 /// instance.
 pub fn definitions(libvirt: &Libvirt, kinds: &[Xml]) -> Result<Vec<Defined>> {
     match reported(libvirt, kinds) {
+        // A libvirt that hangs may run guests that its files do not show.
+        Err(error @ LibvirtError::TimedOut { .. }) => Err(error),
         Err(error) if libvirt.uri() == SYSTEM_URI => stored(Path::new("/"), kinds).or(Err(error)),
         Err(LibvirtError::NotRun(ProgramError::NotInstalled)) => Ok(Vec::new()),
         result => result,

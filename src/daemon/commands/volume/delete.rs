@@ -501,11 +501,10 @@ fn users_of(
     let export = format!("{name}/{}", resource.volumes[place].id.0);
     // A guest's definition may have changed since it was started or saved.
     let (libvirt, kinds) = (settings.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
-    let defined = match reported(&libvirt, &kinds) {
-        Err(error @ LibvirtError::TimedOut { .. }) => Err(error),
-        // Unless the resource has a libvirt guest, its host may run no libvirt.
-        Err(_) if libvirt_domain(resource).is_none() => definitions(&libvirt, &kinds),
-        defined => defined,
+    let defined = match libvirt_domain(resource) {
+        Some(_) => reported(&libvirt, &kinds),
+        // The host may run no libvirt.
+        None => definitions(&libvirt, &kinds),
     };
     let guests = guests_with(defined, &export);
     let clients = board.read(|board| {
