@@ -39,6 +39,7 @@ pub(in crate::daemon) use owners::{
 };
 pub(super) use process::ClientProcess;
 pub(in crate::daemon) use process::is_guest;
+pub(super) use process::kind_of;
 pub(super) use requests::{Requester, Requests};
 pub(super) use roster::Stage;
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use core::fmt;
 
+use crate::daemon::net::forward::ClientKind;
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::os::threads::{WAITER_STACK_LEN, spawn_named};
 use twinblk_control::policy::ownership::{Process, Program};
@@ -38,6 +39,15 @@ fn program_of(process: &ProcessStat) -> Option<Program> {
 pub(in crate::daemon) fn is_guest(pid: i32) -> bool {
     ProcessStat::of(pid)
         .is_ok_and(|stat| !stat.is_ending && program_of(&stat) == Some(Program::Guest))
+}
+
+/// What to tell the Primary about a forwarded process. One that cannot be examined may be a guest.
+pub(in crate::daemon::shard) fn kind_of(pid: i32) -> ClientKind {
+    match ProcessStat::of(pid).map(|stat| program_of(&stat)) {
+        Ok(Some(Program::Guest)) => ClientKind::Guest,
+        Ok(_) => ClientKind::Tool,
+        Err(_) => ClientKind::Unknown,
+    }
 }
 
 impl ClientProcess {
@@ -148,5 +158,11 @@ mod tests {
         assert_eq!(name(libvirt).as_deref(), Some("web"));
         assert_eq!(name("qemu -name web").as_deref(), Some("web"));
         assert_eq!(name("qemu -S"), None);
+    }
+
+    #[test]
+    fn a_process_that_cannot_be_examined_is_not_forwarded_as_a_tool() {
+        assert_eq!(kind_of(std::process::id().cast_signed()), ClientKind::Tool);
+        assert_eq!(kind_of(i32::MAX), ClientKind::Unknown);
     }
 }

@@ -27,8 +27,7 @@ use crate::daemon::net::forward::{Caller, ClientKind, FORMS};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::os::process_stat::process_began;
 use crate::daemon::shard::api::{ShardCommand, ShardHandle, ShardSetup};
-use crate::daemon::shard::frontend::is_guest;
-use crate::daemon::shard::frontend::{Clients, Context, Frontend, Identity, Stage};
+use crate::daemon::shard::frontend::{Clients, Context, Frontend, Identity, Stage, kind_of};
 use crate::daemon::shard::net::Tls;
 use crate::daemon::shard::reactor::{Counted, NbdOp, NbdTimer, Side};
 
@@ -304,11 +303,7 @@ impl Forwarder {
         let path = cx.links.data_path(on);
         let pid = cx.clients.get(forward).and_then(|info| info.identity.pid);
         let call = move || {
-            let kind = match pid.map(is_guest) {
-                Some(true) => ClientKind::Guest,
-                Some(false) => ClientKind::Tool,
-                None => ClientKind::Unknown,
-            };
+            let kind = pid.map_or(ClientKind::Unknown, kind_of);
             let answer = caller.call(&preamble, kind, path);
             queue.send(ShardCommand::Called {
                 forward: forward.to_u64(),
