@@ -96,7 +96,7 @@ use crate::daemon::{Program, shard};
 use twinblk_control::controller::{BOOT_PATIENCE, Controller, ControllerSettings, Input, Timing};
 use twinblk_host::config::Config;
 use twinblk_host::voter_store::VoterStore;
-use twinblk_host::wait::{Timeout, set_scale};
+use twinblk_host::wait::{Timeout, fixed, set_scale, within};
 
 /// Environment variable by which a test sets the number of shards.
 const SHARDS_OF_TEST: &str = "TWINBLK_TEST_SHARDS";
@@ -471,7 +471,9 @@ impl Running {
             .map(drop)
             .map_err(|failure| failure.report(what.to_owned()));
         let mut forwarded = ForwardedPause::new(settings, board);
-        let there = forwarded.on_peer(&self.node.peers, None, what, &mut Voice::new(&mut Nobody));
+        let there = within(fixed::STOP_PAUSE, || {
+            forwarded.on_peer(&self.node.peers, None, what, &mut Voice::new(&mut Nobody))
+        });
         for report in [here, there].into_iter().filter_map(Result::err) {
             tracing::error!(id = report.id, "{}; {}", report.why, report.what);
         }

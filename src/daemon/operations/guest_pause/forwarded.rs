@@ -153,7 +153,7 @@ impl<'a> ForwardedPause<'a> {
         let wire = self.request.insert(wire);
         let deadline = Deadline::after(fixed::STOP_PAUSE + Timeout::Peer);
         while !deadline.is_over() {
-            match wire.first_answer(Timeout::Peer.get())? {
+            match wire.first_answer(Timeout::Peer.left())? {
                 Response::Progress { message } => voice.tell(message),
                 answer => return Ok(answer),
             }
