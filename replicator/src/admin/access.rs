@@ -64,9 +64,9 @@ impl Access {
         match command {
             Command::Verb(verb) => Self::of_verb(verb),
             Command::Operation { request } => Self::of_operation(request),
-            Command::Encryption | Command::Power(PowerRequest::Report | PowerRequest::Refresh) => {
-                Self::Read
-            }
+            Command::CheckForwarded { .. }
+            | Command::Encryption
+            | Command::Power(PowerRequest::Report | PowerRequest::Refresh) => Self::Read,
             Command::Power(
                 PowerRequest::Workload { .. }
                 | PowerRequest::ClusterStop { .. }

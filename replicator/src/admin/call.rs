@@ -87,6 +87,9 @@ pub enum Command {
     /// List or change the records of operations.
     #[allow(missing_docs, reason = "explained above")]
     Operation { request: OperationRequest },
+    /// Confirm that `count` forwarded clients of `resource` have finished their handshakes.
+    #[allow(missing_docs, reason = "explained above")]
+    CheckForwarded { resource: String, count: usize },
     /// Between daemons: pause the forwarded guests of `resources` that need it, until this connection ends.
     #[allow(missing_docs, reason = "explained above")]
     PauseForwarded { resources: Vec<String> },

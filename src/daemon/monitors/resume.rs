@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use replicator::admin::{Code, Problem, Severity};
+use replicator::admin::{Code, Command, Problem, Severity};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, Instant, Role, VolumeId};
 
@@ -23,6 +23,7 @@ use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::{READS_TO_CONNECT, nbd_nodes, read_node};
+use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::Timeout;
 
 /// Finds the pauses of a refused `reexec`, and retries those that are overdue.
@@ -104,6 +105,15 @@ impl ResumeMonitor {
                 .shard_state(resource.id())
                 .map_or(0, |shard| shard.nbd_clients.len())
         });
+        let check = Command::CheckForwarded {
+            resource: resource.name.clone(),
+            count,
+        };
+        match self.peers.ask(rpc::command(check)) {
+            // It tells only the number of all its clients.
+            Err(RpcError::Older(_)) => {}
+            answer => return answer.is_ok(),
+        }
         self.peers
             .view(Some(&resource.name))
             .status()

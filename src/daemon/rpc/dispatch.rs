@@ -65,7 +65,7 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::notifications::Notifier;
 use crate::daemon::operations::claims::Claims;
-use crate::daemon::operations::guest_pause::forwarded::pause_for_peer;
+use crate::daemon::operations::guest_pause::forwarded::{confirm_forwarded, pause_for_peer};
 use crate::daemon::operations::report::send_status;
 use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;
@@ -614,6 +614,9 @@ impl ControlHandler for Dispatcher {
                     stream,
                 } => {
                     return self.tunnel(resource).serve(*ticket, *stream, answers);
+                }
+                Command::CheckForwarded { resource, count } => {
+                    return answers.send(&confirm_forwarded(&self.board, resource, *count));
                 }
                 Command::PauseForwarded { resources } => {
                     return pause_for_peer(&self.settings, &self.board, resources, answers);

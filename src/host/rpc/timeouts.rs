@@ -17,9 +17,10 @@ const AT_ONCE: Duration = Duration::ZERO;
 pub(super) fn work_time(command: &Command) -> Duration {
     match command {
         Command::Verb(verb) => of_verb(verb),
-        Command::Encryption | Command::NotifySync { .. } | Command::Power(PowerRequest::Report) => {
-            AT_ONCE
-        }
+        Command::CheckForwarded { .. }
+        | Command::Encryption
+        | Command::NotifySync { .. }
+        | Command::Power(PowerRequest::Report) => AT_ONCE,
         Command::ArrivePaused { .. } => Thread.get(),
         // A cluster stop must not wait behind an exchange with a peer whose disk hangs.
         Command::Power(PowerRequest::Refresh) => Peer + Brief,

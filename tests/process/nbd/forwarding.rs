@@ -103,6 +103,21 @@ fn pour(mut from: UnixStream, mut to: UnixStream) {
     to.shutdown(Shutdown::Write).ok();
 }
 
+/// A paused guest of the Secondary is resumed on this answer.
+#[test]
+fn a_local_client_does_not_count_as_a_forwarded_one() {
+    let cluster = serving();
+    let (carrier, _local) = (Carrier::new(&cluster, B), cluster.attach(A));
+    let reply = |count: usize| {
+        let request =
+            serde_json::json!({ "verb": "check-forwarded", "resource": RES, "count": count });
+        cluster.ask_json(A, &request).unwrap()["reply"].take()
+    };
+    let _forwarded = carrier.attach().unwrap();
+    wait_until("it is counted", PATIENCE, || reply(1) == "done");
+    assert_eq!(reply(2), "error");
+}
+
 #[test]
 fn no_tool_writes_beside_a_guest_of_either_host() {
     let cluster = Cluster::serving(

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 
 use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Response};
-use replicator::types::{ConnectionState, Role};
+use replicator::types::{ConnectionState, ResourceId, Role};
 
 use super::record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
@@ -173,6 +173,32 @@ fn is_unused_on_peer(peers: &PeerClient, resource: &str) -> bool {
                     .all(|volume| volume.nbd_clients == 0)
         })
     })
+}
+
+/// Answers [`Command::CheckForwarded`]. Local clients, such as a backup, do not count.
+pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> Response {
+    let attached = board.read(|board| {
+        let shard = board.shard_state(ResourceId::of_name(resource));
+        shard.map_or(0, |shard| {
+            shard
+                .nbd_clients
+                .iter()
+                .filter(|client| client.forwarded)
+                .count()
+        })
+    });
+    let message = format!("{attached} of {count} forwarded clients are attached");
+    match attached >= count {
+        true => Response::Done {
+            changed: false,
+            message,
+        },
+        false => Response::Error(ErrorReport::new(
+            Code::GuestAwaitsDisks,
+            "a guest stays paused",
+            message,
+        )),
+    }
 }
 
 /// Answers [`Command::PauseForwarded`]. TCP keepalive ends the connection of a dead host.
