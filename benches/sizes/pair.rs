@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use testkit::cluster::{A, B, Cluster, Setup, peer_replica};
+use testkit::cluster::{A, B, Cluster, RESOURCE, Setup, peer_replica};
 
 use crate::options::{Metadata, Options};
 
