@@ -221,6 +221,8 @@ struct Work {
     next_flush: Option<u64>,
     /// Blocks that [`Plan::reads_back`] has yet to read.
     unread: BTreeSet<u64>,
+    /// Blocks whose request has ended with its connection. They are written next.
+    unanswered: BTreeSet<u64>,
     /// Last acknowledged write of each block.
     acknowledged: BTreeMap<u64, u64>,
     /// The blocks in `acknowledged`, for reads to choose from.
@@ -239,6 +241,7 @@ impl Work {
             next_flush: plan.flush_every.map(|writes| sequence + writes),
             plan,
             unread: BTreeSet::new(),
+            unanswered: BTreeSet::new(),
             journal,
             progress,
             random,
@@ -277,8 +280,8 @@ impl Work {
         self.plan.recovery == Recovery::Failover
     }
 
-    /// Waits for the outstanding answers, then flushes. Gives up after [`FINISH_LIMIT`]: what is not answered
-    /// is simply not acknowledged.
+    /// Waits for the outstanding answers, then flushes. A writer that fails over gives up silently: what is not
+    /// answered is simply not acknowledged.
     fn finish(&mut self) -> Result<(), TestError> {
         let deadline = now() + FINISH_LIMIT + self.plan.timeout;
         self.flushed = None;
@@ -297,7 +300,10 @@ impl Work {
                 drop(connection.send(Order::Flush { acknowledged }, now()));
             }
         }
-        Ok(())
+        match self.fails_over() || self.current.is_none() {
+            true => Ok(()),
+            false => Err(TestError::Unexpected("the last flush hangs".to_owned())),
+        }
     }
 
     /// Connects if needed, sends what is due, handles what arrived.
@@ -375,7 +381,7 @@ impl Work {
     fn on_disconnect(&mut self, connection: &Connection, was_attached: bool) {
         self.try_other(connection.node());
         if !self.fails_over() {
-            self.busy.clear();
+            self.unanswered.append(&mut self.busy);
         }
         let mut progress = lock(&self.progress);
         match (was_attached, connection.is_reset) {
@@ -443,6 +449,7 @@ impl Work {
         if !self.busy.insert(block) {
             return Ok(());
         }
+        self.unanswered.remove(&block);
         self.sequence += 1;
         let stamp = Stamp {
             run: self.plan.run,
@@ -476,6 +483,9 @@ impl Work {
     }
 
     fn choose_block(&mut self, draw: u64) -> u64 {
+        if let Some(block) = self.unanswered.first() {
+            return *block;
+        }
         if let Access::Scattered { spacing } = self.plan.access {
             return self.sequence.wrapping_mul(STRIDE) % self.plan.blocks * spacing;
         }
