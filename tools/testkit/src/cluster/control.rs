@@ -59,19 +59,29 @@ impl Cluster {
 
     /// Runs `twinadm` for `node` to its end, and returns what it printed.
     pub fn run(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
-        let mut command = self.twinadm(node, words);
-        if self.shields_daemons {
-            command.process_group(0);
-        }
-        let output = command.stdin(Stdio::null()).output();
+        let output = self.twinadm(node, words).stdin(Stdio::null()).output();
         let output = output.map_err(|error| TestError::io("starting twinadm", error))?;
         printed(node, words, &output)
     }
 
     /// Like [`Self::run`], but ends at a timeout or an interrupt.
     pub fn verb(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
+        self.run_within(
+            Duration::ZERO,
+            node,
+            &[&["--timeout", "10s"], words].concat(),
+        )
+    }
+
+    /// Like [`Self::verb`], with the timeout of `twinadm` itself and `extra` time.
+    pub(super) fn run_within(
+        &self,
+        extra: Duration,
+        node: usize,
+        words: &[&str],
+    ) -> Result<String, TestError> {
         let mut child = self
-            .twinadm(node, &[&["--timeout", "10s"], words].concat())
+            .twinadm(node, words)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -80,7 +90,7 @@ impl Cluster {
             .map_err(|error| TestError::io("starting twinadm", error))?;
         // Its few lines fit into a pipe, so it never waits for us to read.
         let what = format!("`twinadm {}` ends", words.join(" "));
-        let ended = wait::wait_for(&what, VERB_TIMEOUT, || {
+        let ended = wait::wait_for(&what, VERB_TIMEOUT + extra, || {
             let ended = child.try_wait();
             ended.map_err(|error| TestError::io("waiting for twinadm", error))
         });

@@ -43,7 +43,7 @@ impl Cluster {
     pub fn run_for_all(&self, nodes: &[usize], verb: &str, resources: &[&str]) -> Result<()> {
         for some in resources.chunks(RESOURCES_AT_ONCE) {
             for node in nodes {
-                self.run(*node, &[&[verb], some].concat())?;
+                self.run_within(self.timeout, *node, &[&[verb], some].concat())?;
             }
         }
         Ok(())
@@ -62,7 +62,7 @@ impl Cluster {
     /// From disks without metadata to a pair in sync, of which `kvm-a` serves.
     pub fn bring_up(&mut self) -> Result<()> {
         self.start_resources(&[self.resource])?;
-        self.run(A, &["primary", self.resource])?;
+        self.run_for_all(&[A], "primary", &[self.resource])?;
         self.wait_mirrored(A).map(drop)
     }
 }
