@@ -132,6 +132,8 @@ pub struct Cluster {
     disks: Vec<[FaultDisk; 2]>,
     /// Which hosts have lost power, and booted again.
     rebooted: [bool; NODES],
+    /// Seeds [`Self::cut_power`], so that each cut keeps other sectors.
+    power_cuts: u64,
 }
 
 impl Cluster {
@@ -184,6 +186,7 @@ impl Cluster {
             paused: [false; NODES],
             disks: Vec::new(),
             rebooted: [false; NODES],
+            power_cuts: 0,
         };
         match setup.volatile {
             true => cluster.make_volatile_disks(setup.disk_len)?,

@@ -54,7 +54,13 @@ impl Cluster {
     /// Kills these hosts. About `percent` of the 512-byte sectors that were written since the last flush reach their disks.
     pub fn cut_power(&mut self, nodes: &[usize], percent: u64) {
         self.kill_all(nodes);
-        self.lose_sectors(nodes, SECTOR_LEN, percent, &mut Random::new(1));
+        self.power_cuts += 1;
+        self.lose_sectors(
+            nodes,
+            SECTOR_LEN,
+            percent,
+            &mut Random::new(self.power_cuts),
+        );
     }
 
     /// The data and the metadata of a host that can lose power.
