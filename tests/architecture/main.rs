@@ -248,6 +248,7 @@ const UNSAFE: &[&str] = &[
     "replicator/src/io/ring.rs",
     "replicator/src/io/sys.rs",
     "tests/common/allocations.rs",
+    "tests/sweep/os/",
     "src/vhost-blk/src/mapping.rs",
 ];
 
@@ -595,7 +596,7 @@ fn bincode_stays_in_its_one_file() {
 fn unsafe_code_stays_in_the_listed_files() {
     let found: Vec<String> = sources()
         .iter()
-        .filter(|source| !UNSAFE.contains(&source.path.as_str()))
+        .filter(|source| !UNSAFE.iter().any(|place| source.is_under(place)))
         .filter(|source| has_word(&source.code, "unsafe"))
         .map(|source| source.path.clone())
         .collect();
