@@ -37,7 +37,7 @@ use twinblk_host::config::{
     self, Config, Difference, Extensions, ResourceConfig, ResyncConfig, ResyncSnapshot, Usable,
 };
 use twinblk_host::disk_users;
-use twinblk_host::wait::Timeout;
+use twinblk_host::wait::{Deadline, Timeout};
 
 /// The part of the configuration that is adjusted.
 pub(crate) enum Selection {
@@ -249,14 +249,30 @@ fn plan<'a>(
     let mut names: Vec<&str> = names.map(|it| it.name.as_str()).collect();
     names.sort_unstable();
     names.dedup();
+    let deadline = Deadline::after(Timeout::Brief);
     for name in names {
         let (old, new) = (in_force.resource(name), new.resource(name));
         let Some(one) = old.or(new).filter(|_| plan.is_asked(name) && old != new) else {
             plan.list.extend(old.cloned());
             continue;
         };
+        // An attach that is about to fail again must not keep a corrected path from taking effect.
+        let is_repointed = new.is_some_and(|new| one.with_paths_of(new, settings.node()) != *one)
+            && board.engine(one, |engine| {
+                matches!(engine.disk, DiskState::Diskless | DiskState::Attaching)
+            });
+        let timeout = if is_repointed {
+            deadline.left()
+        } else {
+            Duration::ZERO
+        };
         // Nobody can bring the resource up or down while its configuration is replaced.
-        let claim = Claim::take_unknown(claims, one, Duration::ZERO);
+        let claim = Claim::take_unknown(claims, one, timeout);
+        if is_repointed {
+            board.wait_engine(one, deadline.left(), |engine| {
+                engine.disk != DiskState::Attaching
+            });
+        }
         let claimed = claim.is_ok();
         let free = claimed && is_away(board, one, new.is_none());
         plan.claims.extend(claim);
