@@ -128,7 +128,7 @@ impl Lab {
         let flags = Flags {
             config: PathBuf::new(),
             node: identity.node.clone(),
-            state_dir: PathBuf::new(),
+            state_dir: self.dir.to_path_buf(),
             run_dir: self.dir.to_path_buf(),
         };
         let listeners = KeptListeners::of_this_process(false);
