@@ -120,7 +120,10 @@ pub(crate) fn run(
         };
         check("the guest stays halted", settle(&PAUSES, halted));
     }
-    let lacking = || differences(world, &expected.facts, |_| true);
+    let lacking = || {
+        (0..2).for_each(|host| os::on_host(host, remove_advised_files));
+        differences(world, &expected.facts, |_| true)
+    };
     let mut refusal = result.err();
     for attempt in 0..ATTEMPTS_MAX {
         // Nobody repeats a successful command for a problem that is about to pass.
@@ -271,6 +274,17 @@ fn follow(text: &str, reader: Host) {
         .min_by_key(|program| advice.find(program).unwrap_or(usize::MAX));
     for step in testkit::advice::steps(advice, reader, first.unwrap()) {
         perform(step.command, step.node).ok();
+    }
+}
+
+/// Follows the advice that acknowledges a state file which was set aside during the fault.
+fn remove_advised_files() {
+    let (status, advice) = (
+        status().to_string(),
+        format!("on {}: rm ", HOSTS[os::host()]),
+    );
+    for rest in status.split(&advice).skip(1) {
+        fs::remove_file(rest.split('"').next().unwrap()).ok();
     }
 }
 
