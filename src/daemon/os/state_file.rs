@@ -211,7 +211,13 @@ impl<T> StateFile<T> {
         if self.kind.on_damage != OnDamage::Replace {
             match self.read() {
                 Ok(_) => {}
-                Err(error) if is_damage(&error) || self.is_set_aside() => self.give_up()?,
+                Err(error) if is_damage(&error) || self.is_set_aside() => {
+                    // While the whole disk fails, a healthy file is unreadable, too.
+                    let probe = files::with_suffix(&path, ".probe");
+                    files::replace(&probe, "\n")?;
+                    files::remove(&probe)?;
+                    self.give_up()?;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -345,6 +351,16 @@ mod tests {
         }
         assert_eq!(fs::metadata(&kept).unwrap().mode() & 0o077, 0);
         assert_eq!(set_aside(&dir), [kept]);
+    }
+
+    #[test]
+    fn no_file_is_set_aside_while_its_disk_takes_no_writes() {
+        let dir = TestDir::new("state-outage");
+        let file = Kind::new(Format::JSON, OnDamage::SetAside, OnFull::Fail).at(&dir, "count");
+        fs::write(file.path(), "").unwrap();
+        fs::create_dir(dir.join("count.probe.new")).unwrap();
+        assert!(file.write(&1).is_err());
+        assert!(set_aside(&dir).is_empty());
     }
 
     #[test]
