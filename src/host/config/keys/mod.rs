@@ -277,7 +277,7 @@ tables! {
         NBD_ALLOW_READ "nbd-allow-read": Vec<String> = List::Any, live()
             => resource.nbd_allow.as_ref().and_then(|allow| list(&allow.read));
         /// Guests that do not fail over are meant to use it, so status does not report them.
-        UNMANAGED "unmanaged": bool = Flag, default(|| false), since(0, 5);
+        UNMANAGED "unmanaged": bool = Flag, default(|| false), live(), since(0, 5);
     }
 
     congestion "resource.congestion" (terms: &AheadTerms), is_live: true; {
