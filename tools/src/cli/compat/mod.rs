@@ -1,11 +1,10 @@
 //! The released clap tree: the command line of version 0.2.0, for outside programs.
 //!
 //! Those programs construct these types and match them exhaustively, so the types cannot grow: [`Apply`] has no
-//! `--restart`, for example. `twinadm` itself uses only `CommandLine`, into which [`Cli`] converts.
+//! `--restart`, for example. `twinadm` itself uses only `CommandLine`.
 //! Both trees share the arguments of the verbs that have not changed.
 
 mod arguments;
-mod conversion;
 #[cfg(test)]
 mod tests;
 mod verb;

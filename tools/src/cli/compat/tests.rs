@@ -1,12 +1,10 @@
 //! The released tree and the present one read every released command line alike.
 
-use clap::{Arg, Command, CommandFactory, FromArgMatches};
+use clap::{Arg, Command, CommandFactory};
 
-use super::{Cli, Guest};
-use crate::cli::tests::agreed;
-use crate::cli::{
-    CommandLine, GuestDisk, GuestSubcommand, IntoResource, OneResource, Over, Transport,
-};
+use super::Cli;
+use crate::cli::CommandLine;
+use crate::cli::tests::assert_alike;
 
 /// Values for the arguments that do not accept their own name.
 const SAMPLES: &[&str] = &[
@@ -52,15 +50,8 @@ struct Trees {
 impl Trees {
     /// Whether both trees accept `line`. Panics if they disagree.
     fn accept(&mut self, line: &[String]) -> bool {
-        fn parse<T: FromArgMatches>(tree: &mut Command, line: &[String]) -> Result<T, clap::Error> {
-            T::from_arg_matches_mut(&mut tree.try_get_matches_from_mut(line)?)
-        }
         println!("{}", line.join(" "));
-        agreed(
-            parse(&mut self.present, line),
-            parse(&mut self.released, line),
-        )
-        .is_ok()
+        assert_alike(&mut self.present, &mut self.released, line)
     }
 
     /// Tries every subset of the arguments of `verb`, which is typed as `path`, and then its sub-verbs.
@@ -94,35 +85,10 @@ impl Trees {
 }
 
 #[test]
-fn every_released_command_line_converts_to_the_value_that_the_present_tree_parses() {
+fn every_released_command_line_has_the_same_values_in_the_present_tree() {
     let mut trees = Trees {
         present: CommandLine::command(),
         released: Cli::command(),
     };
     trees.check(&["twinadm".to_owned()], &Cli::command());
-}
-
-/// No command line yields these two variants; only outside programs construct them.
-#[test]
-fn a_guest_verb_without_a_transport_converts_to_nbd() {
-    let resource = || "r".to_owned();
-    let disk = GuestDisk {
-        domain: "web".to_owned(),
-        target: "vda".to_owned(),
-    };
-    let xml = Guest::Xml(OneResource {
-        resource: resource(),
-    });
-    let bind = Guest::Bind(IntoResource {
-        disk,
-        resource: resource(),
-    });
-    for verb in [xml, bind] {
-        let (GuestSubcommand::Xml(Over { transport, .. })
-        | GuestSubcommand::Bind(Over { transport, .. })) = verb.into()
-        else {
-            panic!("another verb");
-        };
-        assert_eq!(transport, Transport::Nbd);
-    }
 }
