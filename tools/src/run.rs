@@ -1,4 +1,4 @@
-//! From the command line to the exit code: parses the arguments, dispatches the verb by subject, and reports errors.
+//! From the command line to the exit code: parses the arguments, dispatches the verb, and reports errors.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -12,12 +12,7 @@ use replicator::admin::{self, ErrorId, ErrorReport, exit};
 use twinblk_host::config::Extensions;
 use twinblk_host::wait::set_scale;
 
-use crate::cli::{
-    self, BackupCommand, BackupSubcommand, Command, CommandLine, ConfigCommand, ConfigQueryCommand,
-    DiagnosisCommand, IdentityCommand, ManualCommand, MetadataCommand, NodeCommand, NodeSubcommand,
-    ObserveCommand, ProvisionCommand, RepairCommand, ReplicaCommand, ResyncCommand, RoleCommand,
-    SnapshotCommand, TaskCommand, VolumeCommand, VolumeSubcommand,
-};
+use crate::cli::{self, BackupSubcommand, Command, CommandLine, NodeSubcommand, VolumeSubcommand};
 use crate::client::orders;
 use crate::client::orders::give;
 use crate::client::wait;
@@ -67,15 +62,14 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
 fn install_signal_handlers(command: &Command) {
     match command {
         // These install their own: the demo must stop its children first, and `top` must restore the terminal.
-        Command::Demo(_) | Command::Observe(ObserveCommand::Top(_)) => {}
-        Command::Backup(BackupCommand::Backup(args)) => match args.subcommand {
+        Command::Demo(_) | Command::Top(_) => {}
+        Command::Backup(args) => match args.subcommand {
             Some(BackupSubcommand::Boot(_) | BackupSubcommand::Unschedule(_)) => {
                 exit_on_interrupt()
             }
             _ => exit_on_termination(),
         },
-        Command::Diagnosis(DiagnosisCommand::Qualify(_)) => exit_on_termination(),
-        Command::Identity(IdentityCommand::Container(_)) => exit_on_termination(),
+        Command::Qualify(_) | Command::Container(_) => exit_on_termination(),
         _ => exit_on_interrupt(),
     }
 }
@@ -88,162 +82,199 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
     }
     match command {
         Command::Demo(args) => Ok(demo::run(args, context.output == Output::Json)),
-        Command::Identity(command) => run_identity(context, command),
-        Command::Provision(command) => run_provision(context, command),
-        Command::Metadata(command) => run_metadata(context, command),
-        Command::Replica(command) => run_replica(context, command),
-        Command::Volume(command) => run_volume(context, command),
-        Command::Snapshot(command) => run_snapshot(context, command),
-        Command::Backup(command) => run_backup(context, command),
-        Command::Resync(command) => run_resync(context, command),
-        Command::Role(command) => run_role(context, command),
-        Command::Config(command) => run_config(context, command),
-        Command::Node(command) => run_node(context, command),
-        Command::Repair(command) => run_repair(context, command),
-        Command::Reexec(args) if args.all => rolling::reexec_all(context),
-        Command::Reexec(_) => reexec::reexec(context),
-        Command::Observe(command) => run_observe(context, command),
-        Command::Bench(cli::Bench::Net(args)) => bench::net(context, args),
-        Command::Bench(cli::Bench::Volume(args)) => bench::volume(context, args),
-        Command::Bench(cli::Bench::Disk(args)) => bench::disk(context, args),
-        Command::Bench(cli::Bench::Compare(args)) => bench::compare(context, args),
-        Command::Guest(verb) => guest::guest(context, verb),
-        Command::Diagnosis(command) => run_diagnosis(context, command),
-        Command::ConfigQuery(command) => run_config_query(context, command),
-        Command::Manual(command) => run_manual(context, command),
-        Command::Set(args) => set::set(context, args),
-        Command::Power(command) => power::power(context, command),
-        Command::Notify(verb) => notify::notify(context, verb),
-        Command::Task(command) => run_task(context, command),
-    }
-}
-
-fn run_identity(context: &Context, command: &IdentityCommand) -> Result<u8, Failure> {
-    match command {
-        IdentityCommand::Init(args) => identity::init(context, args),
-        IdentityCommand::Join(args) => identity::join(context, args),
-        IdentityCommand::Leave(args) => identity::leave(context, args),
-        IdentityCommand::Container(args) => identity::container(context, args),
-        IdentityCommand::Identity(cli::IdentityVerb::Rotate(args)) => {
-            identity::rotate(context, args)
-        }
-        IdentityCommand::Identity(cli::IdentityVerb::Finish(args)) => {
-            identity::finish(context, args)
-        }
-    }
-}
-
-fn run_provision(context: &Context, command: &ProvisionCommand) -> Result<u8, Failure> {
-    match command {
-        ProvisionCommand::Create(args) => provision::create(context, args),
-        ProvisionCommand::Adopt(args) => provision::adopt(context, args),
-        ProvisionCommand::MakeHalf => worker::from_stdin(context, admin::Job::Part),
-        ProvisionCommand::DisksHalf => worker::from_stdin(context, admin::Job::Disks),
-        ProvisionCommand::Remove(args) => remove::remove(context, args),
-        ProvisionCommand::RemoveHalf(args) => remove::run_remove_part(context, args),
-        ProvisionCommand::ImportDrbd(args) => import::import_drbd(context, args),
-    }
-}
-
-fn run_metadata(context: &Context, command: &MetadataCommand) -> Result<u8, Failure> {
-    match command {
-        MetadataCommand::CreateMd(args) => create_md::create_md(context, args),
-        MetadataCommand::DumpMd(args) => metadata::dump_md(context, args),
-        MetadataCommand::ShowGi(args) => metadata::show_gi(context, args),
-        MetadataCommand::WipeMd(args) => metadata::wipe_md(context, args),
-        MetadataCommand::RepairMd(args) => metadata::repair_md(context, args),
-        MetadataCommand::WipeDrbdMd(args) => drbd::wipe::wipe(context, args),
-    }
-}
-
-fn run_replica(context: &Context, command: &ReplicaCommand) -> Result<u8, Failure> {
-    match command {
-        ReplicaCommand::Up(args) => give(context, &args.resources, |resource, _| admin::Verb::Up {
+        Command::Init(args) => identity::init(context, args),
+        Command::Join(args) => identity::join(context, args),
+        Command::Leave(args) => identity::leave(context, args),
+        Command::Container(args) => identity::container(context, args),
+        Command::Identity(cli::IdentityVerb::Rotate(args)) => identity::rotate(context, args),
+        Command::Identity(cli::IdentityVerb::Finish(args)) => identity::finish(context, args),
+        Command::Create(args) => provision::create(context, args),
+        Command::Adopt(args) => provision::adopt(context, args),
+        Command::MakeHalf => worker::from_stdin(context, admin::Job::Part),
+        Command::DisksHalf => worker::from_stdin(context, admin::Job::Disks),
+        Command::Remove(args) => remove::remove(context, args),
+        Command::RemoveHalf(args) => remove::run_remove_part(context, args),
+        Command::ImportDrbd(args) => import::import_drbd(context, args),
+        Command::CreateMd(args) => create_md::create_md(context, args),
+        Command::DumpMd(args) => metadata::dump_md(context, args),
+        Command::ShowGi(args) => metadata::show_gi(context, args),
+        Command::WipeMd(args) => metadata::wipe_md(context, args),
+        Command::RepairMd(args) => metadata::repair_md(context, args),
+        Command::WipeDrbdMd(args) => drbd::wipe::wipe(context, args),
+        Command::Up(args) => give(context, &args.resources, |resource, _| admin::Verb::Up {
             resource,
         }),
-        ReplicaCommand::Down(args) => {
-            give(context, &args.resources, |resource, _| admin::Verb::Down {
-                resource,
-                force: args.force,
-            })
-        }
-        ReplicaCommand::Attach(args) => give(context, &args.volumes, |resource, selector| {
+        Command::Down(args) => give(context, &args.resources, |resource, _| admin::Verb::Down {
+            resource,
+            force: args.force,
+        }),
+        Command::Attach(args) => give(context, &args.volumes, |resource, selector| {
             admin::Verb::Attach {
                 resource,
                 volume: selector.volume,
             }
         }),
-        ReplicaCommand::Detach(args) => give(context, &args.volumes, |resource, selector| {
+        Command::Detach(args) => give(context, &args.volumes, |resource, selector| {
             admin::Verb::Detach {
                 resource,
                 volume: selector.volume,
             }
         }),
-        ReplicaCommand::Connect(args) => give(context, &args.peers, |resource, selector| {
+        Command::Connect(args) => give(context, &args.peers, |resource, selector| {
             admin::Verb::Connect {
                 resource,
                 peer: selector.peer.clone(),
             }
         }),
-        ReplicaCommand::Disconnect(args) => give(context, &args.peers, |resource, selector| {
+        Command::Disconnect(args) => give(context, &args.peers, |resource, selector| {
             admin::Verb::Disconnect {
                 resource,
                 peer: selector.peer.clone(),
             }
         }),
-        ReplicaCommand::PauseSync(args) => give(context, &args.resources, |resource, _| {
+        Command::PauseSync(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::PauseSync { resource }
         }),
-        ReplicaCommand::ResumeSync(args) => give(context, &args.resources, |resource, _| {
+        Command::ResumeSync(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::ResumeSync { resource }
         }),
-    }
-}
-
-fn run_volume(context: &Context, command: &VolumeCommand) -> Result<u8, Failure> {
-    match command {
-        VolumeCommand::Resize(args) => resize::resize(context, args),
-        VolumeCommand::Volume(VolumeSubcommand::Add(args)) if args.attach => {
+        Command::Resize(args) => resize::resize(context, args),
+        Command::Volume(VolumeSubcommand::Add(args)) if args.attach => {
             protect::attach_volume(context, args)
         }
-        VolumeCommand::Volume(VolumeSubcommand::Add(args)) => provision::add_volume(context, args),
-        VolumeCommand::Volume(VolumeSubcommand::Del(args)) => resize::volume_del(context, args),
-        VolumeCommand::Map(args) => give(context, &args.volumes, |resource, selector| {
+        Command::Volume(VolumeSubcommand::Add(args)) => provision::add_volume(context, args),
+        Command::Volume(VolumeSubcommand::Del(args)) => resize::volume_del(context, args),
+        Command::Map(args) => give(context, &args.volumes, |resource, selector| {
             admin::Verb::Map {
                 resource,
                 volume: selector.volume,
             }
         }),
-        VolumeCommand::Unmap(args) => give(context, &args.volumes, |resource, selector| {
+        Command::Unmap(args) => give(context, &args.volumes, |resource, selector| {
             admin::Verb::Unmap {
                 resource,
                 volume: selector.volume,
                 force: args.force,
             }
         }),
-    }
-}
-
-fn run_snapshot(context: &Context, command: &SnapshotCommand) -> Result<u8, Failure> {
-    match command {
-        SnapshotCommand::Snapshot(verb) => snapshot::snapshot(context, verb),
-        SnapshotCommand::SuspendIo(args) => give(context, &args.resources, |resource, _| {
+        Command::Snapshot(verb) => snapshot::snapshot(context, verb),
+        Command::SuspendIo(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::SuspendIo { resource }
         }),
-        SnapshotCommand::ResumeIo(args) => give(context, &args.resources, |resource, _| {
+        Command::ResumeIo(args) => give(context, &args.resources, |resource, _| {
             admin::Verb::ResumeIo { resource }
         }),
-    }
-}
-
-fn run_backup(context: &Context, command: &BackupCommand) -> Result<u8, Failure> {
-    match command {
-        BackupCommand::Backup(args) => match (&args.subcommand, &args.create) {
+        Command::Backup(args) => match (&args.subcommand, &args.create) {
             (Some(verb), _) => run_backup_subcommand(context, verb),
             (None, Some(create)) => backup::create(context, create),
             (None, None) => unreachable!("clap requires a sub-verb or a resource"),
         },
-        BackupCommand::Restore(args) => backup::restore(context, args),
+        Command::Restore(args) => backup::restore(context, args),
+        Command::Resync(args) => orders::resync(context, args),
+        Command::Verify(args) => verify::verify(context, args),
+        Command::Invalidate(args) => give(context, from_ref(&args.resource), |resource, _| {
+            admin::Verb::Invalidate {
+                resource,
+                from: args.from.clone(),
+                yes_discard: args.yes_discard,
+            }
+        }),
+        Command::InvalidateRemote(args) => {
+            give(context, from_ref(&args.resource), |resource, _| {
+                admin::Verb::InvalidateRemote {
+                    resource,
+                    peer: args.peer.clone(),
+                    yes_discard: args.yes_discard,
+                }
+            })
+        }
+        Command::Primary(args) if args.accept_loss => accept_loss::accept_loss(context, args),
+        Command::Primary(args) if args.force => force::primary(context, args),
+        Command::Primary(args) => give(context, &args.resources, |resource, _| {
+            admin::Verb::Primary {
+                resource,
+                force: false,
+                yes_lose: None,
+            }
+        }),
+        Command::SplitBrain(cli::SplitBrain::Show(args)) => split_brain::show(context, args),
+        Command::SplitBrain(cli::SplitBrain::Resolve(args)) => split_brain::resolve(context, args),
+        Command::Secondary(args) => give(context, &args.resources, |resource, _| {
+            admin::Verb::Secondary {
+                resource,
+                force: args.force,
+            }
+        }),
+        Command::Adjust(args) => adjust::adjust(context, args),
+        Command::Apply(args) => apply::apply(context, args),
+        Command::Move(args) => give(context, from_ref(&args.resource), |resource, _| {
+            admin::Verb::Move {
+                resource,
+                to: args.to.clone(),
+                passed_on: false,
+                restart: args.restart,
+            }
+        }),
+        Command::Node(NodeSubcommand::Drain(args)) => nodes::drain(context, args),
+        Command::Node(NodeSubcommand::Resume(args)) => nodes::resume(context, args),
+        Command::Node(NodeSubcommand::Evacuate) => nodes::evacuate(context),
+        Command::Node(NodeSubcommand::Replace(args)) => replace::replace_node(context, args),
+        Command::Maintenance(args) => nodes::switch(context, args, &nodes::MAINTENANCE),
+        Command::FreezeAutomation(args) => nodes::switch(context, args, &nodes::FREEZE),
+        Command::ConfirmFenced(args) => nodes::confirm_fenced(context, args),
+        Command::ReplaceDisk(args) => match (&args.pool, &args.disk) {
+            (Some(pool), _) => replace::replace_disk_in_pool(context, args, pool),
+            (None, Some(disk)) => replace::replace_disk(context, args, disk),
+            (None, None) => unreachable!("clap requires a disk or a pool"),
+        },
+        Command::UndoResync(args) => resync_snapshot::undo_resync(context, args),
+        Command::KeepReplica(args) => resync_snapshot::keep_replica(context, args),
+        Command::Voter(verb) => voter::order_voter(context, verb),
+        Command::Reexec(args) if args.all => rolling::reexec_all(context),
+        Command::Reexec(_) => reexec::reexec(context),
+        Command::Status(args) if args.statistics => queries::status_with_statistics(context, args),
+        Command::Status(args) => status::status(context, args),
+        Command::Top(args) => top::top(context, args),
+        Command::Why(args) => explain::why(context, args),
+        Command::Quorum(cli::Quorum::Show) => explain::quorum(context),
+        Command::WhatIf(cli::WhatIf::Kill(args)) => explain::what_if(context, args),
+        Command::Drill(cli::Drill::Isolate(args)) => drill::isolate(context, args),
+        Command::History(args) => explain::history(context, args),
+        Command::Role(args) => status::word(context, args, words::role),
+        Command::Cstate(args) => queries::cstate(context, args),
+        Command::Dstate(args) => status::word(context, args, words::dstate),
+        Command::WaitConnect(args) => wait::wait(context, args, Goal::Connected),
+        Command::WaitSync(args) => wait::wait(context, args, Goal::InSync),
+        Command::Events2(args) => events::events2(context, args),
+        Command::Bench(cli::Bench::Net(args)) => bench::net(context, args),
+        Command::Bench(cli::Bench::Volume(args)) => bench::volume(context, args),
+        Command::Bench(cli::Bench::Disk(args)) => bench::disk(context, args),
+        Command::Bench(cli::Bench::Compare(args)) => bench::compare(context, args),
+        Command::Guest(verb) => guest::guest(context, verb),
+        Command::Doctor => doctor::doctor(context),
+        Command::Qualify(args) => qualify::qualify(context, args),
+        Command::SupportBundle(args) => support::bundle(context, args),
+        Command::Dump(args) if !args.resources.is_empty() => queries::dump(context, args),
+        Command::Dump(args) => config_verbs::dump(context, args),
+        Command::ShResources => queries::resources(context),
+        Command::ShResource(args) => queries::resource(context, args),
+        Command::ShLlDev(args) => queries::volumes(context, args, VolumeQuery::Disk),
+        Command::ShMdDev(args) => queries::volumes(context, args, VolumeQuery::MetaDisk),
+        Command::ShMdIdx(args) => queries::volumes(context, args, VolumeQuery::MetaIndex),
+        Command::ShIp(args) => queries::addresses(context, args),
+        Command::ShNop => queries::nop(context),
+        Command::Check(args) => config_verbs::check(context, args),
+        Command::Schema(args) => schema::schema(context, args),
+        Command::Version => manual::version(context),
+        Command::Completions(args) => manual::completions(context, args),
+        Command::CompleteNames(args) => manual::names(context, args),
+        Command::Man(args) => manual::man(context, args),
+        Command::Help(args) => manual::help(context, args),
+        Command::Set(args) => set::set(context, args),
+        Command::Power(command) => power::power(context, command),
+        Command::Notify(verb) => notify::notify(context, verb),
+        Command::Tasks(args) => tasks::tasks(context, args),
+        Command::Worker(args) => worker::worker(context, args),
     }
 }
 
@@ -262,161 +293,6 @@ fn run_backup_subcommand(context: &Context, verb: &BackupSubcommand) -> Result<u
     }
 }
 
-fn run_resync(context: &Context, command: &ResyncCommand) -> Result<u8, Failure> {
-    match command {
-        ResyncCommand::Resync(args) => orders::resync(context, args),
-        ResyncCommand::Verify(args) => verify::verify(context, args),
-        ResyncCommand::Invalidate(args) => {
-            give(context, from_ref(&args.resource), |resource, _| {
-                admin::Verb::Invalidate {
-                    resource,
-                    from: args.from.clone(),
-                    yes_discard: args.yes_discard,
-                }
-            })
-        }
-        ResyncCommand::InvalidateRemote(args) => {
-            give(context, from_ref(&args.resource), |resource, _| {
-                admin::Verb::InvalidateRemote {
-                    resource,
-                    peer: args.peer.clone(),
-                    yes_discard: args.yes_discard,
-                }
-            })
-        }
-    }
-}
-
-fn run_role(context: &Context, command: &RoleCommand) -> Result<u8, Failure> {
-    match command {
-        RoleCommand::Primary(args) if args.accept_loss => accept_loss::accept_loss(context, args),
-        RoleCommand::Primary(args) if args.force => force::primary(context, args),
-        RoleCommand::Primary(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::Primary {
-                resource,
-                force: false,
-                yes_lose: None,
-            }
-        }),
-        RoleCommand::SplitBrain(cli::SplitBrain::Show(args)) => split_brain::show(context, args),
-        RoleCommand::SplitBrain(cli::SplitBrain::Resolve(args)) => {
-            split_brain::resolve(context, args)
-        }
-        RoleCommand::Secondary(args) => give(context, &args.resources, |resource, _| {
-            admin::Verb::Secondary {
-                resource,
-                force: args.force,
-            }
-        }),
-    }
-}
-
-fn run_config(context: &Context, command: &ConfigCommand) -> Result<u8, Failure> {
-    match command {
-        ConfigCommand::Adjust(args) => adjust::adjust(context, args),
-        ConfigCommand::Apply(args) => apply::apply(context, args),
-    }
-}
-
-fn run_node(context: &Context, command: &NodeCommand) -> Result<u8, Failure> {
-    match command {
-        NodeCommand::Move(args) => give(context, from_ref(&args.resource), |resource, _| {
-            admin::Verb::Move {
-                resource,
-                to: args.to.clone(),
-                passed_on: false,
-                restart: args.restart,
-            }
-        }),
-        NodeCommand::Node(NodeSubcommand::Drain(args)) => nodes::drain(context, args),
-        NodeCommand::Node(NodeSubcommand::Resume(args)) => nodes::resume(context, args),
-        NodeCommand::Node(NodeSubcommand::Evacuate) => nodes::evacuate(context),
-        NodeCommand::Node(NodeSubcommand::Replace(args)) => replace::replace_node(context, args),
-        NodeCommand::Maintenance(args) => nodes::switch(context, args, &nodes::MAINTENANCE),
-        NodeCommand::FreezeAutomation(args) => nodes::switch(context, args, &nodes::FREEZE),
-        NodeCommand::ConfirmFenced(args) => nodes::confirm_fenced(context, args),
-    }
-}
-
-fn run_repair(context: &Context, command: &RepairCommand) -> Result<u8, Failure> {
-    match command {
-        RepairCommand::ReplaceDisk(args) => match (&args.pool, &args.disk) {
-            (Some(pool), _) => replace::replace_disk_in_pool(context, args, pool),
-            (None, Some(disk)) => replace::replace_disk(context, args, disk),
-            (None, None) => unreachable!("clap requires a disk or a pool"),
-        },
-        RepairCommand::UndoResync(args) => resync_snapshot::undo_resync(context, args),
-        RepairCommand::KeepReplica(args) => resync_snapshot::keep_replica(context, args),
-        RepairCommand::Voter(verb) => voter::order_voter(context, verb),
-    }
-}
-
-fn run_observe(context: &Context, command: &ObserveCommand) -> Result<u8, Failure> {
-    match command {
-        ObserveCommand::Status(args) if args.statistics => {
-            queries::status_with_statistics(context, args)
-        }
-        ObserveCommand::Status(args) => status::status(context, args),
-        ObserveCommand::Top(args) => top::top(context, args),
-        ObserveCommand::Why(args) => explain::why(context, args),
-        ObserveCommand::Quorum(cli::Quorum::Show) => explain::quorum(context),
-        ObserveCommand::WhatIf(cli::WhatIf::Kill(args)) => explain::what_if(context, args),
-        ObserveCommand::Drill(cli::Drill::Isolate(args)) => drill::isolate(context, args),
-        ObserveCommand::History(args) => explain::history(context, args),
-        ObserveCommand::Role(args) => status::word(context, args, words::role),
-        ObserveCommand::Cstate(args) => queries::cstate(context, args),
-        ObserveCommand::Dstate(args) => status::word(context, args, words::dstate),
-        ObserveCommand::WaitConnect(args) => wait::wait(context, args, Goal::Connected),
-        ObserveCommand::WaitSync(args) => wait::wait(context, args, Goal::InSync),
-        ObserveCommand::Events2(args) => events::events2(context, args),
-    }
-}
-
-fn run_diagnosis(context: &Context, command: &DiagnosisCommand) -> Result<u8, Failure> {
-    match command {
-        DiagnosisCommand::Doctor => doctor::doctor(context),
-        DiagnosisCommand::Qualify(args) => qualify::qualify(context, args),
-        DiagnosisCommand::SupportBundle(args) => support::bundle(context, args),
-    }
-}
-
-fn run_config_query(context: &Context, command: &ConfigQueryCommand) -> Result<u8, Failure> {
-    match command {
-        ConfigQueryCommand::Dump(args) if !args.resources.is_empty() => {
-            queries::dump(context, args)
-        }
-        ConfigQueryCommand::Dump(args) => config_verbs::dump(context, args),
-        ConfigQueryCommand::ShResources => queries::resources(context),
-        ConfigQueryCommand::ShResource(args) => queries::resource(context, args),
-        ConfigQueryCommand::ShLlDev(args) => queries::volumes(context, args, VolumeQuery::Disk),
-        ConfigQueryCommand::ShMdDev(args) => queries::volumes(context, args, VolumeQuery::MetaDisk),
-        ConfigQueryCommand::ShMdIdx(args) => {
-            queries::volumes(context, args, VolumeQuery::MetaIndex)
-        }
-        ConfigQueryCommand::ShIp(args) => queries::addresses(context, args),
-        ConfigQueryCommand::ShNop => queries::nop(context),
-        ConfigQueryCommand::Check(args) => config_verbs::check(context, args),
-        ConfigQueryCommand::Schema(args) => schema::schema(context, args),
-    }
-}
-
-fn run_manual(context: &Context, command: &ManualCommand) -> Result<u8, Failure> {
-    match command {
-        ManualCommand::Version => manual::version(context),
-        ManualCommand::Completions(args) => manual::completions(context, args),
-        ManualCommand::CompleteNames(args) => manual::names(context, args),
-        ManualCommand::Man(args) => manual::man(context, args),
-        ManualCommand::Help(args) => manual::help(context, args),
-    }
-}
-
-fn run_task(context: &Context, command: &TaskCommand) -> Result<u8, Failure> {
-    match command {
-        TaskCommand::Tasks(args) => tasks::tasks(context, args),
-        TaskCommand::Worker(args) => worker::worker(context, args),
-    }
-}
-
 /// What `--dry-run` prints for a verb that writes to this machine, but changes nothing of the cluster. Other verbs make
 /// their own plan, or only read.
 fn dry_run_step(command: &Command) -> Option<String> {
@@ -425,10 +301,10 @@ fn dry_run_step(command: &Command) -> Option<String> {
             "run two nodes and an arbitrator in a temporary directory, and stop one of them"
                 .to_owned()
         }
-        Command::Diagnosis(DiagnosisCommand::SupportBundle(_)) => {
+        Command::SupportBundle(_) => {
             "gather configuration, status and logs, and write them into one tar file".to_owned()
         }
-        Command::Manual(ManualCommand::Man(args)) => {
+        Command::Man(args) => {
             format!("write the man pages into {}", args.directory.display())
         }
         Command::Bench(cli::Bench::Disk(args)) => format!(
@@ -442,8 +318,8 @@ fn dry_run_step(command: &Command) -> Option<String> {
 /// Whether the verb was given its own `--json`, which means the same as `-o json`, also for errors.
 fn wants_json(command: &Command) -> bool {
     match command {
-        Command::Observe(ObserveCommand::Status(args)) => args.json.is_some(),
-        Command::Observe(ObserveCommand::Events2(args)) => args.json,
+        Command::Status(args) => args.json.is_some(),
+        Command::Events2(args) => args.json,
         _ => false,
     }
 }

@@ -13,23 +13,6 @@ use twinblk_host::config::{Rate, duration_text, parse_rate, parse_size, parse_zo
 use super::{BackupBoot, OneResource, duration};
 use crate::cli::selector::one_resource;
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum BackupCommand {
-    /// Back up a resource into a directory: in full the first time, then only what has changed
-    ///
-    /// Reads a snapshot on this host, which may be the Primary or, to spare that, an up-to-date Secondary. Without
-    /// snapshots it works only on the Primary, where it reads a running guest's disks through QEMU. The backups are a
-    /// chain of qcow2 files that either host can continue, with the guest's definition, UEFI variables and TPM state.
-    /// An interrupted backup leaves the earlier ones whole.
-    Backup(Box<BackupArgs>),
-    /// Overwrite a resource with a backup, on both replicas
-    ///
-    /// Run it on the Primary, with the guest off. It verifies the backup first, and asks you to type the resource's
-    /// name. A guest that this host does not know is defined. If it is interrupted, nothing can use the resource until
-    /// you run it again.
-    Restore(RestoreArgs),
-}
-
 /// `backup`. Exactly one of the fields is set.
 #[derive(Clone, Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]

@@ -2,50 +2,9 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, ValueEnum};
 
-use super::{Resources, Volumes};
 use crate::cli::selector::{Selector, whole_resource};
-
-/// The verbs that put edited files into effect.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ConfigCommand {
-    /// Apply changes of the configuration files, without interruption where possible
-    ///
-    /// Changes marked with `!` are not applied: each line says what it waits for. As long as there is one,
-    /// --dry-run ends with 14.
-    Adjust(Adjust),
-    /// Check this node's configuration files, send them to the other nodes, and adjust all
-    ///
-    /// A node that is away gets them when it returns. A file that was edited on both hosts is a conflict, and
-    /// nothing is changed. --dry-run shows the difference.
-    Apply(ApplyArgs),
-}
-
-/// The verbs that only read the configuration.
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ConfigQueryCommand {
-    /// Print the configuration in its canonical form
-    Dump(Dump),
-    /// Print the names of all resources on one line
-    ShResources,
-    /// Print the name of each resource
-    ShResource(Resources),
-    /// Print this node's backing device of each volume
-    ShLlDev(Volumes),
-    /// Print this node's metadata device of each volume
-    ShMdDev(Volumes),
-    /// Print `internal` or `flexible` (external) for the metadata of each volume
-    ShMdIdx(Volumes),
-    /// Print this node's IP addresses
-    ShIp(Resources),
-    /// Only read the configuration; the exit code says whether it can be used
-    ShNop,
-    /// Check a configuration and report all mistakes at once
-    Check(Check),
-    /// Print the JSON Schema of the configuration, for editors, or of the JSON output of `status` or `qualify`
-    Schema(SchemaArgs),
-}
 
 /// `adjust`.
 #[derive(Clone, Debug, Args)]

@@ -4,32 +4,6 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum IdentityCommand {
-    /// Start a cluster: create its authority and this node's keys, and print a token for each other node
-    ///
-    /// Run this once, on one node. The authority's key stays in `keys` of the state directory, mode 0600. The
-    /// tokens are printed on stdout, one per line. Each one lets the node that it is for join within 15
-    /// minutes, while the daemon here runs. With --node NAME=ADDRESS for both hosts, it first writes
-    /// twinblk.toml, and under systemd enables and starts the daemon.
-    Init(Init),
-    /// Join the cluster with a token from `init`
-    ///
-    /// Creates this node's key and has it certified by the node that issued the token. The token contains the
-    /// fingerprint of the cluster's authority, so that no other machine can pretend to be that node. The new
-    /// key never leaves this node. A node without twinblk.toml fetches that, too, and under systemd enables and
-    /// starts the daemon.
-    Join(Join),
-    /// Remove this node's keys; refused while a resource is up here
-    Leave(Leave),
-    /// Replace the keys of the cluster while it runs
-    #[command(subcommand)]
-    Identity(IdentityVerb),
-    /// The first process of the arbitrator's container image: join with $TWINBLK_TOKEN if need be, then vote
-    #[command(hide = true)]
-    Container(StateDir),
-}
-
 /// Where the daemon of this node keeps what it must not lose.
 #[derive(Clone, Debug, Args)]
 pub struct StateDir {

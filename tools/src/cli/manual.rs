@@ -2,24 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
-
-use super::Help;
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ManualCommand {
-    /// Print the versions of this program and of the daemon
-    Version,
-    /// Print the completion script for a shell
-    Completions(Completions),
-    /// Print the names that fit the last word; used by the completion scripts
-    #[command(name = "__complete", hide = true)]
-    CompleteNames(CompleteNames),
-    /// Write the man pages into a directory
-    Man(Man),
-    /// Explain a verb, or what an error means and what to do about it
-    Help(Help),
-}
+use clap::Args;
 
 /// `completions`.
 #[derive(Clone, Debug, Args)]

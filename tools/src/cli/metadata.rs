@@ -2,28 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::Args;
 
-use super::{StateDir, Volumes};
+use super::StateDir;
 use crate::cli::selector::{Selector, with_volume};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum MetadataCommand {
-    /// Create the metadata of this node's replica; needs no daemon
-    CreateMd(CreateMd),
-    /// Show everything in this node's metadata, even if it is damaged; changes nothing
-    DumpMd(Volumes),
-    /// Show what decides which replica has the newest data, and what this node's replica reports
-    ShowGi(Volumes),
-    /// Erase this node's metadata, and with it the record of what is in sync; the data is kept
-    WipeMd(WipeMd),
-    /// Repair this node's damaged metadata; blocks whose state was lost are marked out of sync
-    RepairMd(RepairMd),
-    /// Erase the metadata that DRBD has left on this node's disks, behind the end of the volumes
-    ///
-    /// The resource must be up, and its guest can keep running. Afterwards there is no quick way back to DRBD.
-    WipeDrbdMd(Volumes),
-}
 
 /// `create-md`.
 #[derive(Clone, Debug, Args)]

@@ -1,8 +1,8 @@
 //! The verbs and options of the command line. A verb that is not implemented is not here, and so refused as unknown.
 //!
-//! `command.rs` is the root of the tree, and each subject has a file with its verbs and their flags.
+//! `command.rs` lists the verbs, and each subject has a file with their flags.
 //!
-//! - A new verb is a variant in the file of its subject, and an arm in `run.rs`. A top-level verb is also listed in a
+//! - A new verb is a variant in `command.rs`, and an arm in `run.rs`. A top-level verb is also listed in a
 //!   group of `help.rs`.
 //! - A new flag is a field of the verb's arguments. A `pub` type is released and cannot grow: copy it to a `pub(crate)`
 //!   successor, such as `ApplyArgs` for [`Apply`], and move the original to `compat`.
@@ -30,7 +30,6 @@ mod power;
 mod provision;
 mod qualify;
 mod repair;
-mod replica;
 mod resync;
 mod role;
 mod selecting;
@@ -42,9 +41,8 @@ mod volumes;
 use std::time::Duration;
 
 pub(crate) use self::{
-    backup::*, boot::*, command::*, config::*, diagnosis::*, guest::*, identity::*, manual::*,
-    metadata::*, node::*, notify::*, observe::*, power::*, provision::*, qualify::*, repair::*,
-    replica::*, resync::*, role::*, snapshot::*, tasks::*, volumes::*,
+    backup::*, boot::*, command::*, config::*, guest::*, node::*, notify::*, power::*, qualify::*,
+    repair::*, role::*, tasks::*, volumes::*,
 };
 
 // The released names.

@@ -8,43 +8,6 @@ use replicator::admin::text::quoted;
 use super::provision::{Pool, pool};
 use crate::cli::selector::{Selector, whole_resource};
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum NodeCommand {
-    /// Make NODE the Primary instead of the other node, in one step; NBD clients are disconnected, and find
-    /// the new Primary when they reconnect
-    ///
-    /// Can be run on any node. Everything acknowledged is first made durable on both replicas. Then NODE
-    /// takes over at once, without waiting for a lease. Unlike `secondary`, this does not stop automatic
-    /// takeovers afterwards. The old Primary stays up as Secondary. If NODE does not take over within the
-    /// time of an unplanned takeover, the old Primary serves again and the exit code is 9.
-    ///
-    /// The resource's guest or service is stopped, and started on NODE. A guest with `migrate-to` is migrated
-    /// live instead. Ctrl-C does not end a migration; `virsh domjobabort` does.
-    Move(Move),
-    /// Take a node out of service, put it back, or replace it
-    #[command(subcommand)]
-    Node(NodeSubcommand),
-    /// Stop both data nodes from taking over automatically, or allow it again
-    ///
-    /// While it is on, a resource changes its node only by a command: no node takes over, and a node that
-    /// stops hands nothing over. Each node continues to serve what it serves, also after a restart; leases
-    /// and quorum work as usual. The setting is kept across restarts. It applies to both data nodes, or with
-    /// --node to that one alone.
-    Maintenance(OnOff),
-    /// Stop both data nodes from starting anything automatically, or allow it again
-    ///
-    /// Includes what `maintenance` does. In addition, a guest that stops by itself stays off, and no
-    /// scheduled verify begins. Commands work as usual. Volumes are still served, also if a peer is
-    /// lost; replicas are still resynced, and everything is still reported.
-    FreezeAutomation(OnOff),
-    /// Confirm that NODE is dead, powered off or cut off from its disks: the other node need not wait for it
-    ///
-    /// Ends the wait for NODE's lease, so that a takeover happens at once, and its guests start at once,
-    /// also if the hook `fence` fails. Refused while NODE is heard, and forgotten as soon as it is heard
-    /// again. If NODE is still running, both nodes may serve at the same time.
-    ConfirmFenced(ConfirmFenced),
-}
-
 /// `node`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum NodeSubcommand {

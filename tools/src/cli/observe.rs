@@ -4,51 +4,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Drill, Selected, duration};
+use super::duration;
 use crate::cli::selector::Selector;
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ObserveCommand {
-    /// Show the state of the cluster and its resources
-    Status(Status),
-    /// Show the state live on a full screen; keys run commands, after showing them
-    ///
-    /// `?` lists the keys. To turn colours off, set NO_COLOR or use `--color never`.
-    Top(Top),
-    /// Explain why a node is Primary or not: which conditions are not met, and what helps
-    ///
-    /// The node itself answers, with the same checks by which it decides; -v also shows the conditions that
-    /// are met.
-    Why(Why),
-    /// Show the voters
-    #[command(subcommand)]
-    Quorum(Quorum),
-    /// Show what a failure would do now, without causing one
-    #[command(subcommand)]
-    WhatIf(WhatIf),
-    /// Cause a failure on purpose, to test the cluster
-    #[command(subcommand)]
-    Drill(Drill),
-    /// Show what was decided about a resource, when, by whom and why
-    ///
-    /// Shows what the node that answers has recorded, with the times of its own clock; for the other node use
-    /// --node. The record is kept across restarts, in `history.log` of the state directory.
-    History(History),
-    /// Show the role of this node
-    Role(Selected),
-    /// Show the state of the connection, one line per peer
-    ///
-    /// A resource that is down is `Unconfigured`; if it was named, the exit code is 4.
-    Cstate(Selected),
-    /// Show the disk states as local/peer, one line per volume
-    Dstate(Selected),
-    /// Wait until the peer is connected
-    WaitConnect(Selected),
-    /// Wait until both replicas are up to date
-    WaitSync(Selected),
-    /// Show the states as a stream of events
-    Events2(Events2),
-}
 
 /// `status`.
 #[derive(Clone, Debug, Args)]

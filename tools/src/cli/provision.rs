@@ -2,47 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand, ValueEnum};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ProvisionCommand {
-    /// Create a resource on both nodes and serve it: disks, configuration file, metadata, export
-    ///
-    /// Checks both data nodes first, and creates nothing if anything is in the way. Never overwrites what
-    /// exists already. If it fails halfway, fix the cause and run the command again: it continues where it
-    /// stopped.
-    Create(Create),
-    /// Turn a disk that holds data into a resource, in place, and copy it to the other node
-    ///
-    /// For a guest's disk that is not replicated yet. Shut the guest down first, and run the command on the
-    /// node that has the data. The data on the disk is not changed: it is served as it is, and copied to a
-    /// new disk on the other node while the guest runs again. Never overwrites data on the other node. If it
-    /// fails halfway, fix the cause and run the command again: it continues where it stopped.
-    Adopt(Adopt),
-    /// One node's part of `create` or `adopt`, run by its daemon
-    #[command(hide = true)]
-    MakeHalf,
-    /// One node's part of `volume add --size`, run by its daemon
-    #[command(hide = true)]
-    DisksHalf,
-    /// Remove a resource permanently from both nodes: erase its metadata, take it out of the files, free its
-    /// name
-    ///
-    /// Refused while a node serves it. The disks are kept; the commands that delete them are printed. A node
-    /// that is away now will never serve the resource again. If it fails halfway, fix the cause and run the
-    /// command again: it continues where it stopped.
-    Remove(Remove),
-    /// One node's part of `remove`, run by its daemon
-    #[command(hide = true)]
-    RemoveHalf(RemoveHalf),
-    /// Translate DRBD's configuration into twinblk's, and report what happens to each setting
-    ///
-    /// Reads `.res` files or the output of `drbdadm dump-xml`, and changes nothing in DRBD. Run it on one of
-    /// the DRBD hosts, so that it can read the exact sizes of DRBD's devices. A resource that twinblk cannot
-    /// replace is refused with the reason; the others are printed, and the exit code is 4.
-    /// /usr/share/doc/twinblk/migrating.md describes the whole migration.
-    ImportDrbd(ImportDrbd),
-}
+use clap::{Args, ValueEnum};
 
 /// `import-drbd`.
 #[derive(Clone, Debug, Args)]

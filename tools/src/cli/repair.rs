@@ -6,29 +6,6 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use super::provision::{Pool, pool};
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum RepairCommand {
-    /// Replace a disk of this node, dead or not; the peer copies everything to the new one
-    ///
-    /// Without --pool, write the new disk into the resource's file first. Guests of a Primary continue on the
-    /// peer's disk. The old replica is given up; this is refused if it is the only up-to-date copy.
-    /// Everything on the new disk is overwritten; if the disk that you name is in use and works, this needs
-    /// --yes.
-    ReplaceDisk(ReplaceDiskArgs),
-    /// Restore this node's replica to its state before a resync, if the source is lost permanently
-    ///
-    /// Needs `resync-snapshot = "lvm"`; run it on the node whose disk is Inconsistent. Everything written
-    /// since the resync began is lost unless the source comes back; the command says so first. Afterwards
-    /// run: `primary RES --force`.
-    UndoResync(UndoResync),
-    /// Run by the daemon: snapshots of this node's replica around a resync
-    #[command(hide = true)]
-    KeepReplica(KeepReplica),
-    /// Give a voter its vote back after its store was lost, or pass the vote on to a replacement
-    #[command(subcommand)]
-    Voter(VoterVerb),
-}
-
 /// `replace-disk`. Exactly one of `disk` and `pool` is set.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ReplaceDiskArgs {

@@ -1,24 +1,11 @@
 //! The verbs that compare the replicas, or copy one over the other.
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use replicator::admin::MaxRate;
 use twinblk_host::config::Rate;
 
 use super::discard;
 use crate::cli::selector::{Selector, one_resource, whole_resource};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum ResyncCommand {
-    /// Limit the speed of resyncs on both nodes, until the resources are down; or resync these resources
-    /// first
-    Resync(Resync),
-    /// Compare both replicas while they are in use; the Primary does it, and `status` shows the result
-    Verify(Verify),
-    /// Discard this Secondary's data and copy everything from the peer
-    Invalidate(Invalidate),
-    /// Discard the peer's data and copy everything from this node: `invalidate`, run from the other side
-    InvalidateRemote(InvalidateRemote),
-}
 
 /// `resync`.
 #[derive(Clone, Debug, Args)]

@@ -5,29 +5,6 @@ use clap::{Args, Subcommand};
 use super::{OneResource, discard};
 use crate::cli::selector::{Selector, one_resource, whole_resource};
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum RoleCommand {
-    /// Serve the resources from this node
-    ///
-    /// Waits for voters, for the peer's first message and for the end of its lease. Refuses at once if
-    /// waiting cannot help.
-    ///
-    /// With --force this node serves the data that it has. Use it only if the node with the newer data, or
-    /// the other voters, are lost permanently. It first prints what would be lost, and continues only after
-    /// you have typed the resource and the view, as printed. From then on the data has a new history: if a
-    /// replica with the old history returns, it is refused, and kept until `split-brain resolve`. Nothing is
-    /// forced while the other node is heard as Primary. The hook `pre-promote` is not asked; if nothing
-    /// else is in the way, nothing is lost, and nothing has to be typed.
-    #[command(visible_alias = "promote")]
-    Primary(PrimaryArgs),
-    /// If two replicas have different histories: compare them, and choose which one to keep
-    #[command(subcommand)]
-    SplitBrain(SplitBrain),
-    /// Stop serving the resources; no node promotes itself until `primary`, `move` or `up`
-    #[command(visible_alias = "demote")]
-    Secondary(Forceable),
-}
-
 /// `primary`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PrimaryArgs {

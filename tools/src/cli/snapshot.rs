@@ -3,28 +3,7 @@
 use clap::{Args, Subcommand};
 use replicator::admin::{SNAPSHOT_NAME_LEN_MAX, is_snapshot_name};
 
-use super::Resources;
 use super::provision::{Pool, new_name, pool};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum SnapshotCommand {
-    /// Take, list and remove snapshots of a resource; roll it back to one, or clone one
-    #[command(subcommand)]
-    Snapshot(SnapshotVerb),
-    /// Suspend writes to the resources and make everything written so far durable on both disks, so that you
-    /// can take snapshots of them; reads continue
-    ///
-    /// Run it on the Primary. When it returns with 0, no write is under way, and the backing devices of all
-    /// replicas in sync hold the same data on stable storage. Writes wait until `resume-io`, or until the
-    /// node stops being Primary for any reason; they never resume on their own. `secondary`, `down` and
-    /// `move` are refused meanwhile. A guest may notice if its disk waits too long, so be quick.
-    SuspendIo(Resources),
-    /// Resume writes to the resources
-    ///
-    /// Fails if they were no longer suspended, or if another node may have served meanwhile: discard the snapshots
-    /// taken since `suspend-io`, since they may differ. Writes are not suspended afterwards, even if it fails.
-    ResumeIo(Resources),
-}
 
 /// `snapshot`.
 #[derive(Clone, Debug, Subcommand)]

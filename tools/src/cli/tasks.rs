@@ -1,15 +1,6 @@
 //! The verbs for long-running tasks, and the daemon's worker.
 
-use clap::{Args, Subcommand};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum TaskCommand {
-    /// List running, interrupted and recent operations of both hosts, or start one in the background
-    Tasks(Tasks),
-    /// Carry out one job of the daemon
-    #[command(hide = true)]
-    Worker(Worker),
-}
+use clap::Args;
 
 /// `tasks`.
 #[derive(Clone, Debug, Args)]

@@ -89,7 +89,7 @@ fn a_later_flag_is_parsed_and_explained_with_its_verb() {
     let parsed = CommandLine::try_parse_from(line.split(' ')).unwrap();
     assert!(parsed.globals.dry_run);
     assert!(
-        matches!(parsed.command, Command::Volume(VolumeCommand::Volume(VolumeSubcommand::Add(add))) if add.size == Some(1 << 20) && add.attach)
+        matches!(parsed.command, Command::Volume(VolumeSubcommand::Add(add)) if add.size == Some(1 << 20) && add.attach)
     );
     assert!(
         Cli::try_parse_from(line.split(' ')).is_err(),
@@ -108,7 +108,7 @@ fn json_needs_an_equals_sign_so_that_the_resource_may_follow() {
         "twinadm status --json vm-web",
         "twinadm status vm-web --json",
     ] {
-        let Command::Observe(ObserveCommand::Status(status)) = parse(line).unwrap().command else {
+        let Command::Status(status) = parse(line).unwrap().command else {
             panic!("{line}")
         };
         assert_eq!(
@@ -121,9 +121,7 @@ fn json_needs_an_equals_sign_so_that_the_resource_may_follow() {
         );
         assert_eq!(status.json, Some(StatusSchema::Twinblk), "{line}");
     }
-    let Command::Observe(ObserveCommand::Status(status)) =
-        parse("twinadm status --json=drbd9").unwrap().command
-    else {
+    let Command::Status(status) = parse("twinadm status --json=drbd9").unwrap().command else {
         panic!()
     };
     assert_eq!(status.json, Some(StatusSchema::Drbd9));
@@ -147,10 +145,7 @@ fn global_options_stand_before_and_after_the_verb() {
 #[test]
 fn aliases_and_durations_are_read() {
     let cli = parse("twinadm promote r --timeout 2m").unwrap();
-    assert!(matches!(
-        cli.command,
-        Command::Role(RoleCommand::Primary(_))
-    ));
+    assert!(matches!(cli.command, Command::Primary(_)));
     assert_eq!(cli.globals.timeout, Some(Duration::from_secs(120)));
     assert_eq!(
         parse("twinadm version --timeout 5")
@@ -171,7 +166,7 @@ fn a_rate_is_a_rate_or_a_word() {
         ("auto", MaxRate::Auto),
         ("unlimited", MaxRate::Unlimited),
     ] {
-        let Command::Resync(ResyncCommand::Resync(resync)) = rate(text).unwrap().command else {
+        let Command::Resync(resync) = rate(text).unwrap().command else {
             panic!("{text}")
         };
         assert_eq!(resync.max_rate, Some(wanted), "{text}");
@@ -202,8 +197,7 @@ fn what_may_be_lost_is_a_size_or_all_and_never_of_all_resources() {
         ("r --from b --yes-discard=4MiB", Some(4 << 20)),
         ("r --from b --yes-discard", Some(u64::MAX)),
     ] {
-        let Command::Resync(ResyncCommand::Invalidate(arguments)) = parsed(line).unwrap().command
-        else {
+        let Command::Invalidate(arguments) = parsed(line).unwrap().command else {
             panic!("{line}")
         };
         assert_eq!(arguments.yes_discard, most, "{line}");
@@ -221,10 +215,9 @@ fn what_may_be_lost_is_a_size_or_all_and_never_of_all_resources() {
 
 #[test]
 fn what_is_lost_by_force_is_named_and_only_with_force() {
-    let Command::Role(RoleCommand::Primary(primary)) =
-        parse("twinadm promote r --force --yes-lose=r")
-            .unwrap()
-            .command
+    let Command::Primary(primary) = parse("twinadm promote r --force --yes-lose=r")
+        .unwrap()
+        .command
     else {
         panic!()
     };
@@ -253,7 +246,7 @@ fn what_is_lost_by_force_is_named_and_only_with_force() {
 #[test]
 fn a_node_is_named_and_is_not_the_one_that_is_asked() {
     let cli = parse("twinadm node drain a --node b").unwrap();
-    let Command::Node(NodeCommand::Node(NodeSubcommand::Drain(drain))) = cli.command else {
+    let Command::Node(NodeSubcommand::Drain(drain)) = cli.command else {
         panic!()
     };
     assert_eq!(
@@ -356,7 +349,7 @@ fn every_command_of_the_pages_for_operators_is_one() {
 fn a_backup_is_repeated_with_all_its_options() {
     let line = "twinadm backup web --to /mnt/web --keep 3 --max-rate 1048576B/s --keep-weekly 4 --no-freeze";
     let parsed = CommandLine::parse_from(line.split(' '));
-    let Command::Backup(BackupCommand::Backup(backup)) = parsed.command else {
+    let Command::Backup(backup) = parsed.command else {
         panic!("{line}");
     };
     let arguments = backup.create.unwrap();

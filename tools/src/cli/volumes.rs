@@ -2,32 +2,8 @@
 
 use clap::{Args, Subcommand};
 
-use super::Volumes;
 use super::provision::{Pool, pool};
 use crate::cli::selector::{Selector, one_volume};
-
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum VolumeCommand {
-    /// Enlarge a volume while it is in use
-    ///
-    /// With --extend, this extends the logical volumes or files on both nodes, writes the new size into the
-    /// files, and tells the resource's guest; run it on a data node. Without, it only uses space that you have
-    /// added to both disks, and only for the volume that was added or enlarged last. The new part is zeroed on
-    /// both nodes, so nothing is resynced and no guest waits; then the new size takes effect. If anything fails,
-    /// the volume has either the old size or the new one, and you can run the command again.
-    Resize(Resize),
-    /// Add a volume to a resource while it is in use, or remove one
-    #[command(subcommand)]
-    Volume(VolumeSubcommand),
-    /// Make volumes block devices of this host, which must be their Primary: /dev/twinblk/RES/VOL
-    ///
-    /// Needs the kernel's NBD driver. Refused while a guest or another client can write to the volume; afterwards
-    /// these are refused. The device survives restarts of the daemon and follows `resize`. If the other node
-    /// takes over, all I/O on it fails: unmount it. Partitions are /dev/twinblk/RES/VOL-partN.
-    Map(Volumes),
-    /// Remove the block devices of volumes; refused while one is mounted or open
-    Unmap(Unmap),
-}
 
 /// `volume`.
 #[derive(Clone, Debug, Subcommand)]
