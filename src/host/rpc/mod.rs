@@ -20,6 +20,7 @@ pub struct Rpc<R> {
     call: Call,
     time: Duration,
     extract: fn(Reply) -> Option<R>,
+    decode: fn(&[u8]) -> Option<R>,
 }
 
 /// The reply to a command.
@@ -59,6 +60,7 @@ impl<R> Rpc<R> {
             time: timeouts::work_time(&command),
             call: Call::new(command, None),
             extract,
+            decode: |_| None,
         }
     }
 
@@ -86,6 +88,12 @@ impl<R> Rpc<R> {
         let mut call = self.call.clone();
         call.node = node.map(str::to_owned);
         call
+    }
+
+    /// Reads an answer that has more fields than a [`Reply`] can hold. Any other line is for [`Self::read`].
+    #[must_use]
+    pub fn decode(&self, line: &[u8]) -> Option<R> {
+        (self.decode)(line)
     }
 
     /// Reads the answer.

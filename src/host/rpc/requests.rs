@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use replicator::admin::{
-    ApplyReport, Command, CommandOutput, ConfigChange, ContentQuery, ContentReport, FileState,
-    GenerationStep, GuestCheckReport, GuestDescription, GuestStateReport, GuestStateStep,
-    HistoryReport, HostReport, KeptState, Measurement, MigrationSource, NetReport, NodeIntent,
-    NotifyDigest, OperationList, OperationRequest, PartReport, PathProbe, PowerReport,
+    ApplyReport, Command, CommandOutput, ConfigChange, ContentQuery, ContentReport, Event,
+    FileState, GenerationStep, GuestCheckReport, GuestDescription, GuestStateReport,
+    GuestStateStep, HistoryReport, HostReport, KeptState, Measurement, MigrationSource, NetReport,
+    NodeIntent, NotifyDigest, OperationList, OperationRequest, PartReport, PathProbe, PowerReport,
     PowerRequest, QuorumReport, ReadinessReport, ReadinessStep, ReplaceStep, ReplicaOrder, Reply,
-    Response, RoomReport, SnapshotReport, SnapshotStep, Status, TestDelivery, Verb, VersionInfo,
-    VolumeUse, VoteTimes, WhatIfReport, WhyReport,
+    Response, RoomReport, SnapshotReport, SnapshotStep, Status, StatusReport, TestDelivery, Verb,
+    VersionInfo, VolumeUse, VoteTimes, WhatIfReport, WhyReport,
 };
 use replicator::types::HostRequirement;
 
@@ -43,6 +43,9 @@ requests! {
 
     status(resource: Option<&str>) -> Status = Command::Verb(Verb::Status { resource: resource.map(Into::into) }),
         Reply::Response(Response::Status(status)) => *status;
+    events(resource: Option<&str>, now: bool) -> Event =
+        Command::Verb(Verb::Events2 { resource: resource.map(Into::into), now }),
+        Reply::Response(Response::Event(event)) => event;
     version() -> VersionInfo = Command::Verb(Verb::Version),
         Reply::Response(Response::Version(version)) => version;
     host() -> HostReport = Command::Verb(Verb::Host),
@@ -156,6 +159,14 @@ requests! {
 /// A verb that has no row of its own.
 pub fn verb(verb: Verb) -> Rpc<Done> {
     command(Command::Verb(verb))
+}
+
+/// Like [`status`], with the fields that the released [`Status`] lacks. Only [`Rpc::decode`] reads its answer.
+pub fn status_report(resource: Option<&str>) -> Rpc<StatusReport> {
+    Rpc {
+        decode: |line| serde_json::from_slice(line).ok(),
+        ..Rpc::new(status(resource).call.command, |_| None)
+    }
 }
 
 /// A step that changes the snapshots of a resource.

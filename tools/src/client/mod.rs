@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    Call, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, StatusReport, Verb,
+    Call, Command, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, StatusReport,
+    Verb,
 };
 
 pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
@@ -83,13 +84,14 @@ impl Conversation {
     /// # Errors
     /// The error that the daemon reports, or that it is gone, silent or not understood.
     pub fn next_answer(&mut self) -> Result<Response, ErrorReport> {
-        match self.next_line()? {
+        let line = self.next_line()?;
+        match self.parse(&line)? {
             Response::Error(report) => Err(report),
             response => Ok(response),
         }
     }
 
-    fn next_line<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, ErrorReport> {
+    fn next_line(&mut self) -> Result<Vec<u8>, ErrorReport> {
         let mut line = Vec::new();
         let limit = u64::try_from(RESPONSE_LEN_MAX).unwrap_or(u64::MAX);
         let read = (&mut self.reader).take(limit).read_until(b'\n', &mut line);
@@ -103,7 +105,11 @@ impl Conversation {
         if std::mem::replace(&mut self.has_answered, true) {
             liveness::heartbeat();
         }
-        serde_json::from_slice(&line).map_err(|error| self.nonsense(&error.to_string()))
+        Ok(line)
+    }
+
+    fn parse<T: serde::de::DeserializeOwned>(&self, line: &[u8]) -> Result<T, ErrorReport> {
+        serde_json::from_slice(line).map_err(|error| self.nonsense(&error.to_string()))
     }
 
     /// The final answer; `progress` is called with each message before it, but not with a repetition: the daemon sends
@@ -112,24 +118,32 @@ impl Conversation {
     /// # Errors
     /// See [`Self::next_answer`].
     pub fn finish(mut self, progress: impl FnMut(&str)) -> Result<Response, ErrorReport> {
-        match self.final_reply(progress)? {
+        match self.next_reply(progress, |_| None, Ok)? {
             Reply::Response(response) if response.is_final() => Ok(response),
             _ => Err(self.nonsense("it sent an event that was not requested")),
         }
     }
 
-    fn final_reply(&mut self, mut progress: impl FnMut(&str)) -> Result<Reply, RpcError> {
+    /// The next line that is no progress: what `decode` makes of its bytes, or else what `read` makes of its reply.
+    fn next_reply<R>(
+        &mut self,
+        mut progress: impl FnMut(&str),
+        decode: impl Fn(&[u8]) -> Option<R>,
+        read: impl FnOnce(Reply) -> Result<R, RpcError>,
+    ) -> Result<R, RpcError> {
+        let broken = |report| RpcError::Unknown(Silence::Broken, report);
         let mut last = None;
         loop {
-            let line = self
-                .next_line()
-                .map_err(|report| RpcError::Unknown(Silence::Broken, report));
-            match line? {
+            let line = self.next_line().map_err(broken)?;
+            if let Some(answer) = decode(&line) {
+                return Ok(answer);
+            }
+            match self.parse(&line).map_err(broken)? {
                 Reply::Response(Response::Progress { message })
                     if last.as_ref() == Some(&message) => {}
                 Reply::Response(Response::Progress { message }) => progress(last.insert(message)),
                 Reply::Response(Response::Error(report)) => return Err(report.into()),
-                reply => return Ok(reply),
+                reply => return read(reply),
             }
         }
     }
@@ -189,7 +203,10 @@ pub fn ask_within(
     patience: Duration,
     verb: Verb,
 ) -> Result<Response, ErrorReport> {
-    begin_question(context, patience, verb)?.finish(|message| context.tell(message))
+    let call = Call::new(Command::Verb(verb), context.node.as_deref());
+    let conversation = Conversation::open(&context.run_dir, patience, &call, None)?;
+    conversation.shorten_timeout(context)?;
+    conversation.finish(|message| context.tell(message))
 }
 
 /// Like [`ask`] for a status, which keeps the fields that [`Response::Status`] lacks.
@@ -203,36 +220,15 @@ pub(crate) fn ask_status_within(
     patience: Duration,
     verb: Verb,
 ) -> Result<StatusReport, ErrorReport> {
-    #[derive(serde::Deserialize)]
-    #[serde(tag = "reply", rename_all = "kebab-case")]
-    enum Line {
-        Status(Box<StatusReport>),
-        Error(ErrorReport),
-        Progress { message: String },
-    }
-    let mut conversation = begin_question(context, patience, verb)?;
-    loop {
-        match conversation.next_line()? {
-            Line::Status(report) => return Ok(*report),
-            Line::Error(report) => return Err(report),
-            Line::Progress { message } => context.tell(&message),
-        }
-    }
-}
-
-fn begin_question(
-    context: &Context,
-    patience: Duration,
-    verb: Verb,
-) -> Result<Conversation, ErrorReport> {
-    let request = Request {
-        node: context.node.clone(),
-        ..verb.into()
+    let resource = match &verb {
+        Verb::Status { resource } => resource.as_deref(),
+        _ => None,
     };
-    let conversation =
-        Conversation::begin(&context.run_dir, patience, &request, Some(Duration::ZERO))?;
-    conversation.shorten_timeout(context)?;
-    Ok(conversation)
+    Ok(query_within(
+        context,
+        patience,
+        twinblk_host::rpc::status_report(resource),
+    )?)
 }
 
 /// Sends any request, and returns its final answer. Each line of that may take `wait` and 5 s more.
@@ -242,7 +238,7 @@ fn begin_question(
 pub fn call(context: &Context, call: &Call, wait: Duration) -> Result<Reply, ErrorReport> {
     let mut conversation =
         Conversation::open(&context.run_dir, CONNECT_PATIENCE, call, Some(wait))?;
-    Ok(conversation.final_reply(|message| context.tell(message))?)
+    Ok(conversation.next_reply(|message| context.tell(message), |_| None, Ok)?)
 }
 
 /// Reads what the daemon sends to its worker.
@@ -287,24 +283,17 @@ fn is_timeout(error: &io::Error) -> bool {
 }
 
 fn unreachable_daemon(socket: &Path, error: &io::Error) -> ErrorReport {
-    let what = format!("no daemon answers on {}", socket.display());
-    match error.kind() {
+    let why = match error.kind() {
         io::ErrorKind::PermissionDenied => {
             let what = format!("you may not use {}", socket.display());
-            ErrorReport::new(ErrorId::Permission, what, "permission denied")
+            return ErrorReport::new(ErrorId::Permission, what, "permission denied")
                 .next("run it as the daemon's user, or as root")
-                .next("to let USER read the status: adduser USER twinblk")
+                .next("to let USER read the status: adduser USER twinblk");
         }
-        io::ErrorKind::NotFound => ErrorReport::new(
-            ErrorId::DaemonUnreachable,
-            what,
-            "the socket does not exist",
-        ),
-        io::ErrorKind::ConnectionRefused => ErrorReport::new(
-            ErrorId::DaemonUnreachable,
-            what,
-            "the daemon that created it is not running any more",
-        ),
-        _ => ErrorReport::new(ErrorId::DaemonUnreachable, what, error.to_string()),
-    }
+        io::ErrorKind::NotFound => "the socket does not exist",
+        io::ErrorKind::ConnectionRefused => "the daemon that created it is not running any more",
+        _ => &error.to_string(),
+    };
+    let what = format!("no daemon answers on {}", socket.display());
+    ErrorReport::new(ErrorId::DaemonUnreachable, what, why)
 }

@@ -11,7 +11,7 @@ use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::foreseen::refusal;
 use crate::client::unknown_resource::explained;
-use crate::client::{self, Pending, ask_status};
+use crate::client::{self, Pending};
 use crate::compat::NOT_CONFIGURED;
 use crate::context::{Context, Failure, Output};
 use crate::render::dry_run::plan;
@@ -252,21 +252,17 @@ pub(crate) fn status_report(
     context: &Context,
     resource: Option<&str>,
 ) -> Result<StatusReport, ErrorReport> {
-    let verb = Verb::Status {
-        resource: resource.map(str::to_owned),
+    let answer = client::query(context, rpc::status_report(resource));
+    let Some(name) = resource else {
+        return Ok(answer?);
     };
-    let mut answer = ask_status(context, verb).map_err(|report| match resource {
-        Some(name) => explained(context, name, report),
-        None => report,
-    })?;
+    let mut answer = answer.map_err(|error| explained(context, name, error.into()))?;
     let status = &mut answer.status;
-    if let Some(name) = resource {
-        status.resources.retain(|found| found.name == name);
-        if status.resources.is_empty() {
-            let what = format!("no resource is called {name}");
-            let report = ErrorReport::new(ErrorId::NoSuchResource, what, NOT_CONFIGURED);
-            return Err(explained(context, name, report));
-        }
+    status.resources.retain(|found| found.name == name);
+    if status.resources.is_empty() {
+        let what = format!("no resource is called {name}");
+        let report = ErrorReport::new(ErrorId::NoSuchResource, what, NOT_CONFIGURED);
+        return Err(explained(context, name, report));
     }
     Ok(answer)
 }

@@ -42,7 +42,14 @@ impl<R> Pending<R> {
 
     /// Waits for the reply, and passes each new line of progress on.
     pub(crate) fn finish(mut self, progress: impl FnMut(&str)) -> Result<R, RpcError> {
-        self.request.read(self.conversation.final_reply(progress)?)
+        self.next_reply(progress)
+    }
+
+    /// Like [`Self::finish`], for a request with many replies.
+    pub(crate) fn next_reply(&mut self, progress: impl FnMut(&str)) -> Result<R, RpcError> {
+        let decode = |line: &[u8]| self.request.decode(line);
+        let read = |reply| self.request.read(reply);
+        self.conversation.next_reply(progress, decode, read)
     }
 }
 
@@ -86,6 +93,7 @@ pub(crate) fn hold(
     request: Rpc<()>,
 ) -> Result<Conversation, ErrorReport> {
     let mut pending = begin(context, node, request)?;
-    pending.request.read(pending.conversation.next_line()?)?;
+    let line = pending.conversation.next_line()?;
+    pending.request.read(pending.conversation.parse(&line)?)?;
     Ok(pending.conversation)
 }

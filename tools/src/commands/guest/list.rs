@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Verb, WorkloadStatus, exit};
+use replicator::admin::{WorkloadStatus, exit};
 use serde::Serialize;
 use serde_json::json;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Inventory, Source};
 use twinblk_host::config::Config;
 use twinblk_host::libvirt::{Libvirt, Listed};
+use twinblk_host::rpc;
 
-use crate::client::{ask_status_within, local};
+use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
 use crate::operations::task::background;
 use crate::render::tasks::table;
@@ -59,7 +60,7 @@ pub(crate) fn list(context: &Context) -> Result<u8, Failure> {
         .collect();
     guests.sort_by(|a, b| a.domain.cmp(&b.domain));
     if guests.iter().any(may_be_elsewhere) {
-        let report = ask_status_within(context, Duration::ZERO, Verb::Status { resource: None });
+        let report = client::query_within(context, Duration::ZERO, rpc::status_report(None));
         let workloads = report.map_or_else(|_| Vec::new(), |report| report.workloads);
         for guest in guests.iter_mut().filter(|guest| may_be_elsewhere(guest)) {
             guest.elsewhere = elsewhere(guest, &node, &workloads);

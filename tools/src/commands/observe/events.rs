@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Request, Response, Verb, exit};
+use replicator::admin::exit;
+use twinblk_host::wait::FOREVER;
 
 use crate::cli;
 use crate::cli::selector::Selector;
+use crate::client;
 use crate::client::orders::selected;
-use crate::client::{self, CONNECT_PATIENCE, Conversation};
 use crate::context::{Context, Failure, Output};
 use crate::render::event::{EventForm, EventPrinter};
 use twinblk_host::rpc;
@@ -22,17 +23,11 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
         // For a part that does not exist, no event would ever come.
         selected(context, selector)?;
     }
-    let verb = Verb::Events2 {
-        resource: selector.and_then(|it| it.resource.clone()),
-        now: arguments.now,
-    };
-    let request = Request {
-        node: context.node.clone(),
-        ..verb.into()
-    };
+    let resource = selector.and_then(|selector| selector.resource.as_deref());
     // Changes may take any time, the present state may not.
     let wait = arguments.now.then_some(Duration::ZERO);
-    let mut conversation = Conversation::begin(&context.run_dir, CONNECT_PATIENCE, &request, wait)?;
+    let request = rpc::events(resource, arguments.now).with_time(wait.or(Some(FOREVER)));
+    let mut events = client::begin(context, context.node.as_deref(), request)?;
     let mut printer = EventPrinter::new(EventForm {
         timestamps: arguments.timestamps,
         statistics: arguments.statistics,
@@ -40,9 +35,7 @@ pub(crate) fn events2(context: &Context, arguments: &cli::Events2) -> Result<u8,
     });
     let mut is_node_asked = false;
     loop {
-        let Response::Event(event) = conversation.next_answer()? else {
-            return Err(conversation.nonsense("an event was expected").into());
-        };
+        let event = events.next_reply(|_| {})?;
         if selector.is_some_and(|it| !it.takes(&event)) {
             continue;
         }

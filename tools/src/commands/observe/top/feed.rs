@@ -3,11 +3,11 @@
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, HistoryReport, Status, Verb};
+use replicator::admin::{ErrorReport, HistoryReport, Status};
 use replicator::types::Role;
 
 use super::Happened;
-use crate::client::{self, ask_status_within};
+use crate::client;
 use crate::context::Context;
 use crate::context::clock::now;
 use twinblk_host::rpc;
@@ -67,8 +67,8 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
 type Looked = (Box<Status>, Option<Box<Status>>);
 
 fn look(context: &Context) -> Result<Looked, ErrorReport> {
-    let everything = Verb::Status { resource: None };
-    let status = Box::new(ask_status_within(context, Duration::ZERO, everything)?.for_display());
+    let report = client::query_within(context, Duration::ZERO, rpc::status_report(None))?;
+    let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.
     let peers = status.resources.iter().flat_map(|it| &it.peers);
     let mut peers = peers.filter(|peer| peer.role == Role::Primary);
