@@ -240,9 +240,11 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::WhatIf(cli::WhatIf::Kill(args)) => explain::what_if(context, args),
         Command::Drill(cli::Drill::Isolate(args)) => drill::isolate(context, args),
         Command::History(args) => explain::history(context, args),
-        Command::Role(args) => status::word(context, args, words::role),
+        Command::Role(args) => queries::put_states(context, args, words::role).map(|_| exit::OK),
         Command::Cstate(args) => queries::cstate(context, args),
-        Command::Dstate(args) => status::word(context, args, words::dstate),
+        Command::Dstate(args) => {
+            queries::put_states(context, args, words::dstate).map(|_| exit::OK)
+        }
         Command::WaitConnect(args) => wait::wait(context, args, Goal::Connected),
         Command::WaitSync(args) => wait::wait(context, args, Goal::InSync),
         Command::Events2(args) => events::events2(context, args),

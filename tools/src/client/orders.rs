@@ -186,14 +186,8 @@ fn end(
     let Done { changed, message } = begun
         .and_then(|pending| Ok(pending.finish(|message| context.tell(&with_name(name, message)))?))
         .map_err(|report| explained(context, name, report))?;
-    match context.output {
-        Output::Plain => context.tell(&with_name(name, &message)),
-        Output::Json => {
-            let done = json!({ "resource": name, "changed": changed, "message": message });
-            context.put_json(&done, true)?;
-        }
-    }
-    Ok(exit::OK)
+    let record = json!({ "resource": name, "changed": changed, "message": message });
+    context.tell_as(&record, &with_name(name, &message))
 }
 
 /// Puts the name of the resource before a message that does not contain it, since there may be messages about

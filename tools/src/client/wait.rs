@@ -1,14 +1,13 @@
 //! `wait-connect` and `wait-sync`: wait until a state is reached.
 
-use std::io::IsTerminal;
-
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ConnectionState, DiskState};
 use twinblk_host::wait::{FOREVER, Wait};
 
 use crate::cli;
 use crate::client::orders::selected;
-use crate::context::{Context, Failure, Output};
+use crate::context::progress::ProgressLine;
+use crate::context::{Context, Failure};
 use replicator::admin::text::resource_line;
 use replicator::admin::text::resync_line;
 
@@ -40,28 +39,28 @@ pub(crate) fn wait(
             status.resources.retain(|resource| resource.up);
         }
         if let Some(down) = status.resources.iter().find(|resource| !resource.up) {
-            progress.end();
             return Err(not_up(down).into());
         }
         let Some(resource) = status.resources.iter().find(|it| !is_reached(it, goal)) else {
-            progress.end();
             return Ok(exit::OK);
         };
         if wait.pause().is_err() {
-            progress.end();
             return Err(timed_out(resource, goal).into());
         }
         // Not an error: that command may be running.
         if let Some(command) = missing_addition(resource, goal)
             && told.as_ref() != Some(&command)
         {
-            progress.end();
+            // Ends the line that was drawn so far.
+            progress = ProgressLine::new(context);
             context.tell(&format!(
                 "waiting for a volume that is not added yet: {command}"
             ));
             told = Some(command);
         }
-        progress.show(resource);
+        let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
+        let resync = volumes.find_map(|volume| volume.resync.as_ref());
+        progress.draw(&resync.map_or_else(|| resource_line(resource), resync_line));
     }
 }
 
@@ -110,40 +109,6 @@ fn timed_out(resource: &ResourceStatus, goal: Goal) -> ErrorReport {
 fn missing_addition(resource: &ResourceStatus, goal: Goal) -> Option<String> {
     let volume = resource.waiting_volume().filter(|_| goal == Goal::InSync)?;
     Some(format!("twinadm volume add {}/{volume}", resource.name))
-}
-
-/// The progress of a resync, redrawn in place. Only shown on a terminal.
-struct ProgressLine {
-    active: bool,
-    drawn: bool,
-}
-
-impl ProgressLine {
-    fn new(context: &Context) -> Self {
-        let wanted = !context.quiet && context.output == Output::Plain;
-        Self {
-            active: wanted && std::io::stderr().is_terminal(),
-            drawn: false,
-        }
-    }
-
-    fn show(&mut self, resource: &ResourceStatus) {
-        let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-        let line = match volumes.find_map(|volume| volume.resync.as_ref()) {
-            Some(resync) => resync_line(resync),
-            None => resource_line(resource),
-        };
-        if self.active {
-            eprint!("\r\x1b[K{line}");
-            self.drawn = true;
-        }
-    }
-
-    fn end(&self) {
-        if self.drawn {
-            eprintln!();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::cli::{ClusterSubcommand, PowerCommand};
 use crate::client;
 use crate::client::orders::{after, put_plan, snapshot, status_report};
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use twinblk_host::rpc::{self, Done};
 
 pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failure> {
@@ -24,16 +24,12 @@ pub(crate) fn power(context: &Context, verb: &PowerCommand) -> Result<u8, Failur
             within,
             resume_after,
         }) => {
-            let (within_ms, resume_after_ms) = (millis(*within), millis(*resume_after));
-            return send(
-                context,
-                None,
-                PowerRequest::ClusterStop {
-                    within_ms,
-                    resume_after_ms,
-                    dry_run,
-                },
-            );
+            let request = PowerRequest::ClusterStop {
+                within_ms: millis(*within),
+                resume_after_ms: millis(*resume_after),
+                dry_run,
+            };
+            return send(context, None, request);
         }
     };
     let mut code = exit::OK;
@@ -92,17 +88,11 @@ fn send(context: &Context, resource: Option<&str>, request: PowerRequest) -> Res
     if context.dry_run {
         return put_plan(context, changed.then_some(message).as_slice());
     }
-    match context.output {
-        Output::Plain => message.lines().for_each(|line| context.tell(line)),
-        Output::Json => {
-            let mut done = json!({ "changed": changed, "message": message });
-            if let Some(resource) = resource {
-                done["resource"] = resource.into();
-            }
-            context.put_json(&done, true)?;
-        }
+    let mut record = json!({ "changed": changed, "message": message });
+    if let Some(resource) = resource {
+        record["resource"] = resource.into();
     }
-    Ok(exit::OK)
+    context.tell_as(&record, message.trim_end())
 }
 
 fn too_old() -> ErrorReport {

@@ -10,9 +10,11 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport};
+use replicator::admin::{ErrorId, ErrorReport, exit};
 use serde::Serialize;
+use serde_json::json;
 use twinblk_host::config::{Checked, Diagnostic, Earlier, Usable, load_usable};
+use twinblk_host::rpc::Done;
 use twinblk_host::wait::SCALE_KEY;
 
 use crate::cli::selector::Selector;
@@ -20,7 +22,7 @@ use crate::cli::{self, ColorChoice, Globals, OutputForm};
 use crate::render::message;
 
 /// Longest answer to a question that is read, in bytes.
-const ANSWER_LEN_MAX: u64 = 16;
+const ANSWER_LEN_MAX: u64 = 256;
 
 /// The first error that this process has printed.
 pub(crate) static FIRST_ERROR: OnceLock<ErrorReport> = OnceLock::new();
@@ -135,18 +137,22 @@ impl Context {
     /// Whether `step` may be done: with `--yes`, or if a person at the terminal answers yes.
     #[must_use]
     pub fn agrees(&self, step: &str) -> bool {
-        let person = io::stdin().is_terminal() && io::stderr().is_terminal();
-        if self.yes || !person || self.output == Output::Json {
-            return self.yes;
+        let is_yes = |answer: String| ["y", "yes"].contains(&answer.to_lowercase().as_str());
+        self.yes || self.prompt(&format!("{step}? [y/N] ")).is_some_and(is_yes)
+    }
+
+    /// Asks at the terminal, and returns the trimmed answer; `None` if nobody can be asked.
+    pub(crate) fn prompt(&self, question: &str) -> Option<String> {
+        let is_person = io::stdin().is_terminal() && io::stderr().is_terminal();
+        if !is_person || self.output == Output::Json {
+            return None;
         }
         let _waiting = liveness::Waiting::for_answer();
-        let mut stderr = io::stderr().lock();
-        let asked = write!(stderr, "{step}? [y/N] ").and_then(|()| stderr.flush());
+        io::stderr().write_all(question.as_bytes()).ok()?;
         let mut answer = String::new();
         let mut limited = io::Read::take(io::stdin().lock(), ANSWER_LEN_MAX);
-        asked.is_ok()
-            && limited.read_line(&mut answer).is_ok()
-            && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+        limited.read_line(&mut answer).ok()?;
+        Some(answer.trim().to_owned())
     }
 
     /// Loads the configuration. A file of `resources.d` that is wrong is left out, with a warning.
@@ -269,6 +275,30 @@ impl Context {
         self.put(&format!("{text}\n"))
     }
 
+    /// Prints the answer to a query: `text`, or `document` for `-o json`.
+    pub(crate) fn put_as(&self, document: &impl Serialize, text: &str) -> Result<u8, Failure> {
+        match self.output {
+            Output::Plain => self.put(text)?,
+            Output::Json => self.put_json(document, false)?,
+        }
+        Ok(exit::OK)
+    }
+
+    /// Reports a change: `text` on stderr, or `record` as one line on stdout for `-o json`.
+    pub(crate) fn tell_as(&self, record: &impl Serialize, text: &str) -> Result<u8, Failure> {
+        match self.output {
+            Output::Plain => self.tell(text),
+            Output::Json => self.put_json(record, true)?,
+        }
+        Ok(exit::OK)
+    }
+
+    /// Reports the daemon's answer to a command for `name`. `kind` is `"resource"` or `"node"`.
+    pub(crate) fn tell_done(&self, kind: &str, name: &str, done: &Done) -> Result<u8, Failure> {
+        let record = json!({ kind: name, "changed": done.changed, "message": done.message });
+        self.tell_as(&record, &done.message)
+    }
+
     /// Replaces the report of a missing daemon by how to begin, if nothing is set up on this host yet. JSON output
     /// keeps the original, and so does a run directory that is not the default.
     #[must_use]
@@ -307,9 +337,7 @@ impl Context {
 /// Exit code for a refused configuration: that of its first error.
 pub(crate) fn exit_of(found: &[Diagnostic]) -> u8 {
     let first = found.iter().find(|diagnostic| !diagnostic.id.is_warning());
-    first.map_or(replicator::admin::exit::OK, |diagnostic| {
-        diagnostic.id.exit()
-    })
+    first.map_or(exit::OK, |diagnostic| diagnostic.id.exit())
 }
 
 /// Writes to stderr, and ignores errors: a closed stderr must not stop the verb.

@@ -1,6 +1,6 @@
 //! Percent, rate and ETA of a copy: redrawn in place on a terminal, and now and then as a line for a log.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ pub(crate) static OBSERVER: OnceLock<fn(OperationProgress)> = OnceLock::new();
 
 pub(crate) struct CopyProgress<'a> {
     context: &'a Context,
-    redraws: bool,
+    line: ProgressLine,
     /// When the copy was first seen, and how many bytes were done then.
     first: Option<(Instant, u64)>,
     logged_at: Option<Instant>,
@@ -25,10 +25,9 @@ pub(crate) struct CopyProgress<'a> {
 
 impl<'a> CopyProgress<'a> {
     pub(crate) fn new(context: &'a Context) -> Self {
-        let is_wanted = !context.quiet && context.output == Output::Plain;
         Self {
             context,
-            redraws: is_wanted && std::io::stderr().is_terminal(),
+            line: ProgressLine::new(context),
             first: None,
             logged_at: None,
         }
@@ -47,9 +46,8 @@ impl<'a> CopyProgress<'a> {
             observe(progress);
         }
         let line = resync_line(&ResyncStatus::new(done, total, rate, None));
-        if self.redraws {
-            // The terminal may be gone.
-            write!(std::io::stderr(), "\r\x1b[K{line}").ok();
+        if self.line.is_shown {
+            self.line.draw(&line);
         } else if done >= total || self.logged_at.is_none_or(|at| now - at >= LOG_INTERVAL) {
             self.context.tell(&line);
             self.logged_at = Some(now);
@@ -57,10 +55,33 @@ impl<'a> CopyProgress<'a> {
     }
 }
 
-impl Drop for CopyProgress<'_> {
+/// A line that is redrawn in place, if stderr is a terminal. Dropping it ends the line.
+pub(crate) struct ProgressLine {
+    is_shown: bool,
+    is_drawn: bool,
+}
+
+impl ProgressLine {
+    pub(crate) fn new(context: &Context) -> Self {
+        let is_wanted = !context.quiet && context.output == Output::Plain;
+        Self {
+            is_shown: is_wanted && std::io::stderr().is_terminal(),
+            is_drawn: false,
+        }
+    }
+
+    pub(crate) fn draw(&mut self, text: &str) {
+        if self.is_shown {
+            super::tell(&format!("\r\x1b[K{text}"));
+            self.is_drawn = true;
+        }
+    }
+}
+
+impl Drop for ProgressLine {
     fn drop(&mut self) {
-        if self.redraws && self.first.is_some() {
-            writeln!(std::io::stderr()).ok();
+        if self.is_drawn {
+            super::tell("\n");
         }
     }
 }

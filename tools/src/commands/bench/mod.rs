@@ -21,7 +21,7 @@ use replicator::admin::{ErrorId, ErrorReport, exit};
 
 use crate::client::bench::is_compression_on;
 use crate::client::bench::load::{Job, Kind, Target};
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::{cli, client};
 use report::{Case, Machine, Report};
 use twinblk_host::rpc;
@@ -88,10 +88,7 @@ fn put(
     text: &str,
     files: &cli::BenchExport,
 ) -> Result<(), Failure> {
-    match context.output {
-        Output::Plain => context.put(text)?,
-        Output::Json => context.put(&report.to_json())?,
-    }
+    context.put_as(report, text)?;
     export(files.json.as_deref(), &report.to_json())?;
     export(files.markdown.as_deref(), &report.to_markdown())
 }
@@ -113,11 +110,7 @@ pub(crate) fn compare(context: &Context, arguments: &cli::BenchCompare) -> Resul
             .next("compare two results of the same verb")
             .into());
     }
-    match context.output {
-        Output::Plain => context.put(&report::comparison_text(&a, &b, &rows))?,
-        Output::Json => context.put_json(&rows, false)?,
-    }
-    Ok(exit::OK)
+    context.put_as(&rows, &report::comparison_text(&a, &b, &rows))
 }
 
 fn read(path: &Path) -> Result<Report, Failure> {

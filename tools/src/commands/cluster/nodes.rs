@@ -4,13 +4,12 @@ use replicator::admin::{
     Code, Command, ErrorId, ErrorReport, Problem, Status, Verb, VoterReport, exit,
 };
 use replicator::types::Role;
-use serde_json::json;
 
 use crate::cli::{self, Switch};
 use crate::client;
-use crate::client::orders::{put_plan, snapshot, with_user_timeout};
-use crate::context::{Context, Failure, Output};
-use twinblk_host::rpc::{self, Done};
+use crate::client::orders::{after, put_plan, snapshot, with_user_timeout};
+use crate::context::{Context, Failure};
+use twinblk_host::rpc;
 
 /// `node drain`.
 ///
@@ -33,11 +32,8 @@ pub(crate) fn drain(context: &Context, arguments: &cli::NodeDrain) -> Result<u8,
             .next(format!("twinadm node drain {node}"))
             .next("for each guest that stays: twinadm move RES NODE --restart")
     };
-    show_done(
-        context,
-        &arguments.which,
-        done.map_err(|error| error.explain_older(explain))?,
-    )
+    let done = done.map_err(|error| error.explain_older(explain))?;
+    context.tell_done("node", &arguments.which, &done)
 }
 
 /// `node evacuate`.
@@ -146,16 +142,7 @@ pub(crate) fn switch(
         } else {
             order(&there, &node, (what.order)(on))
         };
-        match told {
-            Ok(_) => {}
-            Err(Failure::Report(report)) => {
-                context.tell_error(&report);
-                if code == exit::OK {
-                    code = report.exit;
-                }
-            }
-            Err(failure) => return Err(failure),
-        }
+        code = after(context, code, told)?;
     }
     if context.dry_run && code == exit::OK {
         return put_plan(context, &steps);
@@ -217,19 +204,7 @@ pub(crate) fn at(context: &Context, node: &str) -> Result<Context, Failure> {
 
 pub(crate) fn order(context: &Context, node: &str, verb: Verb) -> Result<u8, Failure> {
     let request = with_user_timeout(context, Command::Verb(verb));
-    show_done(context, node, client::query(context, request)?)
-}
-
-fn show_done(context: &Context, node: &str, done: Done) -> Result<u8, Failure> {
-    let Done { changed, message } = done;
-    match context.output {
-        Output::Plain => context.tell(&message),
-        Output::Json => {
-            let done = json!({ "node": node, "changed": changed, "message": message });
-            context.put_json(&done, true)?;
-        }
-    }
-    Ok(exit::OK)
+    context.tell_done("node", node, &client::query(context, request)?)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use replicator::admin::{Verb, exit};
 
 use crate::cli::VoterVerb;
-use crate::client::orders::put_plan;
+use crate::client::orders::{first_failure, put_plan};
 use crate::commands::cluster::nodes::{check_name, data_nodes, order};
 use crate::context::{Context, Failure};
 
@@ -14,16 +14,13 @@ use crate::context::{Context, Failure};
 /// # Errors
 /// If no daemon can be reached.
 pub(crate) fn order_voter(context: &Context, arguments: &VoterVerb) -> Result<u8, Failure> {
-    let (voter, verb) = match arguments {
-        VoterVerb::Readmit(which) => {
-            let voter = which.voter.clone();
-            (&which.voter, Verb::VoterReadmit { voter })
-        }
-        VoterVerb::Replace(which) => {
-            let voter = which.voter.clone();
-            (&which.voter, Verb::VoterReplace { voter })
-        }
+    let (VoterVerb::Readmit(which) | VoterVerb::Replace(which)) = arguments;
+    let voter = which.voter.clone();
+    let verb = match arguments {
+        VoterVerb::Readmit(_) => Verb::VoterReadmit { voter },
+        VoterVerb::Replace(_) => Verb::VoterReplace { voter },
     };
+    let voter = &which.voter;
     let gone = matches!(arguments, VoterVerb::Replace(_));
     let nodes = data_nodes(context)?
         .into_iter()
@@ -49,9 +46,7 @@ pub(crate) fn order_voter(context: &Context, arguments: &VoterVerb) -> Result<u8
             // All nodes report the same about an unknown name, which is printed once.
             Err(Failure::Report(report)) if told.as_ref() != Some(&report) => {
                 context.tell_error(&report);
-                if code == exit::OK {
-                    code = report.exit;
-                }
+                code = first_failure(code, report.exit);
                 told = Some(report);
             }
             Err(Failure::Report(_)) => {}

@@ -1,6 +1,6 @@
-//! The verbs that scripts written for `drbdadm` call: `sh-*`, `dump RES`, `cstate` and `status --statistics`.
+//! The verbs that scripts written for `drbdadm` call: `sh-*`, `dump RES`, the states, and `status --statistics`.
 
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Status, exit};
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
@@ -143,11 +143,7 @@ pub(crate) fn dump(context: &Context, arguments: &cli::Dump) -> Result<u8, Failu
 /// # Errors
 /// If the daemon cannot be reached, or the resource that is named does not exist or is down.
 pub(crate) fn cstate(context: &Context, arguments: &cli::Selected) -> Result<u8, Failure> {
-    let status = selected(context, Some(&arguments.selector))?;
-    for resource in &status.resources {
-        let lines: Vec<_> = words::cstate(resource).lines().map(str::to_owned).collect();
-        put_words(context, &lines, "\n")?;
-    }
+    let status = put_states(context, arguments, words::cstate)?;
     match &arguments.selector.resource {
         Some(name) if status.resources.iter().any(|it| !it.up) => {
             let what = format!("{name} is not up on {}", status.node);
@@ -156,6 +152,20 @@ pub(crate) fn cstate(context: &Context, arguments: &cli::Selected) -> Result<u8,
         }
         _ => Ok(exit::OK),
     }
+}
+
+/// Prints the lines of `state` for each selected resource, and returns the status that they come from.
+pub(crate) fn put_states(
+    context: &Context,
+    arguments: &cli::Selected,
+    state: fn(&ResourceStatus) -> String,
+) -> Result<Status, Failure> {
+    let status = selected(context, Some(&arguments.selector))?;
+    for resource in &status.resources {
+        let lines: Vec<_> = state(resource).lines().map(str::to_owned).collect();
+        put_words(context, &lines, "\n")?;
+    }
+    Ok(status)
 }
 
 /// `status --statistics`: the status, then the counters. JSON has them anyway.

@@ -10,7 +10,7 @@ use crate::cli::GuestState;
 use crate::client;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, Output};
-use twinblk_host::rpc::{self, Done, RpcError};
+use twinblk_host::rpc::{self, RpcError};
 
 pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Failure> {
     let (config, domain) = (context.load_config()?.config, &arguments.domain);
@@ -41,15 +41,8 @@ pub(super) fn state(context: &Context, arguments: &GuestState) -> Result<u8, Fai
         resource: resource.name.clone(),
         step,
     });
-    let Done { changed, message } = client::query(context, request.with_time(context.timeout))?;
-    match context.output {
-        Output::Plain => context.tell(&message),
-        Output::Json => context.put_json(
-            &json!({ "resource": resource.name, "changed": changed, "message": message }),
-            true,
-        )?,
-    }
-    Ok(exit::OK)
+    let done = client::query(context, request.with_time(context.timeout))?;
+    context.tell_done("resource", &resource.name, &done)
 }
 
 /// The request for a change, and its description.

@@ -17,7 +17,7 @@ use self::generations::{Generations, Surroundings};
 use crate::cli;
 use crate::cli::selector::Selector;
 use crate::client::local;
-use crate::client::orders::{first_failure, put_plan};
+use crate::client::orders::{after, put_plan};
 use crate::client::standing::{Standing, Verdict, status_of};
 use crate::context::{Context, Failure, Output};
 use crate::operations::replica::create_md::{failed, is_device, lock_area};
@@ -266,17 +266,7 @@ fn for_each(
     let mut code = exit::OK;
     for replica in local::replicas(&config, volumes)? {
         let wanted = wanted(&config, &replica, node);
-        let this = match each(&config, &wanted) {
-            Ok(code) => code,
-            Err(Failure::Report(report)) => tell(context, &report),
-            Err(failure) => return Err(failure),
-        };
-        code = first_failure(code, this);
+        code = after(context, code, each(&config, &wanted))?;
     }
     Ok(code)
-}
-
-fn tell(context: &Context, report: &ErrorReport) -> u8 {
-    context.tell_error(report);
-    report.exit
 }

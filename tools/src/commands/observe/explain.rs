@@ -1,8 +1,6 @@
 //! Verbs that explain: `why`, `quorum show`, `what-if`, `history`.
 
-use replicator::admin::exit;
-
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::render::history::history_text;
 use crate::render::quorum::quorum_text;
 use crate::render::what_if::what_if_text;
@@ -17,11 +15,7 @@ use twinblk_host::rpc;
 pub(crate) fn why(context: &Context, arguments: &cli::Why) -> Result<u8, Failure> {
     let node = arguments.about.clone().or_else(|| context.node.clone());
     let report = client::send(context, node.as_deref(), rpc::why(&arguments.resource))?;
-    match context.output {
-        Output::Plain => context.put(&why_text(&report, context.verbose > 0))?,
-        Output::Json => context.put_json(&report, false)?,
-    }
-    Ok(exit::OK)
+    context.put_as(&report, &why_text(&report, context.verbose > 0))
 }
 
 /// `quorum show`.
@@ -30,11 +24,7 @@ pub(crate) fn why(context: &Context, arguments: &cli::Why) -> Result<u8, Failure
 /// If the daemon cannot be reached.
 pub(crate) fn quorum(context: &Context) -> Result<u8, Failure> {
     let report = client::query(context, rpc::quorum())?;
-    match context.output {
-        Output::Plain => context.put(&quorum_text(&report))?,
-        Output::Json => context.put_json(&report, false)?,
-    }
-    Ok(exit::OK)
+    context.put_as(&report, &quorum_text(&report))
 }
 
 /// `what-if kill`.
@@ -43,11 +33,7 @@ pub(crate) fn quorum(context: &Context) -> Result<u8, Failure> {
 /// If no node that would be left can be reached.
 pub(crate) fn what_if(context: &Context, arguments: &cli::WhatIfKill) -> Result<u8, Failure> {
     let report = client::query(context, rpc::what_if(&arguments.dead))?;
-    match context.output {
-        Output::Plain => context.put(&what_if_text(&report))?,
-        Output::Json => context.put_json(&report, false)?,
-    }
-    Ok(exit::OK)
+    context.put_as(&report, &what_if_text(&report))
 }
 
 /// `history`.
@@ -56,9 +42,5 @@ pub(crate) fn what_if(context: &Context, arguments: &cli::WhatIfKill) -> Result<
 /// If the daemon cannot be reached or there is no such resource.
 pub(crate) fn history(context: &Context, arguments: &cli::History) -> Result<u8, Failure> {
     let report = client::query(context, rpc::history(&arguments.resource, arguments.last))?;
-    match context.output {
-        Output::Plain => context.put(&history_text(&report))?,
-        Output::Json => context.put_json(&report, false)?,
-    }
-    Ok(exit::OK)
+    context.put_as(&report, &history_text(&report))
 }

@@ -1,11 +1,11 @@
-//! `status`, once or repeatedly, and the verbs that print a single word.
+//! `status`, once or repeatedly.
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use replicator::admin::{
-    CompressionStatus, DurabilityStatus, ErrorReport, Operation, ResourceStatus, StatusReport,
-    exit, rfc3339_seconds,
+    CompressionStatus, DurabilityStatus, ErrorReport, Operation, StatusReport, exit,
+    rfc3339_seconds,
 };
 use twinblk_host::wait::sleep;
 
@@ -48,26 +48,6 @@ pub(crate) fn status(context: &Context, arguments: &cli::Status) -> Result<u8, F
     } else {
         exit::OK
     })
-}
-
-/// Prints a word for each selected resource.
-///
-/// # Errors
-/// If the daemon cannot be reached or there is no such resource.
-pub(crate) fn word(
-    context: &Context,
-    arguments: &cli::Selected,
-    word: fn(&ResourceStatus) -> String,
-) -> Result<u8, Failure> {
-    let status = selected(context, Some(&arguments.selector))?;
-    for resource in &status.resources {
-        let lines = word(resource);
-        match context.output {
-            Output::Plain => context.put(&format!("{lines}\n"))?,
-            Output::Json => context.put_json(&lines.lines().collect::<Vec<_>>(), true)?,
-        }
-    }
-    Ok(exit::OK)
 }
 
 fn schema(context: &Context, arguments: &cli::Status) -> Option<StatusSchema> {

@@ -1,12 +1,11 @@
 //! `primary --accept-loss`: ends the mark `lossy`.
 
 use replicator::admin::{Command, exit};
-use serde_json::json;
 
-use crate::client::orders::{first_failure, put_plan, selected};
-use crate::context::{Context, Failure, Output};
+use crate::client::orders::{after, put_plan, selected};
+use crate::context::{Context, Failure};
 use crate::{cli, client};
-use twinblk_host::rpc::{self, Done};
+use twinblk_host::rpc;
 
 pub(crate) fn accept_loss(context: &Context, arguments: &cli::PrimaryArgs) -> Result<u8, Failure> {
     let mut resources = Vec::new();
@@ -21,19 +20,10 @@ pub(crate) fn accept_loss(context: &Context, arguments: &cli::PrimaryArgs) -> Re
     let mut code = exit::OK;
     for shown in resources {
         let resource = shown.name.clone();
-        match client::query(context, rpc::command(Command::AcceptLoss { resource })) {
-            Ok(Done { changed, message }) => match context.output {
-                Output::Plain => context.tell(&message),
-                Output::Json => context.put_json(
-                    &json!({ "resource": shown.name, "changed": changed, "message": message }),
-                    true,
-                )?,
-            },
-            Err(error) => {
-                context.tell_error(error.report());
-                code = first_failure(code, error.report().exit);
-            }
-        }
+        let told = client::query(context, rpc::command(Command::AcceptLoss { resource }))
+            .map_err(Failure::from)
+            .and_then(|done| context.tell_done("resource", &shown.name, &done));
+        code = after(context, code, told)?;
     }
     Ok(code)
 }

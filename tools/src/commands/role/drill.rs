@@ -17,7 +17,7 @@ use crate::client::drill::shortest_drill;
 use crate::client::orders::put_plan;
 use crate::compat;
 use crate::context::clock::now;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::render::what_if::what_if_text;
 use crate::{cli, client};
 use twinblk_host::rpc;
@@ -91,14 +91,8 @@ pub(crate) fn isolate(context: &Context, arguments: &cli::DrillIsolate) -> Resul
             guest_is_down: was.is_some_and(guests::runs) && !is.is_some_and(guests::runs),
         });
     }
-    match context.output {
-        Output::Json => context.put_json(&told, false)?,
-        Output::Plain => {
-            for one in &told {
-                context.put(&line(one, &outlook.node))?;
-            }
-        }
-    }
+    let lines = told.iter().map(|one| line(one, &outlook.node));
+    context.put_as(&told, &String::from_iter(lines))?;
     if let Some(report) = told.iter().find_map(|it| failure(it, &outlook.node)) {
         return Err(report.into());
     }

@@ -1,16 +1,11 @@
 //! `primary --force`: prints what would be given up, and on a terminal asks for the resource's name and the
 //! number of the view that is given up.
 
-use std::io::{self, BufRead, IsTerminal, Write};
-
 use replicator::admin::{ErrorId, Verb, exit};
 
 use crate::cli;
-use crate::client::orders::{self, first_failure, give_one};
-use crate::context::{Context, Failure, Output};
-
-/// Longest answer that is read, in bytes.
-const ANSWER_LEN_MAX: u64 = 256;
+use crate::client::orders::{self, give_one};
+use crate::context::{Context, Failure};
 
 /// Forces one resource after the other; the first failure decides the exit code. `--yes` does not answer this
 /// question.
@@ -25,13 +20,13 @@ pub(crate) fn primary(context: &Context, arguments: &cli::PrimaryArgs) -> Result
                 context.tell_error(&report);
                 let would_lose = report.id == ErrorId::WouldLose.code();
                 match would_lose.then(|| ask(context, &name)).flatten() {
-                    Some(typed) => confirmed(context, &name, typed)?,
-                    None => report.exit,
+                    Some(typed) => give_one(context, &name, force(&name, Some(typed))),
+                    None => Ok(report.exit),
                 }
             }
-            done => done?,
+            done => done,
         };
-        code = first_failure(code, this);
+        code = orders::after(context, code, this)?;
     }
     Ok(code)
 }
@@ -45,36 +40,14 @@ fn force(name: &str, yes_lose: Option<String>) -> Verb {
     }
 }
 
-fn confirmed(context: &Context, name: &str, typed: String) -> Result<u8, Failure> {
-    match give_one(context, name, force(name, Some(typed))) {
-        Err(Failure::Report(report)) => {
-            context.tell_error(&report);
-            Ok(report.exit)
-        }
-        done => done,
-    }
-}
-
 /// The resource's name and a view, if a person typed exactly that; `None` if nobody can be asked.
 fn ask(context: &Context, name: &str) -> Option<String> {
-    let person = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if !person || context.output == Output::Json {
-        return None;
-    }
-    let mut stderr = io::stderr().lock();
-    write!(
-        stderr,
+    let answer = context.prompt(&format!(
         "to accept this loss, type {name}@VIEW, with the view's number as printed above; anything else changes \
          nothing: "
-    )
-    .ok()?;
-    stderr.flush().ok()?;
-    let mut answer = String::new();
-    let mut limited = io::Read::take(io::stdin().lock(), ANSWER_LEN_MAX);
-    limited.read_line(&mut answer).ok()?;
-    let answer = answer.trim();
+    ))?;
     // The daemon compares the number with that of the current view.
     let view = answer.strip_prefix(name)?.strip_prefix('@')?;
     let digits = !view.is_empty() && view.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| answer.to_owned())
+    digits.then_some(answer)
 }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::cli;
 use crate::client::orders::{give_one, snapshot};
 use crate::compat;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use replicator::admin::text::size;
 
 /// What a node reports about the resource, or why it does not.
@@ -88,11 +88,7 @@ fn sides(context: &Context, name: &str) -> Result<Vec<Side>, Failure> {
 pub(crate) fn show(context: &Context, arguments: &cli::OneResource) -> Result<u8, Failure> {
     let name = &arguments.resource;
     let sides = sides(context, name)?;
-    match context.output {
-        Output::Plain => context.put(&text(name, &sides))?,
-        Output::Json => context.put_json(&document(name, &sides), false)?,
-    }
-    Ok(exit::OK)
+    context.put_as(&document(name, &sides), &text(name, &sides))
 }
 
 fn diverged(sides: &[Side]) -> bool {

@@ -13,8 +13,9 @@ use super::{
 };
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::operations::task::{self, Executed, Intent, Step, Task};
+use crate::render::tasks::table;
 
 /// Carries out a verb of `snapshot`.
 ///
@@ -96,20 +97,15 @@ fn take(context: &Context, arguments: &cli::SnapshotCreate) -> Result<u8, Failur
 }
 
 fn put_listing(context: &Context, resource: &str, listing: &Listing) -> Result<u8, Failure> {
-    if context.output == Output::Json {
-        let copies = listing.copies.iter().map(|(node, info)| {
-            let mut copy = json!(info);
-            copy["node"] = json!(node);
-            copy
-        });
-        let copies: Vec<_> = copies.collect();
-        let all = json!({"resource": resource, "snapshots": copies, "away": listing.away});
-        context.put_json(&all, false)?;
-        return Ok(exit::OK);
-    }
-    let mut rows =
-        vec![["NAME", "NODE", "TAKEN", "CONSISTENCY", "STATE", "USED"].map(str::to_owned)];
-    rows.extend(listing.copies.iter().map(|(node, info)| {
+    let copies = listing.copies.iter().map(|(node, info)| {
+        let mut copy = json!(info);
+        copy["node"] = json!(node);
+        copy
+    });
+    let copies: Vec<_> = copies.collect();
+    let all = json!({"resource": resource, "snapshots": copies, "away": listing.away});
+    let head = ["NAME", "NODE", "TAKEN", "CONSISTENCY", "STATE", "USED"];
+    let rows = listing.copies.iter().map(|(node, info)| {
         let used = info.volumes.iter().filter_map(|it| it.used_percent).max();
         [
             info.name.clone(),
@@ -119,15 +115,8 @@ fn put_listing(context: &Context, resource: &str, listing: &Listing) -> Result<u
             info.state.word().to_owned(),
             used.map_or("-".to_owned(), |it| format!("{it}%")),
         ]
-    }));
-    let width = |column: usize| rows.iter().map(|it| it[column].len()).max().unwrap_or(0);
-    for row in &rows {
-        let cells = row.iter().enumerate();
-        let line: String = cells
-            .map(|(nr, it)| format!("{it:0$}  ", width(nr)))
-            .collect();
-        context.put(&format!("{}\n", line.trim_end()))?;
-    }
+    });
+    context.put_as(&all, &table(head, rows.map(|row| (row, Vec::new()))))?;
     for node in &listing.away {
         context.tell(&format!(
             "{node} is away or too old, so its snapshots are not listed"

@@ -27,7 +27,7 @@ use crate::client::keys::{keys_report, new_keys, no_randomness, random_bytes};
 use crate::client::orders::put_plan;
 use crate::client::{self, local};
 use crate::context::clock::unix_millis;
-use crate::context::{Context, Failure, Output, exit_of};
+use crate::context::{Context, Failure, Output};
 
 mod addresses;
 mod container;
@@ -49,10 +49,8 @@ struct Place {
 impl Place {
     fn find(context: &Context, verb: &str) -> Result<Self, Failure> {
         // The arbitrator has no files of resources, and these verbs need none.
-        let checked = load(&context.config_dir, Scope::Cluster).map_err(|found| {
-            context.tell_diagnostics(&found);
-            Failure::Told(exit_of(&found))
-        })?;
+        let checked =
+            load(&context.config_dir, Scope::Cluster).map_err(|found| context.refuse(&found))?;
         Self::within(checked.config, context, verb)
     }
 
@@ -377,19 +375,16 @@ fn get_keys(
     };
     written.map_err(|error| keys_report(&error))?;
     let (name, cluster) = (&place.name, &place.config.cluster);
-    match context.output {
-        Output::Plain if renews => context.tell(&format!(
+    let text = match renews {
+        true => format!(
             "{name} has the new keys of {cluster}; the old ones are deleted when all nodes have the new ones"
-        )),
-        Output::Plain => context.tell(&format!(
+        ),
+        false => format!(
             "{name} has joined {cluster}; its keys are in {}",
             keys_dir.display()
-        )),
-        Output::Json => {
-            context.put_json(&json!({ "cluster": cluster, "node": name }), true)?;
-        }
-    }
-    Ok(exit::OK)
+        ),
+    };
+    context.tell_as(&json!({ "cluster": cluster, "node": name }), &text)
 }
 
 /// Removes this node's keys.
@@ -435,14 +430,10 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
         return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
     }
     files::remove(state_dir).map_err(|error| keys_report(&error))?;
-    match context.output {
-        Output::Plain => context.tell(&format!(
-            "{} is removed; a daemon that is running keeps the keys until it is stopped",
-            keys_dir.display()
-        )),
-        Output::Json => context.put_json(&json!({ "removed": keys_dir }), true)?,
-    }
-    Ok(exit::OK)
+    let keys = keys_dir.display().to_string();
+    let text =
+        format!("{keys} is removed; a daemon that is running keeps the keys until it is stopped");
+    context.tell_as(&json!({ "removed": keys }), &text)
 }
 
 /// Why the keys may still be needed; `None` if it is certain that nothing here uses them.

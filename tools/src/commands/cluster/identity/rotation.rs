@@ -13,7 +13,7 @@ use super::{Place, keys_report, make_token, new_keys, put_tokens};
 use crate::cli;
 use crate::client::orders::put_plan;
 use crate::client::{self, local};
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 
 /// Creates the successors of all keys here, and prints the tokens by which the other nodes get theirs.
 ///
@@ -102,13 +102,8 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
     }
     files::replace(state_dir).map_err(|error| keys_report(&error))?;
     let (node, cluster) = (&next.node, &next.cluster);
-    match context.output {
-        Output::Plain => context.tell(&format!("{node} accepts only the new keys of {cluster}")),
-        Output::Json => {
-            context.put_json(&json!({ "cluster": cluster, "node": node }), true)?;
-        }
-    }
-    Ok(exit::OK)
+    let text = format!("{node} accepts only the new keys of {cluster}");
+    context.tell_as(&json!({ "cluster": cluster, "node": node }), &text)
 }
 
 /// The nodes that would be locked out, in words.

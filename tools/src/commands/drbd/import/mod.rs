@@ -15,6 +15,7 @@ mod resource;
 mod translate;
 mod wishes;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -25,7 +26,7 @@ use twinblk_host::input_file::read_bytes;
 
 use crate::cli;
 use crate::client::orders::put_plan;
-use crate::context::{Context, Failure, Output, exit_of};
+use crate::context::{Context, Failure, Output};
 use crate::drbd;
 use crate::drbd::model::Drbd;
 use crate::drbd::statement::Mistake;
@@ -42,11 +43,9 @@ const CLUSTER_FILE: &str = "twinblk.toml";
 /// If one cannot be read, no resource can be imported, or a file would be overwritten.
 pub(crate) fn import_drbd(context: &Context, arguments: &cli::ImportDrbd) -> Result<u8, Failure> {
     let mut files = Files::default();
-    let drbd = files.read(&arguments.files).map_err(|found| {
-        let found = [*found];
-        context.tell_diagnostics(&found);
-        Failure::Told(exit_of(&found))
-    })?;
+    let drbd = files
+        .read(&arguments.files)
+        .map_err(|found| context.refuse(&[*found]))?;
     let mut sizes = devices::sizes(&drbd, &context.local_node());
     for typed in &arguments.sizes {
         let volume = (typed.resource.clone(), typed.volume);
@@ -69,10 +68,7 @@ pub(crate) fn import_drbd(context: &Context, arguments: &cli::ImportDrbd) -> Res
     }
     let code = match &arguments.out {
         Some(directory) => write(context, directory, &import, arguments.force)?,
-        None => {
-            put(context, &import)?;
-            exit::OK
-        }
+        None => put(context, &import)?,
     };
     let next = next_steps(&import);
     if !next.is_empty() {
@@ -96,18 +92,10 @@ pub fn import_text(text: &str) -> Result<Option<String>, Mistake> {
     Ok((!import.resources.is_empty()).then(|| import.in_one()))
 }
 
-fn put(context: &Context, import: &Import) -> Result<(), Failure> {
-    if context.output == Output::Json {
-        let files: serde_json::Map<_, _> = written(import)
-            .into_iter()
-            .map(|(path, text)| (path.display().to_string(), text.into()))
-            .collect();
-        return context.put_json(
-            &json!({ "files": files, "report": import.notes.lines }),
-            false,
-        );
-    }
-    context.put(&import.in_one())
+fn put(context: &Context, import: &Import) -> Result<u8, Failure> {
+    let files = BTreeMap::from_iter(written(import));
+    let document = json!({ "files": files, "report": import.notes.lines });
+    context.put_as(&document, &import.in_one())
 }
 
 /// The files to write: path below the configuration directory, and contents.

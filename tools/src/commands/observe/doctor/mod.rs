@@ -18,7 +18,7 @@ use serde_json::json;
 use self::judge::{Answer, Check, Facts, Node, judge, worst};
 use crate::client;
 use crate::context::clock::unix_millis;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use twinblk_host::rpc;
 
 /// Carries out all checks, and prints what should be changed.
@@ -41,10 +41,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
     let mut checks = judge(&facts);
     checks.extend(programs::checks(context, &facts));
     checks.extend(encryption::check(context, &facts));
-    match context.output {
-        Output::Plain => context.put(&text(&checks))?,
-        Output::Json => context.put_json(&json!({ "checks": as_json(&checks) }), false)?,
-    }
+    context.put_as(&json!({ "checks": as_json(&checks) }), &text(&checks))?;
     Ok(worst(&facts, &checks).exit())
 }
 

@@ -1,14 +1,12 @@
 //! Surveys the resource whose content is to be replaced, and gets the operator's consent.
 
 use std::cell::OnceCell;
-use std::io::{self, BufRead, IsTerminal};
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
 use replicator::types::{ConnectionState, Role};
 
 use super::Facts;
-use crate::context::liveness::Waiting;
-use crate::context::{Context, Output};
+use crate::context::Context;
 use crate::operations::snapshot::compare::NodeVolume;
 use crate::operations::snapshot::{Listing, Nodes, Reservation, Source, generations, list_on};
 use crate::operations::task::Task;
@@ -127,16 +125,14 @@ impl<'a> Target<'a> {
         if !self.has_service() || self.status().role != Some(Role::Primary) {
             self.reservation()?;
         }
-        let is_person = io::stdin().is_terminal() && io::stderr().is_terminal();
-        let (name, mut answer) = (self.name, typed.unwrap_or_default().to_owned());
-        if typed.is_none() && is_person && self.context.output == Output::Plain {
-            let _waiting = Waiting::for_answer();
-            eprint!("{loss}\nto accept this, type {name}; anything else changes nothing: ");
-            io::Read::take(io::stdin().lock(), 256)
-                .read_line(&mut answer)
-                .ok();
-        }
-        if answer.trim() == name {
+        let name = self.name;
+        let question =
+            format!("{loss}\nto accept this, type {name}; anything else changes nothing: ");
+        let asked = typed
+            .is_none()
+            .then(|| self.context.prompt(&question))
+            .flatten();
+        if typed.or(asked.as_deref()).map(str::trim) == Some(name) {
             return Ok(());
         }
         let what = format!("{name} is not changed until you confirm it");
