@@ -138,13 +138,6 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
             step(differs, format!("{name}: resync {speed}"));
         }
         Verb::Verify { repair, stop, .. } => {
-            let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-            let runs = volumes.any(|volume| {
-                matches!(
-                    volume.replication,
-                    ReplicationState::VerifyS | ReplicationState::VerifyT
-                )
-            });
             let what = match (stop, repair) {
                 (true, _) => "stop the verify",
                 (false, true) => {
@@ -152,7 +145,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 }
                 (false, false) => "compare both replicas",
             };
-            step(runs == *stop, format!("{name}: {what}"));
+            step(verifies(resource) == *stop, format!("{name}: {what}"));
         }
         Verb::Invalidate { from, .. } => {
             let why = "remove this node from the view, discard its data, copy everything from";
@@ -206,6 +199,16 @@ fn is_away(disk: Option<DiskState>) -> bool {
 
 fn is_alone(connection: ConnectionState) -> bool {
     connection == ConnectionState::StandAlone
+}
+
+pub(crate) fn verifies(resource: &ResourceStatus) -> bool {
+    let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
+    volumes.any(|it| {
+        matches!(
+            it.replication,
+            ReplicationState::VerifyS | ReplicationState::VerifyT
+        )
+    })
 }
 
 #[cfg(test)]

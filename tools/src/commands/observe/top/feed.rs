@@ -3,7 +3,6 @@
 use std::sync::mpsc::{Receiver, Sender};
 use std::time::Duration;
 
-use replicator::admin::{ErrorReport, HistoryReport, Status};
 use replicator::types::Role;
 
 use super::Happened;
@@ -19,17 +18,6 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How many decisions are requested.
 const DECISIONS: u32 = 20;
 
-/// An answer of the daemon.
-#[derive(Debug)]
-pub(super) enum News {
-    /// The status from the node, and that from its peer if the peer serves something.
-    Status(Box<Status>, Option<Box<Status>>),
-    /// The decisions about the chosen resource.
-    History(HistoryReport),
-    /// There was no answer, for this reason.
-    Trouble(String),
-}
-
 /// Asks until the receiver is gone. `chosen` delivers the name of the resource whose decisions are wanted.
 pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Happened>) {
     let mut resource: Option<String> = None;
@@ -37,18 +25,15 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
     loop {
         if now() >= due {
             due = now() + EVERY;
-            let said = match look(context) {
-                Ok((status, peer)) => News::Status(status, peer),
-                Err(report) => News::Trouble(format!("{}: {}", report.what, report.why)),
-            };
-            if news.send(Happened::News(said)).is_err() {
+            let said = look(context).unwrap_or_else(|error| Happened::Trouble(error.to_string()));
+            if news.send(said).is_err() {
                 return;
             }
         }
         if let Some(resource) = &resource
             && let Ok(report) =
                 client::query_within(context, Duration::ZERO, rpc::history(resource, DECISIONS))
-            && news.send(Happened::News(News::History(report))).is_err()
+            && news.send(Happened::History(report)).is_err()
         {
             return;
         }
@@ -64,9 +49,7 @@ pub(super) fn run(context: &Context, chosen: &Receiver<String>, news: &Sender<Ha
     }
 }
 
-type Looked = (Box<Status>, Option<Box<Status>>);
-
-fn look(context: &Context) -> Result<Looked, ErrorReport> {
+fn look(context: &Context) -> Result<Happened, rpc::RpcError> {
     let report = client::query_within(context, Duration::ZERO, rpc::status_report(None))?;
     let status = Box::new(report.for_display());
     // Only the node that serves a guest knows how long its writes take.
@@ -76,5 +59,5 @@ fn look(context: &Context) -> Result<Looked, ErrorReport> {
     let there = there.map(|node| context.at(&node));
     let peer = there
         .and_then(|there| client::query_within(&there, Duration::ZERO, rpc::status(None)).ok());
-    Ok((status, peer.map(Box::new)))
+    Ok(Happened::Status(status, peer.map(Box::new)))
 }

@@ -22,14 +22,14 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use nix::sys::signal::{SigSet, Signal};
-use replicator::admin::{ErrorId, ErrorReport, exit};
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use replicator::admin::{ErrorId, ErrorReport, HistoryReport, Status, exit};
 use twinblk_host::program::{NO_TIMEOUT, Program};
 use twinblk_host::rpc;
 
 use self::draw::Look;
-use self::feed::News;
 use self::model::{Model, Moment, Wish};
-use self::screen::{Screen, Typed};
+use self::screen::Screen;
 use crate::context::clock::{now, unix_millis};
 use crate::context::{Context, Failure};
 use crate::{cli, client};
@@ -37,8 +37,15 @@ use crate::{cli, client};
 /// What the loop waits for.
 #[derive(Debug)]
 enum Happened {
-    Typed(Typed),
-    News(News),
+    Key(KeyCode),
+    /// The window has a new size, or Ctrl-L was pressed.
+    Redraw,
+    /// The status from the node, and that from its peer if the peer serves something.
+    Status(Box<Status>, Option<Box<Status>>),
+    /// The decisions about the chosen resource.
+    History(HistoryReport),
+    /// There was no answer, for this reason.
+    Trouble(String),
     /// An order has ended, with this output.
     Ended(String),
     /// A signal came, the keyboard is gone, or a thread panicked. Contains the exit code.
@@ -60,9 +67,9 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
     let (sender, happened) = channel();
     let (choose, chosen) = channel();
     watch_signals(&sender)?;
-    start("feed", &sender, {
-        let (context, sender) = (context.clone(), sender.clone());
-        move || feed::run(&context, &chosen, &sender)
+    let feeding = context.clone();
+    start("feed", &sender, move |news| {
+        feed::run(&feeding, &chosen, news)
     })?;
     let mut model = Model::new(arguments.read_only || context.dry_run, globals(&context));
     let look = Look {
@@ -71,30 +78,26 @@ pub(crate) fn top(context: &Context, arguments: &cli::Top) -> Result<u8, Failure
     };
     let begun = now();
     let mut screen = Screen::take()?;
-    start("keyboard", &sender, {
-        let sender = sender.clone();
-        move || read_keys(&sender)
-    })?;
+    start("keyboard", &sender, read_keys)?;
     loop {
         screen.show(&mut model, look)?;
         let before = model.chosen.clone();
         match happened.recv().unwrap_or(Happened::Over(exit::FAILED)) {
-            Happened::Typed(Typed::Interrupt) => return Ok(exit::INTERRUPTED),
-            Happened::Typed(Typed::Resized) => {}
-            Happened::Typed(Typed::Key(key)) => match model.press(key) {
+            Happened::Redraw => {}
+            Happened::Key(key) => match model.press(key) {
                 Wish::Nothing => {}
                 Wish::Quit => return Ok(exit::OK),
                 Wish::Run(arguments) => run_order(arguments, &sender)?,
             },
-            Happened::News(News::Status(status, peer)) => {
+            Happened::Status(status, peer) => {
                 let at = Moment {
                     since_start: now() - begun,
                     unix_millis: unix_millis(),
                 };
                 model.note_status(at, *status, peer.as_deref());
             }
-            Happened::News(News::History(report)) => model.history = Some(report),
-            Happened::News(News::Trouble(why)) => model.trouble = Some(why),
+            Happened::History(report) => model.history = Some(report),
+            Happened::Trouble(why) => model.trouble = Some(why),
             Happened::Ended(said) => model.note_end(&said),
             Happened::Over(code) => return Ok(code),
         }
@@ -150,9 +153,17 @@ fn globals(context: &Context) -> Vec<String> {
 
 fn read_keys(sender: &Sender<Happened>) {
     loop {
-        let next = match screen::read() {
-            Ok(None) => continue,
-            Ok(Some(typed)) => Happened::Typed(typed),
+        let next = match event::read() {
+            Ok(Event::Key(key)) if key.kind != KeyEventKind::Release => match key.code {
+                code if !key.modifiers.contains(KeyModifiers::CONTROL) => Happened::Key(code),
+                // In raw mode, Ctrl-C raises no signal.
+                KeyCode::Char('c') => Happened::Over(exit::INTERRUPTED),
+                KeyCode::Char('l') => Happened::Redraw,
+                KeyCode::Char(_) => continue,
+                code => Happened::Key(code),
+            },
+            Ok(Event::Resize(..)) => Happened::Redraw,
+            Ok(_) => continue,
             Err(_) => Happened::Over(exit::FAILED),
         };
         let last = matches!(next, Happened::Over(_));
@@ -169,8 +180,7 @@ fn watch_signals(sender: &Sender<Happened>) -> Result<(), Failure> {
         signals.add(signal);
     }
     signals.thread_block().map_err(std::io::Error::from)?;
-    let told = sender.clone();
-    start("signals", sender, move || {
+    start("signals", sender, move |told| {
         if signals.wait().is_ok() {
             told.send(Happened::Over(exit::INTERRUPTED)).unwrap_or(());
         }
@@ -181,7 +191,7 @@ fn watch_signals(sender: &Sender<Happened>) -> Result<(), Failure> {
 fn start(
     name: &str,
     sender: &Sender<Happened>,
-    run: impl FnOnce() + Send + 'static,
+    run: impl FnOnce(&Sender<Happened>) + Send + 'static,
 ) -> Result<(), Failure> {
     struct Watched(Sender<Happened>);
     impl Drop for Watched {
@@ -194,17 +204,13 @@ fn start(
     let watched = Watched(sender.clone());
     thread::Builder::new()
         .name(name.to_owned())
-        .spawn(move || {
-            let _watched = watched;
-            run();
-        })?;
+        .spawn(move || run(&watched.0))?;
     Ok(())
 }
 
 /// Runs an order by this very program, as if it were typed.
 fn run_order(arguments: Vec<String>, sender: &Sender<Happened>) -> Result<(), Failure> {
-    let told = sender.clone();
-    start("order", sender, move || {
+    start("order", sender, move |told| {
         let program = std::env::current_exe().map_err(Into::into);
         let output = program.and_then(|it| Program::new(it).args(&arguments).run(NO_TIMEOUT));
         let said = match output {

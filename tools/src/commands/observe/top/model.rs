@@ -3,11 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use ratatui::crossterm::event::KeyCode;
+use replicator::admin::text::quoted;
 use replicator::admin::{Event, HistoryReport, ResourceStatus, Status};
-use replicator::types::{ReplicationState, Role};
+use replicator::types::Role;
 
 use super::pages;
 use super::rates::AllRates;
+use crate::render::dry_run::verifies;
 use crate::render::event::{EventForm, EventPrinter};
 
 /// Most changes that the page of events keeps.
@@ -17,21 +20,6 @@ const EVENTS_MAX: usize = 500;
 pub(super) const QUESTION: &str = " [y]es [n]o  run: twinadm ";
 
 const TOO_NARROW: &str = "the window is too narrow to show the command";
-
-/// A key, independent of how the terminal encodes it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Key {
-    Char(char),
-    Enter,
-    Escape,
-    Backspace,
-    Up,
-    Down,
-    PageUp,
-    PageDown,
-    Home,
-    End,
-}
 
 /// What the caller has to do after a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +31,9 @@ pub(super) enum Wish {
 }
 
 /// What fills the screen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Page {
+    #[default]
     List,
     /// All that is known of the chosen resource.
     Detail,
@@ -53,8 +42,9 @@ pub(super) enum Page {
 }
 
 /// What the last line is for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Line {
+    #[default]
     Keys,
     /// A filter is being typed.
     Filter,
@@ -74,7 +64,7 @@ pub(super) struct Moment {
 }
 
 /// The state of `top`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Model {
     /// Orders are only shown, never given.
     pub(super) read_only: bool,
@@ -106,24 +96,13 @@ impl Model {
         Self {
             read_only,
             globals,
-            status: None,
-            trouble: None,
-            rates: AllRates::default(),
-            history: None,
-            events: VecDeque::new(),
             printer: EventPrinter::new(EventForm {
                 timestamps: true,
                 diff: true,
                 statistics: false,
             }),
-            page: Page::List,
-            line: Line::Keys,
-            filter: String::new(),
-            problems_only: false,
-            chosen: None,
-            scroll: 0,
             size: (80, 22),
-            running: None,
+            ..Self::default()
         }
     }
 
@@ -238,7 +217,7 @@ impl Model {
     }
 
     /// Handles a key.
-    pub(super) fn press(&mut self, key: Key) -> Wish {
+    pub(super) fn press(&mut self, key: KeyCode) -> Wish {
         match core::mem::replace(&mut self.line, Line::Keys) {
             Line::Filter => {
                 self.type_filter(key);
@@ -249,24 +228,24 @@ impl Model {
         }
     }
 
-    fn type_filter(&mut self, key: Key) {
+    fn type_filter(&mut self, key: KeyCode) {
         self.line = Line::Filter;
         match key {
-            Key::Char(letter) => self.filter.push(letter),
-            Key::Backspace => _ = self.filter.pop(),
-            Key::Escape => {
+            KeyCode::Char(letter) => self.filter.push(letter),
+            KeyCode::Backspace => _ = self.filter.pop(),
+            KeyCode::Esc => {
                 self.filter.clear();
                 self.line = Line::Keys;
             }
-            Key::Enter => self.line = Line::Keys,
+            KeyCode::Enter => self.line = Line::Keys,
             _ => {}
         }
         self.keep_choice();
     }
 
-    fn answer(&mut self, order: Vec<String>, key: Key) -> Wish {
+    fn answer(&mut self, order: Vec<String>, key: KeyCode) -> Wish {
         match key {
-            Key::Char('y' | 'Y') => {
+            KeyCode::Char('y' | 'Y') => {
                 if !self.is_readable(&order) {
                     self.line = Line::Message(TOO_NARROW.to_owned());
                     return Wish::Nothing;
@@ -274,7 +253,7 @@ impl Model {
                 self.running = Some(order.join(" "));
                 Wish::Run([order, self.globals.clone()].concat())
             }
-            Key::Char('n' | 'N' | 'q') | Key::Escape => {
+            KeyCode::Char('n' | 'N' | 'q') | KeyCode::Esc => {
                 self.line = Line::Message("nothing was done".to_owned());
                 Wish::Nothing
             }
@@ -286,33 +265,33 @@ impl Model {
         }
     }
 
-    fn command(&mut self, key: Key) -> Wish {
+    fn command(&mut self, key: KeyCode) -> Wish {
         match key {
-            Key::Char('q') if self.page == Page::List => return Wish::Quit,
-            Key::Char('q') | Key::Escape if self.page != Page::List => self.open(Page::List),
-            Key::Escape => {
+            KeyCode::Char('q') if self.page == Page::List => return Wish::Quit,
+            KeyCode::Char('q') | KeyCode::Esc if self.page != Page::List => self.open(Page::List),
+            KeyCode::Esc => {
                 self.filter.clear();
                 self.problems_only = false;
             }
-            Key::Char('j') | Key::Down => self.step(1),
-            Key::Char('k') | Key::Up => self.step(-1),
-            Key::PageDown => self.step(10),
-            Key::PageUp => self.step(-10),
-            Key::Home | Key::Char('g') => self.step(isize::MIN),
-            Key::End | Key::Char('G') => self.step(isize::MAX),
-            Key::Enter => self.open(Page::Detail),
-            Key::Char('e') => self.open(Page::Events),
-            Key::Char('?') => self.open(Page::Help),
-            Key::Char('/') => {
+            KeyCode::Char('j') | KeyCode::Down => self.step(1),
+            KeyCode::Char('k') | KeyCode::Up => self.step(-1),
+            KeyCode::PageDown => self.step(10),
+            KeyCode::PageUp => self.step(-10),
+            KeyCode::Home | KeyCode::Char('g') => self.step(isize::MIN),
+            KeyCode::End | KeyCode::Char('G') => self.step(isize::MAX),
+            KeyCode::Enter => self.open(Page::Detail),
+            KeyCode::Char('e') => self.open(Page::Events),
+            KeyCode::Char('?') => self.open(Page::Help),
+            KeyCode::Char('/') => {
                 self.page = Page::List;
                 self.line = Line::Filter;
             }
-            Key::Char('!') => {
+            KeyCode::Char('!') => {
                 self.page = Page::List;
                 self.problems_only = !self.problems_only;
             }
-            Key::Char(letter @ ('p' | 'm' | 'v' | 'z')) => self.ask(letter),
-            Key::Char(_) | Key::Backspace => {}
+            KeyCode::Char(letter @ ('p' | 'm' | 'v' | 'z')) => self.ask(letter),
+            _ => {}
         }
         self.keep_choice();
         Wish::Nothing
@@ -373,32 +352,16 @@ impl Model {
 
     /// The order as it would be typed.
     pub(super) fn command_line(&self, order: &[String]) -> String {
-        let words = order.iter().chain(&self.globals);
-        let words = words.map(|word| match word.contains([' ', '\'', '"', '$']) {
-            true => format!("'{}'", word.replace('\'', "'\\''")),
-            false => word.clone(),
-        });
-        std::iter::once("twinadm".to_owned())
-            .chain(words)
-            .collect::<Vec<_>>()
-            .join(" ")
+        let words = order.iter().chain(&self.globals).map(|word| quoted(word));
+        format!("twinadm {}", Vec::from_iter(words).join(" "))
     }
-}
-
-fn verifies(resource: &ResourceStatus) -> bool {
-    let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
-    volumes.any(|it| {
-        matches!(
-            it.replication,
-            ReplicationState::VerifyS | ReplicationState::VerifyT
-        )
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::render::samples::{healthy, resyncing};
+    use replicator::types::ReplicationState;
 
     fn model() -> Model {
         let mut model = Model::new(false, Vec::new());
@@ -417,9 +380,9 @@ mod tests {
         let mut wish = Wish::Nothing;
         for letter in keys.chars() {
             wish = model.press(match letter {
-                '\n' => Key::Enter,
-                '\x1b' => Key::Escape,
-                letter => Key::Char(letter),
+                '\n' => KeyCode::Enter,
+                '\x1b' => KeyCode::Esc,
+                letter => KeyCode::Char(letter),
             });
         }
         wish

@@ -3,10 +3,9 @@
 use std::io;
 
 use ratatui::DefaultTerminal;
-use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 use super::draw::{Look, draw, page_size};
-use super::model::{Key, Model};
+use super::model::Model;
 
 /// The terminal while it is taken over; it is restored when this is dropped. A panic also restores it, before
 /// its message is printed.
@@ -47,46 +46,4 @@ impl Drop for Screen {
 /// Restores the terminal; an error means that it is gone.
 fn give_back() {
     ratatui::try_restore().unwrap_or(());
-}
-
-/// An input of the user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Typed {
-    Key(Key),
-    Interrupt,
-    /// The screen has another size.
-    Resized,
-}
-
-/// Waits for an input; `None` if it has no meaning here.
-///
-/// # Errors
-/// If there is no keyboard any more.
-pub(super) fn read() -> io::Result<Option<Typed>> {
-    Ok(match event::read()? {
-        Event::Key(key) if key.kind != KeyEventKind::Release => typed(key),
-        Event::Resize(..) => Some(Typed::Resized),
-        _ => None,
-    })
-}
-
-fn typed(key: KeyEvent) -> Option<Typed> {
-    let control = key.modifiers.contains(KeyModifiers::CONTROL);
-    let key = match key.code {
-        KeyCode::Char('c') if control => return Some(Typed::Interrupt),
-        KeyCode::Char('l') if control => return Some(Typed::Resized),
-        KeyCode::Char(_) if control => return None,
-        KeyCode::Char(letter) => Key::Char(letter),
-        KeyCode::Enter => Key::Enter,
-        KeyCode::Esc => Key::Escape,
-        KeyCode::Backspace => Key::Backspace,
-        KeyCode::Up => Key::Up,
-        KeyCode::Down => Key::Down,
-        KeyCode::PageUp => Key::PageUp,
-        KeyCode::PageDown => Key::PageDown,
-        KeyCode::Home => Key::Home,
-        KeyCode::End => Key::End,
-        _ => return None,
-    };
-    Some(Typed::Key(key))
 }

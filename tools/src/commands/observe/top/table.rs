@@ -38,17 +38,6 @@ const COLUMNS: [Column; 8] = [
     Column::Guest,
 ];
 
-/// The columns that can be left out, in the order in which they are dropped for want of room.
-const SPARE: [Column; 7] = [
-    Column::Guest,
-    Column::Latency,
-    Column::Written,
-    Column::Sync,
-    Column::Peer,
-    Column::Local,
-    Column::Role,
-];
-
 const NAME_MAX: usize = 24;
 
 impl Column {
@@ -102,10 +91,9 @@ fn empty_words(model: &Model) -> &'static str {
 fn fitting(width: usize, names: usize) -> Vec<(Column, usize)> {
     let mut columns: Vec<_> = COLUMNS.iter().map(|it| (*it, it.width(names))).collect();
     let needed = |columns: &[(Column, usize)]| columns.iter().map(|it| it.1 + 1).sum::<usize>();
-    for spare in SPARE {
-        if needed(&columns) > width {
-            columns.retain(|(column, _)| *column != spare);
-        }
+    // The least important columns are on the right. The name always stays.
+    while columns.len() > 1 && needed(&columns) > width {
+        columns.pop();
     }
     // The last column gets the remaining width.
     let left = width.saturating_sub(needed(&columns));
@@ -138,11 +126,7 @@ fn heading(resources: &[&ResourceStatus], columns: &[(Column, usize)], look: Loo
         };
         look.span(Tone::Strong, cell(text, *width, column.is_number()))
     });
-    Row::from(
-        std::iter::once(Span::raw(" "))
-            .chain(cells)
-            .collect::<Vec<_>>(),
-    )
+    Row::from_iter(std::iter::once(Span::raw(" ")).chain(cells))
 }
 
 fn row(
@@ -157,11 +141,7 @@ fn row(
         let (tone, text) = content(model, resource, *column, look);
         look.span(tone, cell(&text, *width, column.is_number()))
     });
-    let row = Row::from(
-        std::iter::once(Span::raw(mark))
-            .chain(cells)
-            .collect::<Vec<_>>(),
-    );
+    let row = Row::from_iter(std::iter::once(Span::raw(mark)).chain(cells));
     match chosen {
         true => row.style(ratatui::style::Style::new().add_modifier(Modifier::REVERSED)),
         false => row,

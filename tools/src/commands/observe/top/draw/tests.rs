@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use ratatui::crossterm::event::KeyCode;
 use replicator::admin::{HistoryEntry, HistoryReport, LatencyStatus, PathStatus, WaitsStatus};
 use replicator::admin::{Status, VolumeStatistics};
 
-use super::super::model::{Key, Moment};
+use super::super::model::Moment;
 use super::*;
 use crate::render::samples::{healthy, quorum_lost, resyncing};
 
@@ -71,7 +72,7 @@ fn loaded(mut status: Status) -> Model {
         ];
         model.note_status(at(second), status.clone(), None);
     }
-    model.press(Key::End);
+    model.press(KeyCode::End);
     model.history = Some(HistoryReport {
         schema: String::new(),
         node: "kvm-a".to_owned(),
@@ -121,8 +122,8 @@ fn no_size_is_too_small_and_no_page_too_long() {
         for keys in ["", "\n", "q?", "qe", "q/web", "\nm"] {
             for letter in keys.chars() {
                 model.press(match letter {
-                    '\n' => Key::Enter,
-                    letter => Key::Char(letter),
+                    '\n' => KeyCode::Enter,
+                    letter => KeyCode::Char(letter),
                 });
             }
             for (width, height) in [(0, 0), (1, 1), (3, 2), (20, 5), (80, 3), (300, 90)] {
@@ -142,7 +143,7 @@ fn without_colour_and_beyond_ascii_nothing_is_used() {
         assert!(cell.symbol().is_ascii(), "{:?}", cell.symbol());
         assert_eq!((cell.fg, cell.bg), (Color::Reset, Color::Reset));
     }
-    model.press(Key::Char('z'));
+    model.press(KeyCode::Char('z'));
     let last = screen(&mut model, PLAIN, 80, 24).pop();
     assert_eq!(
         last.as_deref(),
