@@ -21,7 +21,7 @@ pub(crate) use self::complete::{completions, names};
 use crate::cli::{self, CommandLine};
 use crate::client;
 use crate::context::{Context, Failure, Output};
-use twinblk_host::rpc;
+use twinblk_host::{rpc, system_error};
 
 /// Prints the versions of this program and, if one answers, of the daemon.
 ///
@@ -113,14 +113,6 @@ pub(crate) fn help(context: &Context, arguments: &cli::Help) -> Result<u8, Failu
 }
 
 fn unwritable(directory: &Path, error: &io::Error) -> ErrorReport {
-    let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::DirectoryUnusable,
-    };
-    ErrorReport::new(
-        id,
-        format!("cannot write into {}", directory.display()),
-        error.to_string(),
-    )
-    .next("name an existing directory that you may write")
+    system_error::unwritable(format!("cannot write into {}", directory.display()), error)
+        .next("name an existing directory that you may write")
 }

@@ -9,12 +9,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use replicator::admin::{ErrorId, ErrorReport, Status, exit, rfc3339_seconds};
+use replicator::admin::{ErrorReport, ResourceStatus, Status, exit, rfc3339_seconds};
 use serde_json::json;
 use twinblk_host::program::{Program, ProgramError};
-use twinblk_host::rpc;
 use twinblk_host::wait::Timeout;
+use twinblk_host::{rpc, system_error};
 
+use super::doctor::names_of;
 use crate::client::local::node_name;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
@@ -25,26 +26,21 @@ use crate::{cli, client};
 const PIECE_LEN_MAX: usize = 32 << 20;
 
 /// Output of other programs: the file for it, and the command.
-const OTHERS: &[(&str, &[&str])] = &[
+const OTHERS: &[(&str, &str)] = &[
+    (
+        "host/journal.txt",
+        "journalctl --no-pager --output=short-iso-precise --lines=20000 --unit=twinblkd --unit=twinblk-arbitrator",
+    ),
     (
         "host/kernel.txt",
-        &[
-            "journalctl",
-            "--no-pager",
-            "--dmesg",
-            "--priority=warning",
-            "--lines=2000",
-        ],
+        "journalctl --no-pager --dmesg --priority=warning --lines=2000",
     ),
-    ("host/uname.txt", &["uname", "-a"]),
+    ("host/uname.txt", "uname -a"),
     (
         "host/disks.txt",
-        &["lsblk", "--output=NAME,TYPE,SIZE,RO,MODEL,MOUNTPOINT"],
+        "lsblk --output=NAME,TYPE,SIZE,RO,MODEL,MOUNTPOINT",
     ),
-    (
-        "host/links.txt",
-        &["ip", "-statistics", "-details", "address"],
-    ),
+    ("host/links.txt", "ip -statistics -details address"),
 ];
 
 /// A file of the bundle.
@@ -69,23 +65,15 @@ pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Resul
     let name = format!("twinblk-support-{node}-{}", now.replace([':', '-'], ""));
     let mut pieces = config_files(&context.config_dir);
     for (file, arguments) in questions(status.as_ref()) {
-        context.tell(&format!("twinadm {}", arguments.join(" ")));
+        context.tell(&format!("twinadm {arguments}"));
         pieces.push(answer(context, file, &arguments));
     }
-    let journal = [
-        "journalctl",
-        "--no-pager",
-        "--output=short-iso-precise",
-        "--lines=20000",
-        "--unit=twinblkd",
-        "--unit=twinblk-arbitrator",
-    ];
-    let journal = ("host/journal.txt", journal.as_slice());
-    for (file, words) in std::iter::once(&journal).chain(OTHERS) {
-        context.tell(&words.join(" "));
+    for (file, line) in OTHERS {
+        context.tell(line);
+        let words = Vec::from_iter(line.split(' '));
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).env("LC_ALL", "C");
-        pieces.push(piece_of(command, (*file).to_owned(), &words.join(" ")));
+        pieces.push(piece_of(command, (*file).to_owned(), line));
     }
     let target = arguments
         .file
@@ -112,71 +100,42 @@ pub(crate) fn bundle(context: &Context, arguments: &cli::SupportBundle) -> Resul
 }
 
 /// The command lines of this program to run, and the files for their output.
-fn questions(status: Option<&Status>) -> Vec<(String, Vec<String>)> {
-    let mut all: Vec<(String, Vec<String>)> = Vec::new();
-    let mut add = |file: String, line: &str| {
-        all.push((file, line.split(' ').map(str::to_owned).collect()));
-    };
-    add("check.txt".to_owned(), "check");
-    add("doctor.txt".to_owned(), "doctor");
+fn questions(status: Option<&Status>) -> Vec<(String, String)> {
+    let mut all =
+        Vec::from(["check", "doctor"].map(|verb| (format!("{verb}.txt"), verb.to_owned())));
     let Some(status) = status else { return all };
-    let peers = status
-        .resources
-        .iter()
-        .flat_map(|it| &it.peers)
-        .map(|it| &it.node);
-    let arbitrator = status.cluster.arbitrator.iter().map(|it| &it.node);
-    let mut nodes: Vec<&String> = std::iter::once(&status.node)
-        .chain(peers)
-        .chain(arbitrator)
-        .collect();
-    nodes.dedup();
-    for node in nodes {
+    let mut add =
+        |folder: &str, file: &str, line: String| all.push((format!("{folder}/{file}"), line));
+    for node in &names_of(status) {
         add(
-            format!("{node}/version.json"),
-            &format!("--node {node} -o json version"),
+            node,
+            "version.json",
+            format!("--node {node} -o json version"),
         );
-        add(
-            format!("{node}/status.txt"),
-            &format!("--node {node} -v status"),
-        );
-        add(
-            format!("{node}/status.json"),
-            &format!("--node {node} status --json"),
-        );
-        add(
-            format!("{node}/quorum.txt"),
-            &format!("--node {node} quorum show"),
-        );
+        add(node, "status.txt", format!("--node {node} -v status"));
+        add(node, "status.json", format!("--node {node} status --json"));
+        add(node, "quorum.txt", format!("--node {node} quorum show"));
     }
     let own = &status.node;
-    add(format!("{own}/events.txt"), "events2 --now --statistics");
-    for resource in &status.resources {
-        let name = &resource.name;
-        add(
-            format!("{own}/{name}/metadata.txt"),
-            &format!("dump-md {name}"),
-        );
-        add(
-            format!("{own}/{name}/generations.txt"),
-            &format!("show-gi {name}"),
-        );
-        let peers = resource.peers.iter().map(|it| &it.node);
-        for node in std::iter::once(own).chain(peers) {
+    add(own, "events.txt", "events2 --now --statistics".to_owned());
+    for ResourceStatus { name, peers, .. } in &status.resources {
+        let folder = &format!("{own}/{name}");
+        add(folder, "metadata.txt", format!("dump-md {name}"));
+        add(folder, "generations.txt", format!("show-gi {name}"));
+        for node in std::iter::once(own).chain(peers.iter().map(|peer| &peer.node)) {
+            let folder = &format!("{node}/{name}");
             add(
-                format!("{node}/{name}/history.txt"),
-                &format!("--node {node} history {name}"),
+                folder,
+                "history.txt",
+                format!("--node {node} history {name}"),
             );
-            add(
-                format!("{node}/{name}/why.txt"),
-                &format!("--node {node} why {name}"),
-            );
+            add(folder, "why.txt", format!("--node {node} why {name}"));
         }
     }
     all
 }
 
-fn answer(context: &Context, file: String, arguments: &[String]) -> Piece {
+fn answer(context: &Context, file: String, arguments: &str) -> Piece {
     let program = std::env::current_exe().unwrap_or_else(|_| PathBuf::from("twinadm"));
     let mut command = Command::new(program);
     command.arg("--config").arg(&context.config_dir);
@@ -184,8 +143,8 @@ fn answer(context: &Context, file: String, arguments: &[String]) -> Piece {
         .arg("--run-dir")
         .arg(&context.run_dir)
         .args(["--color", "never"])
-        .args(arguments);
-    piece_of(command, file, &format!("twinadm {}", arguments.join(" ")))
+        .args(arguments.split(' '));
+    piece_of(command, file, &format!("twinadm {arguments}"))
 }
 
 /// The output of a program, followed by what went wrong.
@@ -258,14 +217,6 @@ fn pack(out: impl Write, name: &str, pieces: &[Piece]) -> io::Result<()> {
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> ErrorReport {
-    let id = match error.kind() {
-        io::ErrorKind::PermissionDenied => ErrorId::Permission,
-        _ => ErrorId::DirectoryUnusable,
-    };
-    ErrorReport::new(
-        id,
-        format!("cannot write {}", path.display()),
-        error.to_string(),
-    )
-    .next("name a file that does not exist yet, where there is enough free space")
+    system_error::unwritable(format!("cannot write {}", path.display()), error)
+        .next("name a file that does not exist yet, where there is enough free space")
 }

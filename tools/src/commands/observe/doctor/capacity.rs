@@ -4,7 +4,7 @@
 use replicator::admin::text::size;
 use replicator::admin::{ErrorId, ErrorReport, GuestReport};
 
-use super::judge::{Answer, Check};
+use super::judge::{Answer, Check, listed};
 
 /// Whether each host has enough memory for all guests. `guest-memory` says how much that is. Without it all of
 /// the host's memory counts, though its own system and other guests need more on top.
@@ -39,11 +39,10 @@ pub(super) fn memory(hosts: &[&Answer]) -> Option<Check> {
         );
         ErrorReport::new(ErrorId::GuestsDoNotFit, what, why)
     });
-    let findings = findings.collect();
     let shown = known.iter().map(|(host, needs, has)| {
         format!("{} of {} on {}", size(*needs), size(*has), host.daemon.node)
     });
-    let well = format!("all guests need {}", shown.collect::<Vec<_>>().join(", "));
+    let well = format!("all guests need {}", listed(shown));
     (!known.is_empty()).then(|| Check::new("memory", well, findings))
 }
 
@@ -61,7 +60,7 @@ pub(super) fn pools(hosts: &[&Answer]) -> Check {
         })
     });
     let well = "no full resync fills one";
-    Check::new("thin pools", well, findings.collect())
+    Check::new("thin pools", well, findings)
 }
 
 /// Whether each guest is defined the same on both hosts: if not, a failover changes it.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use replicator::admin::{Code, ErrorReport};
 
-use super::judge::{Check, Facts};
+use super::judge::{Check, Facts, data_hosts};
 use crate::client;
 use crate::context::Context;
 use twinblk_host::rpc;
@@ -17,12 +17,10 @@ struct Host<'a> {
 
 /// `None` if no host reports a volume.
 pub(super) fn check(context: &Context, facts: &Facts) -> Option<Check> {
-    let answers = facts.nodes.iter().filter_map(|it| it.said.as_ref().ok());
-    let daemons = answers.map(|it| &it.host.daemon);
-    let hosts = daemons.filter(|it| it.program == "twinblkd").map(|it| {
+    let hosts = data_hosts(&facts.answers()).into_iter().map(|host| {
+        let name = host.daemon.node.as_str();
         // An older daemon does not know the question.
-        let volumes = client::send(context, Some(&it.node), rpc::encryption()).unwrap_or_default();
-        let name = it.node.as_str();
+        let volumes = client::send(context, Some(name), rpc::encryption()).unwrap_or_default();
         Host { name, volumes }
     });
     compare(&Vec::from_iter(hosts))
@@ -63,10 +61,7 @@ fn finding(volume: &str, encrypted: &str, plain: &str) -> ErrorReport {
     );
     let next =
         format!("on {plain}, with a pool on LUKS: twinadm replace-disk {volume} --pool POOL --yes");
-    ErrorReport {
-        next: vec![next],
-        ..ErrorReport::new(Code::EncryptionDiffers, what, why)
-    }
+    ErrorReport::new(Code::EncryptionDiffers, what, why).next(next)
 }
 
 #[cfg(test)]

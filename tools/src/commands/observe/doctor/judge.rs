@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{ErrorId, ErrorReport, HostReport, Problem, Status};
+use replicator::admin::{ErrorId, ErrorReport, HostReport, Problem, Status, exit};
 
 use super::capacity::{builds, memory, pools};
 use super::cluster::{cluster, findings, resources};
@@ -78,6 +78,11 @@ impl Facts {
     pub(super) fn statuses(&self) -> impl Iterator<Item = &Status> {
         core::iter::once(&self.status).chain(&self.others)
     }
+
+    /// What the reachable nodes have reported.
+    pub(super) fn answers(&self) -> Vec<&Answer> {
+        self.nodes.iter().flat_map(|node| &node.said).collect()
+    }
 }
 
 /// The result of one check: `well` is printed if there are no findings.
@@ -92,25 +97,40 @@ impl Check {
     pub(super) fn new(
         name: &'static str,
         well: impl Into<String>,
-        findings: Vec<ErrorReport>,
+        findings: impl IntoIterator<Item = ErrorReport>,
     ) -> Self {
-        let well = well.into();
         Self {
             name,
-            well,
-            findings,
+            well: well.into(),
+            findings: Vec::from_iter(findings),
         }
     }
+}
+
+/// Turns a finding into a note, which does not change the exit code.
+pub(super) fn note(report: ErrorReport) -> ErrorReport {
+    ErrorReport {
+        exit: exit::OK,
+        ..report
+    }
+}
+
+/// Joins words with commas.
+pub(super) fn listed(words: impl IntoIterator<Item = impl ToString>) -> String {
+    Vec::from_iter(words.into_iter().map(|word| word.to_string())).join(", ")
+}
+
+/// The reports of the data nodes.
+pub(super) fn data_hosts<'a>(hosts: &[&'a Answer]) -> Vec<&'a HostReport> {
+    let all = hosts.iter().map(|answer| &answer.host);
+    all.filter(|host| host.daemon.program == "twinblkd")
+        .collect()
 }
 
 /// Carries out all checks that the facts allow, the most urgent first.
 pub(super) fn judge(facts: &Facts) -> Vec<Check> {
     let mut checks = vec![resources(facts), cluster(facts), nodes(facts)];
-    let hosts: Vec<&Answer> = facts
-        .nodes
-        .iter()
-        .filter_map(|it| it.said.as_ref().ok())
-        .collect();
+    let hosts = facts.answers();
     checks.extend([
         versions(&hosts),
         files(&hosts),
@@ -139,11 +159,8 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
 
 /// The overall health, which decides the exit code. Findings with exit code 0 are only notes.
 pub(super) fn worst(facts: &Facts, checks: &[Check]) -> Health {
-    let found = checks.iter().flat_map(|it| &it.findings);
-    let degraded = found
-        .filter(|it| it.exit != replicator::admin::exit::OK)
-        .count()
-        > 0;
+    let mut found = checks.iter().flat_map(|check| &check.findings);
+    let degraded = found.any(|finding| finding.exit != exit::OK);
     let reported = facts.statuses().map(health).fold(Health::Fine, Health::max);
     match degraded {
         true => reported.max(Health::Degraded),
@@ -169,58 +186,31 @@ fn nodes(facts: &Facts) -> Check {
             format!("{}: {}", report.what, report.why),
         ))
     });
-    let names: Vec<_> = facts.nodes.iter().map(|it| it.name.as_str()).collect();
-    Check::new(
-        "nodes",
-        format!("{} answer", names.join(", ")),
-        silent.collect(),
-    )
+    let names = listed(facts.nodes.iter().map(|node| &node.name));
+    Check::new("nodes", format!("{names} answer"), silent)
 }
 
 fn versions(hosts: &[&Answer]) -> Check {
-    let all: BTreeSet<_> = hosts
-        .iter()
-        .map(|it| it.host.daemon.version.as_str())
-        .collect();
-    let each = hosts.iter().map(|it| {
-        let daemon = &it.host.daemon;
-        format!("{} runs {}", daemon.node, daemon.version)
-    });
-    let why = each.collect::<Vec<_>>().join(", ");
+    let daemons = || hosts.iter().map(|answer| &answer.host.daemon);
+    let all = BTreeSet::from_iter(daemons().map(|daemon| &daemon.version));
+    let why = listed(daemons().map(|daemon| format!("{} runs {}", daemon.node, daemon.version)));
     let what = "the nodes run different versions";
     // Only a note: if the versions did not understand each other, `status` would say so.
-    let finding = (all.len() > 1).then(|| ErrorReport {
-        exit: replicator::admin::exit::OK,
-        ..ErrorReport::new(ErrorId::VersionsDiffer, what, why)
-    });
-    let well = all.into_iter().collect::<Vec<_>>().join(", ");
-    Check::new(
-        "versions",
-        format!("{well} everywhere"),
-        finding.into_iter().collect(),
-    )
+    let finding =
+        (all.len() > 1).then(|| note(ErrorReport::new(ErrorId::VersionsDiffer, what, why)));
+    Check::new("versions", format!("{} everywhere", listed(all)), finding)
 }
 
 fn files(hosts: &[&Answer]) -> Check {
-    let differ = hosts.split_first().map_or_else(Vec::new, |(own, others)| {
-        let digest = |it: &Answer| it.host.daemon.config.clone();
-        let others = others.iter().filter(|other| {
-            let (Some(own), Some(theirs)) = (digest(own), digest(other)) else {
-                return false;
-            };
-            own.differs(&theirs)
-        });
-        let own = &own.host.daemon.node;
-        let told = others.map(|other| {
-            let what = format!(
-                "{} runs with different configuration files from {own}",
-                other.host.daemon.node
-            );
-            let why =
-                "the nodes may follow different rules: the files must be identical on every node";
-            ErrorReport::new(ErrorId::ConfigDrift, what, why)
-        });
-        told.collect()
+    let differ = hosts.iter().skip(1).filter_map(|other| {
+        let (own, other) = (&hosts[0].host.daemon, &other.host.daemon);
+        let what = format!(
+            "{} runs with different configuration files from {}",
+            other.node, own.node
+        );
+        let why = "the nodes may follow different rules: the files must be identical on every node";
+        let differs = own.config.as_ref()?.differs(other.config.as_ref()?);
+        differs.then(|| ErrorReport::new(ErrorId::ConfigDrift, what, why))
     });
     Check::new("files", "the same everywhere", differ)
 }
@@ -245,16 +235,13 @@ fn clocks(hosts: &[&Answer]) -> Check {
             "events of the nodes cannot be put in order, and certificates may not be valid yet";
         (by > CLOCK_SLACK_MILLIS).then(|| ErrorReport::new(ErrorId::ClocksDiffer, what, why))
     });
-    Check::new("clocks", "within 2 s of each other", late.collect())
+    Check::new("clocks", "within 2 s of each other", late)
 }
 
 fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
     let mut findings = Vec::new();
-    for host in hosts.iter().map(|it| &it.host) {
+    for host in data_hosts(hosts) {
         let node = &host.daemon.node;
-        if host.daemon.program != "twinblkd" {
-            continue;
-        }
         let release = host.kernel.as_deref().unwrap_or_default();
         if let Some(disabled) = host.io_uring_disabled.filter(|it| *it > 1) {
             let what = format!("io_uring is disabled on {node}");
@@ -268,10 +255,9 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             let what = format!("the kernel of {node} is {release}");
             let why = "writes cost less from 6.1 on";
             // Only a note: nothing is wrong with this kernel.
-            findings.push(ErrorReport {
-                exit: replicator::admin::exit::OK,
-                ..ErrorReport::new(ErrorId::NoRing, what, why).next("use Linux 6.1 or newer")
-            });
+            findings.push(note(
+                ErrorReport::new(ErrorId::NoRing, what, why).next("use Linux 6.1 or newer"),
+            ));
         }
     }
     let mut portable = status
@@ -287,11 +273,8 @@ fn kernels(status: &Status, hosts: &[&Answer]) -> Check {
             .next("allow io_uring in the daemon's unit or container, and restart the daemon");
         findings.push(report);
     }
-    let releases: BTreeSet<_> = hosts
-        .iter()
-        .filter_map(|it| it.host.kernel.as_deref())
-        .collect();
-    let well = releases.into_iter().collect::<Vec<_>>().join(", ");
+    let releases = hosts.iter().flat_map(|answer| &answer.host.kernel);
+    let well = listed(BTreeSet::from_iter(releases));
     Check::new("kernel", format!("{well}, io_uring available"), findings)
 }
 
@@ -303,11 +286,9 @@ fn numbers_of(release: &str) -> Option<(u32, u32)> {
 
 /// Whether both ends of each path have the same MTU. The nth addresses of both data nodes are one path.
 fn paths(hosts: &[&Answer]) -> Check {
-    let data = hosts.iter().map(|it| &it.host);
-    let data: Vec<_> = data.filter(|it| it.daemon.program == "twinblkd").collect();
     let mut findings = Vec::new();
     let mut sizes = BTreeSet::new();
-    if let [one, other] = data.as_slice() {
+    if let [one, other] = data_hosts(hosts)[..] {
         for (own, theirs) in one.addresses.iter().zip(&other.addresses) {
             let (Some(here), Some(there)) = (own.mtu, theirs.mtu) else {
                 continue;
@@ -323,10 +304,9 @@ fn paths(hosts: &[&Answer]) -> Check {
             }
         }
     }
-    let sizes: Vec<_> = sizes.iter().map(u32::to_string).collect();
     let well = match sizes.is_empty() {
         true => "not known from here".to_owned(),
-        false => format!("{} at both ends", sizes.join(", ")),
+        false => format!("{} at both ends", listed(sizes)),
     };
     Check::new("MTU", well, findings)
 }
@@ -346,7 +326,6 @@ fn room(hosts: &[&Answer]) -> Check {
         let why = "a vote counts only once it is written there";
         ErrorReport::new(ErrorId::StateDirFull, what, why)
     });
-    let findings = findings.collect();
     let least = free.map(|(_, free)| free).min().unwrap_or(0);
     Check::new("state", format!("{} free or more", size(least)), findings)
 }
@@ -388,7 +367,7 @@ fn watchdogs(facts: &Facts, hosts: &[&Answer]) -> Option<Check> {
         None if watchdog.armed => format!("{node} armed"),
         None => format!("{node} ready"),
     });
-    let well = shown.collect::<Vec<_>>().join(", ");
+    let well = listed(shown);
     (!known.is_empty()).then(|| Check::new("watchdog", well, findings))
 }
 
@@ -398,7 +377,7 @@ fn sockets(barred: &[Barred]) -> Check {
         let why = "guests of libvirt run as that user";
         ErrorReport::new(ErrorId::SocketNotForQemu, what, why)
     });
-    Check::new("sockets", "open to QEMU", findings.collect())
+    Check::new("sockets", "open to QEMU", findings)
 }
 
 fn guests(guests: &[Guest]) -> Check {
@@ -415,7 +394,7 @@ fn guests(guests: &[Guest]) -> Check {
     Check::new(
         "guests",
         format!("{} wait for their disks, and for twinblk", guests.len()),
-        hasty.chain(started).collect(),
+        hasty.chain(started),
     )
 }
 

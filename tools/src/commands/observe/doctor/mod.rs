@@ -46,7 +46,7 @@ pub(crate) fn doctor(context: &Context) -> Result<u8, Failure> {
 }
 
 /// Names of all nodes: the one that answers, then its peers and the arbitrator.
-fn names_of(status: &Status) -> Vec<String> {
+pub(super) fn names_of(status: &Status) -> Vec<String> {
     let mut names = vec![status.node.clone()];
     let peers = status
         .resources

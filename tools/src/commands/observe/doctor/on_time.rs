@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use replicator::admin::{ErrorId, ErrorReport, HostReport, LeasesStatus, Status};
 
-use super::judge::{Answer, Check};
+use super::judge::{Answer, Check, data_hosts};
 
 /// The timing profiles, from fast to slow.
 const TIMINGS: [&str; 3] = ["fast", "default", "relaxed"];
@@ -24,14 +24,13 @@ pub(super) fn on_time(hosts: &[&Answer]) -> Check {
         })
     });
     let well = "real-time priority and locked memory";
-    Check::new("priority", well, findings.collect())
+    Check::new("priority", well, findings)
 }
 
 /// Whether each data host would notice that it was suspended. `kvm-clock` stands still while the machine above pauses
 /// this one, and so do all clocks that the daemon could compare.
 pub(super) fn pauses(hosts: &[&Answer]) -> Check {
-    let data = hosts.iter().map(|it| &it.host);
-    let data: Vec<_> = data.filter(|it| it.daemon.program == "twinblkd").collect();
+    let data = data_hosts(hosts);
     // With everything on one machine this is a trial, on which no real guests depend.
     let is_trial = match data[..] {
         [one, other] => one.boot_id.is_some() && one.boot_id == other.boot_id,
@@ -46,7 +45,7 @@ pub(super) fn pauses(hosts: &[&Answer]) -> Check {
                    protocol A they also lose what they write then";
         ErrorReport::new(ErrorId::PauseUnnoticed, what, why)
     });
-    Check::new("pauses", "would be noticed", findings.collect())
+    Check::new("pauses", "would be noticed", findings)
 }
 
 /// Whether each node records votes on all resources fast enough: the arbitrator and the survivor have to do so twice
@@ -65,7 +64,6 @@ pub(super) fn votes(hosts: &[&Answer]) -> Option<Check> {
         let why = "if a data host dies, guests on the other one may be killed, too, and boot again";
         ErrorReport::new(ErrorId::VotesSlow, what, why)
     });
-    let findings = findings.collect();
     let slowest = known.iter().map(|(_, it)| it.seconds).fold(0.0, f64::max);
     let well = format!("recorded within {slowest:.2} s, for all resources at once");
     (!known.is_empty()).then(|| Check::new("votes", well, findings))
@@ -78,7 +76,6 @@ pub(super) fn leases<'a>(all: impl Iterator<Item = &'a Status>) -> Option<Check>
     let findings = known
         .iter()
         .filter_map(|(node, leases)| too_quick(node, leases));
-    let findings = findings.collect();
     let words = known.iter().map(|(node, it)| {
         let suggested = match &it.suggested {
             Some(timing) if *timing == it.timing => "; it fits".to_owned(),
@@ -148,11 +145,7 @@ pub(super) fn arbitrator(hosts: &[&Answer]) -> Option<Check> {
         None => format!("{name} has a machine of its own"),
         Some(_) => "everything is on one machine, for a trial".to_owned(),
     };
-    Some(Check::new(
-        "arbitrator",
-        well,
-        finding.into_iter().collect(),
-    ))
+    Some(Check::new("arbitrator", well, finding))
 }
 
 /// Whether `guest` is a virtual machine on `host`. For each card of a guest, libvirt gives the host an interface with
@@ -182,5 +175,5 @@ pub(super) fn shared_paths(hosts: &[&Answer]) -> Check {
             ErrorReport::new(ErrorId::PathsShared, what, why)
         })
     });
-    Check::new("paths", "each on its own interface", findings.collect())
+    Check::new("paths", "each on its own interface", findings)
 }

@@ -6,7 +6,7 @@ mod selinux;
 use std::path::Path;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{Code, ErrorId, ErrorReport, exit};
+use replicator::admin::{Code, ErrorId, ErrorReport};
 use replicator::types::NodeId;
 use twinblk_control::guests::definition::security_label;
 use twinblk_host::config::Config;
@@ -16,21 +16,19 @@ use twinblk_host::disk_users::{
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::lvm;
 
-use super::judge::{Check, Facts};
+use super::judge::{Check, Facts, note};
 use crate::client::local::{data_node, node_name};
 use crate::context::Context;
 
 /// The checks of hooks, LVM and libvirt on all nodes, and of the security module on this host.
 pub(super) fn checks(context: &Context, facts: &Facts) -> Vec<Check> {
     let reported = |id: Code| -> Vec<_> {
-        let hosts = facts.nodes.iter().filter_map(|it| it.said.as_ref().ok());
+        let hosts = facts.answers().into_iter();
         let findings = hosts.flat_map(|it| &it.host.findings);
         findings.filter(|it| it.id == id.code()).cloned().collect()
     };
-    let (hooks, mut lvm) = (
-        reported(Code::HookUnusable),
-        reported(Code::DiskVisibleToLvm),
-    );
+    let hooks = reported(Code::HookUnusable);
+    let mut lvm = reported(Code::DiskVisibleToLvm);
     let mut confinement = None;
     if let Some((config, node)) = this_host(context) {
         lvm.extend(scanned_disks(&config, node));
@@ -82,10 +80,9 @@ fn scanned_disks(config: &Config, node: NodeId) -> Vec<ErrorReport> {
             ))),
             None if lvm::is_filtered(disk) => None,
             // Only a note: the guest may never use LVM.
-            None => Some(ErrorReport {
-                exit: exit::OK,
-                ..report("if the guest has a volume group, the host activates it at boot, and the replica cannot be attached".to_owned())
-            }),
+            None => Some(note(report(
+                "if the guest has a volume group, the host activates it at boot, and the replica cannot be attached".to_owned(),
+            ))),
         }
     };
     disks.into_iter().filter_map(finding).collect()
@@ -134,11 +131,7 @@ fn confined_sockets(context: &Context, config: &Config, node: NodeId) -> Option<
         let report = ErrorReport::new(ErrorId::SocketConfined, what, why);
         report.steps(steps)
     });
-    Some(Check::new(
-        module,
-        "lets QEMU connect",
-        finding.into_iter().collect(),
-    ))
+    Some(Check::new(module, "lets QEMU connect", finding))
 }
 
 /// Why a policy keeps QEMU from a socket, and what helps.

@@ -1,9 +1,9 @@
 //! Checks whether each voter keeps the votes that it reports as recorded.
 
-use replicator::admin::{ErrorId, ErrorReport, StoreReport, exit};
+use replicator::admin::{ErrorId, ErrorReport, StoreReport};
 use twinblk_host::disk_cache::{is_in_memory, option_without_flushes};
 
-use super::judge::{Answer, Check};
+use super::judge::{Answer, Check, note};
 
 const MAY_VOTE_TWICE: &str =
     "after a power cut it may have forgotten a vote and give another one, so that two nodes serve";
@@ -21,16 +21,12 @@ pub(super) fn syncs(hosts: &[&Answer]) -> Option<Check> {
         )
     });
     let well = "no sign that a voter forgets what it has synced";
-    (!known.is_empty()).then(|| Check::new("syncs", well, findings.collect()))
+    (!known.is_empty()).then(|| Check::new("syncs", well, findings))
 }
 
 /// What is wrong with the state directory that `place` names. What may be harmless is only a note.
 fn finding(place: &str, store: &StoreReport) -> Option<ErrorReport> {
     let report = |what: String, why: &str| ErrorReport::new(ErrorId::VotesNotDurable, what, why);
-    let note = |report| ErrorReport {
-        exit: exit::OK,
-        ..report
-    };
     let filesystem = store.filesystem.as_str();
     if is_in_memory(filesystem, &store.disks) {
         let why = "at each reboot that node loses its vote; if a copy is put back then, it may vote twice";
