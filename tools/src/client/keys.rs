@@ -6,6 +6,8 @@ use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::identity::authority::{Authority, IssueError, NodeKey};
 use twinblk_host::identity::files::{KeysError, NodeKeys};
 
+use crate::context::Failure;
+
 /// Creates an authority, the keys that it gives this node, and a secret for the cluster. Writes nothing.
 pub(crate) fn new_keys(
     cluster: &str,
@@ -13,10 +15,7 @@ pub(crate) fn new_keys(
     node: &str,
 ) -> Result<(NodeKeys, Authority), ErrorReport> {
     let failed = |error: IssueError| no_randomness(&error.to_string());
-    let (first, second) = (random_bytes()?, random_bytes()?);
-    let mut secret = [0; twinblk_host::identity::SECRET_LEN];
-    secret[..16].copy_from_slice(&first);
-    secret[16..].copy_from_slice(&second);
+    let secret = random_bytes()?;
     let authority = Authority::new(cluster, cluster_id).map_err(failed)?;
     let key = NodeKey::new().map_err(failed)?;
     let certificate = authority.issue(node, &key.public());
@@ -36,8 +35,8 @@ pub(crate) fn no_randomness(why: &str) -> ErrorReport {
     ErrorReport::new(ErrorId::SystemRefused, "no key can be created", why)
 }
 
-pub(crate) fn random_bytes() -> Result<[u8; 16], ErrorReport> {
-    let mut bytes = [0; 16];
+pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N], ErrorReport> {
+    let mut bytes = [0; N];
     let source = std::fs::File::open("/dev/urandom");
     let read = source.and_then(|mut source| source.read_exact(&mut bytes));
     read.map_err(|error| no_randomness(&error.to_string()))?;
@@ -63,5 +62,11 @@ pub(crate) fn keys_report(error: &KeysError) -> ErrorReport {
             ErrorReport::new(id, "the keys cannot be read or written", text)
         }
         _ => ErrorReport::new(ErrorId::KeysUnusable, "the keys cannot be used", text),
+    }
+}
+
+impl From<KeysError> for Failure {
+    fn from(error: KeysError) -> Self {
+        keys_report(&error).into()
     }
 }

@@ -63,7 +63,7 @@ pub(super) fn text(
     }
 }
 
-fn source(path: &str, text: &str) -> SourceFile {
+pub(super) fn source(path: &str, text: &str) -> SourceFile {
     SourceFile {
         kind: FileKind::Cluster,
         path: path.to_owned(),

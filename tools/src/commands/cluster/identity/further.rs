@@ -9,13 +9,13 @@ use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::ResourceId;
-use twinblk_host::config::{FileKind, FurtherCluster, SourceFile, parse, read_source};
+use twinblk_host::config::{FileKind, FurtherCluster, parse, read_source};
 use twinblk_host::config_editor::ConfigEditor;
 use twinblk_host::identity::token::Token;
 use twinblk_host::input_file;
 use twinblk_host::system_error;
 
-use super::{Place, get_keys};
+use super::{Place, first_file, get_keys};
 use crate::context::{Context, Failure};
 
 const FILE: &str = "twinblk.toml";
@@ -39,11 +39,7 @@ pub(super) fn join(
                 .next("name a copy of that cluster's twinblk.toml")
         })?
         .text;
-    let source = SourceFile {
-        kind: FileKind::Cluster,
-        path: file.display().to_string(),
-        text: text.clone(),
-    };
+    let source = first_file::source(&file.display().to_string(), &text);
     let checked = parse(&[source]).map_err(|found| context.refuse(&found))?;
     let place = Place::within(checked.config, context, "join")?;
     let name = place.config.cluster.clone();

@@ -161,18 +161,13 @@ pub(crate) fn init(context: &Context, arguments: &cli::Init) -> Result<u8, Failu
         first_file::write(context, &text)?;
     }
     let (keys, authority) = new_keys(cluster, u128::from_le_bytes(random_bytes()?), &place.name)?;
-    keys.write(state_dir, Some(&authority))
-        .map_err(|error| keys_report(&error))?;
-    let tokens = others
-        .into_iter()
-        .map(|other| Ok((other, make_token(&place, state_dir, &keys, other)?)))
-        .collect::<Result<Vec<_>, ErrorReport>>()?;
+    keys.write(state_dir, Some(&authority))?;
     context.tell(&format!(
         "{cluster}: its authority and the keys of {} are in {}",
         place.name,
         keys_dir.display()
     ));
-    let code = put_tokens(context, &place, &tokens)?;
+    let code = issue_tokens(context, &place, state_dir, &keys, &others)?;
     unit.map_or(Ok(()), |unit| service::start(context, unit))?;
     Ok(code)
 }
@@ -210,7 +205,7 @@ fn one_token(
         let why = format!("the other nodes are {}", others.join(", "));
         return Err(ErrorReport::new(ErrorId::NoSuchNode, what, why).into());
     }
-    let keys = NodeKeys::open_newest(state_dir).map_err(|error| keys_report(&error))?;
+    let keys = NodeKeys::open_newest(state_dir)?;
     let authority = keys.authority(state_dir).map_err(|error| {
         let report = keys_report(&error);
         match error {
@@ -232,46 +227,39 @@ fn one_token(
     if context.dry_run {
         return put_plan(context, &[format!("create a token for {node}")]);
     }
-    let token = make_token(place, state_dir, &keys, node)?;
-    put_tokens(context, place, &[(node, token)])
+    issue_tokens(context, place, state_dir, &keys, &[node])
 }
 
-fn make_token(
+/// Creates a token for each of `nodes`, and prints them. As text, stdout gets only the tokens.
+fn issue_tokens(
+    context: &Context,
     place: &Place,
     state_dir: &Path,
     keys: &NodeKeys,
-    node: &str,
-) -> Result<Token, ErrorReport> {
+    nodes: &[&str],
+) -> Result<u8, Failure> {
     let now = unix_millis() / 1000;
-    tokens::add(state_dir, keys, node, place.addresses(), now).map_err(|error| keys_report(&error))
-}
-
-fn put_tokens(context: &Context, place: &Place, tokens: &[(&str, Token)]) -> Result<u8, Failure> {
-    let minutes = TOKEN_LIFE.as_secs() / 60;
-    match context.output {
-        Output::Plain => {
-            context.tell(&format!(
-                "each token is for one node, and valid for {minutes} minutes while the daemon of {} runs; on that \
-                 node: twinadm join TOKEN",
-                place.name
-            ));
-            for (node, token) in tokens {
-                context.tell(&format!("for {node}:"));
-                context.put(&format!("{}\n", token.encode()))?;
-            }
-        }
-        Output::Json => context.put_json(
-            &json!({
-                "cluster": place.config.cluster,
-                "node": place.name,
-                "tokens": tokens
-                    .iter()
-                    .map(|(node, token)| json!({ "node": node, "token": token.encode() }))
-                    .collect::<Vec<_>>(),
-                "valid_seconds": TOKEN_LIFE.as_secs(),
-            }),
-            true,
-        )?,
+    let mut issued = Vec::new();
+    for node in nodes {
+        let token = tokens::add(state_dir, keys, node, place.addresses(), now)?;
+        issued.push((node, token.encode()));
+    }
+    let (issuer, minutes) = (&place.name, TOKEN_LIFE.as_secs() / 60);
+    let record = |(node, token): &(_, String)| json!({ "node": node, "token": token });
+    let document = json!({
+        "cluster": place.config.cluster,
+        "node": issuer,
+        "tokens": Vec::from_iter(issued.iter().map(record)),
+        "valid_seconds": TOKEN_LIFE.as_secs(),
+    });
+    let usage = format!(
+        "each token is for one node, and valid for {minutes} minutes while the daemon of {issuer} runs; on that \
+         node: twinadm join TOKEN"
+    );
+    context.tell_as(&document, &usage)?;
+    for (node, token) in issued.iter().filter(|_| context.output == Output::Plain) {
+        context.tell(&format!("for {node}:"));
+        context.put(&format!("{token}\n"))?;
     }
     Ok(exit::OK)
 }
@@ -369,11 +357,10 @@ fn get_keys(
     let scoped = place.with_scopes(token, issuer);
     let keys = until_reachable(context, || join_cluster(&scoped, joiner));
     let keys = keys.map_err(|error| join_report(&place.name, token, &error))?;
-    let written = match renews {
-        true => keys.write_next(state_dir, None),
-        false => keys.write(state_dir, None),
-    };
-    written.map_err(|error| keys_report(&error))?;
+    match renews {
+        true => keys.write_next(state_dir, None)?,
+        false => keys.write(state_dir, None)?,
+    }
     let (name, cluster) = (&place.name, &place.config.cluster);
     let text = match renews {
         true => format!(
@@ -399,13 +386,13 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
         // The keys belong to this host, so the name of another node is refused.
         local::node_name(context, "leave")?;
     }
-    files::complete_replacement(state_dir).map_err(|error| keys_report(&error))?;
+    files::complete_replacement(state_dir)?;
     if !files_exist(&keys_dir)? {
         // Removes what a killed process left behind, if anything.
         if !context.dry_run {
             match files::remove(state_dir) {
                 Ok(()) | Err(KeysError::Missing(_)) => {}
-                Err(error) => return Err(keys_report(&error).into()),
+                Err(error) => return Err(error.into()),
             }
         }
         context.tell(&format!("there are no keys in {}", keys_dir.display()));
@@ -429,7 +416,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
         let why = "the cluster's authority is among them: without it no node can ever join";
         return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
     }
-    files::remove(state_dir).map_err(|error| keys_report(&error))?;
+    files::remove(state_dir)?;
     let keys = keys_dir.display().to_string();
     let text =
         format!("{keys} is removed; a daemon that is running keeps the keys until it is stopped");
@@ -437,7 +424,7 @@ pub(crate) fn leave(context: &Context, arguments: &cli::Leave) -> Result<u8, Fai
 }
 
 /// Why the keys may still be needed; `None` if it is certain that nothing here uses them.
-fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, ErrorReport> {
+fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, Failure> {
     let anyone = context.here();
     let socket = context.run_dir.join("control.sock");
     let absent = match UnixStream::connect(socket) {
@@ -448,7 +435,7 @@ fn in_use(context: &Context, state_dir: &Path) -> Result<Option<String>, ErrorRe
         ),
     };
     if absent {
-        let held = files::is_in_use(state_dir).map_err(|error| keys_report(&error))?;
+        let held = files::is_in_use(state_dir)?;
         return Ok(held.then(|| {
             format!(
                 "a daemon uses {}, but does not answer in {}: check --run-dir",

@@ -9,7 +9,7 @@ use twinblk_host::config::Tls;
 use twinblk_host::identity::files::{self, NodeKeys};
 use twinblk_host::rpc;
 
-use super::{Place, keys_report, make_token, new_keys, put_tokens};
+use super::{Place, issue_tokens, new_keys};
 use crate::cli;
 use crate::client::orders::put_plan;
 use crate::client::{self, local};
@@ -22,9 +22,9 @@ use crate::context::{Context, Failure};
 pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8, Failure> {
     let place = Place::find(context, "identity rotate")?;
     let state_dir = &arguments.state_dir;
-    let keys = NodeKeys::open(state_dir).map_err(|error| keys_report(&error))?;
+    let keys = NodeKeys::open(state_dir)?;
     refuse_unfit(&place, &keys)?;
-    let next = NodeKeys::open_next(state_dir).map_err(|error| keys_report(&error))?;
+    let next = NodeKeys::open_next(state_dir)?;
     if next.is_some() {
         let what = "the keys are being replaced already";
         let why = "this node has the new ones, and waits for other nodes";
@@ -44,17 +44,12 @@ pub(crate) fn rotate(context: &Context, arguments: &cli::StateDir) -> Result<u8,
     }
     // The id stays: it says which cluster a token is for, and names the nodes in certificates.
     let (next, authority) = new_keys(&keys.cluster, keys.cluster_id, &place.name)?;
-    next.write_next(state_dir, Some(&authority))
-        .map_err(|error| keys_report(&error))?;
-    let tokens = others
-        .into_iter()
-        .map(|other| Ok((other, make_token(&place, state_dir, &next, other)?)))
-        .collect::<Result<Vec<_>, ErrorReport>>()?;
+    next.write_next(state_dir, Some(&authority))?;
     context.tell(&format!(
         "{}: new keys are made; the old ones are accepted until all nodes have the new ones",
         keys.cluster
     ));
-    put_tokens(context, &place, &tokens)
+    issue_tokens(context, &place, state_dir, &next, &others)
 }
 
 fn refuse_unfit(place: &Place, keys: &NodeKeys) -> Result<(), ErrorReport> {
@@ -82,8 +77,8 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
         // The keys belong to this host, so the name of another node is refused.
         local::node_name(context, "identity finish")?;
     }
-    files::complete_replacement(state_dir).map_err(|error| keys_report(&error))?;
-    let next = NodeKeys::open_next(state_dir).map_err(|error| keys_report(&error))?;
+    files::complete_replacement(state_dir)?;
+    let next = NodeKeys::open_next(state_dir)?;
     let Some(next) = next else {
         context.tell("the keys of this node are not being replaced");
         return Ok(exit::OK);
@@ -100,7 +95,7 @@ pub(crate) fn finish(context: &Context, arguments: &cli::StateDir) -> Result<u8,
         );
         return Err(ErrorReport::new(ErrorId::NeedsYes, what, why).into());
     }
-    files::replace(state_dir).map_err(|error| keys_report(&error))?;
+    files::replace(state_dir)?;
     let (node, cluster) = (&next.node, &next.cluster);
     let text = format!("{node} accepts only the new keys of {cluster}");
     context.tell_as(&json!({ "cluster": cluster, "node": node }), &text)
