@@ -46,6 +46,15 @@ impl FromStr for Selector {
 }
 
 impl Selector {
+    /// Selects the whole resource `name`.
+    pub(crate) fn of(name: &str) -> Self {
+        Self {
+            resource: Some(name.to_owned()),
+            peer: None,
+            volume: None,
+        }
+    }
+
     /// Reduces a status of the selected resources to the selected peers and volumes.
     ///
     /// # Errors

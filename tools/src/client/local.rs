@@ -117,11 +117,7 @@ pub(crate) fn replicas<'c>(
     for selector in selectors {
         let resources: Vec<&ResourceConfig> = match &selector.resource {
             None => config.resources.iter().collect(),
-            Some(name) => vec![
-                config
-                    .resource(name)
-                    .ok_or_else(|| no_such_resource(name))?,
-            ],
+            Some(name) => vec![resource(config, name)?],
         };
         for resource in resources {
             let fits = |volume: &&VolumeConfig| selector.volume.is_none_or(|id| volume.id.0 == id);
@@ -150,6 +146,14 @@ pub(crate) fn no_such_resource(name: &str) -> ErrorReport {
     let what = format!("no resource is called {name}");
     ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
         .next("twinadm dump shows what is configured")
+}
+
+/// The configuration of the resource that the user has named.
+pub(crate) fn resource<'c>(
+    config: &'c Config,
+    name: &str,
+) -> Result<&'c ResourceConfig, ErrorReport> {
+    config.resource(name).ok_or_else(|| no_such_resource(name))
 }
 
 fn no_such_volume(resource: &str, volume: Option<u16>) -> ErrorReport {

@@ -93,36 +93,6 @@ impl Standing {
     pub(crate) fn word(&self, resource: &str) -> String {
         format!("{resource}@{}", self.view)
     }
-
-    /// Checks whether `replica` may be forgotten; it is `None` if its id cannot be read. `again` is the command that
-    /// would do it all the same.
-    ///
-    /// # Errors
-    /// If no other node has its data, and `yes_lose` does not confirm the loss.
-    fn check_may_go(
-        &self,
-        (resource, node): (&str, &str),
-        replica: Option<ReplicaId>,
-        yes_lose: Option<&str>,
-        again: &str,
-    ) -> Result<(), ErrorReport> {
-        let is_meant = replica.is_none_or(|it| it == self.replica);
-        let word = self.word(resource);
-        if !self.alone || !is_meant || yes_lose == Some(&word) {
-            return Ok(());
-        }
-        let what = format!("the metadata of {resource} on {node} is not given up");
-        let why = format!(
-            "in view {} only this replica is in sync: no other node has the latest writes",
-            self.view
-        );
-        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-            .next(format!(
-                "to copy it to the other node first: twinadm primary {resource} here, then: twinadm wait-sync \
-                 {resource}"
-            ))
-            .next(format!("to give it up anyway: {again} --yes-lose={word}")))
-    }
 }
 
 /// What this node knows of the voters' decisions about its replica.
@@ -161,7 +131,11 @@ impl Verdict {
         }
     }
 
-    /// Like [`Standing::check_may_go`]. Without a view, the replica may be the only good one.
+    /// Checks whether `replica` may be forgotten; it is `None` if its id cannot be read. `again` is the command that
+    /// would do it all the same.
+    ///
+    /// # Errors
+    /// Unless another node is known to have its data, or `yes_lose` confirms the loss.
     pub(crate) fn check_may_go(
         &self,
         (resource, node): (&str, &str),
@@ -169,21 +143,34 @@ impl Verdict {
         yes_lose: Option<&str>,
         again: &str,
     ) -> Result<(), ErrorReport> {
-        let word = format!("{resource}@0");
-        match self {
-            Self::Known(standing) => {
-                standing.check_may_go((resource, node), replica, yes_lose, again)
+        let (word, why, remedy) = match self {
+            Self::Known(standing)
+                if standing.alone && replica.is_none_or(|id| id == standing.replica) =>
+            {
+                let view = standing.view;
+                (
+                    standing.word(resource),
+                    format!("in view {view} only this replica is in sync: no other node has the latest writes"),
+                    format!(
+                        "to copy it to the other node first: twinadm primary {resource} here, then: twinadm wait-sync \
+                         {resource}"
+                    ),
+                )
             }
-            Self::Unneeded => Ok(()),
-            Self::Unknown if yes_lose == Some(&word) => Ok(()),
-            Self::Unknown => {
-                let what = format!("the metadata of {resource} on {node} is not given up");
-                let why = "neither the daemon nor the voter store says whether another node has the latest writes";
-                Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
-                    .next("start the daemon, or name its directory with --state-dir; then run the command again")
-                    .next(format!("to give it up anyway: {again} --yes-lose={word}")))
-            }
+            Self::Known(_) | Self::Unneeded => return Ok(()),
+            Self::Unknown => (
+                format!("{resource}@0"),
+                "neither the daemon nor the voter store says whether another node has the latest writes".to_owned(),
+                "start the daemon, or name its directory with --state-dir; then run the command again".to_owned(),
+            ),
+        };
+        if yes_lose == Some(&word) {
+            return Ok(());
         }
+        let what = format!("the metadata of {resource} on {node} is not given up");
+        Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
+            .next(remedy)
+            .next(format!("to give it up anyway: {again} --yes-lose={word}")))
     }
 }
 
@@ -254,7 +241,7 @@ mod tests {
 
     fn may_go(in_sync: &[&str], replica: Option<u128>, yes: Option<&str>) -> bool {
         let replica = replica.map(ReplicaId);
-        standing(in_sync)
+        Verdict::Known(standing(in_sync))
             .check_may_go(("vm-web", "kvm-a"), replica, yes, "twinadm x")
             .is_ok()
     }

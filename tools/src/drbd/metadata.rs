@@ -79,22 +79,12 @@ pub fn internal_superblock(disk: ByteLen) -> Option<u64> {
 /// Reads a superblock; `None` if it is not one of DRBD's.
 #[must_use]
 pub fn decode(page: &[u8; SUPERBLOCK_LEN]) -> Option<Superblock> {
-    let u32_at = |at: usize| {
-        page.get(at..at + 4)?
-            .try_into()
-            .ok()
-            .map(u32::from_be_bytes)
-    };
+    let u32_at = |at: usize| page[at..].first_chunk().copied().map(u32::from_be_bytes);
     let magic = u32_at(60)?;
     if ![MAGIC_8, MAGIC_8_UNCLEAN, MAGIC_9].contains(&magic) {
         return None;
     }
-    let u64_at = |at: usize| {
-        page.get(at..at + 8)?
-            .try_into()
-            .ok()
-            .map(u64::from_be_bytes)
-    };
+    let u64_at = |at: usize| page[at..].first_chunk().copied().map(u64::from_be_bytes);
     let sectors = u64_at(0)?;
     let flags = u32_at(56)?;
     // The lowest bit is a flag of the Primary, not part of the id.

@@ -12,63 +12,47 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
     let name = &resource.name;
     let primary = resource.role == Some(Role::Primary);
     let mut steps = Vec::new();
-    let mut step = |when: bool, text: String| {
+    let mut step = |when: bool, text: &str| {
         if when {
-            steps.push(text);
+            steps.push(format!("{name}: {text}"));
         }
     };
+    let links = || resource.peers.iter().map(|peer| peer.connection);
+    let disks = || resource.volumes.iter().map(|volume| volume.disk);
+    let has_joined = |number: u16| {
+        let mut volumes = resource.volumes.iter();
+        volumes.any(|own| own.volume == number && own.size_bytes.is_some())
+    };
+    let is_suspended = resource.suspended.as_deref() == Some("user");
     match verb {
         Verb::Up { .. } => {
-            step(!resource.up, format!("{name}: attach, connect, export"));
-            let mut disks = resource.volumes.iter().map(|volume| volume.disk);
-            let detached = !primary && disks.any(|disk| disk == Some(DiskState::Diskless));
-            step(resource.up && detached, format!("{name}: attach"));
+            step(!resource.up, "attach, connect, export");
+            let detached = !primary && disks().any(|disk| disk == Some(DiskState::Diskless));
+            step(resource.up && detached, "attach");
             let mut peers = resource.peers.iter();
             let alone = peers.any(|it| is_alone(it.connection) && it.refused.is_none());
-            step(resource.up && alone, format!("{name}: connect"));
+            step(resource.up && alone, "connect");
             // Only where the resource was demoted; on the other node, `up` reports the hold.
             let primary = resource.view_primary.as_ref();
             let elsewhere = resource.peers.iter().any(|it| Some(&it.node) == primary);
             step(
                 resource.held && !elsewhere,
-                format!("{name}: let a node serve it again (it was stopped by hand)"),
+                "let a node serve it again (it was stopped by hand)",
             );
         }
         Verb::Down { .. } => {
-            step(resource.up && primary, format!("{name}: demote"));
-            step(
-                resource.up,
-                format!("{name}: stop exporting, disconnect, detach"),
-            );
+            step(resource.up && primary, "demote");
+            step(resource.up, "stop exporting, disconnect, detach");
         }
-        Verb::Attach { .. } => {
-            let away = resource.volumes.iter().any(|volume| is_away(volume.disk));
-            step(away, format!("{name}: attach"));
-        }
-        Verb::Detach { .. } => {
-            let attached = resource.volumes.iter().any(|volume| !is_away(volume.disk));
-            step(attached, format!("{name}: detach"));
-        }
-        Verb::Connect { .. } => {
-            let alone = resource
-                .peers
-                .iter()
-                .any(|peer| !resource.up || is_alone(peer.connection));
-            step(alone, format!("{name}: connect"));
-        }
-        Verb::Disconnect { .. } => {
-            let wants = resource
-                .peers
-                .iter()
-                .any(|peer| resource.up && !is_alone(peer.connection));
-            step(wants, format!("{name}: disconnect"));
-        }
-        Verb::PauseSync { .. } => {
-            step(!resource.sync_paused, format!("{name}: pause resyncs"));
-        }
-        Verb::ResumeSync { .. } => {
-            step(resource.sync_paused, format!("{name}: resume resyncs"));
-        }
+        Verb::Attach { .. } => step(disks().any(is_away), "attach"),
+        Verb::Detach { .. } => step(!disks().all(is_away), "detach"),
+        Verb::Connect { .. } => step(
+            links().any(|link| !resource.up || is_alone(link)),
+            "connect",
+        ),
+        Verb::Disconnect { .. } => step(resource.up && !links().all(is_alone), "disconnect"),
+        Verb::PauseSync { .. } => step(!resource.sync_paused, "pause resyncs"),
+        Verb::ResumeSync { .. } => step(resource.sync_paused, "resume resyncs"),
         Verb::Resize {
             size: wanted,
             volume,
@@ -84,20 +68,16 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
             });
             step(
                 wanted.is_none() || *wanted != now,
-                format!("{name}: enlarge the volume {to}, and zero the new part on both nodes"),
+                &format!("enlarge the volume {to}, and zero the new part on both nodes"),
             );
         }
         Verb::VolumeAdd { volume, .. } => {
-            let own = resource.volumes.iter().find(|it| it.volume == *volume);
-            let joined = own.is_some_and(|it| it.size_bytes.is_some());
-            let what = format!("{name}: add volume {volume}, zeroed on both nodes");
-            step(!joined, what);
+            let what = format!("add volume {volume}, zeroed on both nodes");
+            step(!has_joined(*volume), &what);
         }
         Verb::VolumeDel { volume, .. } => {
-            let own = resource.volumes.iter().find(|it| it.volume == *volume);
-            let joined = own.is_some_and(|it| it.size_bytes.is_some());
-            let what = format!("{name}: remove volume {volume}; its disks keep their data");
-            step(joined, what);
+            let what = format!("remove volume {volume}; its disks keep their data");
+            step(has_joined(*volume), &what);
         }
         Verb::Map { volume, .. } | Verb::Unmap { volume, .. } => {
             let volumes = resource.volumes.iter();
@@ -105,26 +85,17 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 let is_mapped = it.mapped.iter().any(|it| it.state != MappingState::Failed);
                 let path = format!("/dev/twinblk/{name}/{}", it.volume);
                 match verb {
-                    Verb::Map { .. } => step(!is_mapped, format!("{name}: create {path}")),
-                    _ => step(is_mapped, format!("{name}: remove {path}")),
+                    Verb::Map { .. } => step(!is_mapped, &format!("create {path}")),
+                    _ => step(is_mapped, &format!("remove {path}")),
                 }
             }
         }
-        Verb::SuspendIo { .. } => {
-            let goes_on = resource.suspended.as_deref() != Some("user");
-            step(
-                goes_on,
-                format!("{name}: suspend writes, make everything durable"),
-            );
-        }
-        Verb::ResumeIo { .. } => {
-            let held = resource.suspended.as_deref() == Some("user");
-            step(held, format!("{name}: resume writes"));
-        }
+        Verb::SuspendIo { .. } => step(!is_suspended, "suspend writes, make everything durable"),
+        Verb::ResumeIo { .. } => step(is_suspended, "resume writes"),
         Verb::ResyncFirst { .. } => {
             let mut volumes = resource.peers.iter().flat_map(|peer| &peer.volumes);
             let goes_on = volumes.any(|it| it.resync.is_some());
-            step(goes_on, format!("{name}: resync before others"));
+            step(goes_on, "resync before others");
         }
         Verb::Resync { max_rate, .. } => {
             let unlimited = *max_rate == MaxRate::Unlimited;
@@ -135,7 +106,7 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 MaxRate::Unlimited => "as fast as disks and link allow".to_owned(),
                 MaxRate::BytesPerSecond(rate) => format!("at {}/s at most", size(*rate)),
             };
-            step(differs, format!("{name}: resync {speed}"));
+            step(differs, &format!("resync {speed}"));
         }
         Verb::Verify { repair, stop, .. } => {
             let what = match (stop, repair) {
@@ -145,28 +116,28 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                 }
                 (false, false) => "compare both replicas",
             };
-            step(verifies(resource) == *stop, format!("{name}: {what}"));
+            step(verifies(resource) == *stop, what);
         }
         Verb::Invalidate { from, .. } => {
             let why = "remove this node from the view, discard its data, copy everything from";
-            step(true, format!("{name}: {why} {from}"));
+            step(true, &format!("{why} {from}"));
         }
         Verb::InvalidateRemote { peer, .. } => {
             let what =
                 format!("remove {peer} from the view, discard its data, copy everything to it");
-            step(true, format!("{name}: {what}"));
+            step(true, &what);
         }
         Verb::Primary { force: true, .. } => {
             step(
                 !primary || resource.suspended.is_some(),
-                format!("{name}: promote, by force if there is no other way"),
+                "promote, by force if there is no other way",
             );
         }
-        Verb::Primary { .. } => step(!primary, format!("{name}: promote")),
+        Verb::Primary { .. } => step(!primary, "promote"),
         Verb::Secondary { .. } => {
             step(
                 primary,
-                format!("{name}: demote; no node serves it until `primary`, `move` or `up`"),
+                "demote; no node serves it until `primary`, `move` or `up`",
             );
         }
         Verb::Move { to, restart, .. } => {
@@ -183,9 +154,9 @@ pub fn plan(verb: &Verb, resource: &ResourceStatus) -> Vec<String> {
                         "migrate {domain} live if it has `migrate-to`, and stop it otherwise"
                     ),
                 };
-                step(!there, format!("{name}: {how}"));
+                step(!there, &how);
             }
-            step(!there, format!("{name}: {demote}promote on {to}"));
+            step(!there, &format!("{demote}promote on {to}"));
         }
         // Other requests only read, or their commands list their own steps.
         _ => {}

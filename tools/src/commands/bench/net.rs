@@ -97,7 +97,7 @@ fn verdict(found: &NetReport) -> String {
     clippy::cast_sign_loss,
     reason = "a rate that was counted in bytes"
 )]
-fn bytes(rate: f64) -> String {
+pub(super) fn bytes(rate: f64) -> String {
     size(rate as u64)
 }
 

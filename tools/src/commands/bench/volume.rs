@@ -59,6 +59,11 @@ impl Leg {
             Self::Replicated => "replicated",
         }
     }
+
+    /// The name of the case that measures `job` on this leg.
+    fn case(self, job: &str) -> String {
+        format!("{}/{job}", self.word())
+    }
 }
 
 /// How long the link to the peer is measured.
@@ -206,8 +211,7 @@ fn disk_beside(context: &Context, volume: &VolumeStatus) -> Option<Target> {
 }
 
 fn case(leg: Leg, job: &Job, measured: &Measured) -> Case {
-    let name = format!("{}/{}", leg.word(), job.name);
-    Case::of(&name, job.block_len, job.depth, measured)
+    Case::of(&leg.case(job.name), job.block_len, job.depth, measured)
 }
 
 fn await_peer(context: &Context, name: &str) -> Result<(), ErrorReport> {
@@ -241,7 +245,7 @@ fn saved_bytes(context: &Context, name: &str) -> u64 {
 /// Whether `saved` bytes are enough of the replicated writes to distort their rate. Any filesystem has some zeroes.
 fn have_writes_shrunk(cases: &[Case], saved: u64) -> bool {
     let written = JOBS.iter().filter(|job| job.writes()).filter_map(|job| {
-        let name = format!("{}/{}", Leg::Replicated.word(), job.name);
+        let name = Leg::Replicated.case(job.name);
         let case = cases.iter().find(|case| case.name == name)?;
         Some(case.operations * case.block_bytes)
     });
@@ -249,14 +253,9 @@ fn have_writes_shrunk(cases: &[Case], saved: u64) -> bool {
 }
 
 /// A new volume holds only zeroes, whose rate says nothing about the link.
-#[allow(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "a rate that was counted in bytes"
-)]
 fn shrunk_verdict(link: Option<f64>) -> String {
     let limit = link.map_or_else(String::new, |rate| {
-        format!(", and cannot exceed {}/s", size(rate as u64))
+        format!(", and cannot exceed {}/s", super::net::bytes(rate))
     });
     format!(
         "the volume holds zeroes or data that were compressed, so fewer bytes crossed the link; writes of other data \
@@ -265,8 +264,7 @@ fn shrunk_verdict(link: Option<f64>) -> String {
 }
 
 fn rate(cases: &[Case], leg: Leg, job: &str) -> Option<f64> {
-    let name = format!("{}/{job}", leg.word());
-    let case = cases.iter().find(|case| case.name == name)?;
+    let case = cases.iter().find(|case| case.name == leg.case(job))?;
     Some(case.bytes_per_second)
 }
 
@@ -310,7 +308,7 @@ fn text(report: &Report) -> String {
     for job in &JOBS {
         write!(text, "  {:<18}", job.name).expect("a string takes all");
         for leg in Leg::ALL {
-            let name = format!("{}/{}", leg.word(), job.name);
+            let name = leg.case(job.name);
             let cell = report.case(&name).map_or("-".to_owned(), |case| {
                 let (rate, p50) = (case.operations_per_second, case.p50_microseconds);
                 format!("{rate:.0} ({p50:.0})")

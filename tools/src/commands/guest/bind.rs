@@ -36,9 +36,7 @@ pub(crate) fn bind(
     let config = context.load_config()?.config;
     let named = VolumeName::parse(&arguments.resource)?;
     let (name, export) = (named.resource, &named.export());
-    let resource = config
-        .resource(name)
-        .ok_or_else(|| local::no_such_resource(name))?;
+    let resource = local::resource(&config, name)?;
     let found = Found::here(context, &config, &arguments.disk)?;
     found.must_be_off(&DomainWords::of(&found, &arguments.resource).migrate_in)?;
     let node = local::data_node(&config, &local::node_name(context, "guest")?)?;

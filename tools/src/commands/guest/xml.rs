@@ -22,23 +22,18 @@ pub(super) fn xml(
 ) -> Result<u8, Failure> {
     let config = context.load_config()?.config;
     let named = VolumeName::parse(&arguments.resource)?;
-    let resource = config
-        .resource(named.resource)
-        .ok_or_else(|| local::no_such_resource(named.resource))?;
+    let resource = local::resource(&config, named.resource)?;
     let index = named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
     let count = named.number.map_or(resource.volumes.len(), |_| 1);
     let target = resource.guest.as_ref().and_then(|it| it.target.as_deref());
     let first = target.unwrap_or(TARGET);
     // A volume keeps its target when an earlier one is removed.
     let row = resource.row();
+    let places = row.disk_places().skip(index).take(count);
     if transport == Transport::VhostUser {
         vhost_user::check_target(first)?;
-        for (nr, socket) in row
-            .disk_places()
-            .zip(&vhost_user::sockets(context, resource)?)
-            .skip(index)
-            .take(count)
-        {
+        let sockets = vhost_user::sockets(context, resource)?;
+        for (nr, socket) in places.zip(sockets.iter().skip(index)) {
             context.put(&vhost_user::disk(socket, &target_after(first, nr)))?;
         }
         context.tell(&format!(
@@ -49,12 +44,7 @@ pub(super) fn xml(
     }
     let socket = socket_of(context, &config, &resource.name)?;
     let reconnects = reconnects();
-    for (nr, volume) in row
-        .disk_places()
-        .zip(&resource.volumes)
-        .skip(index)
-        .take(count)
-    {
+    for (nr, volume) in places.zip(&resource.volumes[index..]) {
         let export = match nr {
             0 => resource.name.clone(),
             _ => format!("{}/{}", resource.name, volume.id.0),

@@ -108,19 +108,13 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
             return nothing_to_wipe(context, wanted);
         };
         let (label, node, shown) = (wanted.label(), &wanted.node_name, &wanted.place);
-        if let Some(resource) = config.resource(&wanted.resource_name) {
-            let verdict = Verdict::of(
-                context,
-                &arguments.state_dir.state_dir,
-                config,
-                (resource, wanted.node),
-            );
-            let name = &wanted.resource_name;
-            let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
-            let again = format!("twinadm wipe-md {name} --yes");
-            let yes_lose = arguments.yes_lose.as_deref();
-            verdict.check_may_go((name, node), replica, yes_lose, &again)?;
-        }
+        let name = &wanted.resource_name;
+        let own = (local::resource(config, name)?, wanted.node);
+        let verdict = Verdict::of(context, &arguments.state_dir.state_dir, config, own);
+        let replica = seen.contents.as_ref().map(|it| it.superblock.replica);
+        let again = format!("twinadm wipe-md {name} --yes");
+        let yes_lose = arguments.yes_lose.as_deref();
+        verdict.check_may_go((name, node), replica, yes_lose, &again)?;
         if context.dry_run {
             let step = format!("{label} on {node}: erase {shown}; lost: {}", plan.lost);
             return put_plan(context, &[step]);
@@ -163,7 +157,8 @@ fn repair_one(
     let failed = |error: io::Error| failed(path, &error);
     let seen = area::inspect(&lock).map_err(failed)?;
     let mut steps = repair::plan(wanted, &seen)?;
-    let standing = standing_of(context, &arguments.state_dir, config, wanted);
+    let replica = (local::resource(config, &wanted.resource_name)?, wanted.node);
+    let standing = Standing::of(context, &arguments.state_dir.state_dir, config, replica);
     let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
     steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
     let (label, node) = (wanted.label(), &wanted.node_name);
@@ -238,21 +233,6 @@ fn put_wiped(
         context.put_json(&done, true)?;
     }
     Ok(exit::OK)
-}
-
-fn standing_of(
-    context: &Context,
-    state_dir: &cli::StateDir,
-    config: &Config,
-    wanted: &Wanted,
-) -> Option<Standing> {
-    let resource = config.resource(&wanted.resource_name)?;
-    Standing::of(
-        context,
-        &state_dir.state_dir,
-        config,
-        (resource, wanted.node),
-    )
 }
 
 fn for_each(

@@ -51,8 +51,6 @@ fn superblock(copy: &CopyReport, choice: Option<&str>) -> String {
 }
 
 fn replica_lines(it: &Replica) -> String {
-    let number = |view: Option<u64>| view.map_or_else(none, |view| view.to_string());
-    let id = |id: &Option<String>| id.clone().unwrap_or_else(none);
     let flags = &it.flags;
     let features = &it.features;
     [
@@ -64,16 +62,10 @@ fn replica_lines(it: &Replica) -> String {
             it.node_index,
             yes(it.ours)
         ),
-        format!(
-            "state {} in-sync-since:{} last-view:{} in-sync-from:{}",
-            it.state,
-            number(it.in_sync_since),
-            number(it.last_view),
-            number(it.in_sync_from)
-        ),
+        state_line(it),
         format!(
             "generation data:{} bitmap-base:{} boot:{}",
-            id(&it.data_generation),
+            or_none(&it.data_generation),
             it.bitmap_base.as_deref().unwrap_or("zeroes"),
             it.boot_id
         ),
@@ -106,14 +98,13 @@ fn disk_line(disk: &Disk) -> String {
 }
 
 fn log_lines(log: &Log) -> String {
-    let count = |it: Option<u64>| it.map_or_else(none, |it| it.to_string());
     let mut text = format!(
         "activity-log content:{} slots:{} used:{} pages:{} newest:{}\n",
         log.content,
         log.slots,
-        count(log.slots_used),
+        or_none(&log.slots_used),
         log.pages,
-        count(log.newest)
+        or_none(&log.newest)
     );
     for Run { first, count } in &log.extents {
         let (first, count) = (u64::from(*first), u64::from(*count));
@@ -154,15 +145,25 @@ fn yes(it: bool) -> &'static str {
     if it { "yes" } else { "no" }
 }
 
-fn none() -> String {
-    "none".to_owned()
+fn or_none(value: &Option<impl ToString>) -> String {
+    value
+        .as_ref()
+        .map_or("none".to_owned(), ToString::to_string)
+}
+
+fn state_line(replica: &Replica) -> String {
+    format!(
+        "state {} in-sync-since:{} last-view:{} in-sync-from:{}",
+        replica.state,
+        or_none(&replica.in_sync_since),
+        or_none(&replica.last_view),
+        or_none(&replica.in_sync_from)
+    )
 }
 
 /// The output of `show-gi`: first the values that decide which replica is newest, then an explanation.
 pub(super) fn generations(it: &Generations) -> String {
-    let id = |id: &Option<String>| id.clone().unwrap_or_else(none);
     let base = |id: &Option<String>| id.clone().unwrap_or_else(|| "zeroes".to_owned());
-    let number = |view: Option<u64>| view.map_or_else(none, |view| view.to_string());
     let (replica, claim) = (&it.replica, &it.claim);
     let mut lines = vec![
         format!(
@@ -175,16 +176,10 @@ pub(super) fn generations(it: &Generations) -> String {
         format!(
             "replica id:{} generation:{} bitmap-base:{}",
             replica.id,
-            id(&replica.data_generation),
+            or_none(&replica.data_generation),
             base(&replica.bitmap_base)
         ),
-        format!(
-            "state {} in-sync-since:{} last-view:{} in-sync-from:{}",
-            replica.state,
-            number(replica.in_sync_since),
-            number(replica.last_view),
-            number(replica.in_sync_from)
-        ),
+        state_line(replica),
         format!(
             "claim blank:{} inconsistent:{} dirty-blocks:{} dirty-bytes:{} coarse:{} \
              zero-proven:{} lost-volatile:{} bitmap-base:{} size:{}",
@@ -203,7 +198,7 @@ pub(super) fn generations(it: &Generations) -> String {
         lines.push(format!(
             "view number:{} primary:{} in-sync:{}",
             view.number,
-            id(&view.primary),
+            or_none(&view.primary),
             view.in_sync.join(",")
         ));
     }
@@ -213,8 +208,8 @@ pub(super) fn generations(it: &Generations) -> String {
             peer.node,
             peer.connection,
             peer.role,
-            peer.disk.map_or_else(none, |disk| disk.to_string()),
-            number(peer.out_of_sync_bytes)
+            or_none(&peer.disk),
+            or_none(&peer.out_of_sync_bytes)
         ));
     }
     lines.extend(it.explanation.iter().map(|words| format!("# {words}")));

@@ -10,7 +10,7 @@ use replicator::types::Role;
 use serde_json::{Value, json};
 
 use crate::cli;
-use crate::client::orders::{give_one, snapshot};
+use crate::client::orders::{give_one, only_resource, snapshot};
 use crate::compat;
 use crate::context::{Context, Failure};
 use replicator::admin::text::size;
@@ -52,33 +52,18 @@ impl Side {
 /// Both sides, beginning with the node that was asked.
 fn sides(context: &Context, name: &str) -> Result<Vec<Side>, Failure> {
     let own = snapshot(context, Some(name))?;
-    let peers: Vec<_> = own
-        .resources
-        .iter()
-        .flat_map(|resource| resource.peers.iter().map(|peer| peer.node.clone()))
-        .collect();
-    let mut sides = Vec::new();
-    for resource in own.resources {
-        sides.push(Side {
-            node: own.node.clone(),
-            said: Ok(resource),
-        });
-    }
-    for peer in peers {
-        let there = context.at(&peer);
-        let said = snapshot(&there, Some(name)).and_then(|mut status| {
-            let nothing = || {
-                ErrorReport::new(
-                    ErrorId::NoSuchResource,
-                    name,
-                    "it did not report this resource",
-                )
-            };
-            status.resources.pop().ok_or_else(nothing)
-        });
-        sides.push(Side { node: peer, said });
-    }
-    Ok(sides)
+    let resource = only_resource(&own)?;
+    let peers = resource.peers.iter().map(|peer| {
+        let status = snapshot(&context.at(&peer.node), Some(name));
+        (
+            peer.node.clone(),
+            status.and_then(|status| only_resource(&status).cloned()),
+        )
+    });
+    let all = [(own.node.clone(), Ok(resource.clone()))]
+        .into_iter()
+        .chain(peers);
+    Ok(all.map(|(node, said)| Side { node, said }).collect())
 }
 
 /// `split-brain show`.

@@ -3,8 +3,8 @@
 //! The schemas of `status --json` and `qualify -o json` are generated from the types. That of the files comes from
 //! the table of keys.
 
-use replicator::admin::{ErrorId, ErrorReport, StatusReport, exit};
-use serde_json::Value;
+use replicator::admin::{StatusReport, exit};
+use schemars::schema_for;
 use twinblk_host::config::keys;
 
 use crate::cli::{SchemaArgs, SchemaSubject};
@@ -18,24 +18,15 @@ use crate::operations::qualify::outcome::Qualification;
 pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Failure> {
     match arguments.of {
         SchemaSubject::Config => context.put_json(&keys::schema(), false)?,
-        SchemaSubject::Status => context.put_json(&generated::<StatusReport>()?, false)?,
-        SchemaSubject::Qualify => context.put_json(&generated::<Qualification>()?, false)?,
+        SchemaSubject::Status => context.put_json(&schema_for!(StatusReport), false)?,
+        SchemaSubject::Qualify => context.put_json(&schema_for!(Qualification), false)?,
     }
     Ok(exit::OK)
 }
 
-fn generated<T: schemars::JsonSchema>() -> Result<Value, ErrorReport> {
-    serde_json::to_value(schemars::schema_for!(T)).map_err(|error| {
-        ErrorReport::new(
-            ErrorId::BadRequest,
-            "the schema cannot be printed",
-            error.to_string(),
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
     use twinblk_host::config::{Configuration, FileKind, SourceFile, parse};
 
     use super::*;
@@ -171,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_status_has_a_schema_with_all_its_words() {
-        let schema = generated::<StatusReport>().unwrap();
+        let schema = serde_json::to_value(schema_for!(StatusReport)).unwrap();
         let text = schema.to_string();
         for word in [
             "config_drift",
@@ -187,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_qualification_has_a_schema_with_its_words() {
-        let schema = generated::<Qualification>().unwrap();
+        let schema = serde_json::to_value(schema_for!(Qualification)).unwrap();
         assert_eq!(schema["$defs"]["StageName"]["enum"][4], "power-cut");
         for key in ["verdict", "figures", "write_cache", "command"] {
             assert!(keys(&schema).contains(&key), "{key}");

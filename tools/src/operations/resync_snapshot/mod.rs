@@ -52,11 +52,7 @@ fn keep(arguments: &cli::KeepReplica) -> Result<&'static str, SnapshotError> {
 /// The disks of this node's replica, in the order of its volumes.
 fn disks(config: &Config, node: &str, resource: &str) -> Result<Vec<PathBuf>, ErrorReport> {
     let node = local::data_node(config, node)?;
-    let known = config.resources.iter().find(|it| it.name == resource);
-    let volumes = known
-        .ok_or_else(|| local::no_such_resource(resource))?
-        .volumes
-        .iter();
+    let volumes = local::resource(config, resource)?.volumes.iter();
     Ok(volumes
         .map(|volume| volume.replica(node).disk.clone())
         .collect())

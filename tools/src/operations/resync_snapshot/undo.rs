@@ -152,11 +152,7 @@ impl<'a> Replica<'a> {
     }
 
     fn command(&self, verb: fn(String) -> Verb) -> Result<(), Failure> {
-        let selector = Selector {
-            resource: Some(self.name.to_owned()),
-            volume: None,
-            peer: None,
-        };
+        let selector = Selector::of(self.name);
         match give(self.context, &[selector], |resource, _| verb(resource))? {
             exit::OK => Ok(()),
             code => Err(Failure::Told(code)),

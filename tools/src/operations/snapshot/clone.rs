@@ -368,11 +368,7 @@ impl Cloning<'_> {
     }
 
     fn wait(&self, goal: Goal) -> Result<(), Failure> {
-        let selector = Selector {
-            resource: Some(self.new.to_owned()),
-            volume: None,
-            peer: None,
-        };
+        let selector = Selector::of(self.new);
         wait(self.context, &cli::Selected { selector }, goal).map(drop)
     }
 
