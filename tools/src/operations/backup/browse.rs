@@ -17,14 +17,11 @@ use replicator::admin::{ErrorId, ErrorReport};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use twinblk_host::program::is_installed;
 
-use super::chain::Chain;
 use super::directory::{Directory, Manifest, Part};
 use super::error::Result;
 use super::files;
-use super::meter::metered;
-use super::restore::choose;
+use super::point::{self, choose};
 use super::stack::Stack;
-use super::verifier::check_restorable;
 use crate::cli::BackupBrowse;
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
@@ -98,16 +95,9 @@ fn hold_images(context: &Context, dir: &Directory, manifest: &Manifest) -> Resul
 
 fn verify(context: &Context, dir: &Directory, manifest: &Manifest) -> Result<()> {
     let number = manifest.number;
-    let check = || {
-        let volumes = manifest.volumes.iter();
-        let sizes = volumes.map(|it| Ok(Chain::open(dir, number, it)?.data_bytes()));
-        let total = sizes.sum::<Result<u64>>()?;
-        let title = format!("verifying backup {number}; --no-verify skips that");
-        metered(context, &title, total, None, |advance| {
-            check_restorable(dir, manifest, advance)
-        })
-    };
-    check().map_err(|report| match report.id == ErrorId::BackupDamaged.code() {
+    let title = format!("verifying backup {number}; --no-verify skips that");
+    let verified = point::verify(context, &title, dir, manifest);
+    verified.map_err(|report| match report.id == ErrorId::BackupDamaged.code() {
         true => report.next("choose another backup with --at").next(
             "or add --no-verify, and check the files that you copy: some may have wrong content",
         ),

@@ -21,25 +21,25 @@ pub(super) fn save(
         files::write_synced(&files::create(&path)?, &path, content)?;
         Ok(checksum(content))
     };
-    let decoded = |part, text: &Option<String>| {
-        let write = |text| {
-            write(
-                part,
-                &BASE64
-                    .decode(text)
-                    .map_err(|_| missing("the guest's state"))?,
-            )
-        };
-        text.as_ref().map(write).transpose()
+    let write_decoded = |part, text: &Option<String>| {
+        let written = text.as_ref().map(|text| write(part, &decoded(text)?));
+        written.transpose()
     };
     Ok(GuestRecord {
         domain: domain.to_owned(),
         definition: write(Part::Definition, state.definition.as_bytes())?,
-        nvram: decoded(Part::Nvram, &state.nvram)?,
-        tpm: decoded(Part::Tpm, &state.tpm)?,
+        nvram: write_decoded(Part::Nvram, &state.nvram)?,
+        tpm: write_decoded(Part::Tpm, &state.tpm)?,
         nbd_socket: state.nbd_socket.clone(),
         vhost_socket: state.vhost_socket.clone(),
     })
+}
+
+/// The content of a file that a [`GuestStateReport`] has in Base64.
+pub(super) fn decoded(text: &str) -> Result<Vec<u8>> {
+    BASE64
+        .decode(text)
+        .map_err(|_| missing("the guest's state"))
 }
 
 /// Refuses files that do not match their checksums.

@@ -27,6 +27,7 @@ mod manifest;
 mod meter;
 mod owner;
 mod pins;
+mod point;
 mod pull;
 mod qcow2;
 mod restore;

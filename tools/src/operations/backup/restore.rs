@@ -1,8 +1,6 @@
 //! `restore`: verifies a backup, then replaces the content of a resource with it.
 
-use std::io::{self, Write};
 use std::ops::Range;
-use std::{fs, path};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
@@ -13,34 +11,28 @@ use twinblk_host::image::coalesce;
 use twinblk_host::rpc;
 
 use super::chain::{Chain, Stored};
-use super::directory::Directory;
 use super::error::{Result, writing};
+use super::guest;
 use super::manifest::Manifest;
-use super::meter::metered;
 use super::owner::{Claimant, how_to_adopt};
+use super::point::{Backup, verify};
 use super::qcow2::{CLUSTER, index};
-use super::verifier::check_restorable;
-use super::{files, guest, inspect, timeline};
 use crate::cli::RestoreArgs;
 use crate::client::{self, orders};
 use crate::context::{Context, Failure};
-use crate::operations::snapshot::replace::{Facts, Plan, Refusal, Replacement, Target, plan};
+use crate::operations::snapshot::replace::{
+    Facts, Plan, Refusal, Replacement, Target, plan, with_state_file,
+};
 use crate::operations::snapshot::{ReadChunk, SavedVolume, Source, identity};
 use crate::operations::task::{self, Executed, Intent};
-
-/// The backup that is restored.
-struct Backup {
-    dir: Directory,
-    manifest: Manifest,
-}
 
 pub(crate) fn restore(
     context: &Context,
     arguments: &RestoreArgs,
 ) -> std::result::Result<u8, Failure> {
     let (context, name) = (&super::here(context, "restore")?, arguments.into.as_str());
-    let dir = Directory::open_shared(&arguments.dir)?;
-    let manifest = choose(&dir, arguments.at.as_deref())?;
+    let backup = Backup::open(&arguments.dir, arguments.at.as_deref())?;
+    let Backup { dir, manifest } = &backup;
     // The command that resumes it must mean this backup, also when there are newer ones.
     let (path, number) = (dir.path.display().to_string(), manifest.number.to_string());
     let mut words =
@@ -59,37 +51,33 @@ pub(crate) fn restore(
     let command = words
         .iter()
         .fold("twinadm".to_owned(), |line, it| line + " " + &quoted(it));
-    let backup = Backup { dir, manifest };
-    task::run(
-        context,
-        Intent::new(OperationKind::Restore, name)
-            .subject(path)
-            .command(words),
-        |task| {
-            let target = match Target::survey(context, task, name) {
-                Err(report) if report.id == ErrorId::NoSuchResource.code() => {
-                    return Err(backup
-                        .plan(name, None, arguments)
-                        .err()
-                        .unwrap_or(report)
-                        .into());
-                }
-                target => &target?,
-            };
-            let plan = backup.plan(name, Some(target), arguments)?;
-            let replacement = Replacement {
-                target,
-                plan,
-                source: &backup,
-                origin: ContentOrigin::External { command },
-            };
-            // The definition of another resource's guest names that resource's disks.
-            let with_guest = !arguments.no_guest_state
-                && arguments.volumes.is_empty()
-                && backup.manifest.resource == name;
-            backup.restore(&replacement, with_guest, arguments.yes_lose.as_deref())
-        },
-    )
+    let intent = Intent::new(OperationKind::Restore, name)
+        .subject(path)
+        .command(words);
+    task::run(context, intent, |task| {
+        let target = match Target::survey(context, task, name) {
+            Err(report) if report.id == ErrorId::NoSuchResource.code() => {
+                return Err(backup
+                    .plan(name, None, arguments)
+                    .err()
+                    .unwrap_or(report)
+                    .into());
+            }
+            target => &target?,
+        };
+        let plan = backup.plan(name, Some(target), arguments)?;
+        let replacement = Replacement {
+            target,
+            plan,
+            source: &backup,
+            origin: ContentOrigin::External { command },
+        };
+        // The definition of another resource's guest names that resource's disks.
+        let with_guest = !arguments.no_guest_state
+            && arguments.volumes.is_empty()
+            && backup.manifest.resource == name;
+        backup.restore(&replacement, with_guest, arguments.yes_lose.as_deref())
+    })
 }
 
 impl Backup {
@@ -172,10 +160,10 @@ impl Backup {
         }
         let summary = replacement.summary(loss);
         let pairs = &replacement.plan.pairs;
-        let total = pairs
-            .iter()
-            .map(|it| Ok(self.chain(it.index)?.data_bytes()))
-            .sum::<Result<u64>>()?;
+        // A broken chain is reported before the question, and in a dry run.
+        for pair in pairs {
+            self.chain(pair.index)?;
+        }
         let or_disks =
             |report: ErrorReport| report.next("to restore only the disks, add --no-guest-state");
         let state = record
@@ -201,13 +189,7 @@ impl Backup {
                 guest: None,
                 ..manifest.clone()
             };
-            metered(
-                context,
-                &format!("verifying {title}"),
-                total,
-                None,
-                |advance| check_restorable(dir, &needed, advance),
-            )?;
+            verify(context, &format!("verifying {title}"), dir, &needed)?;
             // A bound guest is started when the replacement ends, so it must be defined by then.
             if bound == record.map(|it| &it.domain) {
                 define()?;
@@ -270,14 +252,6 @@ impl Backup {
         });
         Ok((title, warning))
     }
-
-    fn chain(&self, index: usize) -> Result<Chain> {
-        Chain::open(
-            &self.dir,
-            self.manifest.number,
-            &self.manifest.volumes[index],
-        )
-    }
 }
 
 impl Source for Backup {
@@ -313,57 +287,6 @@ impl Source for Backup {
     }
 }
 
-/// Whether a backup of this time was taken at or before `at`, which may end after any part of the time.
-fn is_by(time: &str, at: &str) -> bool {
-    time.get(..at.len()).unwrap_or(time) <= at
-}
-
-/// A damaged manifest is an error: it may be that of the backup that is meant.
-pub(super) fn choose(dir: &Directory, at: Option<&str>) -> Result<Manifest> {
-    let wanted = at.and_then(|it| it.parse().ok());
-    for number in inspect::numbers(dir)?.into_iter().rev() {
-        if wanted.is_none_or(|it: u32| it == number) {
-            let manifest = dir.manifest(number)?;
-            match at.filter(|_| wanted.is_none()) {
-                None => return Ok(manifest),
-                Some(at) if is_by(&manifest.time, at) => {
-                    return check_time(dir, &manifest, at).map(|()| manifest);
-                }
-                Some(_) => {}
-            }
-        }
-    }
-    let (path, at) = (dir.path.to_string_lossy(), at.unwrap_or_default());
-    let why = match wanted {
-        Some(_) => format!("none has the number {at}"),
-        None => format!("all are newer than {at}"),
-    };
-    let what = format!("{path} has no such backup");
-    Err(ErrorReport::new(ErrorId::NoSuchBackup, what, why)
-        .next(format!("twinadm backup list {}", quoted(&path))))
-}
-
-/// Refuses a backup that was chosen by its time, if that may be earlier than the truth.
-fn check_time(dir: &Directory, chosen: &Manifest, at: &str) -> Result<()> {
-    let manifests = dir.manifests()?;
-    let times = manifests.iter().map(|it| (it.number, it.unix_seconds()));
-    let older = timeline::contradiction(&times.collect(), chosen.number);
-    let Some(older) = manifests.iter().find(|it| Some(it.number) == older) else {
-        return Ok(());
-    };
-    let what = format!("it is not certain which backup is the last one up to {at}");
-    let why = format!(
-        "a clock was wrong: backup {} is dated {}, but was made after backup {}, which is dated {}",
-        chosen.number, chosen.time, older.number, older.time
-    );
-    Err(ErrorReport::new(Code::BackupTimeInDoubt, what, why)
-        .next(format!(
-            "list them in order: twinadm backup list {}",
-            quoted(&dir.path.to_string_lossy())
-        ))
-        .next("then run the command again with --at NUMBER"))
-}
-
 /// See [`GuestStateStep::Define`].
 fn define_guest(
     context: &Context,
@@ -371,27 +294,14 @@ fn define_guest(
     domain: &str,
     state: &GuestStateReport,
 ) -> Result<()> {
-    // A request is too short for the state.
-    let file = context.run_dir.join(format!("{name}.restored-guest"));
-    let file = path::absolute(&file).map_err(writing(&file))?;
-    fs::remove_file(&file).ok();
-    let json = serde_json::to_vec(state).map_err(io::Error::from);
-    let mut created = files::create(&file)?;
-    let written = json.and_then(|it| created.write_all(&it));
-    let step = GuestStateStep::Define {
-        domain: domain.to_owned(),
-        file: file.to_string_lossy().into_owned(),
+    let path = context.run_dir.join(format!("{name}.restored-guest"));
+    let define = |file| {
+        let domain = domain.to_owned();
+        let request = rpc::guest_state_step(name, GuestStateStep::Define { domain, file });
+        client::send(context, None, request)
     };
-    let define = |()| {
-        Ok(client::send(
-            context,
-            None,
-            rpc::guest_state_step(name, step),
-        )?)
-    };
-    let answer = written.map_err(writing(&file)).and_then(define);
-    fs::remove_file(&file).ok();
-    context.tell(&answer?.message);
+    let done = with_state_file(&path, state, define).map_err(writing(&path))??;
+    context.tell(&done.message);
     Ok(())
 }
 
@@ -429,26 +339,5 @@ impl Reader {
             self.next = self.chain.next_stored()?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_includes_all_of_its_last_part() {
-        let time = "2026-03-14T09:30:05Z";
-        let ats = [
-            "2026-03-14",
-            "2026-03-14T09:30",
-            time,
-            "2026-03-14T09:29",
-            "2026-03-13",
-        ];
-        assert_eq!(
-            ats.map(|at| is_by(time, at)),
-            [true, true, true, false, false]
-        );
     }
 }

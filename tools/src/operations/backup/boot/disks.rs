@@ -11,12 +11,12 @@ use twinblk_host::program::{Output, Program, ProgramError};
 use twinblk_host::wait::Timeout;
 
 use super::instance::{Instance, unusable};
-use super::survey::Backup;
 use crate::operations::backup::chain::Chain;
 use crate::operations::backup::directory::{Part, VolumeRecord};
 use crate::operations::backup::error::Result;
-use crate::operations::backup::meter::Meter;
+use crate::operations::backup::point::Backup;
 use crate::operations::backup::qcow2::CLUSTER;
+use crate::operations::backup::verifier::Advance;
 
 pub(super) fn create_overlay(instance: &Instance<'_>, volume: &VolumeRecord) -> Result<()> {
     let path = instance.disk(true, volume.volume);
@@ -37,7 +37,7 @@ pub(super) fn create_copy(
     instance: &Instance<'_>,
     backup: &Backup,
     volume: &VolumeRecord,
-    meter: &mut Meter<'_>,
+    advance: Advance<'_>,
 ) -> Result<()> {
     let path = instance.disk(false, volume.volume);
     let file = create_private(&path)?;
@@ -46,7 +46,7 @@ pub(super) fn create_copy(
     while let Some(stored) = chain.next_stored()? {
         file.write_all_at(chain.read(stored)?, stored.cluster * CLUSTER)
             .map_err(unusable(&path))?;
-        meter.advance(CLUSTER)?;
+        advance(CLUSTER)?;
     }
     file.sync_all().map_err(unusable(&path))
 }

@@ -55,57 +55,39 @@ impl Refusal {
     pub(super) fn about(self, instance: &Instance<'_>) -> ErrorReport {
         let command = instance.command();
         let discard = format!("to remove it with its writes: {command} --discard");
-        let (id, next) = match self {
-            Self::NoGuest(_) | Self::Definition(_) | Self::NoDisk => (
-                ErrorId::BackupRefused,
-                format!(
-                    "choose another backup with --at, or restore the disks: twinadm restore {} --into RES",
-                    quoted(&instance.arguments.dir.to_string_lossy())
-                ),
+        let id = match self {
+            Self::Busy => ErrorId::BackupBusy,
+            Self::BackupGone { .. } => ErrorId::NoSuchBackup,
+            Self::NotBooted => ErrorId::NoSuchGuest,
+            Self::Unconfirmed => ErrorId::WouldLose,
+            Self::PullFailed(_) => ErrorId::LibvirtFailed,
+            _ => ErrorId::BackupRefused,
+        };
+        let next: &str = match self {
+            Self::NoGuest(_) | Self::Definition(_) | Self::NoDisk => &format!(
+                "choose another backup with --at, or restore the disks: twinadm restore {} --into RES",
+                quoted(&instance.arguments.dir.to_string_lossy())
             ),
-            Self::EncodedDisk => (ErrorId::BackupRefused, "add --copy".to_owned()),
-            Self::NameTaken | Self::ForeignDirectory => {
-                (ErrorId::BackupRefused, "choose another --name".to_owned())
+            Self::EncodedDisk => "add --copy",
+            Self::NameTaken | Self::ForeignDirectory => "choose another --name",
+            Self::UnfitPath => "choose a shorter --name or --work-dir",
+            Self::Busy => "wait until that has ended",
+            Self::OtherBackup { .. } | Self::OtherNetwork => {
+                &format!("choose another --name; or, {discard}")
             }
-            Self::UnfitPath => (
-                ErrorId::BackupRefused,
-                "choose a shorter --name or --work-dir".to_owned(),
-            ),
-            Self::Busy => (ErrorId::BackupBusy, "wait until that has ended".to_owned()),
-            Self::OtherBackup { .. } | Self::OtherNetwork => (
-                ErrorId::BackupRefused,
-                format!("choose another --name; or, {discard}"),
-            ),
-            Self::BackupGone { .. } => (
-                ErrorId::NoSuchBackup,
-                format!("name a directory that has it; or, {discard}"),
-            ),
-            Self::OriginalRuns => (
-                ErrorId::BackupRefused,
+            Self::BackupGone { .. } => &format!("name a directory that has it; or, {discard}"),
+            Self::OriginalRuns => {
                 "shut the original down, or name an isolated network with --network=NETWORK"
-                    .to_owned(),
+            }
+            Self::NotBooted => "give the --name and --work-dir with which it was booted",
+            Self::Protected | Self::DisksUnknown => &format!(
+                "to free space, remove only the images in {} that this does not list: virsh domblklist {}",
+                instance.path.display(),
+                quoted(&instance.name)
             ),
-            Self::NotBooted => (
-                ErrorId::NoSuchGuest,
-                "give the --name and --work-dir with which it was booted".to_owned(),
-            ),
-            Self::Protected | Self::DisksUnknown => (
-                ErrorId::BackupRefused,
-                format!(
-                    "to free space, remove only the images in {} that this does not list: virsh domblklist {}",
-                    instance.path.display(),
-                    quoted(&instance.name)
-                ),
-            ),
-            Self::HostFiles(_) => (
-                ErrorId::BackupRefused,
-                "if those are its kernel or firmware, add --yes".to_owned(),
-            ),
-            Self::Unconfirmed => (ErrorId::WouldLose, format!("{discard} --yes")),
-            Self::PullFailed(_) => (
-                ErrorId::LibvirtFailed,
-                format!("correct that, then: {command} --copy"),
-            ),
+            Self::HostFiles(_) => "if those are its kernel or firmware, add --yes",
+            Self::Unconfirmed => &format!("{discard} --yes"),
+            Self::PullFailed(_) => &format!("correct that, then: {command} --copy"),
         };
         let verb = match self {
             Self::PullFailed(_) => "copied",

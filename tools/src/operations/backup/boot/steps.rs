@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use replicator::admin::ErrorReport;
 use twinblk_host::files;
 use twinblk_host::libvirt::{LibvirtError, Start, if_defined};
@@ -12,22 +10,24 @@ use super::disks;
 use super::instance::{create_traversable, unusable};
 use super::plan::{Domain, Step};
 use super::refusal::Refusal;
-use super::survey::{Backup, Survey, domain_state};
+use super::survey::{Survey, domain_state};
 use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
-use crate::operations::backup::chain::Chain;
 use crate::operations::backup::error::Result;
-use crate::operations::backup::meter::Meter;
-use crate::operations::backup::verifier::check_restorable;
+use crate::operations::backup::guest;
+use crate::operations::backup::meter::metered;
+use crate::operations::backup::point::{self, Backup};
 use crate::operations::guest::block_jobs;
 
 pub(super) fn carry_out(context: &Context, survey: &mut Survey<'_>, step: Step) -> Result<()> {
     let (libvirt, uuid) = (&survey.libvirt, survey.record.uuid.as_str());
     match step {
-        Step::Verify => metered(context, survey, "verifying", |backup, meter| {
-            check_restorable(&backup.dir, &backup.manifest, &mut |it| meter.advance(it))
-        }),
+        Step::Verify => {
+            let Backup { dir, manifest } = survey.backup()?;
+            let title = format!("verifying backup {}", manifest.number);
+            point::verify(context, &title, dir, manifest)
+        }
         Step::CreateOverlays | Step::CreateCopies => {
             survey.instance.create(&survey.record)?;
             create_files(context, survey)
@@ -61,36 +61,10 @@ pub(super) fn carry_out(context: &Context, survey: &mut Survey<'_>, step: Step) 
     }
 }
 
-/// Shows the progress of `work`, which reads all data of the backup.
-fn metered(
-    context: &Context,
-    survey: &Survey<'_>,
-    doing: &str,
-    work: impl FnOnce(&Backup, &mut Meter<'_>) -> Result<()>,
-) -> Result<()> {
-    let backup = survey
-        .backup
-        .as_ref()
-        .ok_or_else(|| missing("the backup"))?;
-    let number = backup.manifest.number;
-    let sizes = backup
-        .manifest
-        .volumes
-        .iter()
-        .map(|it| Ok(Chain::open(&backup.dir, number, it)?.data_bytes()));
-    let total = sizes.sum::<Result<u64>>()?;
-    context.tell(&format!("{doing} backup {number}"));
-    let mut meter = Meter::new(context, total, None);
-    work(backup, &mut meter).map(|()| meter.finish())
-}
-
 fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
     let (instance, record) = (&survey.instance, &survey.record);
-    let (backup, draft) = survey
-        .backup
-        .as_ref()
-        .zip(survey.draft.as_ref())
-        .ok_or_else(|| missing("the backup"))?;
+    let backup = survey.backup()?;
+    let draft = survey.draft.as_ref().ok_or_else(|| missing("the backup"))?;
     let mut volumes = backup
         .manifest
         .volumes
@@ -98,9 +72,13 @@ fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
         .filter(|it| record.disks.iter().any(|(_, volume)| *volume == it.volume));
     match record.has_overlays {
         true => volumes.try_for_each(|it| disks::create_overlay(instance, it))?,
-        false => metered(context, survey, "copying", |backup, meter| {
-            volumes.try_for_each(|it| disks::create_copy(instance, backup, it, meter))
-        })?,
+        false => {
+            let title = format!("copying backup {}", backup.manifest.number);
+            let total = point::data_bytes(&backup.dir, &backup.manifest)?;
+            metered(context, &title, total, None, |advance| {
+                volumes.try_for_each(|volume| disks::create_copy(instance, backup, volume, advance))
+            })?;
+        }
     }
     // libvirt gives these to the users of QEMU and swtpm when it starts the guest.
     for (path, content) in [
@@ -108,12 +86,7 @@ fn create_files(context: &Context, survey: &Survey<'_>) -> Result<()> {
         (&record.tpm, &draft.state.tpm),
     ] {
         if let (Some(path), Some(content)) = (path, content) {
-            install(
-                path,
-                &BASE64
-                    .decode(content)
-                    .map_err(|_| missing("the guest's state"))?,
-            )?;
+            install(path, &guest::decoded(content)?)?;
         }
     }
     install(&instance.definition(), draft.definition.as_bytes())

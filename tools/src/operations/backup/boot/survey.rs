@@ -15,19 +15,14 @@ use super::instance::{Instance, Record, unusable};
 use super::plan::{Disks, Domain, Facts, Goal};
 use super::refusal::Refusal;
 use crate::cli::BackupBoot;
+use crate::client::orders::missing;
 use crate::context::Context;
 use crate::operations::backup::directory::{Directory, Manifest, Part};
 use crate::operations::backup::error::{Result, damaged, printable};
 use crate::operations::backup::guest;
-use crate::operations::backup::restore::choose;
+use crate::operations::backup::point::{Backup, choose};
 
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
-
-/// One backup, which no prune changes while this exists.
-pub(super) struct Backup {
-    pub(super) dir: Directory,
-    pub(super) manifest: Manifest,
-}
 
 /// The files of an instance that does not exist yet.
 pub(super) struct Draft {
@@ -117,6 +112,11 @@ impl<'a> Survey<'a> {
         qemu_uid_in(&self.capabilities)
     }
 
+    /// The backup, for a step that reads it.
+    pub(super) fn backup(&self) -> Result<&Backup> {
+        self.backup.as_ref().ok_or_else(|| missing("the backup"))
+    }
+
     fn refuse_if(&self, condition: bool, refusal: Refusal) -> Result<()> {
         match condition {
             true => Err(refusal.about(&self.instance)),
@@ -144,7 +144,7 @@ impl<'a> Survey<'a> {
 
     fn check_existing(&mut self) -> Result<()> {
         let (arguments, record) = (self.instance.arguments, &self.record);
-        let (number, time) = (record.number, || record.time.clone());
+        let (number, time) = (record.number, record.time.clone());
         let is_own = |it: &Manifest| {
             it.number == number && it.time == record.time && digests_of(it) == record.digests
         };
@@ -154,13 +154,9 @@ impl<'a> Survey<'a> {
         )?;
         if let Some(at) = &arguments.at {
             let wanted = choose(&Directory::open(&arguments.dir)?, Some(at))?;
-            self.refuse_if(
-                !is_own(&wanted),
-                Refusal::OtherBackup {
-                    number,
-                    time: time(),
-                },
-            )?;
+            if !is_own(&wanted) {
+                return Err(Refusal::OtherBackup { number, time }.about(&self.instance));
+            }
         }
         if self.instance.needs_backup(record) {
             let dir = Directory::open_shared(&arguments.dir)?;
@@ -169,13 +165,8 @@ impl<'a> Survey<'a> {
                 .then(|| dir.manifest(number))
                 .transpose()?
                 .filter(is_own);
-            let manifest = manifest.ok_or_else(|| {
-                Refusal::BackupGone {
-                    number,
-                    time: time(),
-                }
-                .about(&self.instance)
-            })?;
+            let manifest = manifest
+                .ok_or_else(|| Refusal::BackupGone { number, time }.about(&self.instance))?;
             self.backup = Some(Backup { dir, manifest });
         }
         Ok(())
@@ -183,8 +174,7 @@ impl<'a> Survey<'a> {
 
     fn draft_new(&mut self, context: &Context) -> Result<()> {
         let (instance, arguments) = (&self.instance, self.instance.arguments);
-        let dir = Directory::open_shared(&arguments.dir)?;
-        let manifest = choose(&dir, arguments.at.as_deref())?;
+        let Backup { dir, manifest } = Backup::open(&arguments.dir, arguments.at.as_deref())?;
         let saved = manifest
             .guest
             .as_ref()

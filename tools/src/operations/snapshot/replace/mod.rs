@@ -12,6 +12,7 @@ mod plan;
 mod space;
 mod target;
 
+use std::path::Path;
 use std::{fs, io};
 
 use replicator::admin::text::size;
@@ -207,23 +208,15 @@ impl Replacement<'_> {
 
     /// The state is too long for a request, so the daemon gets it in a file.
     fn restore_guest(&self, state: Option<&GuestStateReport>) -> Result<(), ErrorReport> {
+        let Target { context, name, .. } = *self.target;
         let reservation = self.target.reservation()?;
-        let path = self
-            .target
-            .context
-            .run_dir
-            .join(format!("{}.guest-state", self.target.name));
-        let write = |state| -> io::Result<_> {
-            files::replace_private(&path, serde_json::to_vec(state)?)?;
-            Ok(std::path::absolute(&path)?.display().to_string())
+        let restore = |file| reservation.ask(SnapshotStep::RestoreGuest { file });
+        let Some(state) = state else {
+            return restore(None);
         };
-        let file = state
-            .map(write)
-            .transpose()
-            .map_err(|error| reservation.failed(format!("{}: {error}", path.display())));
-        let restored = file.and_then(|file| reservation.ask(SnapshotStep::RestoreGuest { file }));
-        fs::remove_file(&path).ok();
-        restored
+        let path = context.run_dir.join(format!("{name}.guest-state"));
+        with_state_file(&path, state, |file| restore(Some(file)))
+            .map_err(|error| reservation.failed(format!("{}: {error}", path.display())))?
     }
 
     fn advise(&self, report: ErrorReport) -> ErrorReport {
@@ -275,6 +268,19 @@ fn mark(mut nbd: Nbd) -> io::Result<()> {
     block[..SECTOR_LEN].copy_from_slice(&marker());
     nbd.write_at(0, &block)?;
     nbd.drain()
+}
+
+/// Keeps `state` in the file `path` while `send` names that to the daemon, since a request is too short for the state.
+pub(crate) fn with_state_file<T>(
+    path: &Path,
+    state: &GuestStateReport,
+    send: impl FnOnce(String) -> T,
+) -> io::Result<T> {
+    let path = std::path::absolute(path)?;
+    let written = files::replace_private(&path, serde_json::to_vec(state)?);
+    let sent = written.map(|()| send(path.display().to_string()));
+    fs::remove_file(&path).ok();
+    sent
 }
 
 /// Admits guests again to a resource that has no marker.
