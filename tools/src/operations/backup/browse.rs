@@ -29,10 +29,7 @@ use crate::context::{Context, Failure};
 const GUESTFISH: &str = "guestfish";
 
 /// Becomes `guestfish`, which then owns the terminal, the exit code and the locks.
-pub(crate) fn browse(
-    context: &Context,
-    arguments: &BackupBrowse,
-) -> std::result::Result<u8, Failure> {
+pub(crate) fn browse(context: &Context, arguments: &BackupBrowse) -> Result<u8, Failure> {
     if context.node.is_some() {
         super::here(context, "backup browse")?;
     }

@@ -27,7 +27,7 @@ use crate::operations::snapshot::{identity, warn_of_omissions};
 use crate::operations::task::moves::between_moves;
 use crate::operations::task::{self, Executed, Intent, Task};
 
-type Outcome = std::result::Result<u8, Failure>;
+type Outcome = Result<u8, Failure>;
 
 pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Outcome {
     let context = &super::here(context, "backup")?;
@@ -60,7 +60,7 @@ pub(super) fn create_due(
     arguments: &cli::BackupCreateArgs,
     due: u64,
     steps_in: bool,
-) -> std::result::Result<bool, Failure> {
+) -> Result<bool, Failure> {
     Ok(run_if_due(context, arguments, Trigger::Schedule { due, steps_in })?.is_some())
 }
 
@@ -69,7 +69,7 @@ fn run_if_due(
     context: &Context,
     arguments: &cli::BackupCreateArgs,
     trigger: Trigger,
-) -> std::result::Result<Option<u8>, Failure> {
+) -> Result<Option<u8>, Failure> {
     between_moves(context, &arguments.resource, || {
         Backup {
             context,
@@ -124,7 +124,7 @@ struct Backup<'a> {
 
 impl<'a> Backup<'a> {
     /// Returns the exit code, unless there is nothing to do here.
-    fn run_if_due(self) -> std::result::Result<Option<u8>, Failure> {
+    fn run_if_due(self) -> Result<Option<u8>, Failure> {
         let Self {
             context,
             arguments,
@@ -381,7 +381,7 @@ impl<'a> Backup<'a> {
         dir: &Directory,
         verifier: &mut Verifier<'_>,
         new: Option<&Manifest>,
-    ) -> std::result::Result<(), Failure> {
+    ) -> Result<(), Failure> {
         let mut retention = Retention::new(self.context, self.policy, self.rate_max());
         let mut applied = retention.apply(dir, verifier);
         for number in &retention.dropped {

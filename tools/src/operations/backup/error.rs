@@ -7,13 +7,10 @@ use std::path::Path;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::system_error;
 
-pub(super) type Result<T> = std::result::Result<T, ErrorReport>;
+pub(super) type Result<T, E = ErrorReport> = std::result::Result<T, E>;
 
 /// Most characters of a text from a backup's files.
 const TEXT_LEN_MAX: usize = 1024;
-
-const FULL_ADVICE: &str =
-    "free some space there; to drop old backups: twinadm backup prune DIR --keep N";
 
 /// A text from a backup's files, as one line that no terminal interprets.
 pub(super) fn printable(text: &str) -> String {
@@ -42,11 +39,6 @@ pub(super) fn damage_of<T>(result: Result<T>) -> Result<Result<T>> {
     }
 }
 
-/// Whether [`writing`] has found the target full.
-pub(super) fn is_full(report: &ErrorReport) -> bool {
-    report.next.iter().any(|it| it == FULL_ADVICE)
-}
-
 pub(super) fn reading(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
     move |error| match error.kind() {
         ErrorKind::NotFound => damaged(path, "it is missing"),
@@ -58,13 +50,37 @@ pub(super) fn reading(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
 }
 
 pub(super) fn writing(path: &Path) -> impl Fn(io::Error) -> ErrorReport {
-    move |error| {
+    move |error| WriteError::new(path, &error).into()
+}
+
+/// Why an image was not written. A prune goes on if the target is full, since another merge may make room.
+#[derive(Debug)]
+pub(crate) enum WriteError {
+    Full(ErrorReport),
+    Other(ErrorReport),
+}
+
+impl WriteError {
+    pub(super) fn new(path: &Path, error: &io::Error) -> Self {
         let what = format!("cannot write {}", path.display());
         let report = ErrorReport::new(ErrorId::BackupUnwritable, what, error.to_string());
+        let prune = "free some space there; to drop old backups: twinadm backup prune DIR --keep N";
         match error.kind() {
-            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => report.next(FULL_ADVICE),
-            _ => report,
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Self::Full(report.next(prune)),
+            _ => Self::Other(report),
         }
+    }
+}
+
+impl From<ErrorReport> for WriteError {
+    fn from(report: ErrorReport) -> Self {
+        Self::Other(report)
+    }
+}
+
+impl From<WriteError> for ErrorReport {
+    fn from((WriteError::Full(report) | WriteError::Other(report)): WriteError) -> Self {
+        report
     }
 }
 

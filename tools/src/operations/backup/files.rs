@@ -15,7 +15,7 @@ use nix::libc;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_host::image;
 
-use super::error::{Result, damage_of, damaged, reading, writing};
+use super::error::{Result, WriteError, damage_of, damaged, reading, writing};
 
 /// Most bytes of a manifest, or of a part of a guest's state.
 const SMALL_LEN_MAX: u64 = 4 << 20;
@@ -49,14 +49,22 @@ pub(super) enum Change<'a> {
     Sync(&'a File),
 }
 
-fn apply<T>(path: &Path, _change: Change<'_>, make: impl FnOnce() -> io::Result<T>) -> Result<T> {
+fn apply<T, E: From<WriteError>>(
+    path: &Path,
+    _change: Change<'_>,
+    make: impl FnOnce() -> io::Result<T>,
+) -> Result<T, E> {
+    let failed = |error| E::from(WriteError::new(path, &error));
     #[cfg(test)]
-    super::tests::faults::before(path, _change).map_err(writing(path))?;
-    make().map_err(writing(path))
+    super::tests::faults::before(path, _change).map_err(failed)?;
+    make().map_err(failed)
 }
 
-pub(super) fn open_to_write(path: &Path) -> Result<File> {
-    options().write(true).open(path).map_err(writing(path))
+pub(super) fn open_to_write(path: &Path) -> Result<File, WriteError> {
+    options()
+        .write(true)
+        .open(path)
+        .map_err(|error| WriteError::new(path, &error))
 }
 
 pub(super) fn create(path: &Path) -> Result<File> {
@@ -84,17 +92,22 @@ pub(super) fn read_small(path: &Path) -> Result<Vec<u8>> {
     }
 }
 
-pub(super) fn write_at(file: &File, path: &Path, offset: u64, bytes: &[u8]) -> Result<()> {
+pub(super) fn write_at(
+    file: &File,
+    path: &Path,
+    offset: u64,
+    bytes: &[u8],
+) -> Result<(), WriteError> {
     let change = Change::Write(file, offset..offset + bytes.len() as u64);
     apply(path, change, || file.write_all_at(bytes, offset))
 }
 
-pub(super) fn write_synced(file: &File, path: &Path, content: &[u8]) -> Result<()> {
+pub(super) fn write_synced(file: &File, path: &Path, content: &[u8]) -> Result<(), WriteError> {
     write_at(file, path, 0, content)?;
     sync_file(file, path)
 }
 
-pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<()> {
+pub(super) fn set_len(file: &File, path: &Path, len: u64) -> Result<(), WriteError> {
     apply(path, Change::Length, || file.set_len(len))
 }
 
@@ -173,7 +186,7 @@ fn byte_lock(kind: libc::c_int, len: libc::off_t) -> libc::flock {
     }
 }
 
-pub(super) fn sync_file(file: &File, path: &Path) -> Result<()> {
+pub(super) fn sync_file(file: &File, path: &Path) -> Result<(), WriteError> {
     apply(path, Change::Sync(file), || file.sync_all())
 }
 

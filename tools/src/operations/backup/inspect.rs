@@ -23,7 +23,7 @@ pub(super) fn numbers(dir: &Directory) -> Result<Vec<u32>> {
     Ok(numbers)
 }
 
-pub(crate) fn list(context: &Context, path: &Path) -> std::result::Result<u8, Failure> {
+pub(crate) fn list(context: &Context, path: &Path) -> Result<u8, Failure> {
     let dir = Directory::open(path)?;
     let (mut manifests, mut code) = (Vec::new(), exit::OK);
     for number in numbers(&dir)? {
@@ -86,7 +86,7 @@ pub(crate) fn list(context: &Context, path: &Path) -> std::result::Result<u8, Fa
     Ok(code)
 }
 
-pub(crate) fn verify(context: &Context, path: &Path) -> std::result::Result<u8, Failure> {
+pub(crate) fn verify(context: &Context, path: &Path) -> Result<u8, Failure> {
     let dir = Directory::open_shared(path)?;
     let mut good = numbers(&dir)?;
     let (bad, mut faults): (Vec<_>, Vec<_>) =

@@ -26,10 +26,7 @@ use crate::operations::snapshot::replace::{
 use crate::operations::snapshot::{ReadChunk, SavedVolume, Source, identity};
 use crate::operations::task::{self, Executed, Intent};
 
-pub(crate) fn restore(
-    context: &Context,
-    arguments: &RestoreArgs,
-) -> std::result::Result<u8, Failure> {
+pub(crate) fn restore(context: &Context, arguments: &RestoreArgs) -> Result<u8, Failure> {
     let (context, name) = (&super::here(context, "restore")?, arguments.into.as_str());
     let backup = Backup::open(&arguments.dir, arguments.at.as_deref())?;
     let Backup { dir, manifest } = &backup;
@@ -140,7 +137,7 @@ impl Backup {
         replacement: &Replacement<'_>,
         with_guest: bool,
         consent: Option<&str>,
-    ) -> std::result::Result<u8, Failure> {
+    ) -> Result<u8, Failure> {
         let (Self { dir, manifest }, target) = (self, replacement.target);
         let (context, name, number) = (target.context, target.name, manifest.number);
         let record = manifest.guest.as_ref().filter(|_| with_guest);

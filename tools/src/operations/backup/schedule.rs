@@ -28,9 +28,9 @@ pub(crate) fn run_due(
     plan: &BackupPlan,
     due_unix_seconds: u64,
     steps_in: bool,
-) -> std::result::Result<u8, Failure> {
+) -> Result<u8, Failure> {
     let arguments = arguments_of(plan);
-    let run = || -> std::result::Result<bool, Failure> {
+    let run = || -> Result<bool, Failure> {
         let context = &super::here(context, "backup")?;
         let deadline = Deadline::after(STALL_TIMEOUT);
         let _mounted = hold_mount(&plan.mount_point)?;
@@ -141,7 +141,7 @@ fn hold_mount(point: &Path) -> Result<fs::ReadDir> {
     })
 }
 
-pub(crate) fn unschedule(context: &Context, resource: &str) -> std::result::Result<u8, Failure> {
+pub(crate) fn unschedule(context: &Context, resource: &str) -> Result<u8, Failure> {
     let status = orders::snapshot(context, Some(resource))?;
     if context.dry_run {
         return put_plan(context, &[format!("{resource}: expect no more backups")]);

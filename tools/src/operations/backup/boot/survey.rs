@@ -315,7 +315,7 @@ pub(super) fn domain_state(libvirt: &Libvirt, domain: &str) -> Result<Domain> {
 }
 
 /// Refuses a guest that has a volume, which is any export outside its own `directory`.
-fn check_unprotected(definition: &str, directory: &Path) -> std::result::Result<(), Refusal> {
+fn check_unprotected(definition: &str, directory: &Path) -> Result<(), Refusal> {
     let is_volume = |source: &Source| match source {
         Source::Export {
             socket: Some(socket),

@@ -117,7 +117,7 @@ impl Job {
     }
 
     /// Returns whether the agent has confirmed that the freeze lasted. Windows ends it after ten seconds.
-    fn thaw(&self, thaw: fn(&Domain) -> std::result::Result<(), LibvirtError>) -> bool {
+    fn thaw(&self, thaw: fn(&Domain) -> Result<(), LibvirtError>) -> bool {
         let mut debt = locked(&self.debt);
         debt.may_be_frozen = debt.may_be_frozen && thaw(&self.domain).is_err();
         !debt.may_be_frozen
@@ -176,10 +176,7 @@ pub(crate) fn undo_inherited(context: &Context, task: &Task, node: &str) -> Resu
 }
 
 /// Ends the job of a backup that was killed.
-pub(crate) fn recover(
-    context: &Context,
-    operation: &Operation,
-) -> std::result::Result<u8, Failure> {
+pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {
     task::run(context, Intent::recovery(operation), |task| {
         let inherited = task.previous().into_iter().flat_map(|it| it.undo.clone());
         let (jobs, others): (Vec<_>, Vec<_>) =

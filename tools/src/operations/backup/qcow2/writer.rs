@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::super::error::Result;
+use super::super::error::WriteError;
 use super::super::files;
 use super::{
     BACKING_FORMAT, BLOCK_ENTRIES, CLUSTER, CLUSTER_BITS, CLUSTER_LEN, COPIED, ClusterSet,
@@ -15,6 +15,8 @@ use super::{
 
 /// Bytes after which writeback is started, so that a backup does not fill the host's page cache.
 const WRITEBACK_LEN: u64 = 8 << 20;
+
+type Result<T> = std::result::Result<T, WriteError>;
 
 /// Clusters must be given in ascending order. Dropping it before the commit gives back the space that it has taken beside
 /// an old image.
@@ -224,11 +226,8 @@ impl Writer {
         files::sync_file(&self.file, &self.path)?;
         // A check must read what the target has stored.
         files::evict(&self.file, 0);
-        Image::with_header(
-            files::open(&self.path)?,
-            &self.path,
-            self.header.insert(header),
-        )
+        let (file, header) = (files::open(&self.path)?, self.header.insert(header));
+        Ok(Image::with_header(file, &self.path, header)?)
     }
 
     /// Switches to the prepared image, and frees the rest of the old one. Returns the bytes written.

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use super::super::chain::open_digests;
 use super::super::digests::{self, Digest};
 use super::super::directory::{Directory, Part, VolumeRecord};
-use super::super::error::{Result, damaged};
+use super::super::error::{Result, WriteError, damaged};
 use super::super::files;
 use super::super::qcow2::{CLUSTER, ClusterSet, Image, Mapping, Tables, Writer};
 use super::super::stack::{Entry, Stack};
@@ -114,7 +114,7 @@ impl<'a> Merge<'a> {
         Ok(None)
     }
 
-    pub(super) fn prepare(mut self, advance: Advance<'_>) -> Result<Prepared> {
+    pub(super) fn prepare(mut self, advance: Advance<'_>) -> Result<Prepared, WriteError> {
         let (host, _) = self.choose_host()?;
         let mut writer =
             Writer::replace(&self.stack.layers[host].image.path, self.record.size_bytes)?;
@@ -241,6 +241,6 @@ impl Hidden {
                 cluster * CLUSTER..(cluster + 1) * CLUSTER,
             )?;
         }
-        files::sync_file(&file, &self.path)
+        Ok(files::sync_file(&file, &self.path)?)
     }
 }

@@ -31,10 +31,7 @@ use crate::context::{Context, Failure};
 use crate::operations::task;
 
 /// `backup prune`.
-pub(crate) fn prune(
-    context: &Context,
-    arguments: &cli::BackupPrune,
-) -> std::result::Result<u8, Failure> {
+pub(crate) fn prune(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Failure> {
     let unlocked = Directory::open(&arguments.dir)?;
     inspect::numbers(&unlocked)?;
     let timeout = context.timeout.filter(|_| !context.dry_run);
@@ -49,7 +46,7 @@ pub(crate) fn prune(
     }
 }
 
-fn prune_once(context: &Context, arguments: &cli::BackupPrune) -> std::result::Result<u8, Failure> {
+fn prune_once(context: &Context, arguments: &cli::BackupPrune) -> Result<u8, Failure> {
     let (path, policy) = (
         &arguments.dir,
         Policy::new(arguments.keep, &arguments.periods),

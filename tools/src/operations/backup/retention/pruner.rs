@@ -12,7 +12,7 @@ use twinblk_control::policy::evidence::Fact;
 use twinblk_host::mounts;
 
 use super::super::directory::{Directory, Part};
-use super::super::error::{Result, is_full};
+use super::super::error::{Result, WriteError};
 use super::super::files;
 use super::super::verifier::{Advance, ImageId};
 use super::Plan;
@@ -130,11 +130,11 @@ impl<'a> Pruner<'a> {
     }
 
     /// Opens one volume at a time.
-    fn each_merge<T>(
+    fn each_merge<T, E: From<ErrorReport>>(
         &self,
         number: u32,
-        mut work: impl FnMut(Merge<'_>) -> Result<T>,
-    ) -> Result<Vec<T>> {
+        mut work: impl FnMut(Merge<'_>) -> Result<T, E>,
+    ) -> Result<Vec<T>, E> {
         let others = self.plan.staying.iter().filter(|it| **it != number);
         let shared = others.flat_map(|it| self.below(*it)).collect();
         let mut results = Vec::new();
@@ -158,7 +158,7 @@ impl<'a> Pruner<'a> {
     /// Returns whether there was room for it.
     fn merge(&mut self, number: u32, advance: Advance<'_>) -> Result<bool> {
         let prepared = match self.each_merge(number, |it| it.prepare(advance)) {
-            Err(report) if is_full(&report) => return Ok(false),
+            Err(WriteError::Full(_)) => return Ok(false),
             prepared => prepared?,
         };
         self.drop_backups(self.displaced_by(number))?;
