@@ -1,6 +1,6 @@
 //! `backup RES --to DIR`: whether a backup is due here, and its steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use replicator::admin::text::size_word;
 use replicator::admin::{
@@ -14,7 +14,7 @@ use super::error::{Result, damage_of, refused};
 use super::host::{self, Duty};
 use super::owner::{Claimant, how_to_adopt};
 use super::retention::{Policy, Retention, displaced};
-use super::source::{Freeze, Options, can_snapshot};
+use super::source::{Freeze, can_snapshot};
 use super::trigger::{NotDue, Trigger};
 use super::verifier::{self, Verifier};
 use super::writer::BackupWriter;
@@ -23,11 +23,20 @@ use crate::cli;
 use crate::client::orders;
 use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
-use crate::operations::snapshot::{identity, warn_of_omissions};
+use crate::operations::snapshot::{exit_code, identity, warn_of_omissions};
 use crate::operations::task::moves::between_moves;
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 type Outcome = Result<u8, Failure>;
+
+#[derive(PartialEq, Eq)]
+enum Step {
+    /// Dropping needs it in any case. Done first, it keeps the new backup from inheriting damage.
+    Verify,
+    Write,
+    /// The planned backups go, unless damage is found.
+    Drop,
+}
 
 pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Outcome {
     let context = &super::here(context, "backup")?;
@@ -54,18 +63,9 @@ pub(crate) fn create(context: &Context, arguments: &cli::BackupCreateArgs) -> Ou
     outcome
 }
 
-/// A run of the daemon's schedule. Returns whether there is a backup from `due` on; if not, it is another one's turn.
-pub(super) fn create_due(
-    context: &Context,
-    arguments: &cli::BackupCreateArgs,
-    due: u64,
-    steps_in: bool,
-) -> Result<bool, Failure> {
-    Ok(run_if_due(context, arguments, Trigger::Schedule { due, steps_in })?.is_some())
-}
-
 /// A move changes whose turn it is, so that is decided after it.
-fn run_if_due(
+/// `None` if no backup is due here.
+pub(super) fn run_if_due(
     context: &Context,
     arguments: &cli::BackupCreateArgs,
     trigger: Trigger,
@@ -82,37 +82,6 @@ fn run_if_due(
     })
 }
 
-enum Step<'a> {
-    /// Dropping needs it in any case. Done first, it keeps the new backup from inheriting damage.
-    Verify,
-    Write {
-        arguments: &'a cli::BackupCreateArgs,
-        since: Option<u32>,
-    },
-    /// These go, unless damage is found.
-    Drop(BTreeSet<u32>),
-}
-
-impl task::Step for Step<'_> {
-    fn describe(&self) -> String {
-        match self {
-            Self::Verify => "verify the earlier backups".to_owned(),
-            Self::Write { arguments, since } => {
-                let (name, to) = (&arguments.resource, arguments.to.display());
-                match since {
-                    Some(number) => {
-                        format!("write what has changed in {name} since backup {number} to {to}")
-                    }
-                    None => format!("write a full backup of {name} to {to}"),
-                }
-            }
-            Self::Drop(numbers) => {
-                Vec::from_iter(numbers.iter().map(|it| format!("drop backup {it}"))).join("\n")
-            }
-        }
-    }
-}
-
 #[derive(Clone, Copy)]
 struct Backup<'a> {
     context: &'a Context,
@@ -122,7 +91,7 @@ struct Backup<'a> {
     trigger: Trigger,
 }
 
-impl<'a> Backup<'a> {
+impl Backup<'_> {
     /// Returns the exit code, unless there is nothing to do here.
     fn run_if_due(self) -> Result<Option<u8>, Failure> {
         let Self {
@@ -194,7 +163,7 @@ impl<'a> Backup<'a> {
         {
             if self.trigger.follows_up() {
                 self.drop_old(&dir, &mut Verifier::new(&dir), None)?;
-                self.note_success(time);
+                self.note(&BackupEvent::Succeeded { unix_seconds: time });
             }
             return skip(&why.to_string()).and(Ok(Some(exit::OK)));
         }
@@ -232,7 +201,7 @@ impl<'a> Backup<'a> {
         })
     }
 
-    fn plan(self, dir: Option<&Directory>) -> Result<Vec<Step<'a>>> {
+    fn plan(self, dir: Option<&Directory>) -> Result<Vec<(Step, String)>> {
         let arguments = self.arguments;
         let times = dir.map(Directory::times).transpose()?.unwrap_or_default();
         let newest = times.keys().next_back().copied();
@@ -241,7 +210,7 @@ impl<'a> Backup<'a> {
         let is_needed = since.is_some() && self.policy != Policy::default();
         let verify = newest
             .filter(|_| is_overdue || is_needed)
-            .map(|_| Step::Verify);
+            .map(|_| (Step::Verify, "verify the earlier backups".to_owned()));
         if let Some((dir, number)) = dir.zip(since)
             && damage_of(verifier::extensible(dir, number))?
                 .unwrap_or_default()
@@ -251,10 +220,14 @@ impl<'a> Backup<'a> {
         }
         let surplus = dir.map(|it| displaced(it, self.policy, unix_millis() / 1000));
         let surplus = surplus.transpose()?.unwrap_or_default();
-        Ok(verify
-            .into_iter()
-            .chain([Step::Write { arguments, since }, Step::Drop(surplus)])
-            .collect())
+        let drops = Vec::from_iter(surplus.iter().map(|number| format!("drop backup {number}")));
+        let (name, to) = (&arguments.resource, arguments.to.display());
+        let write = match since {
+            Some(last) => format!("write what has changed in {name} since backup {last} to {to}"),
+            None => format!("write a full backup of {name} to {to}"),
+        };
+        let always = [(Step::Write, write), (Step::Drop, drops.join("\n"))];
+        Ok(verify.into_iter().chain(always).collect())
     }
 
     /// `times` are those of the backups. Without `--verify-every`, the first period begins with the oldest.
@@ -291,20 +264,17 @@ impl<'a> Backup<'a> {
         let may_be_frozen = pull::undo_inherited(self.context, task, &self.status.node)?;
         let mut steps = self.plan(dir)?;
         // Only the writing repeats the thaw, so that must not wait for hours. Dropping verifies by itself.
-        steps.retain(|it| !may_be_frozen || !matches!(it, Step::Verify));
-        let executed = task.execute(&steps, |step| {
+        steps.retain(|(step, _)| !may_be_frozen || *step != Step::Verify);
+        let executed = task.execute(&steps, |(step, _)| {
             let (dir, verifier) = dir.zip(verifier.as_mut()).expect("this is no dry run");
             match step {
                 Step::Verify => self.verify(dir, verifier)?,
-                Step::Write { .. } => written = Some(self.write(task, dir)?),
-                Step::Drop(_) => self.drop_old(dir, verifier, written.as_ref())?,
+                Step::Write => written = Some(self.write(task, dir)?),
+                Step::Drop => self.drop_old(dir, verifier, written.as_ref())?,
             }
             Ok(())
         })?;
-        Ok(match executed {
-            Executed::DryRun(code) => code,
-            Executed::Done => exit::OK,
-        })
+        Ok(exit_code(executed))
     }
 
     fn rate_max(self) -> Option<u64> {
@@ -332,28 +302,25 @@ impl<'a> Backup<'a> {
         } = self;
         // During the hours of a verification, the guest may have been started or restarted.
         let status = &orders::snapshot(context, Some(&arguments.resource))?;
-        let options = Options {
-            task,
-            freeze: match self.trigger {
-                _ if arguments.no_freeze => Freeze::Never,
-                Trigger::Operator => Freeze::Required,
-                Trigger::Timer { .. } | Trigger::Schedule { .. } => Freeze::IfPossible,
-            },
-            snapshot_size: arguments.snapshot_size,
-            scratch_dir: self.arguments.scratch_dir.as_deref(),
+        let freeze = match self.trigger {
+            _ if arguments.no_freeze => Freeze::Never,
+            Trigger::Operator => Freeze::Required,
+            Trigger::Timer { .. } | Trigger::Schedule { .. } => Freeze::IfPossible,
         };
         let previous = self.newest(dir)?;
         let previous = previous.as_ref().filter(|_| !arguments.full);
         let manifest = BackupWriter {
             context,
             arguments,
-            options,
+            task,
+            freeze,
             status,
             dir,
             previous,
         }
         .write()?;
-        self.note_success(manifest.unix_seconds());
+        let unix_seconds = manifest.unix_seconds();
+        self.note(&BackupEvent::Succeeded { unix_seconds });
         let subject = format!("backup {}", manifest.number);
         let extent = if manifest.omissions.is_empty() {
             "complete"
@@ -410,19 +377,12 @@ impl<'a> Backup<'a> {
         {
             damaged.retain(|it| dir.has(*it, Part::Manifest));
             let directory = dir.path.display().to_string();
-            schedule::note(
-                self.context,
-                self.status,
-                &BackupEvent::Verified { directory, damaged },
-            );
+            self.note(&BackupEvent::Verified { directory, damaged });
         }
     }
 
-    fn note_success(self, unix_seconds: u64) {
-        schedule::note(
-            self.context,
-            self.status,
-            &BackupEvent::Succeeded { unix_seconds },
-        );
+    /// Records `event` for status and metrics.
+    fn note(self, event: &BackupEvent) {
+        schedule::note(self.context, self.status, event);
     }
 }

@@ -16,7 +16,9 @@ use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::system_error;
 use twinblk_host::wait::Deadline;
 
+use super::create::run_if_due;
 use super::error::{Result, writing};
+use super::trigger::Trigger;
 use crate::client::orders::{self, put_plan};
 use crate::context::{Context, Failure};
 use crate::operations::task::with_preamble;
@@ -38,7 +40,9 @@ pub(crate) fn run_due(
         if deadline.is_over() {
             return Ok(false);
         }
-        let is_made = super::create::create_due(context, &arguments, due_unix_seconds, steps_in)?;
+        let due = due_unix_seconds;
+        let is_made =
+            run_if_due(context, &arguments, Trigger::Schedule { due, steps_in })?.is_some();
         if is_made {
             let status = orders::snapshot(context, Some(&plan.resource))?;
             record(

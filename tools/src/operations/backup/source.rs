@@ -17,6 +17,7 @@ use super::digests::checksum;
 use super::directory::Directory;
 use super::error::{Result, refused};
 use super::pull::{self, Pull};
+use crate::cli::BackupCreateArgs;
 use crate::client::nbd::Nbd;
 use crate::client::{self, orders};
 use crate::compat;
@@ -44,7 +45,7 @@ pub(super) enum Access {
 }
 
 impl Volume {
-    fn exported(volume: u16, connections: Vec<Nbd>) -> Self {
+    pub(super) fn exported(volume: u16, connections: Vec<Nbd>) -> Self {
         let export = Export::new(volume, connections);
         Self {
             volume,
@@ -58,7 +59,7 @@ pub(super) struct Source {
     pub(super) volumes: Vec<Volume>,
     pub(super) unix_millis: u64,
     pub(super) consistency: Consistency,
-    hold: Hold,
+    pub(super) hold: Hold,
 }
 
 /// Whether the guest's agent freezes its filesystems.
@@ -70,16 +71,7 @@ pub(super) enum Freeze {
     IfPossible,
 }
 
-/// How the volumes may be held.
-#[derive(Clone, Copy)]
-pub(super) struct Options<'a> {
-    pub(super) task: &'a Task,
-    pub(super) freeze: Freeze,
-    pub(super) snapshot_size: Option<u64>,
-    pub(super) scratch_dir: Option<&'a Path>,
-}
-
-enum Hold {
+pub(super) enum Hold {
     Qemu(Box<pull::Hold>),
     Snapshot {
         name: String,
@@ -123,6 +115,8 @@ fn disks(resource: &ResourceStatus) -> impl Iterator<Item = &Path> {
 /// The snapshots of the backups of one resource into one directory. The directory's lock covers them.
 pub(super) struct Snapshots<'a> {
     context: &'a Context,
+    task: &'a Task,
+    arguments: &'a BackupCreateArgs,
     resource: &'a str,
     directory: &'a Path,
     prefix: String,
@@ -133,11 +127,18 @@ fn is_thin(copy: &SnapshotInfo) -> bool {
 }
 
 impl<'a> Snapshots<'a> {
-    pub(super) fn new(context: &'a Context, resource: &'a str, dir: &'a Directory) -> Self {
+    pub(super) fn new(
+        context: &'a Context,
+        task: &'a Task,
+        arguments: &'a BackupCreateArgs,
+        dir: &'a Directory,
+    ) -> Self {
         let place = checksum(dir.path.as_os_str().as_encoded_bytes());
         Self {
             context,
-            resource,
+            task,
+            arguments,
+            resource: &arguments.resource,
             directory: &dir.path,
             prefix: format!("backup-{}-", &place[..8]),
         }
@@ -169,14 +170,14 @@ impl<'a> Snapshots<'a> {
         &self,
         base: Option<&str>,
         status: &Status,
-        options: Options<'_>,
+        freeze: Freeze,
     ) -> Result<Source> {
         let base = self.prune(base)?;
-        let snapshot = |freeze| self.snapshot(base.as_ref(), status, options.snapshot_size, freeze);
-        let report = match snapshot(options.freeze != Freeze::Never) {
+        let snapshot = |freeze| self.snapshot(base.as_ref(), status, freeze);
+        let report = match snapshot(freeze != Freeze::Never) {
             Err(report) if compat::is_freeze_failure(&report) => {
                 return self
-                    .without_freeze(report, options.freeze)
+                    .without_freeze(report, freeze)
                     .and_then(|_| snapshot(false));
             }
             Err(report) => report,
@@ -211,7 +212,7 @@ impl<'a> Snapshots<'a> {
                     "reading through QEMU, since {}: {}",
                     report.what, report.why
                 ));
-                self.pull(status, guest, options)
+                self.pull(status, guest, freeze)
             }
             _ if is_unsupported => self.unused(&report.why, resource.role),
             _ => Err(report),
@@ -233,39 +234,28 @@ impl<'a> Snapshots<'a> {
         Ok(Consistency::Crash)
     }
 
-    fn pull(&self, status: &Status, guest: (&str, i32), options: Options<'_>) -> Result<Source> {
+    fn pull(&self, status: &Status, guest: (&str, i32), freeze: Freeze) -> Result<Source> {
         let pull = Pull::prepare(
             self.context,
-            options.task,
+            self.task,
             status,
             guest,
             self.directory,
-            options.scratch_dir,
+            self.arguments.scratch_dir.as_deref(),
         )?;
-        let consistency = match options.freeze {
+        let consistency = match freeze {
             Freeze::Never => Consistency::Crash,
             freeze => pull
                 .freeze()
                 .or_else(|it| self.without_freeze(it, freeze))?,
         };
-        let exports = pull.begin(consistency)?;
-        let volumes = exports
-            .volumes
-            .into_iter()
-            .map(|(volume, it)| Volume::exported(volume, it));
-        Ok(Source {
-            volumes: volumes.collect(),
-            unix_millis: exports.unix_millis,
-            consistency: exports.consistency,
-            hold: Hold::Qemu(Box::new(exports.hold)),
-        })
+        pull.begin(consistency)
     }
 
     fn snapshot(
         &self,
         base: Option<&SnapshotInfo>,
         status: &Status,
-        room: Option<u64>,
         freeze: bool,
     ) -> Result<Source> {
         let name = format!("{}{}", self.prefix, unix_millis());
@@ -277,7 +267,7 @@ impl<'a> Snapshots<'a> {
         let new = NewSnapshot {
             name: name.clone(),
             hosts,
-            room,
+            room: self.arguments.snapshot_size,
             freeze,
         };
         let taken = snapshot::create(self.context, self.resource, new)?;
@@ -353,21 +343,17 @@ impl<'a> Snapshots<'a> {
         })
     }
 
-    pub(super) fn guest_state(
-        &self,
-        source: &Source,
-        domain: &str,
-    ) -> Result<Option<GuestStateReport>> {
-        match &source.hold {
-            Hold::Snapshot { name, .. } => snapshot::guest_state(self.context, self.resource, name),
-            Hold::Qemu(_) | Hold::Unused { .. } => {
-                let state =
-                    client::send(self.context, None, rpc::guest_state(self.resource, domain));
-                state
-                    .map(Some)
-                    .map_err(|error| refused(self.resource, error.report().why.clone()))
-            }
-        }
+    /// The guest's definition, UEFI variables and TPM state that belong to `source`.
+    pub(super) fn guest_state(&self, source: &Source, domain: &str) -> Result<GuestStateReport> {
+        let Hold::Snapshot { name, .. } = &source.hold else {
+            let state = client::send(self.context, None, rpc::guest_state(self.resource, domain));
+            return state.map_err(|error| refused(self.resource, &error.report().why));
+        };
+        let why = format!(
+            "its snapshot lacks the state of {domain}: libvirt has failed, or [net] tls is off and this is the Secondary"
+        );
+        snapshot::guest_state(self.context, self.resource, name)?
+            .ok_or_else(|| refused(self.resource, why))
     }
 
     /// Refuses unless the volumes have stayed as they were. Returns the id of the snapshot.

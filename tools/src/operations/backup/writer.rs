@@ -10,17 +10,19 @@ use super::copy::{self, Content};
 use super::directory::{Directory, Manifest, Part, SCHEMA, VolumeRecord};
 use super::error::{Result, damage_of, refused};
 use super::meter::Meter;
-use super::source::{Access, Options, Snapshots, Volume, domain};
+use super::source::{Access, Freeze, Snapshots, Volume, domain};
 use super::thin::Delta;
 use super::{clocks, guest, inspect, verifier};
 use crate::cli;
 use crate::context::{Context, interrupt};
 use crate::operations::snapshot::{generations, identity, omissions};
+use crate::operations::task::Task;
 
 pub(super) struct BackupWriter<'a> {
     pub(super) context: &'a Context,
     pub(super) arguments: &'a cli::BackupCreateArgs,
-    pub(super) options: Options<'a>,
+    pub(super) task: &'a Task,
+    pub(super) freeze: Freeze,
     pub(super) status: &'a Status,
     pub(super) dir: &'a Directory,
     /// The newest backup with a valid manifest; `None` with `--full`.
@@ -31,7 +33,7 @@ impl BackupWriter<'_> {
     pub(super) fn write(&self) -> Result<Manifest> {
         // Before the snapshot, which costs the guest something for as long as it exists.
         let extensible = self.extensible()?;
-        let snapshots = Snapshots::new(self.context, &self.arguments.resource, self.dir);
+        let snapshots = Snapshots::new(self.context, self.task, self.arguments, self.dir);
         // A thick snapshot that stayed would slow the guest, so the first Ctrl-C only ends the copy.
         let (written, _) = interrupt::left_to_child(|| {
             let written = self.write_from(&snapshots, &extensible);
@@ -85,33 +87,19 @@ impl BackupWriter<'_> {
         let draft = self.dir.begin()?;
         let base = self.previous.filter(|it| !self.may_differ_from(it));
         let base = base.and_then(|it| it.snapshot.as_deref());
-        let mut source = snapshots.take(base, self.status, self.options)?;
+        let mut source = snapshots.take(base, self.status, self.freeze)?;
         // A snapshot is never dated before the last removal of a volume, however wrong the clock was then.
         let now = clocks::primary_unix_millis(self.context, &self.status.resources[0]);
         let time = rfc3339_seconds(source.unix_millis.min(now.unwrap_or(u64::MAX)));
         let domain = domain(self.context, &self.status.resources[0]);
-        let (guest, state) = match domain.filter(|_| !self.arguments.no_guest_state) {
-            None => (None, None),
-            Some(domain) => {
-                let lacking = || {
-                    refused(
-                        &self.arguments.resource,
-                        format!(
-                            "its snapshot lacks the state of {domain}: libvirt has failed, or [net] tls is off and this is the Secondary"
-                        ),
-                    )
-                };
-                let state = snapshots
-                    .guest_state(&source, domain)
-                    .and_then(|it| it.ok_or_else(lacking));
-                let state = state
-                    .map_err(|it| it.next("to back up only the disks, add --no-guest-state"))?;
-                (
-                    Some(guest::save(self.dir, draft.number, domain, &state)?),
-                    Some(state),
-                )
-            }
-        };
+        let (mut guest, mut state) = (None, None);
+        if let Some(domain) = domain.filter(|_| !self.arguments.no_guest_state) {
+            let saved = snapshots
+                .guest_state(&source, domain)
+                .map_err(|report| report.next("to back up only the disks, add --no-guest-state"))?;
+            guest = Some(guest::save(self.dir, draft.number, domain, &saved)?);
+            state = Some(saved);
+        }
         let omissions = omissions(self.context, self.status, state.as_ref());
         let open = |Volume {
                         volume,

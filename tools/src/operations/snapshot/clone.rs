@@ -36,20 +36,11 @@ enum Stage {
     HalfWritten,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Step(Action, String);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
     Create,
     Configure,
     Copy,
-}
-
-impl task::Step for Step {
-    fn describe(&self) -> String {
-        self.1.clone()
-    }
 }
 
 fn plan(stage: Stage, has_options: bool) -> Vec<Action> {
@@ -188,7 +179,7 @@ impl Cloning<'_> {
                     info.name
                 ),
             };
-            steps.push(Step(action, text));
+            steps.push((action, text));
         }
         if self.nodes.has_checksums() && !context.dry_run {
             scrub::check_copies(context, resource, info, listing)?;

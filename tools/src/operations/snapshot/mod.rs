@@ -145,14 +145,8 @@ pub(crate) fn check_none(context: &Context, node: &str, resource: &str) -> Resul
 
 /// Tells the resource's volumes from earlier ones with their numbers. An older daemon knows of none.
 pub(crate) fn generations(context: &Context, resource: &str) -> Result<Generations, ErrorReport> {
-    match client::send(
-        context,
-        None,
-        rpc::content(resource, ContentQuery::Generations(None)),
-    ) {
-        Err(RpcError::Older(_)) => Ok(Generations::default()),
-        answer => Ok(answer?.generations),
-    }
+    let report = query_if_known(context, resource, ContentQuery::Generations(None))?;
+    Ok(report.map(|report| report.generations).unwrap_or_default())
 }
 
 /// Tells the resource from others of its name. An older daemon knows only names.
@@ -160,13 +154,19 @@ pub(crate) fn identity(
     context: &Context,
     resource: &str,
 ) -> Result<Option<ResourceIdentity>, ErrorReport> {
-    match client::send(
-        context,
-        None,
-        rpc::content(resource, ContentQuery::Identity),
-    ) {
+    let report = query_if_known(context, resource, ContentQuery::Identity)?;
+    Ok(report.and_then(|report| report.identity))
+}
+
+/// `None` if the daemon is too old for `query`.
+fn query_if_known(
+    context: &Context,
+    resource: &str,
+    query: ContentQuery,
+) -> Result<Option<ContentReport>, RpcError> {
+    match client::send(context, None, rpc::content(resource, query)) {
         Err(RpcError::Older(_)) => Ok(None),
-        answer => Ok(answer?.identity),
+        answer => answer.map(Some),
     }
 }
 
@@ -188,7 +188,7 @@ fn command(context: &Context, node: Option<&str>, verb: Verb) -> Result<(), Erro
     Ok(client::send(context, node, rpc::verb(verb)).map(drop)?)
 }
 
-fn exit_code(executed: Executed) -> u8 {
+pub(crate) fn exit_code(executed: Executed) -> u8 {
     match executed {
         Executed::DryRun(code) => code,
         Executed::Done => exit::OK,

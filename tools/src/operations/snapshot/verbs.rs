@@ -14,7 +14,7 @@ use super::{
 use crate::cli::{self, SnapshotName, SnapshotVerb};
 use crate::client::orders;
 use crate::context::{Context, Failure};
-use crate::operations::task::{self, Executed, Intent, Step, Task};
+use crate::operations::task::{self, Executed, Intent, Task};
 use crate::render::tasks::table;
 
 /// Carries out a verb of `snapshot`.
@@ -125,32 +125,17 @@ fn put_listing(context: &Context, resource: &str, listing: &Listing) -> Result<u
     Ok(exit::OK)
 }
 
-/// Removes the copy of one node.
-struct Removal<'a> {
-    node: &'a str,
-    snapshot: &'a SnapshotName,
-}
-
-impl Step for Removal<'_> {
-    fn describe(&self) -> String {
-        let SnapshotName { resource, name } = self.snapshot;
-        format!("{}: remove the snapshot {name} of {resource}", self.node)
-    }
-}
-
 fn remove(context: &Context, task: &Task, snapshot: &SnapshotName) -> Result<u8, Failure> {
     let SnapshotName { resource, name } = snapshot;
     let listing = list_own(context, resource)?;
-    let steps: Vec<_> = listing
-        .named(name)
-        .map(|(node, _)| Removal { node, snapshot })
-        .collect();
+    let describe = |node| format!("{node}: remove the snapshot {name} of {resource}");
+    let steps = Vec::from_iter(listing.named(name).map(|(node, _)| (node, describe(node))));
     if steps.is_empty() {
         return Err(listing.missing(resource, name).into());
     }
     check_none_unfinished(task::unfinished(context), snapshot)?;
-    if let Executed::DryRun(code) = task.execute(&steps, |it| {
-        Ok(remove_on(context, resource, name, it.node)?)
+    if let Executed::DryRun(code) = task.execute(&steps, |(node, _)| {
+        Ok(remove_on(context, resource, name, node)?)
     })? {
         return Ok(code);
     }

@@ -30,6 +30,7 @@ pub(crate) use self::job::{libvirt_of, recover, undo_inherited};
 use self::scratch::Scratch;
 use super::error::{Result, refused};
 use super::files;
+use super::source::{self, Source, Volume};
 use crate::client::nbd::Nbd;
 use crate::client::{self, orders};
 use crate::context::Context;
@@ -101,11 +102,6 @@ fn no_scratch(resource: &str, dir: &Path, errno: Errno) -> ErrorReport {
         .next("free some space there, or name another local directory with --scratch-dir")
 }
 
-/// Number and bytes of each volume.
-fn sizes(context: &Context, resource: &str) -> Result<Vec<(u16, u64)>> {
-    Ok(client::send(context, None, rpc::snapshot_state(resource))?.sizes)
-}
-
 /// Changes with each write to a volume.
 fn write_count(status: &Status, volume: u16) -> Option<(u64, u64)> {
     let own = status.resources[0]
@@ -154,7 +150,7 @@ impl<'a> Pull<'a> {
             )
         })?;
         let scratch_dir = GuestPath::open(pid, scratch_dir.unwrap_or(&home))?;
-        let sizes = sizes(context, resource)?;
+        let sizes = client::send(context, None, rpc::snapshot_state(resource))?.sizes;
         let exported = sizes.iter().filter(|it| disks.targets.contains_key(&it.0));
         let scratch = Scratch::plan(
             &scratch_dir.reach(""),
@@ -178,7 +174,7 @@ impl<'a> Pull<'a> {
         self.job.freeze(self.context.timeout)
     }
 
-    pub(super) fn begin(mut self, consistency: Consistency) -> Result<Exports> {
+    pub(super) fn begin(mut self, consistency: Consistency) -> Result<Source> {
         let (resource, name) = (&self.status.resources[0].name, self.job.name.clone());
         let (socket, scratch_name) = (format!("{name}.sock"), |volume| {
             format!("{name}.vol{volume}.qcow2")
@@ -215,22 +211,17 @@ impl<'a> Pull<'a> {
         };
         let (socket, mut volumes, mut idle) = (self.home.reach(&socket), Vec::new(), Vec::new());
         for (volume, _) in self.sizes {
-            if let Some(target) = self.disks.targets.get(&volume) {
+            let connections = if let Some(target) = self.disks.targets.get(&volume) {
                 // QEMU does not order a block status with a discard of the guest, which can thus fake a hole: but only once.
-                volumes.push((
-                    volume,
-                    vec![connect(&socket, target)?, connect(&socket, target)?],
-                ));
+                vec![connect(&socket, target)?, connect(&socket, target)?]
             } else {
                 idle.push((volume, write_count(self.status, volume)));
-                volumes.push((
-                    volume,
-                    vec![connect(
-                        &self.disks.socket,
-                        &format!("{resource}/{volume}"),
-                    )?],
-                ));
-            }
+                vec![connect(
+                    &self.disks.socket,
+                    &format!("{resource}/{volume}"),
+                )?]
+            };
+            volumes.push(Volume::exported(volume, connections));
         }
         let hold = Hold {
             is_wanted,
@@ -239,11 +230,11 @@ impl<'a> Pull<'a> {
             scratch_dir: self.scratch_dir.path,
             idle,
         };
-        Ok(Exports {
+        Ok(Source {
             volumes,
             unix_millis,
             consistency,
-            hold,
+            hold: source::Hold::Qemu(Box::new(hold)),
         })
     }
 }
@@ -268,14 +259,6 @@ fn watch(scratch: Scratch, job: &Job) -> Result<(Sender<()>, JoinHandle<Option<E
         sender,
         thread.map_err(|error| system_error::without_device("cannot start a thread", &error))?,
     ))
-}
-
-/// The volumes at the instant of the backup.
-pub(super) struct Exports {
-    pub(super) volumes: Vec<(u16, Vec<Nbd>)>,
-    pub(super) unix_millis: u64,
-    pub(super) consistency: Consistency,
-    pub(super) hold: Hold,
 }
 
 /// Keeps the instant.

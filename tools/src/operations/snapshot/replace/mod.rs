@@ -43,15 +43,6 @@ pub(crate) struct Replacement<'a> {
     pub(crate) origin: ContentOrigin,
 }
 
-/// A step with its line.
-struct Described(Step, String);
-
-impl task::Step for Described {
-    fn describe(&self) -> String {
-        self.1.clone()
-    }
-}
-
 /// A key in the data of the task, from the first write until the volumes are unlocked.
 const WRITING: &str = "writing";
 
@@ -115,7 +106,7 @@ impl Replacement<'_> {
                 }
                 _ => String::new(),
             };
-            Described(step, text)
+            (step, text)
         };
         let steps: Vec<_> = self.plan.steps().into_iter().map(describe).collect();
         let mut tally = Tally::default();
