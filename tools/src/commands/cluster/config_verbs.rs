@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, exit};
-use serde_json::{Map, Value as Json};
-use twinblk_host::config::canonical::{Table, Value};
+use serde_json::Value as Json;
+use toml_edit::DocumentMut;
 use twinblk_host::config::{
     Config, Configuration, Diagnostic, Scope, load, load_file, read_sources, size_text,
 };
@@ -12,7 +12,7 @@ use twinblk_host::rpc;
 
 use crate::cli::{self, DumpFormat};
 use crate::client;
-use crate::context::{Context, Failure, Output, exit_of};
+use crate::context::{Context, Failure, Output};
 
 /// Checks a configuration, and prints every mistake and warning.
 ///
@@ -25,24 +25,17 @@ pub(crate) fn check(context: &Context, arguments: &cli::Check) -> Result<u8, Fai
     } else {
         load(path, Scope::All)
     };
-    match checked {
-        Ok(checked) => {
-            context.tell_diagnostics(&checked.warnings);
-            let sizes = sizes_that_differ(context, &checked.config);
-            context.tell_diagnostics(&sizes);
-            let (nodes, resources) = (checked.config.nodes.len(), checked.config.resources.len());
-            let warnings = checked.warnings.len() + sizes.len();
-            let path = path.display();
-            context.tell(&format!(
-                "{path}: ok, {nodes} nodes, {resources} resources, {warnings} warnings"
-            ));
-            Ok(exit::OK)
-        }
-        Err(found) => {
-            context.tell_diagnostics(&found);
-            Ok(exit_of(&found))
-        }
-    }
+    let checked = checked.map_err(|found| context.refuse(&found))?;
+    context.tell_diagnostics(&checked.warnings);
+    let sizes = sizes_that_differ(context, &checked.config);
+    context.tell_diagnostics(&sizes);
+    let (nodes, resources) = (checked.config.nodes.len(), checked.config.resources.len());
+    let warnings = checked.warnings.len() + sizes.len();
+    let path = path.display();
+    context.tell(&format!(
+        "{path}: ok, {nodes} nodes, {resources} resources, {warnings} warnings"
+    ));
+    Ok(exit::OK)
 }
 
 /// Warnings about volumes that were resized after their `size` was written, if a daemon here knows them.
@@ -97,73 +90,26 @@ pub(crate) fn put_config(
     config: &Configuration,
     arguments: &cli::Dump,
 ) -> Result<u8, Failure> {
+    let text = config.to_toml(arguments.show_defaults);
     if arguments.format == DumpFormat::Json || context.output == Output::Json {
-        context.put_json(
-            &tables_json(&config.tables(), arguments.show_defaults),
-            false,
-        )?;
+        let document: DocumentMut = text.parse().map_err(std::io::Error::other)?;
+        let root = document.into_table().into_inline_table();
+        context.put_json(&as_json(&root.into()), false)?;
     } else {
-        context.put(&config.to_toml(arguments.show_defaults))?;
+        context.put(&text)?;
     }
     Ok(exit::OK)
 }
 
-/// Nests the tables by their names.
-fn tables_json(tables: &[Table], show_defaults: bool) -> Json {
-    let mut root = Map::new();
-    for table in tables {
-        let entries = table
-            .entries
-            .iter()
-            .filter(|entry| show_defaults || !entry.is_default);
-        let content: Map<String, Json> = entries
-            .map(|entry| (entry.key.to_owned(), value_json(&entry.value)))
-            .collect();
-        if content.is_empty() && !table.is_named() {
-            continue;
-        }
-        insert(&mut root, &table.path, table.repeated, content);
-    }
-    Json::Object(root)
-}
-
-fn insert(
-    into: &mut Map<String, Json>,
-    path: &[String],
-    repeated: bool,
-    content: Map<String, Json>,
-) {
-    match path {
-        [] => into.extend(content),
-        [last] if repeated => {
-            let list = into
-                .entry(last.clone())
-                .or_insert_with(|| Json::Array(Vec::new()));
-            if let Json::Array(list) = list {
-                list.push(Json::Object(content));
-            }
-        }
-        [first, rest @ ..] => {
-            let table = into
-                .entry(first.clone())
-                .or_insert_with(|| Json::Object(Map::new()));
-            if let Json::Object(table) = table {
-                insert(table, rest, repeated, content);
-            }
-        }
-    }
-}
-
-fn value_json(value: &Value) -> Json {
+/// The configuration has neither fractions nor dates.
+fn as_json(value: &toml_edit::Value) -> Json {
     match value {
-        Value::Text(text) => Json::from(text.as_str()),
-        Value::Number(number) => Json::from(*number),
-        Value::Truth(truth) => Json::from(*truth),
-        Value::List(items) => items.iter().map(String::as_str).collect(),
-        Value::PerNode(each) => Json::Object(
-            each.iter()
-                .map(|(node, text)| (node.clone(), text.as_str().into()))
-                .collect(),
-        ),
+        toml_edit::Value::InlineTable(table) => {
+            Json::from_iter(table.iter().map(|(key, value)| (key, as_json(value))))
+        }
+        toml_edit::Value::Array(items) => items.iter().map(as_json).collect(),
+        toml_edit::Value::Integer(number) => Json::from(*number.value()),
+        toml_edit::Value::Boolean(truth) => Json::from(*truth.value()),
+        text => Json::from(text.as_str()),
     }
 }
