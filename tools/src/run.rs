@@ -274,7 +274,7 @@ fn run(context: &Context, command: &Command) -> Result<u8, Failure> {
         Command::Help(args) => manual::help(context, args),
         Command::Set(args) => set::set(context, args),
         Command::Power(command) => power::power(context, command),
-        Command::Notify(verb) => notify::notify(context, verb),
+        Command::Notify(cli::NotifySubcommand::Test) => notify::test(context),
         Command::Tasks(args) => tasks::tasks(context, args),
         Command::Worker(args) => worker::worker(context, args),
     }

@@ -188,13 +188,9 @@ pub(super) fn disk_verdict(cases: &[Case]) -> String {
     }
 }
 
-fn row(cells: &[String; 6]) -> String {
-    let [name, rest @ ..] = cells;
-    let mut line = format!("  {name:<18}");
-    for cell in rest {
-        write!(line, "{cell:>11}").expect("a string takes all");
-    }
-    line + "\n"
+fn row(cells: &[String]) -> String {
+    let figures = String::from_iter(cells[1..].iter().map(|cell| format!("{cell:>11}")));
+    format!("  {:<18}{figures}\n", cells[0])
 }
 
 /// The cases that both have, in the order of the first.
@@ -215,9 +211,8 @@ pub(super) fn compare(first: &Report, second: &Report) -> Vec<Row> {
 
 pub(super) fn comparison_text(first: &Report, second: &Report, rows: &[Row]) -> String {
     let mut text = format!("A  {}\nB  {}\n", first.head(), second.head());
-    let head = ["case", "A ops/s", "B ops/s", "B/A", "B/A of p50", ""];
-    text += row(&head.map(str::to_owned)).trim_end();
-    text.push('\n');
+    let head = ["case", "A ops/s", "B ops/s", "B/A", "B/A of p50"];
+    text += &row(&head.map(str::to_owned));
     for it in rows {
         let cells = [
             it.name.clone(),
@@ -225,10 +220,8 @@ pub(super) fn comparison_text(first: &Report, second: &Report, rows: &[Row]) -> 
             format!("{:.0}", it.second),
             format!("{:.2}", it.ratio),
             format!("{:.2}", it.p50_ratio),
-            String::new(),
         ];
-        text += row(&cells).trim_end();
-        text.push('\n');
+        text += &row(&cells);
     }
     text
 }

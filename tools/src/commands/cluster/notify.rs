@@ -3,7 +3,6 @@
 use replicator::admin::{Code, ErrorReport, TestDelivery, exit};
 use serde_json::json;
 
-use crate::cli::NotifySubcommand;
 use crate::client;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure, Output};
@@ -11,13 +10,7 @@ use twinblk_host::rpc;
 
 const SCHEMA: &str = "twinblk.notify-test/1";
 
-pub(crate) fn notify(context: &Context, verb: &NotifySubcommand) -> Result<u8, Failure> {
-    match verb {
-        NotifySubcommand::Test => test(context),
-    }
-}
-
-fn test(context: &Context) -> Result<u8, Failure> {
+pub(crate) fn test(context: &Context) -> Result<u8, Failure> {
     let status = snapshot(context, None)?;
     let others = status
         .cluster

@@ -138,52 +138,42 @@ pub(crate) fn wipe_md(context: &Context, arguments: &cli::WipeMd) -> Result<u8, 
 /// # Errors
 /// If the configuration or a selector is wrong, or nobody reads the output.
 pub(crate) fn repair_md(context: &Context, arguments: &cli::RepairMd) -> Result<u8, Failure> {
-    for_each(
-        context,
-        "repair-md",
-        &arguments.volumes,
-        |config, wanted| repair_one(context, arguments, config, wanted),
-    )
-}
-
-fn repair_one(
-    context: &Context,
-    arguments: &cli::RepairMd,
-    config: &Config,
-    wanted: &Wanted,
-) -> Result<u8, Failure> {
-    let path = &wanted.place.path;
-    let lock = lock_area(&wanted.place, !context.dry_run)?.ok_or_else(|| area::missing(path))?;
-    let failed = |error: io::Error| failed(path, &error);
-    let seen = area::inspect(&lock).map_err(failed)?;
-    let mut steps = repair::plan(wanted, &seen)?;
-    let replica = (local::resource(config, &wanted.resource_name)?, wanted.node);
-    let standing = Standing::of(context, &arguments.state_dir.state_dir, config, replica);
-    let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
-    steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
-    let (label, node) = (wanted.label(), &wanted.node_name);
-    if context.dry_run {
-        let step = |step: &String| format!("{label} on {node}: {step}");
-        return put_plan(context, &steps.iter().map(step).collect::<Vec<_>>());
-    }
-    repair::check_confirmed(config, wanted, &seen, context.yes)?;
-    match (lost, &seen.contents) {
-        (Some(lost), Some(new)) => {
-            let word = lost.word(&wanted.resource_name);
-            if arguments.yes_same_data.as_ref() != Some(&word) {
-                return Err(same_data::ask(wanted, lost).into());
+    let volumes = &arguments.volumes;
+    for_each(context, "repair-md", volumes, |config, wanted| {
+        let path = &wanted.place.path;
+        let lock =
+            lock_area(&wanted.place, !context.dry_run)?.ok_or_else(|| area::missing(path))?;
+        let failed = |error: io::Error| failed(path, &error);
+        let seen = area::inspect(&lock).map_err(failed)?;
+        let mut steps = repair::plan(wanted, &seen)?;
+        let replica = (local::resource(config, &wanted.resource_name)?, wanted.node);
+        let standing = Standing::of(context, &arguments.state_dir.state_dir, config, replica);
+        let lost = same_data::lost(wanted, standing.as_ref(), &seen)?;
+        steps.extend(lost.map(|lost| same_data::step(wanted, lost)));
+        let (label, node) = (wanted.label(), &wanted.node_name);
+        if context.dry_run {
+            let step = |step: &String| format!("{label} on {node}: {step}");
+            return put_plan(context, &steps.iter().map(step).collect::<Vec<_>>());
+        }
+        repair::check_confirmed(config, wanted, &seen, context.yes)?;
+        match (lost, &seen.contents) {
+            (Some(lost), Some(new)) => {
+                let word = lost.word(&wanted.resource_name);
+                if arguments.yes_same_data.as_ref() != Some(&word) {
+                    return Err(same_data::ask(wanted, lost).into());
+                }
+                same_data::take_back(&lock, &new.superblock, lost).map_err(failed)?;
             }
-            same_data::take_back(&lock, &new.superblock, lost).map_err(failed)?;
+            _ if steps.is_empty() => {
+                context.tell(&format!("{label} on {node}: nothing to repair"));
+            }
+            _ => {
+                let is_only_copy = standing.as_ref().is_some_and(|it| it.alone);
+                repair::repair(&lock, wanted, &seen, is_only_copy).map_err(failed)?;
+            }
         }
-        _ if steps.is_empty() => {
-            context.tell(&format!("{label} on {node}: nothing to repair"));
-        }
-        _ => {
-            let is_only_copy = standing.as_ref().is_some_and(|it| it.alone);
-            repair::repair(&lock, wanted, &seen, is_only_copy).map_err(failed)?;
-        }
-    }
-    put_repaired(context, wanted, &steps)
+        put_repaired(context, wanted, &steps)
+    })
 }
 
 fn put_repaired(context: &Context, wanted: &Wanted, steps: &[String]) -> Result<u8, Failure> {

@@ -15,6 +15,7 @@ use crate::context::clock::unix_millis;
 use crate::context::{Context, Failure, Output};
 use crate::render::drbd9::drbd9;
 use crate::render::health::{health, nagios};
+use crate::render::message::error_text;
 use crate::render::tasks::{task_line, task_status};
 use replicator::admin::text::{Detail, resource_line, status_text};
 
@@ -122,24 +123,17 @@ fn watch(context: &Context, arguments: &cli::Status, interval: Duration) -> Resu
     let mut answer: Result<StatusReport, ErrorReport> = Ok(selected_report(context, selector)?);
     loop {
         match (schema(context, arguments), on_terminal) {
-            (None, true) => redraw(context, arguments, &answer)?,
+            (None, true) => {
+                let shown = answer.as_ref().map_or_else(error_text, |report| {
+                    text(report, detail(context, arguments))
+                });
+                context.put(&format!("{REDRAW}{shown}"))?;
+            }
             (schema, _) => last.put_changes(context, &answer, schema, arguments.problems)?,
         }
         sleep(interval);
         answer = selected_report(context, selector);
     }
-}
-
-fn redraw(
-    context: &Context,
-    arguments: &cli::Status,
-    answer: &Result<StatusReport, ErrorReport>,
-) -> Result<(), Failure> {
-    let text = match answer {
-        Ok(status) => text(status, detail(context, arguments)),
-        Err(report) => crate::render::message::error_text(report),
-    };
-    context.put(&format!("{REDRAW}{text}"))
 }
 
 /// What was printed last, so that only changes are printed.
@@ -158,21 +152,22 @@ impl Shown {
         schema: Option<StatusSchema>,
         problems_only: bool,
     ) -> Result<(), Failure> {
-        match answer {
-            Ok(status) => {
-                self.error = None;
-                match schema {
-                    None => self.put_lines(context, status, problems_only),
-                    Some(schema) => self.put_document(context, status, schema, problems_only),
+        let error = answer.as_ref().err().map(|report| report.what.clone());
+        let earlier = std::mem::replace(&mut self.error, error);
+        match (answer, schema) {
+            (Ok(status), None) => self.put_lines(context, status, problems_only)?,
+            (Ok(status), Some(schema)) => {
+                // The time stamp alone is no change.
+                let mut compared = status.clone();
+                compared.status.generated.clear();
+                if self.document.replace(compared) != self.document {
+                    put_status(context, status, schema, problems_only, true)?;
                 }
             }
-            Err(report) => {
-                if self.error.replace(report.what.clone()).as_ref() != Some(&report.what) {
-                    context.tell_error(report);
-                }
-                Ok(())
-            }
+            (Err(report), _) if earlier != self.error => context.tell_error(report),
+            (Err(_), _) => {}
         }
+        Ok(())
     }
 
     fn put_lines(
@@ -205,22 +200,6 @@ impl Shown {
             }
         }
         self.lines = lines;
-        Ok(())
-    }
-
-    fn put_document(
-        &mut self,
-        context: &Context,
-        status: &StatusReport,
-        schema: StatusSchema,
-        problems_only: bool,
-    ) -> Result<(), Failure> {
-        let mut compared = status.clone();
-        compared.status.generated.clear();
-        if self.document.as_ref() != Some(&compared) {
-            self.document = Some(compared);
-            put_status(context, status, schema, problems_only, true)?;
-        }
         Ok(())
     }
 }

@@ -26,18 +26,15 @@ pub(crate) use undo::undo_resync;
 /// # Errors
 /// If nobody reads the answer.
 pub(crate) fn keep_replica(context: &Context, arguments: &cli::KeepReplica) -> Result<u8, Failure> {
-    context.put_json(&answer(arguments), true)?;
-    Ok(exit::OK)
-}
-
-fn answer(arguments: &cli::KeepReplica) -> Response {
-    match keep(arguments) {
+    let answer = match keep(arguments) {
         Ok(word) => Response::Done {
             changed: true,
             message: word.to_owned(),
         },
         Err(error) => Response::Error(error.into()),
-    }
+    };
+    context.put_json(&answer, true)?;
+    Ok(exit::OK)
 }
 
 fn keep(arguments: &cli::KeepReplica) -> Result<&'static str, SnapshotError> {

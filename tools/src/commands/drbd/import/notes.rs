@@ -72,19 +72,16 @@ impl Notes {
         for notes in self.lines.chunk_by(|a, b| a.subject == b.subject) {
             text += &format!("{}\n", notes[0].subject);
             for note in notes {
-                let word = match note.verdict {
-                    Verdict::Mapped => "mapped ",
-                    Verdict::Dropped => "dropped",
-                    Verdict::Refused => "refused",
+                let Note { what, why, at, .. } = note;
+                text += &match (note.verdict, *at) {
+                    (Verdict::Mapped, _) => format!("  mapped   {what} → {why}\n"),
+                    (Verdict::Dropped, _) => format!("  dropped  {what}: {why}\n"),
+                    (Verdict::Refused, None) => format!("  refused  {what}: {why}\n"),
+                    // The place is only needed for what has to be changed by hand.
+                    (Verdict::Refused, Some(at)) => {
+                        format!("  refused  {what} ({}): {why}\n", place(at))
+                    }
                 };
-                // The place is only needed for what has to be changed by hand.
-                let at = note.at.filter(|_| note.verdict == Verdict::Refused);
-                let at = at.map_or(String::new(), |at| format!(" ({})", place(at)));
-                let joined = match note.verdict {
-                    Verdict::Mapped => " →",
-                    Verdict::Dropped | Verdict::Refused => ":",
-                };
-                text += &format!("  {word}  {}{at}{joined} {}\n", note.what, note.why);
             }
         }
         text

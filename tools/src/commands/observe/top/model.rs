@@ -9,7 +9,7 @@ use replicator::admin::{Event, HistoryReport, ResourceStatus, Status};
 use replicator::types::Role;
 
 use super::pages;
-use super::rates::AllRates;
+use super::rates::{AllRates, push};
 use crate::render::dry_run::verifies;
 use crate::render::event::{EventForm, EventPrinter};
 
@@ -136,10 +136,7 @@ impl Model {
     }
 
     pub(super) fn note_event(&mut self, line: String) {
-        if self.events.len() == EVENTS_MAX {
-            self.events.pop_front();
-        }
-        self.events.push_back(line);
+        push(&mut self.events, line, EVENTS_MAX);
     }
 
     /// The order that was given has ended, with this output.

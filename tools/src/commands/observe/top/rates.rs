@@ -96,7 +96,7 @@ impl Rates {
     }
 }
 
-fn push<T>(all: &mut VecDeque<T>, one: T, most: usize) {
+pub(super) fn push<T>(all: &mut VecDeque<T>, one: T, most: usize) {
     if all.len() == most {
         all.pop_front();
     }
