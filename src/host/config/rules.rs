@@ -87,7 +87,8 @@ fn check_nodes(mut drafts: Vec<DraftNode>, found: &mut Findings) -> Option<Vec<N
         .sort_by(|a, b| (is_arbitrator(a), &a.name.value).cmp(&(is_arbitrator(b), &b.name.value)));
     check_addresses(&drafts, found);
     let fits = found.given(&["role", "node"], |found| check_roles(&drafts, found));
-    let nodes = drafts.into_iter().map(|draft| NodeConfig {
+    // `into_iter` would keep the larger allocation of the drafts, once for each cluster of an arbitrator.
+    let nodes = drafts.drain(..).map(|draft| NodeConfig {
         name: draft.name.value,
         role: draft.role,
         libvirt: draft.libvirt,

@@ -48,7 +48,8 @@ const BACK_OFF_DOUBLINGS_MAX: u32 = 4;
 /// The running round, and the state that outlasts a round.
 #[derive(Debug)]
 pub(super) struct Proposer {
-    attempt: Option<Attempt>,
+    /// Boxed: an arbitrator has hundreds of resources, and never proposes.
+    attempt: Option<Box<Attempt>>,
     undecided: Option<Undecided>,
     third_promise: Option<AwaitedPromise>,
     /// No new round begins before this time: back-off.
@@ -212,7 +213,7 @@ impl Proposer {
 
     /// Name of the change that is being decided, for `status`.
     pub(super) fn proposal_kind(&self) -> Option<ProposalKind> {
-        match self.attempt?.phase {
+        match self.attempt.as_ref()?.phase {
             Phase::Preparing => self.undecided.map(|undecided| undecided.change.kind()),
             Phase::Draining(drain) => Some(drain.change.kind()),
             Phase::Accepting { change } => change.map(|change| change.kind()),
@@ -224,7 +225,7 @@ impl Proposer {
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Instant> {
-        let retry_at = self.attempt.map(|attempt| attempt.retry_at);
+        let retry_at = self.attempt.as_ref().map(|attempt| attempt.retry_at);
         let settle_at = self.undecided.map(|_| self.others_round_end());
         [retry_at, settle_at, Some(self.pause_until)]
             .into_iter()
@@ -335,7 +336,7 @@ impl Proposer {
     /// obstacle. So a node that has sealed a view does not block the Primary's attempt to resume in a new view (F18).
     pub(super) fn yield_to(&mut self, cx: &mut Context<'_>, ballot: Ballot) {
         self.highest_round = self.highest_round.max(ballot.round);
-        let gives_way = self.attempt.is_some_and(|attempt| {
+        let gives_way = self.attempt.as_ref().is_some_and(|attempt| {
             ballot > attempt.round.ballot && !matches!(attempt.phase, Phase::Accepting { .. })
         });
         if gives_way {

@@ -29,7 +29,7 @@ use crate::controller::wire::message::Part;
 impl Resource {
     /// Begins, continues or gives up a round, depending on what this node wants and what the voters answered.
     pub(crate) fn progress_rounds(&mut self, cx: &mut Context<'_>) {
-        match self.proposer.attempt {
+        match self.proposer.attempt.as_deref().copied() {
             None => self.begin_round(cx),
             Some(attempt) => match attempt.phase {
                 Phase::Preparing => self.progress_preparing(cx, &attempt),
@@ -60,7 +60,7 @@ impl Resource {
             node: cx.me.node.raw(),
             incarnation: cx.me.incarnation,
         };
-        self.proposer.attempt = Some(Attempt {
+        self.proposer.attempt = Some(Box::new(Attempt {
             round: Round::new(ballot),
             phase: Phase::Preparing,
             retry_at: cx.now.plus(cx.me.timing.beacon),
@@ -69,7 +69,7 @@ impl Resource {
             refused_by: 0,
             alone,
             verdict: Verdict::Wanted,
-        });
+        }));
         let resource = self.id;
         cx.send_others(&Part::Prepare { resource, ballot });
         self.on_prepare(cx, cx.me.node, ballot);
@@ -169,7 +169,7 @@ impl Resource {
 
     /// What this node knows besides the register.
     pub(crate) fn knowledge(&self, cx: &Context<'_>) -> Knowledge {
-        let attempt = self.proposer.attempt;
+        let attempt = self.proposer.attempt.as_deref();
         let proposed = attempt.and_then(|attempt| match attempt.phase {
             Phase::Accepting { change } => attempt.round.proposed.filter(|_| change.is_some()),
             Phase::Preparing | Phase::Draining(_) => None,
