@@ -101,21 +101,6 @@ pub(super) struct DraftVolume<'a> {
     pub(super) of_replica: Vec<(&'static str, Span)>,
 }
 
-/// Keys that belong in `twinblk.toml`: in other files, a hint says so.
-const CLUSTER_KEYS: [&str; 11] = [
-    "config-version",
-    "cluster",
-    "node",
-    "quorum",
-    "net",
-    "resync",
-    "verify",
-    "nbd",
-    "metrics",
-    "log",
-    "backup",
-];
-
 /// Reads one file into the draft.
 pub(super) fn read_file<'a>(
     kind: FileKind,
@@ -143,7 +128,12 @@ pub(super) fn read_file<'a>(
 }
 
 fn refuse_cluster_keys(mut root: Section<'_>, found: &mut Findings) {
-    for key in CLUSTER_KEYS {
+    let tables = keys::TABLES.iter().map(|table| table.path);
+    let of_cluster = tables.filter(|path| !path.is_empty() && !path.starts_with("resource"));
+    for key in [keys::top::CONFIG_VERSION.name]
+        .into_iter()
+        .chain(of_cluster)
+    {
         root.accept(key);
         if let Some(span) = root.key_span(key) {
             let message = format!("`{key}` in a file of resources.d");
@@ -587,4 +577,26 @@ pub(super) fn parse_granularity(text: &str) -> Result<Granularity, String> {
     // Every value here is small, so a bare number can only be bytes.
     let bytes = text.parse().or_else(|_| parse_size(text))?;
     Granularity::of(ByteLen(bytes)).ok_or_else(hint)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{FileKind, SourceFile, parse};
+
+    #[test]
+    fn a_table_of_the_cluster_among_the_resources_is_sent_to_its_file() {
+        for table in ["net", "notify", "disk", "backup"] {
+            let file = SourceFile {
+                kind: FileKind::Resources,
+                path: "resources.d/web.toml".to_owned(),
+                text: format!("[{table}]\n"),
+            };
+            let errors = parse(&[file]).unwrap_err();
+            let mut labels = errors.iter().map(|error| error.label.as_str());
+            assert!(
+                labels.any(|label| label == "belongs in twinblk.toml"),
+                "{table}"
+            );
+        }
+    }
 }
