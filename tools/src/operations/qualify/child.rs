@@ -41,10 +41,7 @@ pub(super) fn run(
         ..context.clone()
     };
     let command = own_command(&json).map_err(|error| failed(error.to_string()))?;
-    let mut program = Program::from(command).arg("--yes");
-    if !words.contains(&"--node") {
-        program = program.args(["--node", node]);
-    }
+    let mut program = Program::from(command).args(["--yes", "--node", node]);
     if let Some(lock) = lock {
         program = program.stdin(lock);
     }

@@ -3,13 +3,16 @@
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, Status, StatusReport};
+use replicator::admin::{Code, ErrorId, ErrorReport, ResourceStatus, Status, StatusReport, Verb};
 use replicator::types::NodeId;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 
 use super::probe::{self, Probe};
+use super::scratch::{self, NAME};
+use crate::client;
 use crate::client::orders::status_report;
 use crate::context::{Context, Failure, Output};
 use crate::operations::provision::answering;
@@ -19,7 +22,6 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub(super) struct Hosts {
-    /// For steps: it prints nothing, asks nothing, and has no `--timeout`.
     quiet: Context,
     pub(super) cluster: String,
     /// The host of this process.
@@ -30,15 +32,7 @@ pub(super) struct Hosts {
 
 impl Hosts {
     pub(super) fn of(context: &Context) -> Result<Self, Failure> {
-        let quiet = Context {
-            node: None,
-            dry_run: false,
-            yes: true,
-            output: Output::Plain,
-            quiet: true,
-            timeout: None,
-            ..context.clone()
-        };
+        let quiet = quiet(context);
         let node = answering(&quiet)?;
         let config = quiet.load_config()?.config;
         let name = |id| config.node(id).map(|it| it.name.clone());
@@ -90,6 +84,27 @@ impl Hosts {
             .into_iter()
             .map(|node| Ok(self.status(node)?.status))
             .collect()
+    }
+
+    /// The scratch resource as `node` sees it.
+    pub(super) fn scratch(&self, node: &str) -> Result<ResourceStatus, ErrorReport> {
+        scratch::status(&self.on(node))
+    }
+
+    /// Gives this host's daemon a verb about the scratch resource, without the delay of a child process.
+    pub(super) fn command(&self, verb: impl FnOnce(String) -> Verb) -> Result<(), Failure> {
+        client::send(&self.quiet, None, rpc::verb(verb(NAME.to_owned())))?;
+        Ok(())
+    }
+
+    pub(super) fn connect(&self) -> Result<(), Failure> {
+        let peer = None;
+        self.command(|resource| Verb::Connect { resource, peer })
+    }
+
+    pub(super) fn disconnect(&self) -> Result<(), Failure> {
+        let peer = None;
+        self.command(|resource| Verb::Disconnect { resource, peer })
     }
 
     /// A short probe, which Ctrl-C does not end.
@@ -157,6 +172,22 @@ impl Hosts {
 /// Whether a node could not be reached, which says nothing about the request.
 pub(super) fn is_outage(failure: &Failure) -> bool {
     use ErrorId::{DaemonGone, DaemonUnreachable, NodeUnreachable};
-    let outages = [DaemonGone, DaemonUnreachable, NodeUnreachable];
-    matches!(failure, Failure::Report(report) if outages.iter().any(|id| id.code() == report.id))
+    has_id(failure, &[DaemonGone, DaemonUnreachable, NodeUnreachable])
+}
+
+pub(super) fn has_id(failure: &Failure, ids: &[ErrorId]) -> bool {
+    matches!(failure, Failure::Report(report) if ids.iter().any(|id| id.code() == report.id))
+}
+
+/// The context of steps and probes: it prints nothing, asks nothing, and has no `--timeout`.
+pub(super) fn quiet(context: &Context) -> Context {
+    Context {
+        node: None,
+        dry_run: false,
+        yes: true,
+        output: Output::Plain,
+        quiet: true,
+        timeout: None,
+        ..context.clone()
+    }
 }

@@ -48,6 +48,6 @@ pub(super) fn newest(context: &Context, hosts: &Hosts) -> Result<Qualification, 
     let newest = (own.into_iter().chain(theirs)).max_by_key(|it| it.started_unix_millis);
     let what = "there is no result of qualify";
     newest
-        .map(Qualification::judged_again)
+        .map(Qualification::judged)
         .ok_or_else(|| ErrorReport::new(Code::NoQualification, what, why).into())
 }

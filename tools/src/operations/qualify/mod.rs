@@ -37,6 +37,7 @@ use self::html::ReportFile;
 use self::outcome::{Qualification, Verdict};
 use self::plan::Plan;
 pub(crate) use self::probe::serve;
+use self::run::Run;
 pub(crate) use self::scratch::delay_cleanup;
 use self::session::Session;
 use crate::cli;
@@ -64,7 +65,7 @@ pub(crate) fn qualify(context: &Context, arguments: &cli::Qualify) -> Result<u8,
     confirm(context, &plan)?;
     let intent = Intent::new(OperationKind::Qualify, scratch::NAME);
     task::run(context, intent, |task| {
-        let session = || Session::new(context, &hosts, task, &plan).run();
+        let session = || Session::new(Run::new(context, &hosts, task, &plan)).run();
         let (result, is_interrupted) = interrupt::left_to_child(session);
         if is_interrupted {
             return Err(Failure::Told(exit::INTERRUPTED));

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::hardware::Hardware;
 
 /// Value of [`Qualification::schema`].
-const SCHEMA: &str = "twinblk.qualify/1";
+pub(super) const SCHEMA: &str = "twinblk.qualify/1";
 
 /// The result of `twinadm qualify`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -37,32 +37,8 @@ pub(crate) struct Qualification {
 }
 
 impl Qualification {
-    pub(crate) fn new(
-        cluster: String,
-        node: String,
-        started_unix_millis: u64,
-        seconds: f64,
-        hosts: Vec<Hardware>,
-        stages: Vec<Stage>,
-        suggestions: Vec<Suggestion>,
-    ) -> Self {
-        let (verdict, is_incomplete) = judge(&stages);
-        Self {
-            schema: SCHEMA.to_owned(),
-            verdict,
-            incomplete: Some(is_incomplete),
-            cluster,
-            node,
-            started_unix_millis,
-            seconds,
-            hosts,
-            stages,
-            suggestions,
-        }
-    }
-
-    /// Computes the verdicts of a stored result again. Version 0.4.0 has passed incomplete runs.
-    pub(crate) fn judged_again(mut self) -> Self {
+    /// Computes the verdicts from the checks, also for a stored result: version 0.4.0 has passed incomplete runs.
+    pub(crate) fn judged(mut self) -> Self {
         for stage in &mut self.stages {
             let mut checks = std::mem::take(&mut stage.checks);
             if self.incomplete.is_none() {
@@ -70,12 +46,13 @@ impl Qualification {
             }
             *stage = Stage::new(stage.name, stage.seconds, checks);
         }
-        let (verdict, is_incomplete) = judge(&self.stages);
-        Self {
-            verdict,
-            incomplete: Some(is_incomplete),
-            ..self
-        }
+        // A cleanup can spoil a run, but proves nothing about the cluster.
+        let stages = || self.stages.iter();
+        let is_incomplete = stages().all(|stage| stage.name == StageName::Cleanup)
+            || stages().any(Stage::is_incomplete);
+        self.verdict = Verdict::worst(stages().map(|stage| stage.verdict), is_incomplete);
+        self.incomplete = Some(is_incomplete);
+        self
     }
 
     /// The checks of all stages that have this verdict.
@@ -83,15 +60,6 @@ impl Qualification {
         let all = self.stages.iter().flat_map(|stage| &stage.checks);
         all.filter(move |check| check.verdict == verdict)
     }
-}
-
-/// The verdict of a run, and whether it is incomplete.
-fn judge(stages: &[Stage]) -> (Verdict, bool) {
-    // A cleanup can spoil a run, but proves nothing about the cluster.
-    let is_incomplete = stages.iter().all(|stage| stage.name == StageName::Cleanup)
-        || stages.iter().any(Stage::is_incomplete);
-    let verdicts = stages.iter().map(|stage| stage.verdict);
-    (Verdict::worst(verdicts, is_incomplete), is_incomplete)
 }
 
 /// A part of the run.
@@ -306,13 +274,21 @@ pub(crate) struct Figure {
 }
 
 impl Figure {
-    pub(crate) fn new(name: impl Into<String>, value: f64, unit: Unit) -> Self {
+    pub(crate) fn new(name: &str, value: f64, unit: Unit) -> Self {
         Self {
-            name: name.into(),
+            name: name.to_owned(),
             value,
             unit,
             limit: None,
         }
+    }
+
+    pub(crate) fn seconds(name: &str, value: f64) -> Self {
+        Self::new(name, value, Unit::Seconds)
+    }
+
+    pub(crate) fn throughput(value: f64) -> Self {
+        Self::new("throughput", value, Unit::BytesPerSecond)
     }
 
     pub(crate) fn limit(mut self, limit: f64) -> Self {
@@ -375,8 +351,8 @@ mod tests {
         let stages = stages
             .into_iter()
             .map(|(name, checks)| Stage::new(name, 1.0, checks));
-        let (cluster, node) = ("lab".to_owned(), "kvm-a".to_owned());
-        Qualification::new(cluster, node, 0, 1.0, vec![], stages.collect(), vec![]).verdict
+        let stages = stages.collect();
+        Qualification { stages, ..sample() }.judged().verdict
     }
 
     #[test]
@@ -434,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_that_version_0_4_0_has_stored_is_judged_again() {
+    fn a_pass_that_version_0_4_0_has_stored_is_judged() {
         let stored = |check: Check| {
             let mut old = serde_json::to_value(sample()).unwrap();
             old.as_object_mut().unwrap().remove("incomplete");
@@ -443,7 +419,7 @@ mod tests {
             old["stages"] = serde_json::json!([{ "name": "speed", "verdict": "passed", "seconds": 1, "checks": checks }]);
             serde_json::from_value::<Qualification>(old)
                 .unwrap()
-                .judged_again()
+                .judged()
         };
         let flushes = Check::skipped(
             "flushes",
@@ -466,14 +442,14 @@ mod tests {
             drained.stages[0].checks[1].next.as_deref(),
             Some("twinadm node resume b")
         );
-        assert_eq!(sample().judged_again(), sample());
+        assert_eq!(sample().judged(), sample());
     }
 
     #[test]
     fn a_check_with_a_rate_over_no_time_can_be_read_again() {
         let check = Check::passed("disk", "")
             .with(Figure::new("rate", f64::NAN, Unit::PerSecond))
-            .with(Figure::new("pause", 0.5, Unit::Seconds).limit(f64::INFINITY));
+            .with(Figure::seconds("pause", 0.5).limit(f64::INFINITY));
         let stored = serde_json::to_string(&check).unwrap();
         assert_eq!(serde_json::from_str::<Check>(&stored).unwrap(), check);
         assert_eq!(check.figures.len(), 1);

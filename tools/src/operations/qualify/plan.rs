@@ -4,7 +4,7 @@ use replicator::admin::text::{quoted, size};
 use replicator::admin::{ErrorId, ErrorReport};
 
 use super::cleanup::scratch_resource;
-use super::hosts::{Hosts, is_outage};
+use super::hosts::{Hosts, has_id, is_outage};
 use super::outcome::{Check, StageName};
 use super::probe::Probe;
 use super::scratch::{self, BYTES, NAME, Presence};
@@ -51,7 +51,7 @@ impl Plan {
         arguments: &cli::Qualify,
     ) -> Result<Self, Failure> {
         if let Some(host) = &arguments.power_cut {
-            power_cut::check(context, host)?;
+            power_cut::check(hosts, host)?;
         }
         let mut plan = Self {
             stages: stages(arguments),
@@ -208,17 +208,12 @@ fn pool_on(hosts: &Hosts, node: &str, named: &[Pool]) -> Result<String, Failure>
 }
 
 /// The advice of `create` is about its own arguments.
-fn with_other_pool(failure: Failure) -> Failure {
-    let Failure::Report(mut report) = failure else {
-        return failure;
-    };
-    if [ErrorId::NoRoom, ErrorId::DiskExists]
-        .iter()
-        .any(|id| id.code() == report.id)
+fn with_other_pool(mut failure: Failure) -> Failure {
+    if has_id(&failure, &[ErrorId::NoRoom, ErrorId::DiskExists])
+        && let Failure::Report(report) = &mut failure
     {
-        report.next = vec![format!(
-            "make room for {NAME} there, or name another place with --pool"
-        )];
+        let next = format!("make room for {NAME} there, or name another place with --pool");
+        report.next = vec![next];
     }
-    Failure::Report(report)
+    failure
 }

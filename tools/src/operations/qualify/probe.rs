@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::scratch::{self, NAME};
-use super::{failures, guest, hardware, last, power_cut, readiness, speed};
+use super::{failures, guest, hardware, hosts, last, power_cut, readiness, speed};
 use crate::client;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use twinblk_host::rpc::{self, RpcError};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,27 +32,25 @@ pub(super) enum Probe {
 
 /// Carries out a probe in this process.
 pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> {
+    // The cleanup waits for a probe that writes, even if its requester has gone. Those of a power cut only read, and
+    // must work on a host whose lying disk has lost the claim.
+    let _claim = match probe {
+        Probe::Speed(_) | Probe::Guest(_) | Probe::Failures(_) => {
+            Some(scratch::use_claim(context)?)
+        }
+        _ => None,
+    };
     match probe {
-        Probe::Speed(probe) => claimed(context, || speed::answer(context, NAME, probe)),
-        Probe::Guest(probe) => claimed(context, || guest::answer(context, NAME, probe)),
-        Probe::Failures(probe) => claimed(context, || failures::answer(context, NAME, probe)),
-        // These only read, and must work on a host whose lying disk has lost the claim.
-        Probe::PowerCut(probe) => power_cut::answer(context, NAME, probe),
+        Probe::Speed(speed::Probe::Disk(loads)) => to_value(&speed::measure_here(context, loads)?),
+        Probe::Guest(probe) => guest::answer(context, probe),
+        Probe::Failures(failures::Probe::Leases) => to_value(&failures::observe(context)?),
+        Probe::PowerCut(probe) => power_cut::answer(context, probe),
         Probe::Scratch(probe) => scratch::answer(context, probe),
         Probe::Hardware => to_value(&hardware::here(context, NAME)),
         Probe::Doctor => to_value(&readiness::doctor_here(context)?),
         Probe::LastResult => to_value(&last::stored_here(context)?),
         Probe::StateDirectory => to_value(&scratch::state_directory(context)?),
     }
-}
-
-/// The cleanup waits for `work`, even if its requester has gone.
-fn claimed(
-    context: &Context,
-    work: impl FnOnce() -> Result<Value, Failure>,
-) -> Result<Value, Failure> {
-    let _use = scratch::use_claim(context)?;
-    work()
 }
 
 /// Has the worker of the node of `context` carry out a probe.
@@ -83,16 +81,9 @@ pub(super) fn send(
 /// The worker's part.
 pub(crate) fn serve(context: &Context, payload: &str, state_dir: PathBuf) -> Result<u8, Failure> {
     scratch::note_state_directory(state_dir);
-    let quiet = Context {
-        node: None,
-        quiet: true,
-        yes: true,
-        output: Output::Plain,
-        ..context.clone()
-    };
     let probe = serde_json::from_str(payload).map_err(|error| misunderstood(&error).into());
     let answer = probe
-        .and_then(|probe| answer(&quiet, probe))
+        .and_then(|probe| answer(&hosts::quiet(context), probe))
         .map_err(|failure| match failure {
             Failure::Report(report) => *report,
             Failure::Told(_) | Failure::ReaderGone => {

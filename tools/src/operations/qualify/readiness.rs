@@ -4,11 +4,12 @@ use replicator::admin::{ErrorId, ErrorReport, Severity};
 use serde::{Deserialize, Serialize};
 use twinblk_host::wait::{Deadline, Timeout};
 
+use super::child;
 use super::outcome::Check;
 use super::probe::Probe;
 use super::run::{Run, failed};
-use super::{child, scratch};
 use crate::context::{Context, Failure};
+use crate::operations::provision::answering;
 
 /// The checks of `doctor` whose warnings mean that a failover would not work, or could lose writes.
 const DECISIVE: [&str; 5] = ["nodes", "caches", "syncs", "votes", "MTU"];
@@ -42,7 +43,7 @@ struct Finding {
 /// `needs_drain`: the run requires a drained host, so that is no warning.
 pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<(), Failure> {
     let mut all = Vec::new();
-    for node in run.hosts() {
+    for node in run.both() {
         if node == run.peer && !is_peer_usable {
             run.record(Check::skipped("doctor", "it cannot be reached reliably").about(node));
             continue;
@@ -56,9 +57,7 @@ pub(super) fn run(run: &Run, is_peer_usable: bool, needs_drain: bool) -> Result<
             }
         }
     }
-    judge(&all, needs_drain)
-        .into_iter()
-        .for_each(|check| run.record(check));
+    run.record_all(judge(&all, needs_drain));
     Ok(())
 }
 
@@ -71,7 +70,7 @@ pub(super) fn doctor_here(context: &Context) -> Result<Diagnosis, Failure> {
         }
         false => Ok(()),
     };
-    let node = scratch::node_name(context)?;
+    let node = answering(context)?;
     let printed = child::run(context, &node, &words, None, check_in)?;
     // Its exit code says how bad the findings are.
     printed.value().map_err(|_| printed.error(&words).into())

@@ -1,38 +1,31 @@
 //! What a stage gets: the hosts, its time, and a place for its checks.
 
+use std::ops::Deref;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use replicator::admin::text::{duration, resource_line};
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, StatusReport, exit};
+use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
 use replicator::types::{ConnectionState, DiskState, Role};
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 use super::child;
 use super::hosts::Hosts;
-use super::outcome::{Check, StageName, Suggestion};
+use super::outcome::{Check, Stage, StageName, Suggestion};
 use super::plan::{COMMAND, Plan};
-use super::probe::{Probe, misunderstood};
+use super::probe::Probe;
 use super::schedule::{Schedule, step_timeout};
-use super::scratch;
-use crate::client::local::no_such_resource;
+use super::scratch::NAME;
 use crate::context::clock::now;
 use crate::context::{Context, Failure, interrupt, liveness};
 use crate::operations::task::Task;
 
 pub(super) struct Run<'a> {
     pub(super) context: &'a Context,
-    /// The host of this process.
-    pub(super) node: String,
-    pub(super) peer: String,
-    pub(super) arbitrator: Option<String>,
-    /// Whether checks may pause or move other resources.
-    pub(super) may_disturb: bool,
-    /// `twinadm qualify` with the pools of this run.
-    command: &'a str,
-    pub(super) hosts: &'a Hosts,
-    task: &'a Task,
+    hosts: &'a Hosts,
+    pub(super) task: &'a Task,
+    pub(super) plan: &'a Plan,
     schedule: Schedule,
     began: Instant,
     state: Mutex<State>,
@@ -48,15 +41,23 @@ struct State {
     suggestions: Vec<Suggestion>,
 }
 
+impl Deref for Run<'_> {
+    type Target = Hosts;
+
+    fn deref(&self) -> &Hosts {
+        self.hosts
+    }
+}
+
 impl<'a> Run<'a> {
     pub(super) fn new(
         context: &'a Context,
         hosts: &'a Hosts,
         task: &'a Task,
-        schedule: Schedule,
         plan: &'a Plan,
     ) -> Self {
-        let stage = schedule.0.first().copied().unwrap_or(StageName::Cleanup);
+        let schedule = Schedule([&plan.stages[..], &[StageName::Cleanup]].concat());
+        let stage = schedule.0[0];
         let state = State {
             stage,
             stage_began: now(),
@@ -67,32 +68,13 @@ impl<'a> Run<'a> {
         };
         Self {
             context,
-            node: hosts.node.clone(),
-            peer: hosts.peer.clone(),
-            arbitrator: hosts.arbitrator.clone(),
-            may_disturb: plan.may_disturb,
-            command: &plan.command,
+            plan,
             hosts,
             task,
             schedule,
             began: now(),
             state: Mutex::new(state),
         }
-    }
-
-    /// The name of the scratch resource.
-    pub(super) fn resource(&self) -> &str {
-        scratch::NAME
-    }
-
-    /// This host, then the other one.
-    pub(super) fn hosts(&self) -> [&str; 2] {
-        self.hosts.both()
-    }
-
-    /// A quiet context for requests to `node`.
-    pub(super) fn on(&self, node: &str) -> Context {
-        self.hosts.on(node)
     }
 
     /// Shows what happens next, here and in `twinadm tasks`.
@@ -145,14 +127,20 @@ impl<'a> Run<'a> {
         self.state().deadline.saturating_sub(now() - self.began)
     }
 
-    /// Sets time aside for a check that begins now. Returns `false` if there is too little, so that it must be skipped.
-    pub(super) fn reserve(&self, time: Duration) -> bool {
-        let mut state = self.state();
-        let admitted = self
-            .schedule
-            .admit(state.deadline, now() - self.began + time);
-        state.deadline = admitted.unwrap_or(state.deadline);
+    /// Sets time aside for a check that begins now. If there is too little, records it as skipped and returns `false`.
+    pub(super) fn reserve(&self, id: &str, subject: &str, time: Duration) -> bool {
+        let end = now() - self.began + time;
+        let admitted = self.schedule.admit(self.state().deadline, end);
+        match admitted {
+            Some(deadline) => self.state().deadline = deadline,
+            None => self.record(self.out_of_time(id).about(subject)),
+        }
         admitted.is_some()
+    }
+
+    pub(super) fn out_of_time(&self, id: &str) -> Check {
+        let next = format!("{COMMAND} --only {}", self.state().stage.word());
+        Check::skipped(id, "the time for this stage is used up").next(next)
     }
 
     /// The longest time that the guest has needed in this run, from `start` to its first record.
@@ -166,27 +154,18 @@ impl<'a> Run<'a> {
     }
 
     /// Runs a verb here, with `--node`, `--yes` and `-o json`.
-    pub(super) fn twinadm<T: DeserializeOwned>(
-        &self,
-        node: &str,
-        words: &[&str],
-    ) -> Result<T, Failure> {
-        let printed = self.twinadm_output(node, words)?;
-        if printed.exit != exit::OK {
-            return Err(printed.error(words).into());
+    pub(super) fn twinadm(&self, words: &[&str]) -> Result<(), Failure> {
+        let printed = self.twinadm_output(words)?;
+        match printed.exit {
+            exit::OK => Ok(()),
+            _ => Err(printed.error(words).into()),
         }
-        Ok(printed.value().map_err(|error| misunderstood(&error))?)
     }
 
     /// Like [`Self::twinadm`], but no exit code is an error.
-    pub(super) fn twinadm_output(
-        &self,
-        node: &str,
-        words: &[&str],
-    ) -> Result<child::Printed, Failure> {
+    pub(super) fn twinadm_output(&self, words: &[&str]) -> Result<child::Printed, Failure> {
         self.check_in()?;
-        let timeout = step_timeout(self.time_left(), self.longest_start());
-        let deadline = Deadline::after(timeout);
+        let deadline = Deadline::after(step_timeout(self.time_left(), self.longest_start()));
         let check_in = || match deadline.is_over() {
             true => {
                 let what = format!("twinadm {} has not ended", words.join(" "));
@@ -195,7 +174,8 @@ impl<'a> Run<'a> {
             }
             false => self.check_in(),
         };
-        child::run(self.context, node, words, self.task.lock_handle(), check_in)
+        let lock = self.task.lock_handle();
+        child::run(self.context, &self.node, words, lock, check_in)
     }
 
     /// Has a host carry out a probe: this one in this process, the other one in a worker.
@@ -205,34 +185,27 @@ impl<'a> Run<'a> {
         probe: Probe,
     ) -> Result<T, Failure> {
         self.check_in()?;
-        (self.hosts).ask_while(node, probe, Timeout::Storage + Timeout::Cluster, || {
+        self.ask_while(node, probe, Timeout::Storage + Timeout::Cluster, || {
             self.check_in()
         })
     }
 
-    pub(super) fn status(&self, node: &str) -> Result<StatusReport, Failure> {
-        Ok(self.hosts.status(node)?)
-    }
-
     /// Waits until the scratch resource is in sync, and served by this host.
     pub(super) fn settle(&self) -> Result<(), Failure> {
-        let (name, mut wait) = (self.resource(), Wait::new(Timeout::Change));
+        let mut wait = Wait::new(Timeout::Change);
         loop {
-            let mut all = self.status(&self.node)?.status.resources.into_iter();
-            let found = all.find(|it| it.name == name);
-            let scratch = found.ok_or_else(|| no_such_resource(name))?;
+            let scratch = self.scratch(&self.node)?;
             let is_mirrored = is_mirrored(&scratch);
             if is_mirrored && scratch.role == Some(Role::Primary) {
                 return Ok(());
             }
             if wait.pause().is_err() {
-                let what = format!("{name} is not in sync and served by {}", self.node);
+                let what = format!("{NAME} is not in sync and served by {}", self.node);
                 let report = ErrorReport::new(ErrorId::TimedOut, what, resource_line(&scratch));
                 return Err(report.next("twinadm doctor").into());
             }
             if is_mirrored && scratch.peers.iter().any(|it| it.role == Role::Primary) {
-                let words = ["move", name, self.node.as_str(), "--restart"];
-                self.twinadm::<IgnoredAny>(&self.node, &words)?;
+                self.twinadm(&["move", NAME, &self.node, "--restart"])?;
             }
             self.check_in()?;
         }
@@ -241,8 +214,14 @@ impl<'a> Run<'a> {
     /// Adds a check to the stage, even if that breaks off later.
     pub(super) fn record(&self, mut check: Check) {
         // Without the same pools, an advised run would be refused, or would test other disks.
-        check.next = check.next.map(|next| next.replace(COMMAND, self.command));
+        check.next = check
+            .next
+            .map(|next| next.replace(COMMAND, &self.plan.command));
         self.state().checks.push(check);
+    }
+
+    pub(super) fn record_all(&self, checks: Vec<Check>) {
+        checks.into_iter().for_each(|check| self.record(check));
     }
 
     pub(super) fn suggest(&self, suggestion: Suggestion) {
@@ -256,6 +235,12 @@ impl<'a> Run<'a> {
         let mut state = self.state();
         (state.stage, state.stage_began) = (stage, now());
         state.deadline = self.schedule.deadline(stage);
+    }
+
+    pub(super) fn end_stage(&self) -> Stage {
+        let (checks, state) = (self.take_checks(), self.state());
+        let time = now() - state.stage_began;
+        Stage::new(state.stage, time.as_secs_f64(), checks)
     }
 
     pub(super) fn take_checks(&self) -> Vec<Check> {

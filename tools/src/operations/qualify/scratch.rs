@@ -8,11 +8,13 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use nix::fcntl::OFlag;
 use replicator::admin::text::size;
-use replicator::admin::{Code, ErrorId, ErrorReport, QUALIFY_RESOURCE};
+use replicator::admin::{Code, ErrorId, ErrorReport, QUALIFY_RESOURCE, ResourceStatus};
 use replicator::meta::MetaOptions;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
@@ -23,7 +25,9 @@ use twinblk_host::{files, lvm};
 
 use super::guest;
 use super::probe::{self, misunderstood, to_value};
+use crate::client::bench::export_of;
 use crate::client::local::data_node;
+use crate::client::orders::{missing, only_resource, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::guest::socket_of;
 use crate::operations::provision::{answering, first_disk_in, pool_of};
@@ -97,19 +101,17 @@ impl Claim {
             Err(error) => Err(unusable(&path, &error)),
         }
     }
-
-    fn write(&self, context: &Context) -> Result<(), Failure> {
-        store(context, CLAIM_FILE, self)
-    }
 }
 
 pub(super) fn answer(context: &Context, probe: Probe) -> Result<Value, Failure> {
     match probe {
         Probe::Survey => to_value(&survey(context)?),
         Probe::DefaultPool => to_value(&default_pool(context)?),
-        Probe::Claim { pool } => claim(context, &pool).map(|()| Value::Null),
-        Probe::RestoreClaim { pool } => Claim::in_pool(&pool).write(context).map(|()| Value::Null),
-        Probe::Sweep => sweep(context).map(|()| Value::Null),
+        Probe::Claim { pool } => to_value(&claim(context, &pool)?),
+        Probe::RestoreClaim { pool } => {
+            to_value(&store(context, CLAIM_FILE, &Claim::in_pool(&pool))?)
+        }
+        Probe::Sweep => to_value(&sweep(context)?),
     }
 }
 
@@ -146,14 +148,14 @@ fn configured(context: &Context) -> Result<Option<Vec<PathBuf>>, Failure> {
     let Some(resource) = config.resource(NAME) else {
         return Ok(usable.refusal_of(NAME).map(|_| Vec::new()));
     };
-    let node = data_node(config, &node_name(context)?)?;
+    let node = data_node(config, &answering(context)?)?;
     let disks = (resource.volumes.iter()).map(|it| it.replica(node).disk.clone());
     Ok(Some(disks.collect()))
 }
 
 /// The pool of this host's first resource, or else its only volume group.
 fn default_pool(context: &Context) -> Result<Option<String>, Failure> {
-    let (config, node) = (context.load_config()?.config, node_name(context)?);
+    let (config, node) = (context.load_config()?.config, answering(context)?);
     let others = config.resources.iter().filter(|it| it.name != NAME);
     let mut pools = others.filter_map(|it| pool_with(&config, &it.name, &node));
     Ok(pools.next().or_else(|| {
@@ -174,19 +176,19 @@ fn pool_with(config: &Config, resource: &str, node: &str) -> Option<String> {
 fn claim(context: &Context, pool: &str) -> Result<(), Failure> {
     match survey(context)? {
         Presence::Nothing => {}
-        Presence::Claimed | Presence::Busy => return Err(busy(&node_name(context)?).into()),
-        Presence::Foreign => return Err(name_taken(&node_name(context)?).into()),
+        Presence::Claimed | Presence::Busy => return Err(busy(&answering(context)?).into()),
+        Presence::Foreign => return Err(name_taken(&answering(context)?).into()),
     }
     let claim = Claim::in_pool(pool);
     for path in [&claim.disk, &claim.meta] {
         if exists(path)? {
-            let what = format!("{} exists on {}", path.display(), node_name(context)?);
+            let what = format!("{} exists on {}", path.display(), answering(context)?);
             let report = ErrorReport::new(Code::ScratchTaken, what, "qualify has not created it");
             return Err(report.next("name another place with --pool").into());
         }
     }
-    check_room(&node_name(context)?, pool, shared_room(pool)?)?;
-    claim.write(context)
+    check_room(&answering(context)?, pool, shared_room(pool)?)?;
+    store(context, CLAIM_FILE, &claim)
 }
 
 /// The free bytes that other guests' disks may still grow into. `None` for a volume group, where each has its own.
@@ -235,10 +237,10 @@ fn sweep(context: &Context) -> Result<(), Failure> {
     };
     let turn = lock(context, FlockOperation::NonBlockingLockExclusive)?;
     if turn.is_none() || configured(context)?.is_some() {
-        return Err(busy(&node_name(context)?).into());
+        return Err(busy(&answering(context)?).into());
     }
     // A libvirt that fails must not keep the disks.
-    let undefined = guest::clean(context, NAME);
+    let undefined = guest::clean(context);
     for path in [&claim.disk, &claim.meta] {
         match lvm::Volume::of(path) {
             Some(volume) if exists(path)? => volume.remove().map_err(ErrorReport::from)?,
@@ -306,16 +308,32 @@ pub(crate) fn delay_cleanup(context: &Context, resource: &str) -> Option<File> {
     (resource == NAME).then(|| use_claim(context).ok())?
 }
 
+/// The scratch resource as the node of `context` sees it.
+pub(super) fn status(context: &Context) -> Result<ResourceStatus, ErrorReport> {
+    only_resource(&snapshot(context, Some(NAME))?).cloned()
+}
+
+/// The socket on which this host serves the scratch volume, as the export [`NAME`].
+pub(super) fn socket(context: &Context) -> Result<PathBuf, ErrorReport> {
+    let export = status(context)?.volumes.first().and_then(export_of);
+    let (socket, _) = export.ok_or_else(|| missing("the export of the scratch volume"))?;
+    Ok(socket.into())
+}
+
+/// Opens a replica's disk for reading past the page cache, if its filesystem allows that.
+pub(super) fn open_direct(path: &Path) -> io::Result<File> {
+    let flags = OFlag::O_DIRECT.bits();
+    match File::options().read(true).custom_flags(flags).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => File::open(path),
+        opened => opened,
+    }
+}
+
 /// This host's directory for the files of the stages. The cleanup removes it.
 pub(super) fn directory(context: &Context) -> Result<PathBuf, Failure> {
     let path = home(context)?.join(WORK_DIRECTORY);
     files::create_dir_all(&path, 0o700).map_err(|error| unusable(&path, &error))?;
     Ok(path)
-}
-
-/// The name of this host's node.
-pub(super) fn node_name(context: &Context) -> Result<String, Failure> {
-    Ok(answering(context)?)
 }
 
 /// The directory of all that `qualify` keeps on this host. It may not exist.

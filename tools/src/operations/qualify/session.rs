@@ -2,23 +2,21 @@
 //!
 //! A failed stage does not end the run. A stage that cannot run is skipped with the reason.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use replicator::admin::Operation;
 
 use super::hardware::Hardware;
-use super::hosts::Hosts;
 use super::obstacles::{self, STAGE};
-use super::outcome::{Check, Qualification, Stage, StageName};
-use super::plan::{Plan, Site};
+use super::outcome::{Check, Qualification, SCHEMA, Stage, StageName, Verdict};
+use super::plan::Site;
 use super::probe::Probe;
 use super::run::{Run, failed};
-use super::schedule::{Schedule, budget};
+use super::schedule::budget;
 use super::scratch::NAME;
 use super::{cleanup, failures, guest, power_cut, readiness, speed, text};
 use crate::context::clock::{now, unix_millis};
-use crate::context::{Context, Failure, Output, interrupt};
-use crate::operations::task::Task;
+use crate::context::{Failure, Output, interrupt};
 
 const SCRATCH: &str = "scratch-resource";
 
@@ -32,9 +30,6 @@ enum Scratch {
 
 pub(super) struct Session<'a> {
     run: Run<'a>,
-    hosts: &'a Hosts,
-    task: &'a Task,
-    plan: &'a Plan,
     scratch: Scratch,
     /// Whether large answers of the peer can be expected to arrive.
     is_peer_usable: bool,
@@ -44,35 +39,25 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) fn new(
-        context: &'a Context,
-        hosts: &'a Hosts,
-        task: &'a Task,
-        plan: &'a Plan,
-    ) -> Self {
-        let schedule = Schedule([&plan.stages[..], &[StageName::Cleanup]].concat());
+    pub(super) fn new(run: Run<'a>) -> Self {
         Self {
-            run: Run::new(context, hosts, task, schedule, plan),
-            hosts,
-            task,
-            plan,
             scratch: Scratch::NotYet,
-            is_peer_usable: !matches!(plan.site, Site::Unreachable(_)),
-            owes_cleanup: task.previous().is_some_and(Operation::needs_recovery),
+            is_peer_usable: !matches!(run.plan.site, Site::Unreachable(_)),
+            owes_cleanup: run.task.previous().is_some_and(Operation::needs_recovery),
             hardware: Vec::new(),
             stages: Vec::new(),
+            run,
         }
     }
 
     pub(super) fn run(mut self) -> Qualification {
-        let (started_unix_millis, began, plan) = (unix_millis(), now(), self.plan);
+        let (started_unix_millis, began, plan) = (unix_millis(), now(), self.run.plan);
         let mut of_nodes = self.check_nodes();
         self.remove_remains();
         for &stage in &plan.stages {
             if interrupt::is_pressed() {
                 break;
             }
-            let stage_began = now();
             self.run.begin_stage(stage);
             if stage == StageName::Speed {
                 of_nodes.drain(..).for_each(|check| self.run.record(check));
@@ -84,24 +69,28 @@ impl<'a> Session<'a> {
                 Err(failure) => self.run.record(failed(STAGE, &failure)),
                 Ok(()) => {}
             }
-            self.end_stage(stage, stage_began);
+            self.end_stage();
         }
         self.describe_hosts();
         self.clean_up();
-        Qualification::new(
-            self.hosts.cluster.clone(),
-            self.hosts.node.clone(),
+        let result = Qualification {
+            schema: SCHEMA.to_owned(),
+            verdict: Verdict::Skipped,
+            incomplete: Some(true),
+            cluster: self.run.cluster.clone(),
+            node: self.run.node.clone(),
             started_unix_millis,
-            (now() - began).as_secs_f64(),
-            self.hardware,
-            self.stages,
-            self.run.take_suggestions(),
-        )
+            seconds: (now() - began).as_secs_f64(),
+            hosts: self.hardware,
+            stages: self.stages,
+            suggestions: self.run.take_suggestions(),
+        };
+        result.judged()
     }
 
     /// The first checks of the stage `speed` precede everything: on a path that drops large packets, all else hangs.
     fn check_nodes(&mut self) -> Vec<Check> {
-        if self.plan.runs(StageName::Speed) {
+        if self.run.plan.runs(StageName::Speed) {
             match speed::check_nodes(&self.run) {
                 Ok(true) => {}
                 Ok(false) => (self.is_peer_usable, self.scratch) = (false, Scratch::Impossible),
@@ -114,28 +103,26 @@ impl<'a> Session<'a> {
     /// Before `doctor` would report them. If that fails, so do the creation and the cleanup, which say why.
     fn remove_remains(&mut self) {
         self.owes_cleanup |=
-            matches!(self.plan.site, Site::Found { has_remains, .. } if has_remains);
-        if self.owes_cleanup && self.is_peer_usable && cleanup::owe(self.task).is_ok() {
+            matches!(self.run.plan.site, Site::Found { has_remains, .. } if has_remains);
+        if self.owes_cleanup && self.is_peer_usable && cleanup::owe(self.run.task).is_ok() {
             self.run.step("removing what an earlier run has left");
             let patience = budget(StageName::Cleanup);
-            self.owes_cleanup = cleanup::remove(self.hosts, self.task, patience).is_err();
+            self.owes_cleanup = cleanup::remove(&self.run, self.run.task, patience).is_err();
         }
     }
 
     fn run_stage(&mut self, stage: StageName) -> Result<(), Failure> {
         if stage == StageName::Readiness {
-            let needs_drain = self.plan.power_cut.is_some();
+            let needs_drain = self.run.plan.power_cut.is_some();
             return readiness::run(&self.run, self.is_peer_usable, needs_drain);
         }
         let obstacles = self.obstacles(stage)?;
         if !obstacles.is_empty() {
-            obstacles
-                .into_iter()
-                .for_each(|check| self.run.record(check));
+            self.run.record_all(obstacles);
             return Ok(());
         }
         self.describe_hosts();
-        match (stage, &self.plan.power_cut) {
+        match (stage, &self.run.plan.power_cut) {
             (StageName::Speed, _) => speed::run(&self.run),
             (StageName::Guest, _) => guest::run(&self.run),
             (StageName::Failures, _) => failures::run(&self.run),
@@ -147,14 +134,14 @@ impl<'a> Session<'a> {
     /// Provides the scratch resource for a stage. Returns the checks that say why the stage cannot run.
     fn obstacles(&mut self, stage: StageName) -> Result<Vec<Check>, Failure> {
         // The administrator has not agreed to a stage that was announced as skipped.
-        if let Some(announced) = self.plan.obstacles_of(stage) {
+        if let Some(announced) = self.run.plan.obstacles_of(stage) {
             return Ok(announced.to_vec());
         }
         if self.scratch == Scratch::Impossible {
             let why = "an earlier check has failed, so there is no working scratch resource";
             return Ok(vec![Check::skipped(STAGE, why)]);
         }
-        let plan = self.plan;
+        let plan = self.run.plan;
         let pools = match &plan.site {
             Site::Found { pools, .. } => pools,
             Site::Unreachable(failure) => {
@@ -163,7 +150,7 @@ impl<'a> Session<'a> {
             }
             Site::Unneeded => return Ok(Vec::new()),
         };
-        let found = obstacles::of(stage, self.hosts, &self.hosts.statuses()?, plan.may_disturb);
+        let found = obstacles::of(stage, &self.run, &self.run.statuses()?, plan.may_disturb);
         if !found.is_empty() {
             return Ok(found);
         }
@@ -178,8 +165,8 @@ impl<'a> Session<'a> {
         if self.scratch == Scratch::NotYet {
             self.run.step(&format!("creating {NAME}"));
             self.owes_cleanup = true;
-            cleanup::owe(self.task)?;
-            cleanup::create(self.hosts, self.task, pools)?;
+            cleanup::owe(self.run.task)?;
+            cleanup::create(&self.run, self.run.task, pools)?;
             self.scratch = Scratch::Created;
         }
         Ok(())
@@ -188,7 +175,7 @@ impl<'a> Session<'a> {
     /// Once, and if possible while the scratch resource shows which disks are meant.
     fn describe_hosts(&mut self) {
         if self.hardware.is_empty() {
-            let hosts = self.hosts.both().into_iter();
+            let hosts = self.run.both().into_iter();
             let hosts = hosts.take(1 + usize::from(self.is_peer_usable));
             let described = hosts.filter_map(|node| self.run.probe(node, Probe::Hardware).ok());
             self.hardware = described.collect();
@@ -199,7 +186,6 @@ impl<'a> Session<'a> {
         if !self.owes_cleanup {
             return;
         }
-        let began = now();
         self.run.begin_stage(StageName::Cleanup);
         self.run.step(&match interrupt::is_pressed() {
             true => format!("removing {NAME}; a second Ctrl-C leaves that to the daemon"),
@@ -209,19 +195,19 @@ impl<'a> Session<'a> {
             true => budget(StageName::Cleanup),
             false => Duration::ZERO,
         };
-        let check = match cleanup::remove(self.hosts, self.task, patience) {
+        let check = match cleanup::remove(&self.run, self.run.task, patience) {
             Ok(()) => Check::passed("cleanup", format!("nothing of {NAME} is left")),
             Err(failure) => failed("cleanup", &failure).next(format!(
                 "none; the daemon of {} keeps trying, and succeeds once both hosts work: twinadm tasks",
-                self.hosts.node
+                self.run.node
             )),
         };
         self.run.record(check);
-        self.end_stage(StageName::Cleanup, began);
+        self.end_stage();
     }
 
-    fn end_stage(&mut self, name: StageName, began: Instant) {
-        let stage = Stage::new(name, (now() - began).as_secs_f64(), self.run.take_checks());
+    fn end_stage(&mut self) {
+        let stage = self.run.end_stage();
         let context = self.run.context;
         if context.output == Output::Plain {
             // A reader that has gone must not prevent the cleanup.

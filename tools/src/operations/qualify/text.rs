@@ -233,10 +233,10 @@ failed: 1 of 7 checks (link) in 4m12s; skipped: part of guest (backup), failures
             9.0,
             vec![Check::warning("volume", "slow")],
         );
-        let (cluster, node) = ("lab".to_owned(), "kvm-a".to_owned());
-        let result = Qualification::new(cluster, node, 0, 9.0, vec![], vec![stage], vec![]);
+        let mut result = sample();
+        (result.stages, result.seconds, result.suggestions) = (vec![stage], 9.0, vec![]);
         assert_eq!(
-            ending(&result, false),
+            ending(&result.judged(), false),
             "\ncompleted with 1 warning: 1 check in 9s; not run: readiness, guest, failures, power-cut\n"
         );
     }

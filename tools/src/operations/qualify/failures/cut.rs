@@ -6,15 +6,14 @@
 
 use std::time::{Duration, Instant};
 
-use replicator::admin::{
-    Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Verb, WhatIfReport,
-};
+use replicator::admin::{Command, DRILL_DELAY, ErrorId, FateReport, ResourceStatus, Verb};
 use replicator::types::{ReplicationProtocol, Role};
 
 use crate::client;
 use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::context::clock::now;
+use crate::operations::qualify::guest;
 use crate::operations::qualify::hosts::Hosts;
 use crate::operations::qualify::outcome::Check;
 use crate::operations::qualify::run::Run;
@@ -135,26 +134,23 @@ impl Scope {
 }
 
 /// What `what-if` predicts for the loss of a node, and what may be cut off there.
-pub(super) struct Plan {
-    pub(super) scope: Scope,
+struct Plan {
+    scope: Scope,
     /// Of the scratch resource.
-    pub(super) fate: FateReport,
+    fate: FateReport,
 }
 
 impl Plan {
-    pub(super) fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
-        let mut stakes = Stakes::of(run.hosts, node, run.may_disturb)?;
+    fn make(run: &Run<'_>, node: &str) -> Result<Self, Failure> {
+        let mut stakes = Stakes::of(run, node, run.plan.may_disturb)?;
         let wanted = Scope::of(stakes);
         // A prediction may lag behind the last failover.
         let mut wait = Wait::new(Timeout::Commit).slow();
         loop {
-            let (own, others): (Vec<_>, Vec<_>) = (what_if(run, node)?.resources.into_iter())
-                .partition(|it| it.resource == run.resource());
-            let fate = own
-                .into_iter()
-                .next()
-                .ok_or_else(|| missing("the prediction for the scratch resource"))?;
-            stakes.would_harm = others.iter().any(is_harmed);
+            let mut fates = client::query(&run.on(&run.node), rpc::what_if(node))?.resources;
+            let own = fates.extract_if(.., |fate| fate.resource == NAME).next();
+            let fate = own.ok_or_else(|| missing("the prediction for the scratch resource"))?;
+            stakes.would_harm = fates.iter().any(is_harmed);
             let plan = Self {
                 scope: Scope::of(stakes),
                 fate,
@@ -167,12 +163,12 @@ impl Plan {
     }
 
     /// Whether the guest would run after the loss.
-    pub(super) fn survives(&self) -> bool {
+    fn survives(&self) -> bool {
         self.fate.primary_then.is_some() && self.fate.guest_stays_off.is_none()
     }
 
     /// The failed check for a guest that would not survive the loss of `node`.
-    pub(super) fn failure(&self, id: &str, node: &str) -> Check {
+    fn failure(&self, id: &str, node: &str) -> Check {
         let fate = &self.fate;
         let why = match (&fate.guest_stays_off, fate.why.first()) {
             (Some(why), _) => why.clone(),
@@ -182,10 +178,6 @@ impl Plan {
         let message = format!("the guest would not survive the loss of {node}: {why}");
         Check::failed(id, message).next("twinadm status")
     }
-}
-
-fn what_if(run: &Run<'_>, node: &str) -> Result<WhatIfReport, Failure> {
-    Ok(client::query(&run.on(&run.node), rpc::what_if(node))?)
 }
 
 /// Whether this host goes on acknowledging writes while it is cut off, until its lease expires.
@@ -200,26 +192,38 @@ fn is_harmed(fate: &FateReport) -> bool {
 
 /// A cut that a daemon has agreed to.
 pub(super) struct Cut {
+    pub(super) scope: Scope,
+    /// The highest record that was acknowledged before it.
+    pub(super) last_record: u32,
+    pub(super) time: Duration,
     begins: Instant,
-    ends: Instant,
-}
-
-/// Why a cut has not begun, although nothing is wrong with the cluster.
-#[derive(Debug)]
-pub(super) enum Refusal {
-    /// The node's version can cut off only the whole node.
-    Older(Scope),
-    /// For example, another drill is running.
-    Refused(String),
 }
 
 impl Cut {
+    /// Cuts `node` off while the guest writes on `guest_host`. `time` gets the predicted seconds until a takeover.
+    /// Returns `None` after recording the check `id` with the reason why there is no cut.
     pub(super) fn begin(
         run: &Run<'_>,
+        id: &str,
         node: &str,
-        scope: Scope,
-        time: Duration,
-    ) -> Result<Result<Self, Refusal>, Failure> {
+        guest_host: &str,
+        time: fn(Option<f64>) -> Duration,
+    ) -> Result<Option<Self>, Failure> {
+        let no_cut = |check: Check| {
+            run.record(check.about(node));
+            Ok(None)
+        };
+        let plan = Plan::make(run, node)?;
+        if !plan.survives() {
+            return no_cut(plan.failure(id, node));
+        }
+        // The guest may still be booting.
+        let last_record = guest::ledger(run)?.highest();
+        if !guest::writes(run, guest_host, last_record, Timeout::Change.get())? {
+            return no_cut(Check::failed(id, "the guest does not write before the cut"));
+        }
+        let (scope, time) = (plan.scope, time(plan.fate.after_seconds));
+        run.step(&format!("cutting {node} off for {} s", time.as_secs()));
         let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let command = match scope {
             Scope::Node => Command::Verb(Verb::DrillIsolate {
@@ -229,14 +233,17 @@ impl Cut {
             Scope::Scratch(_) => Command::DrillScratch { time_ms },
         };
         match client::query(&run.on(node), rpc::command(command)) {
-            Ok(_) => {
-                let begins = now() + DRILL_DELAY;
-                let ends = begins + time;
-                Ok(Ok(Self { begins, ends }))
-            }
-            Err(RpcError::Older(_)) => Ok(Err(Refusal::Older(scope))),
+            Ok(_) => Ok(Some(Self {
+                scope,
+                last_record,
+                time,
+                begins: now() + DRILL_DELAY,
+            })),
+            Err(RpcError::Older(_)) => no_cut(too_old(id, node, scope)),
+            // For example, another drill is running.
             Err(RpcError::Refused(report)) if report.id == ErrorId::DrillRefused.code() => {
-                Ok(Err(Refusal::Refused(report.why)))
+                let why = format!("the drill was refused: {}", report.why);
+                no_cut(Check::skipped(id, why).next("twinadm qualify --only failures"))
             }
             Err(report) => Err(report.into()),
         }
@@ -251,26 +258,18 @@ impl Cut {
     }
 
     pub(super) fn until_end(&self) -> Duration {
-        self.ends.saturating_duration_since(now())
+        (self.begins + self.time).saturating_duration_since(now())
     }
 }
 
-impl Refusal {
-    pub(super) fn check(&self, id: &str, node: &str) -> Check {
-        match self {
-            Self::Refused(why) => Check::skipped(id, format!("the drill was refused: {why}"))
-                .next("twinadm qualify --only failures"),
-            Self::Older(scope) => {
-                let why = "its version cannot cut off the scratch resource alone";
-                Check::skipped(id, why).next(match scope {
-                    Scope::Scratch(Reason::OtherResources) => format!(
-                        "upgrade {node}, or let the other resources take part: twinadm qualify --only failures --disturb"
-                    ),
-                    _ => format!("upgrade {node}"),
-                })
-            }
-        }
-    }
+fn too_old(id: &str, node: &str, scope: Scope) -> Check {
+    let why = "its version cannot cut off the scratch resource alone";
+    Check::skipped(id, why).next(match scope {
+        Scope::Scratch(Reason::OtherResources) => format!(
+            "upgrade {node}, or let the other resources take part: twinadm qualify --only failures --disturb"
+        ),
+        _ => format!("upgrade {node}"),
+    })
 }
 
 #[cfg(test)]
@@ -324,7 +323,7 @@ mod tests {
     #[test]
     fn disturb_is_advised_only_where_it_would_help() {
         let advises = |reason| {
-            let check = Refusal::Older(Scope::Scratch(reason)).check("failover", "nas");
+            let check = too_old("failover", "nas", Scope::Scratch(reason));
             check.next.unwrap().contains("--disturb")
         };
         let all = [Reason::OtherResources, Reason::FenceHook, Reason::Harm];

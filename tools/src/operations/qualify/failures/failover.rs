@@ -5,11 +5,11 @@ use std::time::Duration;
 use replicator::types::Role;
 use twinblk_host::wait::Timeout;
 
-use super::cut::{Cut, Plan, Scope};
+use super::cut::{Cut, Scope};
 use super::{audit, is_mirroring, scratch_on, wait_for_scratch};
 use crate::client::drill::shortest_drill;
 use crate::context::Failure;
-use crate::operations::qualify::guest::Guest;
+use crate::operations::qualify::guest;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::text::quantity;
@@ -38,12 +38,7 @@ enum Finding {
     NotKilled,
 }
 
-pub(super) fn check(
-    run: &Run<'_>,
-    guest: &Guest,
-    host: &str,
-    survivor: &str,
-) -> Result<(), Failure> {
+pub(super) fn check(run: &Run<'_>, host: &str, survivor: &str) -> Result<(), Failure> {
     let record = |check: Check| run.record(check.about(host));
     if run.arbitrator.is_none() {
         let why = "without an arbitrator no host takes over by itself";
@@ -51,25 +46,10 @@ pub(super) fn check(
         record(Check::skipped(ID, why).next(next));
         return Ok(());
     }
-    let plan = Plan::make(run, host)?;
-    if !plan.survives() {
-        record(plan.failure(ID, host));
-        return Ok(());
-    }
-    let Some(before) = guest.writes_on(run, host)? else {
-        record(Check::failed(ID, "the guest does not write before the cut"));
+    let Some(cut) = Cut::begin(run, ID, host, host, cut_time)? else {
         return Ok(());
     };
-    let time = cut_time(plan.fate.after_seconds);
-    run.step(&format!("cutting {host} off for {} s", time.as_secs()));
-    let cut = match Cut::begin(run, host, plan.scope, time)? {
-        Ok(cut) => cut,
-        Err(refusal) => {
-            record(refusal.check(ID, host));
-            return Ok(());
-        }
-    };
-    let mut finding = watch(run, guest, &cut, survivor, before)?;
+    let mut finding = watch(run, &cut, survivor)?;
     run.pause(cut.until_end())?;
     if matches!(finding, Finding::Writes { .. }) {
         run.step(&format!("waiting for {host} to rejoin"));
@@ -84,8 +64,8 @@ pub(super) fn check(
             finding = Finding::NotKilled;
         }
     }
-    record(finding.check(host, survivor, plan.scope, time));
-    audit(run, guest, host)
+    record(finding.check(host, survivor, cut.scope, cut.time));
+    audit(run, host)
 }
 
 /// The time that a check needs on hosts that have taken up to `longest_start` to start the guest.
@@ -105,21 +85,9 @@ fn cut_time(takeover_seconds: Option<f64>) -> Duration {
     shortest_drill(takeover.unwrap_or_default()).max(CUT_MIN)
 }
 
-/// Waits until `survivor` has a record that is newer than `before`.
-fn watch(
-    run: &Run<'_>,
-    guest: &Guest,
-    cut: &Cut,
-    survivor: &str,
-    before: u64,
-) -> Result<Finding, Failure> {
-    let writes_within = |timeout| {
-        Ok::<_, Failure>(
-            guest
-                .wait_for_records(run, survivor, before, timeout)?
-                .is_some(),
-        )
-    };
+/// Waits until `survivor` has a record that is newer than the cut.
+fn watch(run: &Run<'_>, cut: &Cut, survivor: &str) -> Result<Finding, Failure> {
+    let writes_within = |timeout| guest::writes(run, survivor, cut.last_record, timeout);
     let writes = |is_exact| Finding::Writes {
         after: cut.since_begin(),
         is_exact,
@@ -162,8 +130,7 @@ impl Finding {
                 let word = if *is_exact { "after" } else { "within" };
                 let time = quantity(seconds, Unit::Seconds);
                 let message = format!("the guest wrote on {survivor} {word} {time}; {scope}");
-                let figure =
-                    Figure::new("time until the guest writes again", seconds, Unit::Seconds);
+                let figure = Figure::seconds("time until the guest writes again", seconds);
                 Check::passed(ID, message).with(figure)
             }
             Self::NotTakenOver => {

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, LatencyStatus, Status};
-use replicator::types::SplitMix64;
 use serde::{Deserialize, Serialize};
 use twinblk_control::controller::Timing;
 use twinblk_host::wait::{Deadline, Timeout};
 
 use crate::client::bench::export_of;
+use crate::client::bench::load::Buffer;
 use crate::client::nbd::Nbd;
 use crate::client::orders::{missing, snapshot};
 use crate::context::clock::{POLL, now};
@@ -21,6 +21,7 @@ use crate::context::{Context, Failure, liveness};
 use crate::operations::qualify::outcome::{Check, Figure, Suggestion, Unit};
 use crate::operations::qualify::probe::Probe;
 use crate::operations::qualify::run::Run;
+use crate::operations::qualify::scratch::{self, NAME};
 use crate::operations::qualify::text::quantity;
 
 pub(super) const ID: &str = "lease-margin";
@@ -32,7 +33,7 @@ const LOAD_TIME: Duration = Duration::from_secs(8);
 /// The load rewrites this much at the end of the volume, which the guest does not use. More would only lengthen the
 /// resync after the failover.
 const REGION_LEN: u64 = 32 << 20;
-const WRITE_LEN: u64 = 256 << 10;
+const WRITE_LEN: usize = 256 << 10;
 
 /// From the fastest to the slowest.
 const PROFILES: [(&str, Timing); 3] = [
@@ -43,7 +44,7 @@ const PROFILES: [(&str, Timing); 3] = [
 
 /// What a host has seen under the load.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Observed {
+pub(in super::super) struct Observed {
     /// The profile that its daemon runs with.
     timing: String,
     /// The longest time from sending a heartbeat that was answered until the answer to a later one.
@@ -74,14 +75,14 @@ pub(super) fn check(run: &Run<'_>, host: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs on the host that serves `resource`.
-pub(super) fn observe(context: &Context, resource: &str) -> Result<Observed, Failure> {
+/// Runs on the host that serves the scratch resource.
+pub(in super::super) fn observe(context: &Context) -> Result<Observed, Failure> {
     let failed = |why: String| {
-        let what = format!("{resource} cannot be put under load");
+        let what = format!("{NAME} cannot be put under load");
         ErrorReport::new(ErrorId::NoPrimary, what, why)
     };
     let io_failed = |error: io::Error| failed(error.to_string());
-    let first = snapshot(context, Some(resource))?;
+    let first = snapshot(context, Some(NAME))?;
     let served = first.resources.first().filter(|it| super::is_mirroring(it));
     let (socket, export) = served
         .and_then(|it| export_of(it.volumes.first()?))
@@ -89,25 +90,19 @@ pub(super) fn observe(context: &Context, resource: &str) -> Result<Observed, Fai
     let mut nbd =
         Nbd::connect(Path::new(&socket), &export, Timeout::Cluster.get()).map_err(io_failed)?;
     // Data that compress would not fill the link.
-    let mut random = SplitMix64::new(1);
-    let data: Vec<u8> = (0..WRITE_LEN / 8)
-        .flat_map(|_| random.next_u64().to_le_bytes())
-        .collect();
+    let mut noise = Buffer::new(WRITE_LEN);
+    noise.scramble(1);
     let start = nbd.size().saturating_sub(REGION_LEN);
     let began = now();
     let (end, mut next_sample) = (Deadline::after(LOAD_TIME), Deadline::after(POLL));
     let (mut written, mut least_sampled) = (0, f64::INFINITY);
     while !end.is_over() {
-        nbd.write_at(start + written % REGION_LEN, &data)
+        nbd.write_at(start + written % REGION_LEN, noise.bytes())
             .map_err(io_failed)?;
-        written += WRITE_LEN;
+        written += WRITE_LEN as u64;
         if next_sample.is_over() {
             liveness::heartbeat();
-            let status = snapshot(context, Some(resource))?;
-            let left = status
-                .resources
-                .first()
-                .and_then(|it| it.lease_remaining_seconds);
+            let left = scratch::status(context)?.lease_remaining_seconds;
             least_sampled = least_sampled.min(left.unwrap_or(f64::INFINITY));
             next_sample = Deadline::after(POLL);
         }
@@ -115,7 +110,7 @@ pub(super) fn observe(context: &Context, resource: &str) -> Result<Observed, Fai
     nbd.drain().map_err(io_failed)?;
     #[allow(clippy::cast_precision_loss, reason = "a figure for people")]
     let rate = written as f64 / now().saturating_duration_since(began).as_secs_f64();
-    let last = snapshot(context, Some(resource))?;
+    let last = snapshot(context, Some(NAME))?;
     let observed = Observed::between(&first, &last, least_sampled, rate);
     Ok(observed.ok_or_else(|| failed("its lease was never renewed".to_owned()))?)
 }
@@ -182,8 +177,7 @@ impl Observed {
             quantity(silence, Unit::Seconds),
             quantity(limit, Unit::Seconds)
         );
-        let figure =
-            Figure::new("longest silence of the peer", silence, Unit::Seconds).limit(limit);
+        let figure = Figure::seconds("longest silence of the peer", silence).limit(limit);
         let check = match margin {
             Margin::Ample => return Some((Check::passed(ID, seen).with(figure), None)),
             Margin::Thin => Check::warning(ID, seen).with(figure),

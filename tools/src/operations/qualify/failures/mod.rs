@@ -24,12 +24,13 @@ use serde::{Deserialize, Serialize};
 use twinblk_host::wait::Timeout;
 
 pub(super) use self::cut::announcement;
-use super::guest::{self, Guest};
+pub(super) use self::leases::observe;
+use super::guest;
 use super::outcome::Check;
-use super::probe::to_value;
 use super::run::{Run, describe, failed};
+use super::scratch::NAME;
 use crate::client::standing::status_of;
-use crate::context::{Context, Failure};
+use crate::context::Failure;
 
 /// What the other host does for this stage.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -67,26 +68,13 @@ impl Trial {
     }
 }
 
-pub(super) fn answer(
-    context: &Context,
-    resource: &str,
-    probe: Probe,
-) -> Result<serde_json::Value, Failure> {
-    match probe {
-        Probe::Leases => to_value(&leases::observe(context, resource)?),
-    }
-}
-
 pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
-    let guest = match guest::ensure_running(run) {
-        Ok(guest) => guest,
-        Err(failure) => {
-            run.check_in()?;
-            let why = format!("it needs a running guest: {}", describe(&failure));
-            run.record(Check::failed(failover::ID, why).next("twinadm qualify --only guest"));
-            return Ok(());
-        }
-    };
+    if let Err(failure) = guest::ensure_running(run) {
+        run.check_in()?;
+        let why = format!("it needs a running guest: {}", describe(&failure));
+        run.record(Check::failed(failover::ID, why).next("twinadm qualify --only guest"));
+        return Ok(());
+    }
     // The first failover brings the guest to the second host, and the second one brings it back.
     for (host, survivor) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
         attempt(run, Trial::Leases, host, || {
@@ -95,7 +83,7 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
         })?;
         attempt(run, Trial::Failover, host, || {
             serve_on(run, host)?;
-            failover::check(run, &guest, host, survivor)
+            failover::check(run, host, survivor)
         })?;
     }
     let Some(node) = &run.arbitrator else {
@@ -104,7 +92,7 @@ pub(super) fn run(run: &Run<'_>) -> Result<(), Failure> {
     };
     attempt(run, Trial::Arbitrator, node, || {
         run.settle()?;
-        arbitrator::check(run, &guest, node)
+        arbitrator::check(run, node)
     })
 }
 
@@ -120,10 +108,10 @@ fn attempt(
         Trial::Arbitrator => &run.node,
     };
     let (id, must_move) = (trial.id(), !serves(run, guest_host));
-    if !run.reserve(trial.time_needed(must_move, run.longest_start())) {
-        let skipped = Check::skipped(id, "the time for this stage is used up");
-        run.record(skipped.about(node).next("twinadm qualify --only failures"));
-    } else if let Err(failure) = check() {
+    let time = trial.time_needed(must_move, run.longest_start());
+    if run.reserve(id, node, time)
+        && let Err(failure) = check()
+    {
         run.check_in()?;
         run.record(failed(id, &failure).about(node));
     }
@@ -132,14 +120,13 @@ fn attempt(
 
 /// Waits until `host` serves with its peer in sync. Moves the guest there, unless a failover has done so.
 fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
-    let resource = run.resource();
     if serves(run, host) && wait_for_scratch(run, host, Timeout::Change.get(), is_mirroring)? {
         return Ok(());
     }
     run.settle()?;
     if host != run.node {
         run.step(&format!("moving the guest to {host}"));
-        run.twinadm::<serde_json::Value>(&run.node, &["move", resource, host, "--restart"])?;
+        run.twinadm(&["move", NAME, host, "--restart"])?;
         wait_for_scratch(run, host, Timeout::Change.get(), is_mirroring)?;
     }
     Ok(())
@@ -147,7 +134,7 @@ fn serve_on(run: &Run<'_>, host: &str) -> Result<(), Failure> {
 
 /// The scratch resource as `host` sees it; `None` while that host cannot be asked.
 fn scratch_on(run: &Run<'_>, host: &str) -> Option<ResourceStatus> {
-    status_of(&run.on(host), run.resource())
+    status_of(&run.on(host), NAME)
 }
 
 fn serves(run: &Run<'_>, host: &str) -> bool {
@@ -170,16 +157,10 @@ fn wait_for_scratch(
 }
 
 /// Records whether both replicas have every acknowledged record, after the cut of `node` has ended.
-fn audit(run: &Run<'_>, guest: &Guest, node: &str) -> Result<(), Failure> {
-    const ID: &str = "records";
+fn audit(run: &Run<'_>, node: &str) -> Result<(), Failure> {
     run.step("looking for the acknowledged records on both disks");
-    let check = match guest.audit(run) {
-        Ok(audit) => audit.check(ID),
-        Err(failure) => {
-            run.check_in()?;
-            failed(ID, &failure)
-        }
-    };
+    let check = guest::audit(run).unwrap_or_else(|failure| failed("records", &failure));
+    run.check_in()?;
     run.record(check.about(format!("after the cut of {node}")));
     Ok(())
 }

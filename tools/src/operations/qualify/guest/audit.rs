@@ -5,14 +5,14 @@ use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::records::{Ledger, Loss};
-use super::{Probe, ask, scratch_status};
+use super::{Probe, ask};
 use crate::context::Failure;
 use crate::operations::qualify::outcome::Check;
 use crate::operations::qualify::run::{Run, is_mirrored};
 
 /// The result of a comparison.
 #[derive(Debug)]
-pub(in crate::operations::qualify) struct Audit {
+pub(super) struct Audit {
     /// How many records were looked for.
     acknowledged: u64,
     /// The hosts whose disks lack some.
@@ -20,12 +20,17 @@ pub(in crate::operations::qualify) struct Audit {
 }
 
 /// What the journals of both hosts hold now.
-pub(super) fn ledger(run: &Run<'_>) -> Result<Ledger, Failure> {
+pub(in super::super) fn ledger(run: &Run<'_>) -> Result<Ledger, Failure> {
     let mut ledger = Ledger::default();
-    for node in run.hosts() {
+    for node in run.both() {
         ledger.merge(ask(run, node, Probe::ReadJournal)?);
     }
     Ok(ledger)
+}
+
+/// Looks for each acknowledged record on both replicas.
+pub(in super::super) fn audit(run: &Run<'_>) -> Result<Check, Failure> {
+    Ok(Audit::of(run, &ledger(run)?)?.check("records"))
 }
 
 impl Audit {
@@ -33,7 +38,7 @@ impl Audit {
     pub(super) fn of(run: &Run<'_>, ledger: &Ledger) -> Result<Self, Failure> {
         await_sync(run)?;
         let mut losses = Vec::new();
-        for node in run.hosts() {
+        for node in run.both() {
             let loss: Option<Loss> = ask(run, node, Probe::Compare(ledger.clone()))?;
             losses.extend(loss.map(|loss| (node.to_owned(), loss)));
         }
@@ -43,7 +48,7 @@ impl Audit {
         })
     }
 
-    pub(in crate::operations::qualify) fn check(&self, id: &str) -> Check {
+    pub(super) fn check(&self, id: &str) -> Check {
         let all = self.acknowledged;
         let lack = |(node, Loss { count, first }): &(String, Loss)| {
             format!(
@@ -66,7 +71,7 @@ impl Audit {
 fn await_sync(run: &Run<'_>) -> Result<(), Failure> {
     let mut wait = Wait::new(Timeout::Change).slow();
     loop {
-        let status = scratch_status(run, &run.node)?;
+        let status = run.scratch(&run.node)?;
         if is_mirrored(&status) {
             return Ok(());
         }

@@ -9,8 +9,8 @@ use replicator::admin::{ErrorId, ErrorReport};
 use serde::{Deserialize, Serialize};
 use twinblk_control::guests::definition::escaped;
 use twinblk_host::libvirt::{Libvirt, Listed};
-use twinblk_host::system_error;
 use twinblk_host::wait::{Timeout, Wait};
+use twinblk_host::{files, system_error};
 
 use super::hypervisor::{ARCH, Hypervisor, Platform};
 use super::records::{Ledger, Record, in_journal};
@@ -19,6 +19,7 @@ use crate::client::local;
 use crate::context::{Context, Failure};
 use crate::operations::guest::{disk, reconnects, socket_of};
 use crate::operations::qualify::probe::to_value;
+use crate::operations::qualify::scratch::NAME;
 
 /// A migration needs the same UUID on both hosts. It also tells the guest from a user's domain of the same name.
 const UUID: &str = "7477696e-626c-4b71-b561-6c6966790001";
@@ -40,7 +41,7 @@ pub(in crate::operations::qualify) enum Probe {
     /// Answered by the last [`Record`] of the journal, if its number exceeds `after` within `wait`. Without `after`, it
     /// must exceed that of the present last one.
     AwaitRecord {
-        after: Option<u64>,
+        after: Option<u32>,
         wait: Duration,
     },
     /// Answered by the [`Ledger`] of the journal.
@@ -50,31 +51,27 @@ pub(in crate::operations::qualify) enum Probe {
     Compare(Ledger),
 }
 
-pub(in crate::operations::qualify) fn answer(
+pub(in super::super) fn answer(
     context: &Context,
-    resource: &str,
     probe: Probe,
 ) -> Result<serde_json::Value, Failure> {
-    let journal = Journal::of(resource);
+    let journal = Journal::here();
     match probe {
         Probe::Inspect => to_value(&inspect(&libvirt(context)?)?),
-        Probe::Define(platform) => to_value(&define(context, resource, &platform)?),
+        Probe::Define(platform) => to_value(&define(context, &platform)?),
         Probe::AwaitRecord { after, wait } => to_value(&journal.await_record(after, wait)?),
         Probe::ReadJournal => to_value(&Ledger::of(in_journal(&journal.read()?))),
         Probe::EmptyJournal => to_value(&journal.empty()?),
         Probe::Compare(ledger) => {
-            let stored = Replica::here(context, resource)?.records(ledger.highest())?;
+            let stored = Replica::here(context)?.records(ledger.highest())?;
             to_value(&ledger.loss(&stored))
         }
     }
 }
 
 /// Removes the domain and its files from this host.
-pub(in crate::operations::qualify) fn clean(
-    context: &Context,
-    resource: &str,
-) -> Result<(), Failure> {
-    let (libvirt, journal) = (libvirt(context)?, Journal::of(resource));
+pub(in super::super) fn clean(context: &Context) -> Result<(), Failure> {
+    let (libvirt, journal) = (libvirt(context)?, Journal::here());
     // The journal is created first and removed last. Without it, a libvirt that does not answer has no such domain.
     let has_journal = journal.0.exists();
     let is_defined = match libvirt.uuids(Listed::All) {
@@ -93,12 +90,7 @@ pub(in crate::operations::qualify) fn clean(
     }
     if is_defined || has_journal {
         for path in [journal.0.with_extension("log"), journal.0] {
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    return Err(failed("remove", &path, &error).into());
-                }
-                _ => {}
-            }
+            files::remove(&path).map_err(|error| failed("remove", &path, &error))?;
         }
     }
     Ok(())
@@ -128,23 +120,23 @@ fn inspect(libvirt: &Libvirt) -> Result<Hypervisor, Failure> {
     Ok(hypervisor)
 }
 
-fn define(context: &Context, resource: &str, platform: &Platform) -> Result<(), Failure> {
-    let socket = socket_of(context, &context.load_config()?.config, resource)?;
-    let journal = Journal::of(resource);
-    let disk = disk(resource, &socket, "vda", reconnects());
-    let xml = definition(resource, platform, &disk, &journal.0);
+fn define(context: &Context, platform: &Platform) -> Result<(), Failure> {
+    let socket = socket_of(context, &context.load_config()?.config, NAME)?;
+    let journal = Journal::here();
+    let disk = disk(NAME, &socket, "vda", reconnects());
+    let xml = definition(platform, &disk, &journal.0);
     journal.empty()?;
     libvirt(context)?.define(&xml)?;
     Ok(())
 }
 
-fn definition(name: &str, platform: &Platform, disk: &str, journal: &Path) -> String {
+fn definition(platform: &Platform, disk: &str, journal: &Path) -> String {
     let kind = if platform.uses_kvm { "kvm" } else { "qemu" };
-    let (name, machine) = (escaped(name), escaped(&platform.machine));
+    let machine = escaped(&platform.machine);
     let journal = escaped(&journal.to_string_lossy());
     format!(
         "<domain type='{kind}'>
-           <name>{name}</name>
+           <name>{NAME}</name>
            <uuid>{UUID}</uuid>
            <description>The temporary guest of twinadm qualify</description>
            <memory unit='MiB'>16</memory>
@@ -165,8 +157,8 @@ fn definition(name: &str, platform: &Platform, disk: &str, journal: &Path) -> St
 struct Journal(PathBuf);
 
 impl Journal {
-    fn of(resource: &str) -> Self {
-        Self(Path::new(LOG_DIR).join(format!("{resource}.records")))
+    fn here() -> Self {
+        Self(Path::new(LOG_DIR).join(format!("{NAME}.records")))
     }
 
     fn empty(&self) -> Result<(), ErrorReport> {
@@ -186,16 +178,16 @@ impl Journal {
 
     fn await_record(
         &self,
-        after: Option<u64>,
+        after: Option<u32>,
         wait: Duration,
     ) -> Result<Option<Record>, ErrorReport> {
         let mut wait = Wait::new(wait.min(WAIT_MAX));
         let after = match after {
             Some(after) => after,
-            None => self.last()?.map_or(0, |last| u64::from(last.number)),
+            None => self.last()?.map_or(0, |last| last.number),
         };
         loop {
-            let newer = self.last()?.filter(|last| u64::from(last.number) > after);
+            let newer = self.last()?.filter(|last| last.number > after);
             if newer.is_some() || wait.pause().is_err() {
                 return Ok(newer);
             }

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::operations::qualify::outcome::Check;
 
+const ID: &str = "hypervisor";
+
 /// The guest's architecture, as libvirt names it.
 pub(super) const ARCH: &str = "x86_64";
 
@@ -66,47 +68,16 @@ pub(in crate::operations::qualify) struct Platform {
     pub(super) machine: String,
 }
 
-/// A fact about the hypervisors.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Finding {
-    NoLibvirt {
-        node: String,
-        cause: String,
-    },
-    NoQemu {
-        node: String,
-        cause: Option<String>,
-    },
-    /// The host is no PC, and cannot emulate one. That says nothing against its own guests.
-    NoEmulator {
-        node: String,
-        arch: String,
-    },
-    NoCommonMachine,
-    /// The default machine type of this host does not exist on the other one.
-    NewerMachine {
-        node: String,
-        machine: String,
-        common: String,
-    },
-    Kvm,
-    /// Both hosts have KVM, but not for the guest's architecture.
-    ForeignKvm,
-    NoKvm,
-    KvmOnlyOnPeerOf {
-        node: String,
-    },
-}
-
 /// A host's name, and its hypervisor or the reason why its libvirt gave no answer.
 pub(super) type Host<'a> = (&'a str, Result<Hypervisor, String>);
 
-/// Without a platform, each finding is an obstacle.
-pub(super) fn judge(hosts: &[Host<'_>; 2]) -> (Option<Platform>, Vec<Finding>) {
-    let mut findings: Vec<Finding> = hosts.iter().filter_map(obstacle).collect();
-    let ([(first_node, Ok(first)), (second_node, Ok(second))], true) = (hosts, findings.is_empty())
+/// Without a platform, each check names an obstacle.
+pub(super) fn judge(hosts: &[Host<'_>; 2]) -> (Option<Platform>, Vec<Check>) {
+    const SAME_QEMU: &str = "install the same version of QEMU on both hosts";
+    let mut checks: Vec<Check> = hosts.iter().filter_map(obstacle).collect();
+    let ([(first_node, Ok(first)), (second_node, Ok(second))], true) = (hosts, checks.is_empty())
     else {
-        return (None, findings);
+        return (None, checks);
     };
     let both = [(*first_node, first), (*second_node, second)];
     let is_common = |name: &&String| both.iter().all(|(_, it)| it.machines.contains(*name));
@@ -114,104 +85,67 @@ pub(super) fn judge(hosts: &[Host<'_>; 2]) -> (Option<Platform>, Vec<Finding>) {
         .into_iter()
         .chain(&first.machines);
     let Some(machine) = candidates.find(is_common).cloned() else {
-        return (None, vec![Finding::NoCommonMachine]);
+        let check = Check::failed(ID, "the hosts' QEMUs have no machine type in common");
+        return (None, vec![check.next(SAME_QEMU)]);
     };
     for (node, hypervisor) in both {
-        if !is_common(&&hypervisor.machines[0]) {
-            findings.push(Finding::NewerMachine {
-                node: node.to_owned(),
-                machine: hypervisor.machines[0].clone(),
-                common: machine.clone(),
-            });
+        let default = &hypervisor.machines[0];
+        if !is_common(&default) {
+            let message = format!(
+                "a guest that is created on {node} gets a machine type like {default}, which the other host \
+                 cannot start; the test guest has {machine}"
+            );
+            checks.push(Check::warning(ID, message).about(node).next(SAME_QEMU));
         }
     }
-    let lacks_kvm = |node: &str| Finding::KvmOnlyOnPeerOf {
-        node: node.to_owned(),
-    };
-    let acceleration = match (first.has_kvm, second.has_kvm) {
-        (true, true) if first.arch == ARCH && second.arch == ARCH => Finding::Kvm,
-        (true, true) => Finding::ForeignKvm,
-        (true, false) => lacks_kvm(second_node),
-        (false, true) => lacks_kvm(first_node),
-        (false, false) => Finding::NoKvm,
-    };
-    let uses_kvm = acceleration == Finding::Kvm;
-    findings.push(acceleration);
-    (Some(Platform { uses_kvm, machine }), findings)
+    let uses_kvm = first.has_kvm && second.has_kvm && first.arch == ARCH && second.arch == ARCH;
+    let kvm = both.map(|(node, host)| (node, host.has_kvm));
+    checks.push(acceleration(kvm, uses_kvm));
+    (Some(Platform { uses_kvm, machine }), checks)
 }
 
-fn obstacle((node, hypervisor): &Host<'_>) -> Option<Finding> {
-    let node = (*node).to_owned();
-    Some(match hypervisor.clone() {
-        Err(cause) => Finding::NoLibvirt { node, cause },
+/// `hosts` says of each host whether it has KVM.
+fn acceleration(hosts: [(&str, bool); 2], uses_kvm: bool) -> Check {
+    const ID: &str = "acceleration";
+    let enable = "turn on virtualization in the firmware; then check: virt-host-validate qemu";
+    match hosts {
+        _ if uses_kvm => Check::passed(ID, "both hosts have KVM, and the guest uses it"),
+        [(_, true), (_, true)] => Check::warning(
+            ID,
+            "both hosts have KVM, but it is not tested: the test guest is a PC, and is emulated",
+        ),
+        [(_, false), (_, false)] => {
+            Check::warning(ID, "neither host has KVM, so the guest is emulated")
+                .next(format!("on both hosts, {enable}"))
+        }
+        [(node, false), _] | [_, (node, false)] => {
+            let message = "it has no KVM, so it cannot take over the other host's guests; the test guest is emulated";
+            let next = format!("on {node}, {enable}");
+            Check::failed(ID, message).about(node).next(next)
+        }
+    }
+}
+
+fn obstacle((node, hypervisor): &Host<'_>) -> Option<Check> {
+    let failed = |cause: &str| Check::failed(ID, format!("it cannot start guests: {cause}"));
+    let check = match hypervisor {
+        Err(cause) => failed(cause).next(format!(
+            "on {node}, install and start libvirt, until this works: virsh version; on hosts without \
+             libvirt guests: twinadm qualify --only readiness,speed"
+        )),
         Ok(Hypervisor { machines, .. }) if !machines.is_empty() => return None,
-        Ok(Hypervisor { arch, .. }) if arch != ARCH => Finding::NoEmulator { node, arch },
-        Ok(Hypervisor { qemu_error, .. }) => Finding::NoQemu {
-            node,
-            cause: qemu_error,
-        },
-    })
-}
-
-impl Finding {
-    pub(super) fn check(&self) -> Check {
-        const HYPERVISOR: &str = "hypervisor";
-        const ACCELERATION: &str = "acceleration";
-        const ENABLE_KVM: &str =
-            "turn on virtualization in the firmware; then check: virt-host-validate qemu";
-        match self {
-            Self::NoLibvirt { node, cause } => {
-                Check::failed(HYPERVISOR, format!("it cannot start guests: {cause}"))
-                    .about(node.as_str())
-                    .next(format!(
-                        "on {node}, install and start libvirt, until this works: virsh version; on hosts without \
-                         libvirt guests: twinadm qualify --only readiness,speed"
-                    ))
-            }
-            Self::NoQemu { node, cause } => {
-                let cause = cause.as_deref().unwrap_or("it has no machine type pc");
-                let message = format!("it cannot start guests: libvirt finds no usable QEMU: {cause}");
-                Check::failed(HYPERVISOR, message)
-                    .about(node.as_str())
-                    .next(format!("on {node}, install or repair the package qemu-system-x86"))
-            }
-            Self::NoEmulator { node, arch } => {
-                let message = format!("the test guest is a PC, and {node} ({arch}) has no QEMU that emulates one");
-                Check::skipped(HYPERVISOR, message)
-                    .about(node.as_str())
-                    .next(format!("on {node}, install the package qemu-system-x86"))
-            }
-            Self::NoCommonMachine => {
-                Check::failed(HYPERVISOR, "the hosts' QEMUs have no machine type in common")
-                    .next("install the same version of QEMU on both hosts")
-            }
-            Self::NewerMachine { node, machine, common } => {
-                let message = format!(
-                    "a guest that is created on {node} gets a machine type like {machine}, which the other host \
-                     cannot start; the test guest has {common}"
-                );
-                Check::warning(HYPERVISOR, message)
-                    .about(node.as_str())
-                    .next("install the same version of QEMU on both hosts")
-            }
-            Self::Kvm => Check::passed(ACCELERATION, "both hosts have KVM, and the guest uses it"),
-            Self::ForeignKvm => Check::warning(
-                ACCELERATION,
-                "both hosts have KVM, but it is not tested: the test guest is a PC, and is emulated",
-            ),
-            Self::NoKvm => Check::warning(
-                ACCELERATION,
-                "neither host has KVM, so the guest is emulated",
-            )
-            .next(format!("on both hosts, {ENABLE_KVM}")),
-            Self::KvmOnlyOnPeerOf { node } => {
-                let message = "it has no KVM, so it cannot take over the other host's guests; the test guest is emulated";
-                Check::failed(ACCELERATION, message)
-                    .about(node.as_str())
-                    .next(format!("on {node}, {ENABLE_KVM}"))
-            }
+        // That says nothing against the host's own guests.
+        Ok(Hypervisor { arch, .. }) if arch != ARCH => {
+            let why = format!("the test guest is a PC, and {node} ({arch}) has no QEMU that emulates one");
+            Check::skipped(ID, why).next(format!("on {node}, install the package qemu-system-x86"))
         }
-    }
+        Ok(Hypervisor { qemu_error, .. }) => {
+            let cause = qemu_error.as_deref().unwrap_or("it has no machine type pc");
+            let next = format!("on {node}, install or repair the package qemu-system-x86");
+            failed(&format!("libvirt finds no usable QEMU: {cause}")).next(next)
+        }
+    };
+    Some(check.about(*node))
 }
 
 #[cfg(test)]
@@ -242,8 +176,8 @@ mod tests {
         Ok(Hypervisor::parse(&xml).unwrap())
     }
 
-    fn verdicts(findings: &[Finding]) -> Vec<(Verdict, Option<String>)> {
-        let checks = findings.iter().map(Finding::check);
+    fn verdicts(findings: &[Check]) -> Vec<(Verdict, Option<String>)> {
+        let checks = findings.iter().cloned();
         checks.map(|check| (check.verdict, check.subject)).collect()
     }
 

@@ -112,7 +112,7 @@ impl Ledger {
     }
 
     /// 0 without any record.
-    pub(super) fn highest(&self) -> u32 {
+    pub(in super::super) fn highest(&self) -> u32 {
         self.0.iter().map(|series| series.last).max().unwrap_or(0)
     }
 

@@ -1,13 +1,11 @@
 //! Reads the guest's records from this host's own disk, past the daemon and the page cache.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nix::fcntl::OFlag;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::image::{CHUNK_LEN, RawImage};
 use twinblk_host::system_error;
@@ -17,6 +15,7 @@ use super::records::{BLOCK_LEN, BLOCKS, Record};
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::context::clock::now;
+use crate::operations::qualify::scratch::{NAME, open_direct};
 
 /// The resolution of a measured pause.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,12 +28,12 @@ struct Block([u8; BLOCK_LEN]);
 pub(super) struct Replica(pub(super) PathBuf);
 
 impl Replica {
-    pub(super) fn here(context: &Context, resource: &str) -> Result<Self, ErrorReport> {
-        let status = snapshot(context, Some(resource))?;
+    pub(super) fn here(context: &Context) -> Result<Self, ErrorReport> {
+        let status = snapshot(context, Some(NAME))?;
         let mut volumes = status.resources.iter().flat_map(|it| &it.volumes);
         let path = volumes.find_map(|volume| volume.disk_path.as_deref());
         path.map(|path| Self(path.into())).ok_or_else(|| {
-            let what = format!("the replica of {resource} cannot be read");
+            let what = format!("the replica of {NAME} cannot be read");
             let why = format!("it has no disk on {}", status.node);
             ErrorReport::new(ErrorId::DeviceFailed, what, why)
         })
@@ -88,12 +87,4 @@ impl Replica {
 
 fn offset_of(block: u32) -> u64 {
     u64::from(block) * BLOCK_LEN as u64
-}
-
-fn open_direct(path: &Path) -> io::Result<File> {
-    let flags = OFlag::O_DIRECT.bits();
-    match File::options().read(true).custom_flags(flags).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => File::open(path),
-        opened => opened,
-    }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use replicator::admin::{ChangeEffect, ConfigChange};
 
-use super::audit::{Audit, ledger};
+use super::audit::{Audit, audit, ledger};
 use super::records::{Ledger, Record};
 use super::replica::Replica;
 use super::{Probe, ask, beside, can_migrate, install, next_record, order, park, start, survey};
@@ -22,7 +22,7 @@ use crate::operations::config::adjust::apply_files;
 use crate::operations::qualify::hosts::Hosts;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::{Run, describe};
-use crate::operations::qualify::scratch;
+use crate::operations::qualify::scratch::{self, NAME};
 use crate::operations::qualify::text::quantity;
 
 const START: &str = "guest-start";
@@ -56,9 +56,7 @@ pub(in crate::operations::qualify) fn announcement(
 pub(in crate::operations::qualify) fn run(run: &Run<'_>) -> Result<(), Failure> {
     let (platform, findings) = survey(run);
     run.check_in()?;
-    for finding in &findings {
-        run.record(finding.check());
-    }
+    run.record_all(findings);
     let Some(platform) = platform else {
         skip_all(run);
         return Ok(());
@@ -115,18 +113,7 @@ struct Backup {
     later: Record,
 }
 
-/// A verb through which the guest must keep its memory, and go on writing.
-struct Interruption<'a, 'w> {
-    id: &'static str,
-    subject: String,
-    /// Completes "after".
-    event: String,
-    /// Where the guest is to continue.
-    host: &'a str,
-    words: &'w [&'w str],
-}
-
-/// What the guest has noticed of an [`Interruption`].
+/// What the guest has noticed of an interruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
     Paused(Duration),
@@ -150,7 +137,7 @@ impl<'a> Stage<'a> {
         };
         self.running = Some((node, record));
         let message = format!("the guest writes {} after the command", seconds(time));
-        let figure = Figure::new("time to start", time.as_secs_f64(), Unit::Seconds);
+        let figure = Figure::seconds("time to start", time.as_secs_f64());
         self.run
             .record(Check::passed(START, message).about(node).with(figure));
         self.audit(&format!("the start on {node}"))
@@ -165,20 +152,8 @@ impl<'a> Stage<'a> {
         let directory = scratch::directory(run.context)?.join("backup");
         let directory = directory.to_string_lossy().into_owned();
         let records = ledger(run)?;
-        let interruption = Interruption {
-            id: BACKUP,
-            subject: node.to_owned(),
-            event: "the backup".to_owned(),
-            host: node,
-            words: &[
-                "backup",
-                run.resource(),
-                "--to",
-                &directory,
-                "--no-guest-state",
-            ],
-        };
-        let later = self.interrupt(&interruption)?;
+        let words = ["backup", NAME, "--to", &directory, "--no-guest-state"];
+        let later = self.interrupt(BACKUP, node, "the backup", node, &words)?;
         Ok(later.map(|later| Backup {
             directory,
             records,
@@ -197,25 +172,15 @@ impl<'a> Stage<'a> {
             return Ok(());
         }
         run.step(&format!("migrating the guest to {to}"));
-        let interruption = Interruption {
-            id: MIGRATION,
-            subject,
-            event: format!("the migration to {to}"),
-            host: to,
-            words: &["move", run.resource(), to],
-        };
-        self.interrupt(&interruption).map(drop)
+        let event = format!("the migration to {to}");
+        self.interrupt(MIGRATION, &subject, &event, to, &["move", NAME, to])?;
+        Ok(())
     }
 
     /// Restores the backup over the volume, which must then have the records from before it, and none of the latest.
     fn restore(&mut self, backup: Option<Backup>) -> Result<(), Failure> {
         let (run, node) = (self.run, self.run.node.as_str());
-        let Some(Backup {
-            directory,
-            records,
-            later,
-        }) = backup
-        else {
+        let Some(backup) = backup else {
             run.record(Check::skipped(RESTORE, "there is no backup").about(node));
             return Ok(());
         };
@@ -226,17 +191,20 @@ impl<'a> Stage<'a> {
         self.running = None;
         park(run, node)?;
         // The records that the restore takes back are no loss.
-        for host in run.hosts() {
+        for host in run.both() {
             ask::<()>(run, host, Probe::EmptyJournal)?;
         }
-        let (name, consent) = (run.resource(), format!("--yes-lose={}", run.resource()));
-        if let Err(failure) = order(run, &["restore", &directory, "--into", name, &consent]) {
+        let consent = format!("--yes-lose={NAME}");
+        if let Err(failure) = order(
+            run,
+            &["restore", &backup.directory, "--into", NAME, &consent],
+        ) {
             return self.fail(RESTORE, node, node, describe(&failure));
         }
-        let audit = Audit::of(run, &records)?;
+        let audit = Audit::of(run, &backup.records)?;
         let check = if !audit.losses.is_empty() {
             audit.check(RESTORE)
-        } else if Audit::of(run, &Ledger::of([later]))?.losses.len() < run.hosts().len() {
+        } else if Audit::of(run, &Ledger::of([backup.later]))?.losses.len() < run.both().len() {
             Check::failed(
                 RESTORE,
                 "a replica still has a record from after the backup",
@@ -253,7 +221,7 @@ impl<'a> Stage<'a> {
 
     fn restart_daemon(&mut self) -> Result<(), Failure> {
         let (run, node) = (self.run, self.run.node.as_str());
-        if let Some(check) = restart_obstacle(&run.on(node), run.may_disturb)? {
+        if let Some(check) = restart_obstacle(&run.on(node), run.plan.may_disturb)? {
             run.record(check.about(node));
             return Ok(());
         }
@@ -261,33 +229,26 @@ impl<'a> Stage<'a> {
             return Ok(());
         }
         run.step(&format!("restarting the daemon on {node}"));
-        let interruption = Interruption {
-            id: RESTART,
-            subject: node.to_owned(),
-            event: "the restart of the daemon".to_owned(),
-            host: node,
-            words: &["reexec"],
-        };
-        self.interrupt(&interruption).map(drop)
+        let event = "the restart of the daemon";
+        self.interrupt(RESTART, node, event, node, &["reexec"])?;
+        Ok(())
     }
 
-    /// Runs the verb while it times the guest's writes, and returns a record from afterwards, if there is one.
+    /// Runs a verb through which the guest must keep its memory, and go on writing on `host`. Times the guest's writes
+    /// meanwhile, and returns a record from afterwards, if there is one. `event` completes "after".
     fn interrupt(
         &mut self,
-        interruption: &Interruption<'a, '_>,
+        id: &str,
+        subject: &str,
+        event: &str,
+        host: &'a str,
+        words: &[&str],
     ) -> Result<Option<Record>, Failure> {
-        let Interruption {
-            id,
-            ref subject,
-            ref event,
-            host,
-            words,
-        } = *interruption;
         let (run, is_over) = (self.run, AtomicBool::new(false));
         let Some((_, before)) = self.running else {
             return Ok(None);
         };
-        let replica = Replica::here(run.context, run.resource())?;
+        let replica = Replica::here(run.context)?;
         let act = || {
             let after = order(run, words).and_then(|()| next_record(run, host));
             is_over.store(true, Ordering::Relaxed);
@@ -306,15 +267,14 @@ impl<'a> Stage<'a> {
             true => Effect::Paused(pause?),
             false => Effect::Rebooted,
         };
-        run.record(effect.check(id, self.pause_max).about(subject.as_str()));
+        run.record(effect.check(id, self.pause_max).about(subject));
         self.audit(event)?;
         Ok(Some(after))
     }
 
     fn audit(&self, event: &str) -> Result<(), Failure> {
-        let audit = Audit::of(self.run, &ledger(self.run)?)?;
-        self.run
-            .record(audit.check("records").about(format!("after {event}")));
+        let check = audit(self.run)?;
+        self.run.record(check.about(format!("after {event}")));
         Ok(())
     }
 
@@ -348,12 +308,7 @@ impl<'a> Stage<'a> {
     fn has_time(&self, id: &str, subject: &str, steps: u32) -> bool {
         // A step is expected to take as long as a start did on these hosts.
         let step_time = self.run.longest_start().max(STEP_TIME_MIN);
-        let has_time = self.run.reserve(step_time * steps);
-        if !has_time {
-            let check = Check::skipped(id, "the time for this stage is used up").about(subject);
-            self.run.record(check.next("twinadm qualify --only guest"));
-        }
-        has_time
+        self.run.reserve(id, subject, step_time * steps)
     }
 }
 
@@ -364,16 +319,15 @@ impl Effect {
                 .next("for the cause, on both hosts: journalctl -u twinblkd");
         };
         let message = format!("the guest's writes paused for {}", seconds(pause));
-        let figure = Figure::new("pause", pause.as_secs_f64(), Unit::Seconds);
-        match pause_max {
-            None => Check::passed(id, message).with(figure),
-            Some(max) if pause <= max => {
-                Check::passed(id, message).with(figure.limit(max.as_secs_f64()))
-            }
-            Some(max) => Check::warning(id, format!("{message}, more than {}", seconds(max)))
-                .next("look for a busy host or a slow disk: twinadm qualify --only readiness,speed")
-                .with(figure.limit(max.as_secs_f64())),
-        }
+        let figure = Figure::seconds("pause", pause.as_secs_f64());
+        let check = match pause_max.filter(|max| pause > *max) {
+            None => Check::passed(id, message),
+            Some(max) => Check::warning(id, format!("{message}, more than {}", seconds(max))).next(
+                "look for a busy host or a slow disk: twinadm qualify --only readiness,speed",
+            ),
+        };
+        let limit = pause_max.map(|max| max.as_secs_f64());
+        check.with(Figure { limit, ..figure })
     }
 }
 
@@ -383,7 +337,7 @@ fn restart_obstacle(here: &Context, may_disturb: bool) -> Result<Option<Check>, 
     let resources = status_report(here, None)?.status.resources;
     let other = resources
         .iter()
-        .find(|resource| resource.up && resource.name != scratch::NAME);
+        .find(|resource| resource.up && resource.name != NAME);
     if let Some(other) = other.filter(|_| !may_disturb) {
         let message = format!(
             "it would pause the I/O of other resources, such as {}",

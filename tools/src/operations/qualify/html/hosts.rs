@@ -1,15 +1,15 @@
 //! The table of hardware and versions, with the hosts side by side, so that a difference stands out. Pure.
 
 use replicator::admin::text::size;
+use twinblk_control::guests::definition::escaped;
 
 use super::super::hardware::{Card, Disk, Hardware, Link};
 use super::super::text::counted;
-use super::escape::Text;
 
 pub(super) fn table(hosts: &[Hardware]) -> String {
     let names = hosts
         .iter()
-        .map(|host| format!("<th>{}</th>", Text(&host.node)));
+        .map(|host| format!("<th>{}</th>", escaped(&host.node)));
     let mut table = format!(
         "<table class=\"hosts\"><tr><th></th>{}</tr>\n",
         String::from_iter(names)
@@ -19,7 +19,7 @@ pub(super) fn table(hosts: &[Hardware]) -> String {
         table += &format!("<tr><th>{title}</th>");
         for column in &columns {
             table += &match &column[row].1 {
-                Some(fact) => format!("<td>{}</td>", Text(fact)),
+                Some(fact) => format!("<td>{}</td>", escaped(fact)),
                 None => "<td class=\"subtle\">unknown</td>".to_owned(),
             };
         }

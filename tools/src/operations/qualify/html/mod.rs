@@ -6,9 +6,7 @@
 //! | `page` | the result as HTML |
 //! | `plot` | its figures as bars, in SVG |
 //! | `hosts` | the table of hardware and versions |
-//! | `escape` | keeps names and messages from becoming markup |
 
-mod escape;
 mod hosts;
 mod page;
 mod plot;

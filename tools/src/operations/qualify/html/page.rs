@@ -3,10 +3,10 @@
 //! It has no script and loads nothing, so it looks the same in a bug tracker, in a mail, and on paper.
 
 use replicator::admin::rfc3339_seconds;
+use twinblk_control::guests::definition::escaped;
 
 use super::super::outcome::{Check, Qualification, Stage, StageName, Suggestion, Verdict};
 use super::super::text::{headline, quantity, summary, time};
-use super::escape::Text;
 use super::hosts;
 use super::plot::{Plot, plots};
 
@@ -16,7 +16,7 @@ pub(super) fn render(result: &Qualification) -> String {
     let started = rfc3339_seconds(result.started_unix_millis);
     let summary = summary(result)
         .into_iter()
-        .map(|it| format!("<li>{}</li>", Text(&it)));
+        .map(|it| format!("<li>{}</li>", escaped(&it)));
     format!(
         r#"<!DOCTYPE html>
 <html lang="en"><head><meta charset="utf-8"/>
@@ -33,8 +33,8 @@ pub(super) fn render(result: &Qualification) -> String {
 addresses have the same number. <code>twinadm qualify --last</code> on a host shows the full messages.</footer>
 </body></html>
 "#,
-        cluster = Text(&result.cluster),
-        node = Text(&result.node),
+        cluster = escaped(&result.cluster),
+        node = escaped(&result.node),
         started = started.replace('T', " ").replace('Z', " UTC"),
         verdict = result.verdict.word(),
         icon = icon(result.verdict),
@@ -118,7 +118,7 @@ fn findings(result: &Qualification) -> String {
 
 fn suggestions(all: &[Suggestion]) -> String {
     let rows = all.iter().map(|it| {
-        let (command, reason) = (Text(&it.command), Text(&it.reason));
+        let (command, reason) = (escaped(&it.command), escaped(&it.reason));
         format!("<div class=\"suggestion\"><code>{command}</code><p>{reason}</p></div>\n")
     });
     section("Suggested settings", &String::from_iter(rows))
@@ -143,23 +143,23 @@ fn stage(stage: &Stage) -> String {
 }
 
 fn row(check: &Check, figures: &str) -> String {
-    let mut seen = format!("<p>{}</p>", Text(&check.message));
+    let mut seen = format!("<p>{}</p>", escaped(&check.message));
     if let Some(next) = &check.next {
         // A line must not end within an option.
         let words = next.split(' ').map(|word| match word.starts_with("--") {
-            true => format!("<span>{}</span>", Text(word)),
-            false => Text(word).to_string(),
+            true => format!("<span>{}</span>", escaped(word)),
+            false => escaped(word),
         });
         seen += &format!("<p><b>Next:</b> {}</p>", Vec::from_iter(words).join(" "));
     }
     if !figures.is_empty() {
-        seen += &format!("<p class=\"subtle\">{}</p>", Text(figures));
+        seen += &format!("<p class=\"subtle\">{}</p>", escaped(figures));
     }
     format!(
         "<div class=\"check\">{}<p><b>{}</b> <span class=\"subtle\">{}</span></p><div>{seen}</div></div>\n",
         badge(check.verdict, check.verdict.word()),
-        Text(&check.id),
-        Text(check.subject.as_deref().unwrap_or_default()),
+        escaped(&check.id),
+        escaped(check.subject.as_deref().unwrap_or_default()),
     )
 }
 

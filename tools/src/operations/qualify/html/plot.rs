@@ -1,8 +1,9 @@
 //! Draws the figures of a stage that can be compared, such as the throughput of each disk and link, as bars. Pure.
 
+use twinblk_control::guests::definition::escaped;
+
 use super::super::outcome::{Check, Figure, Stage, Unit};
 use super::super::text::quantity;
-use super::escape::Text;
 
 /// Height of a bar with its label, in pixels.
 const ROW_HEIGHT: usize = 36;
@@ -62,14 +63,14 @@ impl Plot<'_> {
 <text class="value" x="100%" y="28">{value}</text></g>"#,
                 verdict = check.verdict.word(),
                 top = index * ROW_HEIGHT,
-                label = Text(&label),
+                label = escaped(&label),
                 width = percent(figure.value),
                 value = quantity(figure.value, figure.unit),
             );
         }
         format!(
             "<figure><figcaption>{}</figcaption><svg width=\"100%\" height=\"{}\">{bars}</svg></figure>\n",
-            Text(&self.bars[0].1.name),
+            escaped(&self.bars[0].1.name),
             self.bars.len() * ROW_HEIGHT,
         )
     }
@@ -116,8 +117,7 @@ mod tests {
 
     #[test]
     fn zero_and_negative_values_give_short_bars() {
-        let check =
-            |value| Check::passed("lease", "").with(Figure::new("margin", value, Unit::Seconds));
+        let check = |value| Check::passed("lease", "").with(Figure::seconds("margin", value));
         let stage = Stage::new(StageName::Failures, 1.0, vec![check(0.0), check(-9.0)]);
         let drawn = plots(&stage)[0].render();
         assert_eq!(drawn.matches("width=\"0.5%\"").count(), 2, "{drawn}");

@@ -17,9 +17,9 @@ use replicator::types::SplitMix64;
 use twinblk_host::wait::{Deadline, Timeout, sleep};
 
 use super::super::run::Run;
+use super::super::scratch::{self, NAME};
+use super::quorum;
 use super::records::{self, FLUSHED_WRITES, RECORD_LEN, ROUND_WRITES, Records, SLOTS};
-use super::{command, quorum};
-use crate::client::local::data_node;
 use crate::client::nbd::Nbd;
 use crate::context::Failure;
 use crate::context::clock::unix_millis;
@@ -41,18 +41,13 @@ pub(super) struct Load<'a> {
 
 impl<'a> Load<'a> {
     pub(super) fn new(run: &'a Run<'a>, host: &'a str) -> Result<Self, Failure> {
-        let config = run.on(&run.node).load_config()?.config;
-        let node = data_node(&config, &run.node)?;
         let writer = Writer {
-            socket: config.nbd_socket(node, &run.context.run_dir, run.resource()),
-            export: run.resource().to_owned(),
+            socket: scratch::socket(run.context)?,
             seed: SplitMix64::first(unix_millis()),
             submitted: AtomicU64::new(0),
             durable: AtomicU64::new(0),
         };
-        writer
-            .allocate()
-            .map_err(|error| write_failed(run, &error))?;
+        writer.allocate().map_err(write_failed)?;
         Ok(Self {
             run,
             host,
@@ -75,18 +70,15 @@ impl<'a> Load<'a> {
 
     /// Has two views decided, each with a promise and an acceptance by every voter.
     pub(super) fn take_votes(&self) -> Result<(), Failure> {
-        let resource = self.run.resource().to_owned();
-        let demote = Verb::Secondary {
-            resource: resource.clone(),
+        self.run.command(|resource| Verb::Secondary {
+            resource,
             force: true,
-        };
-        command(self.run, demote)?;
-        let promote = Verb::Primary {
+        })?;
+        self.run.command(|resource| Verb::Primary {
             resource,
             force: false,
             yes_lose: None,
-        };
-        command(self.run, promote)
+        })
     }
 
     /// Writes until the next vote is due, or the host has left the view.
@@ -102,7 +94,7 @@ impl<'a> Load<'a> {
                     let durable = writer.durable.load(SeqCst);
                     let ballots = quorum(run)?.resources;
                     let mut ballots = ballots.iter();
-                    *has_host &= ballots.any(|it| it.resource == run.resource() && lists(it, host));
+                    *has_host &= ballots.any(|it| it.resource == NAME && lists(it, host));
                     if *has_host {
                         *confirmed = durable;
                     }
@@ -120,13 +112,13 @@ impl<'a> Load<'a> {
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             result?;
-            written.map_err(|error| write_failed(run, &error))
+            written.map_err(write_failed)
         })
     }
 }
 
-fn write_failed(run: &Run<'_>, error: &io::Error) -> Failure {
-    let what = format!("cannot write to {}", run.resource());
+fn write_failed(error: io::Error) -> Failure {
+    let what = format!("cannot write to {NAME}");
     ErrorReport::new(ErrorId::DeviceFailed, what, error.to_string())
         .next("twinadm status shows the cause")
         .into()
@@ -142,7 +134,6 @@ fn lists(ballot: &BallotReport, host: &str) -> bool {
 /// Writes one record after the other. Both counters are the number of the first record for which they do not hold.
 struct Writer {
     socket: PathBuf,
-    export: String,
     seed: u64,
     /// Records that may have reached a disk.
     submitted: AtomicU64,
@@ -154,7 +145,7 @@ impl Writer {
     /// Writes every place of a record. A filesystem flushes after a write that allocates, and so would never use FUA.
     fn allocate(&self) -> io::Result<()> {
         const RECORDS_AT_ONCE: usize = 256;
-        let mut nbd = Nbd::connect(&self.socket, &self.export, Timeout::Cluster.get())?;
+        let mut nbd = Nbd::connect(&self.socket, NAME, Timeout::Cluster.get())?;
         let filler = vec![0xff; RECORDS_AT_ONCE * RECORD_LEN];
         for first in (0..SLOTS).step_by(RECORDS_AT_ONCE) {
             nbd.write_at(records::offset(first), &filler)?;
@@ -164,7 +155,7 @@ impl Writer {
 
     /// A disk may honour only one of FLUSH and FUA, so they take turns.
     fn write_until(&self, stop: &AtomicBool) -> io::Result<()> {
-        let mut nbd = Nbd::connect(&self.socket, &self.export, Timeout::Cluster.get())?;
+        let mut nbd = Nbd::connect(&self.socket, NAME, Timeout::Cluster.get())?;
         loop {
             for _ in 0..FLUSHED_WRITES {
                 self.submit(&mut nbd, false)?;

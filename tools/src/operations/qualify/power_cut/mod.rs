@@ -16,7 +16,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use replicator::admin::text::duration;
-use replicator::admin::{QuorumReport, ResourceStatus, Verb};
+use replicator::admin::{QuorumReport, ResourceStatus};
 use replicator::types::{DiskState, Role};
 
 use self::judge::{Aftermath, Ending, Places};
@@ -26,6 +26,7 @@ pub(super) use self::witness::{Probe, answer};
 use self::witness::{Replica, Store, Vote};
 use super::outcome::{Suggestion, Verdict};
 use super::run::Run;
+use super::scratch::NAME;
 use crate::client;
 use crate::client::orders::missing;
 use crate::context::{Context, Failure};
@@ -41,15 +42,11 @@ pub(super) fn announcement(node: &str, host: &str) -> String {
 }
 
 pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
-    check(run.context, host)?;
+    check(run, host)?;
     let places = places(run, host)?;
     let ending = cut(run, host);
     // The cleanup reports a resource that this leaves in a bad state.
-    let connect = Verb::Connect {
-        resource: run.resource().to_owned(),
-        peer: None,
-    };
-    command(run, connect).ok();
+    run.connect().ok();
     let checks = judge::checks(&ending?, &places);
     if checks
         .iter()
@@ -60,9 +57,7 @@ pub(super) fn run(run: &Run, host: &str) -> Result<(), Failure> {
             reason: format!("{host} is still drained, so no guest can fail over to it"),
         });
     }
-    for check in checks {
-        run.record(check);
-    }
+    run.record_all(checks);
     Ok(())
 }
 
@@ -74,7 +69,7 @@ fn places(run: &Run, host: &str) -> Result<Places, Failure> {
     Ok(Places {
         uses_fua: disks
             .iter()
-            .any(|disk| disk.resource == run.resource() && disk.volume.is_some() && disk.fua),
+            .any(|disk| disk.resource == NAME && disk.volume.is_some() && disk.fua),
         node: run.node.clone(),
         host: host.to_owned(),
         disk: disk.ok_or_else(|| missing("the disk of the scratch volume"))?,
@@ -127,11 +122,7 @@ fn cut(run: &Run, host: &str) -> Result<Ending, Failure> {
             }
         }
         // Without a connection there is no resync, and so no vote on adding the host to the view either.
-        let disconnect = Verb::Disconnect {
-            resource: run.resource().to_owned(),
-            peer: None,
-        };
-        command(run, disconnect)?;
+        run.disconnect()?;
         let vote = *newest_vote();
         examine(run, host, boot, &load, vote)
     })
@@ -212,16 +203,10 @@ fn read_store(run: &Run, host: &str) -> Result<Store, Failure> {
 /// `None` if the host does not know the scratch resource.
 fn scratch_status(run: &Run, host: &str) -> Result<Option<ResourceStatus>, Failure> {
     let mut resources = run.status(host)?.status.resources.into_iter();
-    Ok(resources.find(|it| it.name == run.resource()))
+    Ok(resources.find(|it| it.name == NAME))
 }
 
 /// This host's controller answers this itself, so unlike `status` it never lags behind a decision.
 fn quorum(run: &Run) -> Result<QuorumReport, Failure> {
     Ok(client::query(&run.on(&run.node), rpc::quorum())?)
-}
-
-/// Gives this host's daemon a command. A child `twinadm` would lengthen the pause between two records.
-fn command(run: &Run, verb: Verb) -> Result<(), Failure> {
-    client::send(&run.on(&run.node), None, rpc::verb(verb))?;
-    Ok(())
 }

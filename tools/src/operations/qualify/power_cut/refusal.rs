@@ -1,10 +1,10 @@
 //! Refuses a power cut that would stop a guest, or put the only good copy of a resource at risk.
 
-use replicator::admin::{Code, ErrorReport, ResourceStatus, Status, Verb};
+use replicator::admin::{Code, ErrorReport, ResourceStatus, Status};
 use replicator::types::{DiskState, Role};
 
-use crate::client::ask_status;
-use crate::context::{Context, Failure};
+use super::super::hosts::Hosts;
+use crate::context::Failure;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Obstacle {
@@ -19,15 +19,9 @@ enum Obstacle {
 }
 
 /// Changes nothing, and needs no scratch resource.
-pub(in super::super) fn check(context: &Context, host: &str) -> Result<(), Failure> {
-    let status = |node: Option<&str>| {
-        let context = Context {
-            node: node.map(str::to_owned),
-            ..context.clone()
-        };
-        ask_status(&context, Verb::Status { resource: None }).map(|it| it.status)
-    };
-    let (here, there) = (status(None)?, status(Some(host))?);
+pub(in super::super) fn check(hosts: &Hosts, host: &str) -> Result<(), Failure> {
+    let here = hosts.status(&hosts.node)?.status;
+    let there = hosts.status(host)?.status;
     match obstacle(&here, &there) {
         Some(obstacle) => Err(report(&obstacle, &here.node, host).into()),
         None => Ok(()),

@@ -2,10 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use nix::fcntl::OFlag;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{NodeId, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -14,10 +12,11 @@ use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::voter_store::VoterStore;
 
 use super::super::probe::to_value;
-use super::super::scratch;
+use super::super::scratch::{self, NAME};
 use super::records::Records;
 use crate::client::local::data_node;
 use crate::context::{Context, Failure};
+use crate::operations::provision::answering;
 use crate::operations::replica::metadata::area::{Area, boot_id};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,11 +65,10 @@ pub(super) enum Closing {
 
 pub(in super::super) fn answer(
     context: &Context,
-    resource: &str,
     probe: Probe,
 ) -> Result<serde_json::Value, Failure> {
     let config = context.load_config()?.config;
-    let node = data_node(&config, &scratch::node_name(context)?)?;
+    let node = data_node(&config, &answering(context)?)?;
     let boot = boot_id().ok_or_else(|| {
         let why = "/proc/sys/kernel/random/boot_id cannot be read";
         ErrorReport::new(ErrorId::SystemRefused, "a boot cannot be recognised", why)
@@ -78,11 +76,11 @@ pub(in super::super) fn answer(
     match probe {
         Probe::Store => to_value(&Store {
             boot: u64::try_from(boot >> 64).unwrap_or_default(),
-            vote: durable_vote(scratch::state_directory(context)?, &config, node, resource),
+            vote: durable_vote(scratch::state_directory(context)?, &config, node),
         }),
         Probe::Replica(records) => {
             let resource = config
-                .resource(resource)
+                .resource(NAME)
                 .ok_or_else(|| format!("its file in {} is gone", context.config_dir.display()));
             to_value(&Replica {
                 missing_records: resource.clone().and_then(|it| {
@@ -94,14 +92,9 @@ pub(in super::super) fn answer(
     }
 }
 
-fn durable_vote(
-    state_dir: &Path,
-    config: &Config,
-    node: NodeId,
-    resource: &str,
-) -> Result<Option<Vote>, String> {
+fn durable_vote(state_dir: &Path, config: &Config, node: NodeId) -> Result<Option<Vote>, String> {
     let owner = (config.cluster.as_str(), config.node_name(node));
-    let record = VoterStore::look(state_dir, owner, ResourceId::of_name(resource));
+    let record = VoterStore::look(state_dir, owner, ResourceId::of_name(NAME));
     let Some(record) = record.map_err(|error| error.to_string())? else {
         return Ok(None);
     };
@@ -118,13 +111,8 @@ fn durable_vote(
 
 fn missing_records(resource: &ResourceConfig, node: NodeId, records: &Records) -> io::Result<u64> {
     let volume = resource.volumes.first().ok_or(io::ErrorKind::NotFound)?;
-    let path = &volume.replica(node).disk;
-    let direct = File::options()
-        .read(true)
-        .custom_flags(OFlag::O_DIRECT.bits())
-        .open(path);
     // After a boot even the page cache has nothing but what it has read from the disk.
-    let disk = direct.or_else(|_| File::open(path))?;
+    let disk = scratch::open_direct(&volume.replica(node).disk)?;
     // An unreadable sector costs only its own record.
     records.count_missing(|buffer, offset| bad_sectors::read(&disk, buffer, offset))
 }

@@ -14,13 +14,14 @@ use twinblk_host::disk_cache::{
 use twinblk_host::mounts;
 
 use super::loads::{Loads, Speed};
-use super::{has_time, status_of, unmeasured};
+use super::{has_time, unmeasured};
 use crate::client::bench::load::Target;
 use crate::client::orders::missing;
 use crate::context::{Context, Failure};
 use crate::operations::qualify::outcome::{Check, Unit};
 use crate::operations::qualify::probe::Probe;
 use crate::operations::qualify::run::Run;
+use crate::operations::qualify::scratch::{self, NAME};
 use crate::operations::qualify::text::quantity;
 
 const ID: &str = "disk";
@@ -31,7 +32,7 @@ const ROTATING_COMMIT_MIN: f64 = 0.001;
 
 /// What a host has found about the disk of its replica.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Disk {
+pub(in super::super) struct Disk {
     /// `None` if the filesystem has no direct I/O.
     speed: Option<Speed>,
     /// The kernel's names of the physical disks.
@@ -81,19 +82,15 @@ pub(super) fn check(
     Ok(disk.speed)
 }
 
-/// Nothing else may write to `resource` meanwhile.
-pub(super) fn measure_here(
-    context: &Context,
-    resource: &str,
-    loads: Loads,
-) -> Result<Disk, ErrorReport> {
-    let status = status_of(context, resource)?;
+/// Nothing else may write to the scratch volume meanwhile.
+pub(in super::super) fn measure_here(context: &Context, loads: Loads) -> Result<Disk, ErrorReport> {
+    let status = scratch::status(context)?;
     let volume = status
         .volumes
         .first()
         .ok_or_else(|| missing("the scratch volume"))?;
     let unusable = |why: String| {
-        let what = format!("the disk of {resource} cannot be measured");
+        let what = format!("the disk of {NAME} cannot be measured");
         ErrorReport::new(ErrorId::DeviceUnusable, what, why)
     };
     let fits = volume.size_bytes.is_some_and(|len| loads.fit(len));

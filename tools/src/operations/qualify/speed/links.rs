@@ -1,6 +1,6 @@
 //! Measures round trip and throughput of each path between the hosts, in both directions.
 
-use super::{has_time, status_of, unmeasured};
+use super::{has_time, unmeasured};
 use crate::client;
 use crate::context::Failure;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
@@ -25,7 +25,7 @@ pub(super) struct Link {
 pub(super) fn check(run: &Run) -> Result<Option<Link>, Failure> {
     let mut used = None;
     for (from, to) in [(&run.node, &run.peer), (&run.peer, &run.node)] {
-        let status = status_of(&run.on(from), run.resource())?;
+        let status = run.scratch(from)?;
         let paths = status.peers.iter().flat_map(|it| &it.paths);
         for (index, path) in paths.enumerate() {
             if !has_time(run, ID)? {
@@ -72,11 +72,7 @@ impl Link {
             }
         );
         Check::passed(ID, message)
-            .with(Figure::new("round trip", self.round_trip, Unit::Seconds))
-            .with(Figure::new(
-                "throughput",
-                self.throughput,
-                Unit::BytesPerSecond,
-            ))
+            .with(Figure::seconds("round trip", self.round_trip))
+            .with(Figure::throughput(self.throughput))
     }
 }

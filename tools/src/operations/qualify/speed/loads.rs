@@ -100,17 +100,12 @@ impl Speed {
             quantity(self.throughput, Unit::BytesPerSecond),
         );
         Check::passed(id, message)
-            .with(Figure::new("commit latency", self.commit, Unit::Seconds))
-            .with(Figure::new(
+            .with(Figure::seconds("commit latency", self.commit))
+            .with(Figure::seconds(
                 "commit latency, 99th percentile",
                 self.commit_p99,
-                Unit::Seconds,
             ))
-            .with(Figure::new(
-                "throughput",
-                self.throughput,
-                Unit::BytesPerSecond,
-            ))
+            .with(Figure::throughput(self.throughput))
     }
 }
 

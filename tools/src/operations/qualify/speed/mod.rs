@@ -15,19 +15,20 @@ mod voters;
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, exit};
+use replicator::admin::{ErrorId, exit};
 use replicator::types::Role;
 use serde::{Deserialize, Serialize};
 
 use self::bottleneck::Parts;
+pub(super) use self::disk::measure_here;
 use self::loads::Loads;
 use self::suggest::{Change, Workload};
 use self::volume::Volume;
+use super::hosts::has_id;
 use super::outcome::Check;
 use super::run::{Run, describe};
 use crate::client::bench::is_compression_on;
-use crate::client::orders::{only_resource, snapshot};
-use crate::context::{Context, Failure};
+use crate::context::Failure;
 
 /// What one step takes on a slow host.
 const STEP_TIME: Duration = Duration::from_secs(10);
@@ -42,20 +43,11 @@ pub(super) enum Probe {
     Disk(Loads),
 }
 
-pub(super) fn answer(
-    context: &Context,
-    resource: &str,
-    probe: Probe,
-) -> Result<serde_json::Value, Failure> {
-    let Probe::Disk(loads) = probe;
-    super::probe::to_value(&disk::measure_here(context, resource, loads)?)
-}
-
 /// Checks the paths and the voter stores. Returns whether the hosts can replicate.
 pub(super) fn check_nodes(run: &Run) -> Result<bool, Failure> {
     let can_replicate = paths::check(run)?;
     let votes = voters::check(run)?;
-    let hosts = run.hosts().into_iter().filter(|_| can_replicate);
+    let hosts = run.both().into_iter().filter(|_| can_replicate);
     let leases = hosts.filter_map(|host| run.status(host).ok()?.status.cluster.leases);
     let leases = Vec::from_iter(leases.filter_map(|it| it.suggested));
     if let Some(change) = suggest::timing(&votes, &leases) {
@@ -78,7 +70,7 @@ pub(super) fn run(run: &Run) -> Result<(), Failure> {
         return Ok(());
     };
     let parts = Parts { link, disks };
-    run.record(parts.check(replicated, run.hosts()));
+    run.record(parts.check(replicated, run.both()));
     volume.check_alone()?;
     let workload = Workload {
         stream_limit: parts.stream_limit(replicated),
@@ -113,7 +105,7 @@ fn is_possible(run: &Run, change: &Change) -> bool {
     };
     let words = [vec!["--dry-run"], change.words()].concat();
     let is_pending = || {
-        let printed = run.twinadm_output(&run.node, &words);
+        let printed = run.twinadm_output(&words);
         printed.is_ok_and(|it| it.exit == exit::PENDING)
     };
     run.time_left() >= STEP_TIME && is_pending()
@@ -124,31 +116,21 @@ fn has_time(run: &Run, id: &str) -> Result<bool, Failure> {
     run.check_in()?;
     let fits = run.time_left() >= STEP_TIME;
     if !fits {
-        run.record(
-            Check::skipped(id, "the stage's time is used up").next("twinadm qualify --only speed"),
-        );
+        run.record(run.out_of_time(id));
     }
     Ok(fits)
-}
-
-fn status_of(context: &Context, resource: &str) -> Result<ResourceStatus, ErrorReport> {
-    only_resource(&snapshot(context, Some(resource))?).cloned()
-}
-
-fn has_id(failure: &Failure, id: ErrorId) -> bool {
-    matches!(failure, Failure::Report(report) if report.id == id.code())
 }
 
 /// The check for a measurement of `node` that ended with `failure`. One that could not begin says nothing about the
 /// hardware, and a node that is away has failed the check of its paths.
 fn unmeasured(id: &str, node: &str, failure: &Failure) -> Check {
-    if has_id(failure, ErrorId::BadRequest) {
+    if has_id(failure, &[ErrorId::BadRequest]) {
         Check::skipped(
             id,
             format!("{node} runs a version that cannot measure this"),
         )
         .next(format!("install this version of twinblk on {node}"))
-    } else if has_id(failure, ErrorId::Busy) || has_id(failure, ErrorId::NodeUnreachable) {
+    } else if has_id(failure, &[ErrorId::Busy, ErrorId::NodeUnreachable]) {
         Check::skipped(id, describe(failure))
     } else {
         Check::failed(id, describe(failure))

@@ -8,7 +8,7 @@ use replicator::admin::{ErrorId, Passage, PathProbe};
 use super::{has_id, unmeasured};
 use crate::client;
 use crate::context::Failure;
-use crate::operations::qualify::outcome::{Check, Figure, Unit, Verdict};
+use crate::operations::qualify::outcome::{Check, Figure, Verdict};
 use crate::operations::qualify::run::{Run, describe};
 use twinblk_host::rpc;
 
@@ -28,14 +28,15 @@ enum Ends {
 pub(super) fn check(run: &Run) -> Result<bool, Failure> {
     run.step("sending small and large packets on each path");
     let arbitrator = run.arbitrator.as_deref();
-    let nodes = Vec::from_iter(run.hosts().into_iter().chain(arbitrator));
+    let nodes = Vec::from_iter(run.both().into_iter().chain(arbitrator));
     let (mut unreachable, mut can_replicate) = (Vec::new(), true);
     // This host comes first, and asks no node whose path has failed: that request could hang.
     for &from in &nodes {
         run.check_in()?;
         let probed = match unreachable.contains(&from) {
             true => Err(Check::skipped(ID, "the path to it has failed")),
-            false => probe(run, from).map_err(|failure| unanswered(from, &failure)),
+            false => client::query(&run.on(from), rpc::measure_paths())
+                .map_err(|error| unanswered(from, &error.into())),
         };
         let paths = match probed {
             Ok(paths) => paths,
@@ -64,13 +65,9 @@ pub(super) fn check(run: &Run) -> Result<bool, Failure> {
     Ok(can_replicate)
 }
 
-fn probe(run: &Run, node: &str) -> Result<Vec<PathProbe>, Failure> {
-    Ok(client::query(&run.on(node), rpc::measure_paths())?)
-}
-
 /// All packets reach `node`, so its part of the TLS handshake is the first large one that can be lost.
 fn unanswered(node: &str, failure: &Failure) -> Check {
-    if !has_id(failure, ErrorId::NodeUnreachable) {
+    if !has_id(failure, &[ErrorId::NodeUnreachable]) {
         return unmeasured(ID, node, failure);
     }
     let message = format!(
@@ -122,7 +119,7 @@ fn judge(direction: &str, ends: Ends, paths: &[&PathProbe]) -> Vec<Check> {
         let check = Check::passed(ID, message).about(direction);
         // The links between the hosts get a better measurement.
         checks.push(match ends {
-            Ends::ToArbitrator => check.with(Figure::new("round trip", round_trip, Unit::Seconds)),
+            Ends::ToArbitrator => check.with(Figure::seconds("round trip", round_trip)),
             Ends::Hosts | Ends::FromArbitrator => check,
         });
     }

@@ -8,15 +8,15 @@ use nbd_frontend::ClientCommand;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_host::wait::{Deadline, Timeout};
 
+use super::has_time;
 use super::loads::{COMMIT, Loads, Speed, TIME};
-use super::{has_time, status_of};
 use crate::client::bench::export::Export;
 use crate::client::bench::load::Buffer;
-use crate::client::bench::{export_of, reserve};
+use crate::client::bench::reserve;
 use crate::client::nbd::Nbd;
-use crate::client::orders::missing;
 use crate::context::Failure;
 use crate::operations::qualify::run::Run;
+use crate::operations::qualify::scratch::{self, NAME};
 
 pub(super) const ID: &str = "volume";
 const BESIDE_ID: &str = "commit-beside-stream";
@@ -28,7 +28,6 @@ const FILL_TIME: Duration = Duration::from_secs(4);
 pub(super) struct Volume<'a> {
     run: &'a Run<'a>,
     socket: PathBuf,
-    export: String,
     pub(super) loads: Loads,
 }
 
@@ -36,16 +35,9 @@ impl<'a> Volume<'a> {
     /// A new volume would measure nothing: zeroes do not cross the link, and a thin disk has no blocks for them.
     pub(super) fn fill(run: &'a Run<'a>, link_throughput: Option<f64>) -> Result<Self, Failure> {
         run.step("filling the scratch volume");
-        let status = status_of(run.context, run.resource())?;
-        let (socket, export) = status
-            .volumes
-            .first()
-            .and_then(export_of)
-            .ok_or_else(|| missing("the export of the scratch volume"))?;
         let mut volume = Self {
             run,
-            socket: socket.into(),
-            export,
+            socket: scratch::socket(run.context)?,
             loads: Loads::for_link(link_throughput),
         };
         volume.loads.region_len = volume.write_noise().map_err(failed)?;
@@ -76,7 +68,7 @@ impl<'a> Volume<'a> {
         let subject = format!("with {}", run.peer);
         run.step(&format!("measuring the volume {subject}"));
         let mut export = self.open().map_err(failed)?;
-        let speed = loads
+        let mut speed = loads
             .measure(|job, time| export.run(job, time))
             .map_err(failed)?;
         run.check_in()?;
@@ -85,10 +77,7 @@ impl<'a> Volume<'a> {
         let [commits, stream] = together.map_err(failed)?;
         let beside = loads.speed(&commits, &stream);
         // A Primary that has lost its peer goes on alone, and is faster.
-        if !status_of(run.context, run.resource())?
-            .in_sync
-            .contains(&run.peer)
-        {
+        if !run.scratch(&run.node)?.in_sync.contains(&run.peer) {
             let what = format!("{} has dropped out under the load", run.peer);
             let why = "its disk or the link has stalled";
             let next = format!(
@@ -102,14 +91,8 @@ impl<'a> Volume<'a> {
         run.record(speed.check(ID).about(&subject));
         run.record(beside.check(BESIDE_ID).about(subject));
         // Other work only ever slows a stream down, so the faster of the two says more about the hardware.
-        let throughput = speed.throughput.max(beside.throughput);
-        Ok(Some((
-            Speed {
-                throughput,
-                ..speed
-            },
-            beside.commit,
-        )))
+        speed.throughput = speed.throughput.max(beside.throughput);
+        Ok(Some((speed, beside.commit)))
     }
 
     pub(super) fn check_alone(&self) -> Result<(), Failure> {
@@ -120,7 +103,7 @@ impl<'a> Volume<'a> {
         let subject = format!("without {}", run.peer);
         run.step(&format!("measuring the volume {subject}"));
         // The daemon connects again when this is dropped, or this process dies.
-        let reserved = reserve(run.context, run.resource(), true)?;
+        let reserved = reserve(run.context, NAME, true)?;
         let speed = self
             .open()
             .and_then(|mut export| self.loads.measure(|job, time| export.run(job, time)));
@@ -139,15 +122,11 @@ impl<'a> Volume<'a> {
     }
 
     fn connect(&self) -> io::Result<Nbd> {
-        Nbd::connect(
-            &self.socket,
-            &self.export,
-            Timeout::Commit + Timeout::Thread,
-        )
+        Nbd::connect(&self.socket, NAME, Timeout::Commit + Timeout::Thread)
     }
 
     fn open(&self) -> io::Result<Export> {
-        Export::open_first(&self.socket, &self.export, self.loads.region_len)
+        Export::open_first(&self.socket, NAME, self.loads.region_len)
     }
 }
 

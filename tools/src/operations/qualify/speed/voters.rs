@@ -30,14 +30,6 @@ pub(super) struct Voter {
     pub(super) slower_timings: Vec<(String, f64)>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Finding {
-    InTime,
-    /// The usual vote is in time, but without a margin, or a single one was not.
-    Tight,
-    TooSlow,
-}
-
 impl Voter {
     pub(super) fn new(node: &str, mut times: VoteTimes) -> Option<Self> {
         times.seconds.sort_by(f64::total_cmp);
@@ -55,16 +47,6 @@ impl Voter {
         self.slowest.max(self.median * MARGIN)
     }
 
-    fn finding(&self) -> Finding {
-        if self.median > self.allowed {
-            Finding::TooSlow
-        } else if self.needs() > self.allowed {
-            Finding::Tight
-        } else {
-            Finding::InTime
-        }
-    }
-
     fn check(&self) -> Check {
         let [median, slowest, allowed] =
             [self.median, self.slowest, self.allowed].map(|it| quantity(it, Unit::Seconds));
@@ -74,18 +56,15 @@ impl Voter {
             "put the state directory of {} on a faster disk, such as an SSD",
             self.node
         );
-        let check = match self.finding() {
-            Finding::InTime => Check::passed(ID, times),
-            Finding::Tight => Check::warning(ID, format!("little margin: {times}")).next(faster),
-            Finding::TooSlow => {
-                let message = format!(
-                    "the disk is too slow: {times}. If a host dies, the guests of the other may be killed, too"
-                );
-                Check::failed(ID, message).next(faster)
-            }
+        let check = if self.median > self.allowed {
+            let risk = "If a host dies, the guests of the other may be killed, too";
+            Check::failed(ID, format!("the disk is too slow: {times}. {risk}")).next(faster)
+        } else if self.needs() > self.allowed {
+            Check::warning(ID, format!("little margin: {times}")).next(faster)
+        } else {
+            Check::passed(ID, times)
         };
-        let figure =
-            |name: &str, value| Figure::new(name, value, Unit::Seconds).limit(self.allowed);
+        let figure = |name: &str, value| Figure::seconds(name, value).limit(self.allowed);
         check
             .about(&self.node)
             .with(figure("vote", self.median))
@@ -96,7 +75,7 @@ impl Voter {
 /// Returns the voters that were measured.
 pub(super) fn check(run: &Run) -> Result<Vec<Voter>, Failure> {
     let mut voters = Vec::new();
-    for node in run.hosts().into_iter().chain(run.arbitrator.as_deref()) {
+    for node in run.both().into_iter().chain(run.arbitrator.as_deref()) {
         run.check_in()?;
         run.step(&format!("writing the voter store of {node}"));
         match time_votes(run, node) {
@@ -118,22 +97,23 @@ fn time_votes(run: &Run, node: &str) -> Result<Voter, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operations::qualify::outcome::Verdict;
 
     #[test]
     fn the_usual_vote_decides_and_a_single_stall_only_warns() {
-        let table: [(&[f64], Finding); 6] = [
-            (&[0.001, 0.002, 0.001], Finding::InTime),
+        let table: [(&[f64], Verdict); 6] = [
+            (&[0.001, 0.002, 0.001], Verdict::Passed),
             // A rotating disk under load.
-            (&[0.05, 0.9, 0.2, 0.4, 0.1], Finding::InTime),
-            (&[0.01, 4.0, 0.01], Finding::Tight),
-            (&[0.6, 0.7, 0.6], Finding::Tight),
-            (&[1.2, 0.01, 1.5], Finding::TooSlow),
+            (&[0.05, 0.9, 0.2, 0.4, 0.1], Verdict::Passed),
+            (&[0.01, 4.0, 0.01], Verdict::Warning),
+            (&[0.6, 0.7, 0.6], Verdict::Warning),
+            (&[1.2, 0.01, 1.5], Verdict::Failed),
             // The disk hangs.
-            (&[8.0], Finding::TooSlow),
+            (&[8.0], Verdict::Failed),
         ];
         for (seconds, expected) in table {
             let voter = Voter::new("arb", VoteTimes::new(seconds.to_vec(), 1.0, Vec::new()));
-            assert_eq!(voter.unwrap().finding(), expected, "{seconds:?}");
+            assert_eq!(voter.unwrap().check().verdict, expected, "{seconds:?}");
         }
     }
 }
