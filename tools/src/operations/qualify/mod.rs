@@ -15,6 +15,7 @@ mod guest;
 mod hardware;
 mod hosts;
 mod html;
+mod key_figures;
 mod last;
 mod obstacles;
 pub(crate) mod outcome;

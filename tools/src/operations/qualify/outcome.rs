@@ -11,6 +11,9 @@ use super::hardware::Hardware;
 /// Value of [`Qualification::schema`].
 pub(super) const SCHEMA: &str = "twinblk.qualify/1";
 
+/// The name of each [`Figure::throughput`].
+pub(super) const THROUGHPUT: &str = "throughput";
+
 /// The result of `twinadm qualify`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Qualification {
@@ -288,7 +291,7 @@ impl Figure {
     }
 
     pub(crate) fn throughput(value: f64) -> Self {
-        Self::new("throughput", value, Unit::BytesPerSecond)
+        Self::new(THROUGHPUT, value, Unit::BytesPerSecond)
     }
 
     pub(crate) fn limit(mut self, limit: f64) -> Self {

@@ -2,6 +2,7 @@
 
 use replicator::admin::text::{duration, size};
 
+use super::key_figures;
 use super::outcome::{Check, Qualification, Stage, StageName, Unit, Verdict};
 
 /// Least width of the column of ids. A stage with a longer id has a wider one.
@@ -17,7 +18,7 @@ const PROVING: [StageName; 5] = [
     StageName::PowerCut,
 ];
 
-/// All stages, the suggestions, and the verdict in the last line.
+/// All stages, the key figures, the suggestions, and the verdict in the last line.
 pub(super) fn whole(result: &Qualification, color: bool) -> String {
     let stages = result.stages.iter().map(|it| stage(it, color));
     stages.collect::<String>() + &ending(result, color)
@@ -54,6 +55,14 @@ fn check(check: &Check, id_width: usize, color: bool) -> String {
 
 pub(super) fn ending(result: &Qualification, color: bool) -> String {
     let mut text = String::new();
+    for figure in key_figures::of(result) {
+        if let Some(value) = figure.value {
+            text += &format!("  {:<15}  {value:>10}  {}\n", figure.title, figure.meaning);
+        }
+    }
+    if !text.is_empty() {
+        text.insert_str(0, "\nfigures\n");
+    }
     if !result.suggestions.is_empty() {
         text += "\nsuggestions\n";
     }
@@ -216,6 +225,9 @@ failures (0s)
                        next  run it again with --disturb
 cleanup (8s)
   passed   cleanup           nothing is left
+
+figures
+  migration pause     62.0 ms  longest time without a write of the test guest
 
 suggestions
   twinadm set net.compression=lz4

@@ -10,6 +10,7 @@ use super::{audit, is_mirroring, scratch_on, wait_for_scratch};
 use crate::client::drill::shortest_drill;
 use crate::context::Failure;
 use crate::operations::qualify::guest;
+use crate::operations::qualify::key_figures::FAILOVER_TIME;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::Run;
 use crate::operations::qualify::text::quantity;
@@ -130,7 +131,7 @@ impl Finding {
                 let word = if *is_exact { "after" } else { "within" };
                 let time = quantity(seconds, Unit::Seconds);
                 let message = format!("the guest wrote on {survivor} {word} {time}; {scope}");
-                let figure = Figure::seconds("time until the guest writes again", seconds);
+                let figure = Figure::seconds(FAILOVER_TIME, seconds);
                 Check::passed(ID, message).with(figure)
             }
             Self::NotTakenOver => {

@@ -20,6 +20,7 @@ use crate::client::orders::status_report;
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::qualify::hosts::Hosts;
+use crate::operations::qualify::key_figures::PAUSE;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::run::{Run, describe};
 use crate::operations::qualify::scratch::{self, NAME};
@@ -319,7 +320,7 @@ impl Effect {
                 .next("for the cause, on both hosts: journalctl -u twinblkd");
         };
         let message = format!("the guest's writes paused for {}", seconds(pause));
-        let figure = Figure::seconds("pause", pause.as_secs_f64());
+        let figure = Figure::seconds(PAUSE, pause.as_secs_f64());
         let check = match pause_max.filter(|max| pause > *max) {
             None => Check::passed(id, message),
             Some(max) => Check::warning(id, format!("{message}, more than {}", seconds(max))).next(

@@ -1,12 +1,13 @@
-//! The result as one HTML page: the verdict, what needs attention, each stage, and the hardware. Pure.
+//! The result as one HTML page: key figures, verdict, what needs attention, each stage, and the hardware. Pure.
 //!
 //! It has no script and loads nothing, so it looks the same in a bug tracker, in a mail, and on paper.
 
 use replicator::admin::rfc3339_seconds;
 use twinblk_control::guests::definition::escaped;
 
+use super::super::key_figures::{self, KeyFigure};
 use super::super::outcome::{Check, Qualification, Stage, StageName, Suggestion, Verdict};
-use super::super::text::{headline, quantity, summary, time};
+use super::super::text::{counted, headline, quantity, summary, time};
 use super::hosts;
 use super::plot::{Plot, plots};
 
@@ -27,6 +28,7 @@ pub(super) fn render(result: &Qualification) -> String {
 {STYLE}</style></head><body>
 <header><p class="subtle">twinblk qualification</p><h1>{cluster}</h1>
 <p class="subtle">{started}, run on {node}</p></header>
+<div class="figures">{figures}</div>
 <div class="result {verdict}">{icon}<div><strong>{headline}</strong><ul>{summary}</ul></div></div>
 <nav>{tiles}</nav>
 {findings}{suggestions}{stages}{hosts}<footer class="subtle">Secrets and addresses are removed from this page; equal
@@ -40,6 +42,7 @@ addresses have the same number. <code>twinadm qualify --last</code> on a host sh
         icon = icon(result.verdict),
         headline = headline(result),
         summary = String::from_iter(summary),
+        figures = key_figures::of(result).map(key_figure).concat(),
         tiles = String::from_iter(result.stages.iter().map(tile)),
         findings = findings(result),
         suggestions = suggestions(&result.suggestions),
@@ -84,6 +87,12 @@ fn badge(verdict: Verdict, label: &str) -> String {
     )
 }
 
+fn key_figure(figure: KeyFigure) -> String {
+    let KeyFigure { title, meaning, .. } = figure;
+    let value = figure.value.as_deref().unwrap_or("not measured");
+    format!("<div><b>{title}</b><strong>{value}</strong><p class=\"subtle\">{meaning}</p></div>")
+}
+
 fn tile(stage: &Stage) -> String {
     let label = match stage.verdict {
         Verdict::Skipped if stage.made().next().is_some() => "incomplete",
@@ -126,19 +135,27 @@ fn suggestions(all: &[Suggestion]) -> String {
 
 fn stage(stage: &Stage) -> String {
     let plots = plots(stage);
-    let rows = stage.checks.iter().map(|check| {
+    let (mut open, mut passed) = (String::new(), Vec::new());
+    for check in &stage.checks {
         let unplotted =
             (check.figures.iter()).filter(|it| !plots.iter().any(|plot| plot.shows(it)));
         let figures = unplotted.map(|it| format!("{}: {}", it.name, quantity(it.value, it.unit)));
-        row(check, &Vec::from_iter(figures).join(" · "))
-    });
+        let row = row(check, &Vec::from_iter(figures).join(" · "));
+        match check.verdict {
+            Verdict::Passed => passed.push(row),
+            _ => open += &row,
+        }
+    }
+    if !passed.is_empty() {
+        let (count, rows) = (counted(passed.len(), "check"), passed.concat());
+        open += &format!("<details><summary>{count} passed</summary>{rows}</details>");
+    }
     format!(
-        "<section id=\"{}\"><h2>{} <span class=\"subtle\">{}</span></h2>\n<div class=\"plots\">{}</div>{}</section>\n",
+        "<section id=\"{}\"><h2>{} <span class=\"subtle\">{}</span></h2>\n<div class=\"plots\">{}</div>{open}</section>\n",
         stage.name.word(),
         title(stage.name),
         time(stage.seconds),
         String::from_iter(plots.iter().map(Plot::render)),
-        String::from_iter(rows),
     )
 }
 
@@ -194,7 +211,9 @@ mod tests {
         let page = render(&sample());
         let (text, names) = read(&page);
         for part in [
-            "2026-11-21 20:04:11 UTC, run on kvm-a",
+            "2026-11-21 20:04:11 UTC, run on kvm-a|\n|failover|not measured",
+            "migration pause|62.0 ms",
+            "power-loss protection|\n|2 checks passed|passed|link",
             "failed|1 of 7 checks (link) in 4m12s|skipped: part of guest (backup), failures|not run: power-cut",
             "Needs attention|\n|failed|link",
             "twinadm set net.compression=lz4",

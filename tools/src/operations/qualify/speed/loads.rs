@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::client::bench::export::REGION_LEN;
 use crate::client::bench::load::{Job, Kind, Measured};
+use crate::operations::qualify::key_figures::COMMIT_LATENCY;
 use crate::operations::qualify::outcome::{Check, Figure, Unit};
 use crate::operations::qualify::text::quantity;
 
@@ -100,7 +101,7 @@ impl Speed {
             quantity(self.throughput, Unit::BytesPerSecond),
         );
         Check::passed(id, message)
-            .with(Figure::seconds("commit latency", self.commit))
+            .with(Figure::seconds(COMMIT_LATENCY, self.commit))
             .with(Figure::seconds(
                 "commit latency, 99th percentile",
                 self.commit_p99,

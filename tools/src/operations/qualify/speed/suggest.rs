@@ -40,7 +40,7 @@ pub(super) struct Workload {
     pub(super) stream_limit: Limit,
     /// In bytes a second.
     pub(super) throughput: f64,
-    /// In seconds, without QEMU's queue: what a guest gets with vhost-user.
+    /// In seconds, without the queues of QEMU and of the guest.
     pub(super) commit_beside_stream: f64,
     pub(super) is_compression_on: bool,
     pub(super) nbd_guests: Vec<String>,
@@ -118,8 +118,9 @@ impl Change {
                                   the compressed lengths show through TLS"
                 .to_owned(),
             Self::VhostUser { domain, nbd, vhost_user } => format!(
-                "if {domain} commits while it copies files, a commit takes {} instead of an estimated {} with NBD, \
-                 from its next start; its memory becomes shared, without KSM",
+                "if {domain} commits while it copies files, its disk takes {} for a commit instead of an estimated {} \
+                 with NBD, from its next start. The wait in the guest's own queue remains, and can be much longer; \
+                 its memory becomes shared, without KSM",
                 quantity(*vhost_user, Unit::Seconds),
                 quantity(*nbd, Unit::Seconds),
             ),
