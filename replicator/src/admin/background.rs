@@ -1,5 +1,5 @@
 //! Commands of `twinadm` that a daemon runs for a client, which may leave, or be on another node
-//! (docs/console.md#background-tasks).
+//! (docs/operations.md#background-tasks).
 
 use serde::{Deserialize, Serialize};
 
