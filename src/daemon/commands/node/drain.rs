@@ -31,6 +31,7 @@ use twinblk_control::guests::exit::Kill;
 use twinblk_control::policy::evidence::Fact;
 use twinblk_control::policy::reception::Reason;
 use twinblk_host::config::{GuestConfig, ResourceConfig};
+use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout};
 
 /// What happened to the resources that were served.
@@ -80,12 +81,8 @@ impl Drain<'_> {
             now.standby = true
         });
         let mut changed = standby.map_err(|report| or_move_each(self.settings, report))?;
-        if self
-            .peers
-            .view(None)
-            .fact(|peer| needs_this_node(self.settings, self.board, peer))
-            == Fact::Yes
-        {
+        let view = self.peers.view(None);
+        if view.fact(|peer| needs_this_node(self.settings, self.board, peer)) == Fact::Yes {
             if changed {
                 change_automation(self.settings, self.quorum, self.automation_file, |now| {
                     now.standby = false
@@ -94,9 +91,28 @@ impl Drain<'_> {
             return Err(nobody_left(self.settings));
         }
         let each = timeout.unwrap_or(FOREVER).min(Timeout::Commit.get());
-        let drained = self.move_all(unmigratable, each, &mut Voice::new(answers));
+        let drained = match view.status() {
+            Ok(_) => self.move_all(unmigratable, each, &mut Voice::new(answers)),
+            Err(silence) => self.keep_all(silence),
+        };
         changed |= drained.moved > 0;
         name_kills(self.report(&drained, changed), &drained.kills)
+    }
+
+    /// A peer that does not answer may have been drained, and be about to shut down.
+    fn keep_all(&self, silence: &RpcError) -> Drained {
+        let peer = self.settings.peer_name();
+        let why = format!("{peer} does not answer, and may be in standby, too ({silence})");
+        let report = ErrorReport::new(ErrorId::NotDrained, "", why).next(format!(
+            "check whether the daemon of {peer} runs, and the link to it"
+        ));
+        let served = serving(self.settings, self.board).into_iter();
+        Drained {
+            stay: served
+                .map(|resource| (resource.name.clone(), report.clone()))
+                .collect(),
+            ..Drained::default()
+        }
     }
 
     fn report(&self, drained: &Drained, changed: bool) -> Outcome {

@@ -418,16 +418,20 @@ const LIBVIRT_HANGS: Peer = Peer::Scripted(|command| {
 
 #[test]
 fn no_guest_is_stopped_for_a_peer_that_has_not_confirmed_that_it_can_run_it() {
-    for (peer, code) in [
-        (Peer::Silent, Code::PeerCannotFollow),
-        (LIBVIRT_HANGS, Code::PeerCannotRunGuest),
+    for (peer, code, moves) in [
+        (Peer::Silent, Code::PeerCannotFollow, &NOTHING[..]),
+        (
+            LIBVIRT_HANGS,
+            Code::PeerCannotRunGuest,
+            &["kvm-a: order Move data"][..],
+        ),
     ] {
         let (a, b) = pair();
         b.set(peer);
         a.run("move web kvm-b").assert_refused(code);
         assert_undisturbed(&a);
         a.run("node drain").assert_refused(Code::NotDrained);
-        assert_eq!(a.take_events(), ["kvm-a: order Move data"]);
+        assert_eq!(a.take_events(), moves);
     }
 }
 
@@ -502,4 +506,17 @@ fn a_guest_that_is_started_during_the_checks_is_not_stopped_unchecked() {
     });
     moving.finish().assert_refused(Code::GuestStays);
     assert_undisturbed(&a);
+}
+
+#[test]
+fn a_drain_moves_nothing_to_a_drained_peer_that_does_not_answer() {
+    let (a, b) = pair();
+    b.run("node drain").assert_changed();
+    b.set(Peer::Silent);
+
+    let report = a.run("node drain").assert_refused(Code::NotDrained);
+
+    assert!(report.why.contains("may be in standby"), "{report:?}");
+    assert_undisturbed(&a);
+    assert!(a.serves("data"));
 }
