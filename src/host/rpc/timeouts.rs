@@ -9,7 +9,7 @@ use replicator::admin::{
 };
 
 use crate::wait::Timeout::{Brief, Change, Cluster, Disk, Guest, Peer, Query, Storage, Thread};
-use crate::wait::fixed::{HOOK, PRE_PROMOTE_HOOK, REQUEST_MAX};
+use crate::wait::fixed::{HOOK, PRE_PROMOTE_HOOK, REQUEST_MAX, STOP_PAUSE};
 
 /// The callee answers from its memory.
 const AT_ONCE: Duration = Duration::ZERO;
@@ -24,6 +24,7 @@ pub(super) fn work_time(command: &Command) -> Duration {
         Command::ArrivePaused { .. } => Thread.get(),
         // A cluster stop must not wait behind an exchange with a peer whose disk hangs.
         Command::Power(PowerRequest::Refresh) => Peer + Brief,
+        Command::PauseForwarded { .. } => STOP_PAUSE,
         Command::BackupEvent { .. } => Disk.get(),
         Command::Tunnel { .. } | Command::TunnelCheck { .. } => Query + Brief,
         Command::AcceptLoss { .. } | Command::DrillScratch { .. } | Command::Measure(_) => {

@@ -6,20 +6,20 @@
 use std::fs::File;
 use std::io;
 
-use replicator::admin::{Call, Code, Command, ErrorId, ErrorReport, Response};
+use replicator::admin::{Code, Command, ErrorReport, Response};
 use replicator::types::{ConnectionState, ResourceId, Role};
 
 use super::record::Pauses;
 use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
-use crate::daemon::net::dial::words;
-use crate::daemon::net::request::{Answers, Asker};
+use crate::daemon::net::request::Answers;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::libvirt::Libvirt;
-use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait, fixed};
+use twinblk_host::rpc::{self, RpcError};
+use twinblk_host::wait::{FOREVER, Wait, fixed};
 
 /// Keeps forwarded guests paused until it is dropped, even if others could not be paused.
 pub(crate) struct ForwardedPause<'a> {
@@ -53,12 +53,13 @@ impl<'a> ForwardedPause<'a> {
         }
         let peer = self.settings.peer_name();
         let refused = |why| ErrorReport::new(Code::GuestNotPaused, what, why);
-        let why = match self.ask(peers, resources.clone(), voice) {
-            Ok(Response::Done { .. }) => return Ok(()),
-            Ok(Response::Error(report)) if report.id != ErrorId::BadRequest.code() => {
-                format!("on {peer}, {}", report.why)
-            }
-            Ok(_) => match resources
+        let request = rpc::command(Command::PauseForwarded {
+            resources: resources.clone(),
+        });
+        let why = match peers.hold(&request, &mut self.request, |line| voice.tell(line)) {
+            Ok(_) => return Ok(()),
+            Err(RpcError::Refused(report)) => format!("on {peer}, {}", report.why),
+            Err(RpcError::Older(_)) => match resources
                 .iter()
                 .find(|name| !is_unused_on_peer(peers, name))
             {
@@ -67,10 +68,10 @@ impl<'a> ForwardedPause<'a> {
                 ),
                 None => return Ok(()),
             },
-            Err(error) => {
+            Err(RpcError::Unknown(_, report)) => {
                 let why = format!(
                     "{peer} may forward guests, and has not confirmed their pause: {}",
-                    words(&error)
+                    report.why
                 );
                 return Err(refused(why).next("run the command again when it answers"));
             }
@@ -135,30 +136,6 @@ impl<'a> ForwardedPause<'a> {
             })
             .map(|resource| resource.name.clone())
             .collect()
-    }
-
-    fn ask(
-        &mut self,
-        peers: &PeerClient,
-        resources: Vec<String>,
-        voice: &mut Voice<'_>,
-    ) -> io::Result<Response> {
-        let call = Call::new(
-            Command::PauseForwarded { resources },
-            Some(self.settings.peer_name()),
-        );
-        let wire = peers
-            .call(self.settings.peer(), &call, Asker::DAEMON)
-            .map_err(|report| io::Error::other(report.why))?;
-        let wire = self.request.insert(wire);
-        let deadline = Deadline::after(fixed::STOP_PAUSE + Timeout::Peer);
-        while !deadline.is_over() {
-            match wire.first_answer(Timeout::Peer.left())? {
-                Response::Progress { message } => voice.tell(message),
-                answer => return Ok(answer),
-            }
-        }
-        Err(io::ErrorKind::TimedOut.into())
     }
 }
 

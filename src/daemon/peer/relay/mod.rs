@@ -204,6 +204,31 @@ impl PeerClient {
         request.read(Reply::Response(answer)).map(|()| wire)
     }
 
+    /// Sends the peer a command that holds until `connection` is dropped, whatever the result. The peer must report
+    /// progress at least every [`Timeout::Peer`].
+    pub(crate) fn hold<R>(
+        &self,
+        request: &Rpc<R>,
+        connection: &mut Option<Wire>,
+        mut on_progress: impl FnMut(String),
+    ) -> Result<R, RpcError> {
+        let (name, limit) = (self.settings.peer_name(), request.time() + Timeout::Peer);
+        let wire = connection.insert(self.call(
+            self.settings.peer(),
+            &request.call(None),
+            Asker::DAEMON,
+        )?);
+        let deadline = Deadline::after(limit);
+        while !deadline.is_over() {
+            match wire.first_answer(Timeout::Peer.left()) {
+                Ok(Response::Progress { message }) => on_progress(message),
+                Ok(answer) => return request.read(Reply::Response(answer)),
+                Err(error) => return Err(cut(name, words(&error))),
+            }
+        }
+        Err(timed_out(name, limit))
+    }
+
     /// Notes whether the peer has the hook, if `other`, which has sent this status, is the peer.
     fn note_hooks_of(&self, other: NodeId, status: &Status) {
         let asks = status.cluster.veto_hooks.iter().any(|it| it == PRE_PROMOTE);

@@ -520,3 +520,22 @@ fn a_drain_moves_nothing_to_a_drained_peer_that_does_not_answer() {
     assert_undisturbed(&a);
     assert!(a.serves("data"));
 }
+
+#[test]
+fn a_resource_with_forwarding_moves_only_after_the_peer_has_confirmed_the_pause() {
+    let answers_something_else = Peer::Scripted(|command| {
+        let files = std::collections::BTreeMap::new();
+        matches!(command, Command::PauseForwarded { .. }).then_some(Response::Files { files })
+    });
+    let (a, b) = pair_with_guest_keys("[resource.data]\nforward = true");
+    for peer in [Peer::Silent, answers_something_else] {
+        b.set(peer);
+        let report = a
+            .run("move data kvm-b")
+            .assert_refused(Code::GuestNotPaused);
+        assert!(report.why.contains("has not confirmed"), "{report:?}");
+        assert_undisturbed(&a);
+    }
+    b.set(Peer::Healthy);
+    a.run("move data kvm-b").assert_changed();
+}
