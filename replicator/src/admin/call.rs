@@ -32,6 +32,9 @@ pub struct Call {
     /// See [`Request::timeout_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
+    /// How long all waits for this request may take together, counted from its arrival. Versions before 0.5.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_ms: Option<u64>,
 }
 
 /// What a client can ask for.
@@ -201,6 +204,7 @@ impl Call {
             command,
             node: node.map(str::to_owned),
             timeout_ms: None,
+            deadline_ms: None,
         }
     }
 }
@@ -211,6 +215,7 @@ impl From<Request> for Call {
             command: Command::Verb(request.verb),
             node: request.node,
             timeout_ms: request.timeout_ms,
+            deadline_ms: None,
         }
     }
 }

@@ -32,6 +32,8 @@ use crate::daemon::os::mailbox::Mailbox;
 use crate::daemon::os::polling::poll_until;
 use crate::daemon::os::socket_group;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
+use twinblk_host::wait::fixed::REQUEST_MAX;
+use twinblk_host::wait::within;
 
 /// Clients served at once. Scripts ask one question at a time, but `events2` and orders that wait keep their permit
 /// for long. Further clients are refused as busy.
@@ -290,30 +292,36 @@ pub(crate) fn converse(
     let line = read_line(&mut *stream)?;
     let mut answers = StreamAnswers(stream);
     let answered = match parse(&line) {
-        Ok(Some(admin::Call {
-            command: admin::Command::Verb(verb),
-            node,
-            timeout_ms,
-            ..
-        })) => {
-            let request = Request {
-                verb,
-                node,
-                timeout_ms,
-            };
-            handler.handle(request, asker, &mut answers)
-        }
-        Ok(Some(call)) => handler.handle_call(call, asker, &mut answers),
+        Ok(Some(call)) => match call.deadline_ms.map(Duration::from_millis) {
+            Some(limit) => within(limit.min(REQUEST_MAX), || {
+                handle(call, asker, handler, &mut answers)
+            }),
+            None => handle(call, asker, handler, &mut answers),
+        },
         // Opened and closed, by a health check for instance.
         Ok(None) => Ok(()),
         Err(why) => {
             let what = "this is not a request to twinblk";
-            let report = ErrorReport::new(ErrorId::BadRequest, what, why);
+            let report = ErrorReport::new(ErrorId::BadRequest, what, why.to_string());
             answers.send(&Response::Error(report))
         }
     };
     answers.0.send_close_notify();
     answered
+}
+
+fn handle(
+    call: admin::Call,
+    asker: Asker,
+    handler: &dyn ControlHandler,
+    answers: &mut dyn Answers,
+) -> io::Result<()> {
+    let admin::Command::Verb(verb) = call.command else {
+        return handler.handle_call(call, asker, answers);
+    };
+    let mut request = Request::from(verb);
+    (request.node, request.timeout_ms) = (call.node, call.timeout_ms);
+    handler.handle(request, asker, answers)
 }
 
 /// Reads the first line, but at most one byte more than a request may have. All of it has to come within
@@ -344,20 +352,19 @@ fn read_line(stream: &mut dyn ClientStream) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Parses a request; `None` if the line is empty. `Err` is a message that says what is wrong.
-fn parse(line: &[u8]) -> Result<Option<admin::Call>, String> {
+/// Parses a request; `None` if the line is empty.
+fn parse(line: &[u8]) -> serde_json::Result<Option<admin::Call>> {
     if line.is_empty() {
         return Ok(None);
     }
     if line.len() > REQUEST_LEN_MAX {
-        return Err(format!("the line is longer than {REQUEST_LEN_MAX} bytes"));
+        let why = format!("the line is longer than {REQUEST_LEN_MAX} bytes");
+        return Err(serde::de::Error::custom(why));
     }
     // Only the error of a `Request` says which word or field is wrong.
-    serde_json::from_slice::<Request>(line)
-        .map(admin::Call::from)
-        .or_else(|error| serde_json::from_slice(line).map_err(|_| error))
+    serde_json::from_slice(line)
+        .or_else(|_| serde_json::from_slice::<Request>(line).map(admin::Call::from))
         .map(Some)
-        .map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

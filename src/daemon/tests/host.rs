@@ -24,6 +24,7 @@ use crate::daemon::monitors::scheduler::Monitor;
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::stalls::StallWatch;
 use crate::daemon::operations::{reconcile, undo};
+use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::runtime::handles::Handles;
 use crate::daemon::state::passage::Way;
 use crate::daemon::state::settings::Settings;
@@ -165,6 +166,10 @@ impl Host {
 
     pub(crate) fn settings(&self) -> Arc<Settings> {
         Arc::clone(&self.handles().settings)
+    }
+
+    pub(crate) fn peers(&self) -> Arc<PeerClient> {
+        Arc::clone(&self.handles().peers)
     }
 
     pub(crate) fn run_dir(&self) -> PathBuf {

@@ -27,6 +27,7 @@ use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::security::Security;
 use crate::daemon::net::udp::{address_of_path, source_for};
 use crate::daemon::net::wire::Wire;
+use crate::daemon::peer::deadline::with_deadline;
 use crate::daemon::peer::view::PeerView;
 use crate::daemon::state::board::{Board, BoardState, Publisher, subject};
 use crate::daemon::state::hook_state::PRE_PROMOTE;
@@ -184,7 +185,7 @@ impl PeerClient {
             deadline,
             last: None,
         };
-        let call = request.call(Some(name));
+        let call = with_deadline(request.call(Some(name)), limit);
         self.pass_within(REQUESTS_MAX, other, &call, asker, &mut asked)
             .unwrap_or_else(|_| Err(timed_out(name, limit)))?;
         let reply = serde_json::from_slice(&asked.last.unwrap_or_default())

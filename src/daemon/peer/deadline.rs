@@ -1,0 +1,91 @@
+//! Passes a caller's deadline on to the node that it asks.
+//!
+//! libvirt's hook has three seconds to get a guest's state from the peer, whose own libvirt may hang. The peer then
+//! says so in time, instead of seeming dead. Only questions inherit the deadline: a change that was cut short would
+//! have no time left for its cleanup.
+
+use std::time::Duration;
+
+use replicator::admin::{Call, Command, ContentQuery, GenerationStep, ReadinessStep, Verb};
+
+use twinblk_host::wait::Timeout;
+
+/// `limit` is how long the caller waits. A part of it is kept for the round trip.
+pub(super) fn with_deadline(mut call: Call, limit: Duration) -> Call {
+    if is_question(&call.command) {
+        let time = limit.saturating_sub(Timeout::Peer.get().min(limit / 4));
+        call.deadline_ms = u64::try_from(time.as_millis()).ok();
+    }
+    call
+}
+
+/// Whether the command changes nothing, and its answer may wait for a thread, a disk or libvirt.
+fn is_question(command: &Command) -> bool {
+    match command {
+        Command::Verb(Verb::Room {
+            size, gives_way, ..
+        }) => size.is_none() && !gives_way,
+        Command::Verb(Verb::Adjust { dry_run, .. }) => *dry_run,
+        Command::Verb(verb) => matches!(verb, Verb::VolumeUse { .. } | Verb::WhatIf { .. }),
+        Command::Content { query, .. } => matches!(query, ContentQuery::CheckUnused),
+        Command::GuestGeneration { step, .. } => matches!(step, GenerationStep::Fetch { .. }),
+        Command::Readiness(step) => !matches!(step, ReadinessStep::Prepare { .. }),
+        Command::CheckFiles { .. } | Command::TunnelCheck { .. } => true,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replicator::admin::{Code, ErrorReport, Response};
+
+    use super::*;
+    use crate::daemon::tests::{Peer, pair};
+    use twinblk_host::rpc;
+    use twinblk_host::wait::{Deadline, within};
+
+    const LIMIT: Duration = Duration::from_secs(20);
+
+    #[test]
+    fn a_question_inherits_the_deadline_of_its_caller_and_a_change_does_not() {
+        let (a, b) = pair();
+        b.set(Peer::Scripted(|_| {
+            let is_bounded = Deadline::inherited().left() <= LIMIT - Timeout::Peer.get();
+            let id = if is_bounded {
+                Code::TimedOut
+            } else {
+                Code::Busy
+            };
+            Some(Response::Error(ErrorReport::new(id, "", "")))
+        }));
+        let peers = a.peers();
+        within(LIMIT, || {
+            assert!(
+                peers
+                    .ask(rpc::assess("web"))
+                    .unwrap_err()
+                    .is(Code::TimedOut)
+            );
+            for (dry_run, id) in [(true, Code::TimedOut), (false, Code::Busy)] {
+                assert!(peers.ask(rpc::adjust(None, dry_run)).unwrap_err().is(id));
+            }
+        });
+    }
+
+    /// An older node leaves the unknown member to the parser of the command.
+    #[test]
+    fn an_older_node_reads_the_same_command() {
+        for call in [
+            rpc::assess("web").call(None),
+            rpc::room("web", None, false).call(None),
+            rpc::content("web", ContentQuery::CheckUnused).call(None),
+        ] {
+            let line = serde_json::to_string(&with_deadline(call.clone(), LIMIT)).unwrap();
+            assert!(line.contains("deadline_ms"));
+            assert_eq!(
+                serde_json::from_str::<Command>(&line).unwrap(),
+                call.command
+            );
+        }
+    }
+}
