@@ -197,7 +197,7 @@ fn await_end(
         left.retain(|it| tasks.iter().any(|own| own.task.id == it.task.id));
         // A process that hangs in its exit cleans nothing up.
         let is_futile =
-            timeout > fixed::TASK_EXIT && left.iter().all(|it| it.pid().is_some_and(is_dead));
+            timeout > fixed::TASK_EXIT && left.iter().all(|task| task.pid().is_some_and(is_dead));
         let Some(first) = left.first().filter(|_| !is_futile && wait.pause().is_ok()) else {
             return left;
         };

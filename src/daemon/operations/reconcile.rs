@@ -33,7 +33,7 @@ pub(crate) fn is_peer_older(board: &Board) -> bool {
 }
 
 pub(crate) fn is_peer_seen(settings: &Settings, board: &BoardState) -> bool {
-    (board.node.as_ref()).is_some_and(|it| it.voters[settings.peer().index()].seen)
+    (board.node.as_ref()).is_some_and(|node| node.voters[settings.peer().index()].seen)
 }
 
 /// The records of this node.
@@ -59,9 +59,9 @@ pub(super) fn list(settings: &Settings, board: &Board) -> OperationList {
         list.served = served.collect();
         let leaving = resources.iter().filter(|resource| {
             let known = board.resources.get(&resource.id());
-            known.is_some_and(|it| it.passage.is_leaving())
+            known.is_some_and(|known| known.passage.is_leaving())
         });
-        list.moving = leaving.map(|it| it.name.clone()).collect();
+        list.moving = leaving.map(|resource| resource.name.clone()).collect();
     });
     list.moving.extend(announced_moves(&list.starting));
     list
@@ -69,29 +69,31 @@ pub(super) fn list(settings: &Settings, board: &Board) -> OperationList {
 
 /// The resources of the `move` commands among `starting`. A daemon of version 0.3.0 reports no other moves.
 pub(super) fn announced_moves(starting: &[Operation]) -> impl Iterator<Item = String> {
-    let moves = starting.iter().filter(|it| it.kind == OperationKind::Move);
-    moves.map(|it| it.resource.clone())
+    let moves = starting
+        .iter()
+        .filter(|task| task.kind == OperationKind::Move);
+    moves.map(|task| task.resource.clone())
 }
 
 /// Merges the peer's records into this node's.
-pub(super) fn pull(it: Operations<'_>) -> Result<OperationList, PeerError> {
-    ask(it, OperationRequest::List)
+pub(super) fn pull(context: Operations<'_>) -> Result<OperationList, PeerError> {
+    ask(context, OperationRequest::List)
 }
 
 /// Has both nodes merge each other's records.
-pub(crate) fn exchange(it: Operations<'_>) -> Result<OperationList, PeerError> {
-    let mut theirs = ask(it, OperationRequest::Refresh)?;
+pub(crate) fn exchange(context: Operations<'_>) -> Result<OperationList, PeerError> {
+    let mut theirs = ask(context, OperationRequest::Refresh)?;
     match theirs.peer_error.take().or(theirs.store_error.take()) {
         Some(why) => Err(PeerError::NoAnswer(why)),
         None => Ok(theirs),
     }
 }
 
-fn ask(it: Operations<'_>, request: OperationRequest) -> Result<OperationList, PeerError> {
+fn ask(context: Operations<'_>, request: OperationRequest) -> Result<OperationList, PeerError> {
     let Operations {
         settings, board, ..
-    } = it;
-    let answer = match it.peers.ask(rpc::operations(request)) {
+    } = context;
+    let answer = match context.peers.ask(rpc::operations(request)) {
         Ok(theirs) => Ok(theirs),
         Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             if board.read(|board| is_peer_seen(settings, board)) {
@@ -108,33 +110,40 @@ fn ask(it: Operations<'_>, request: OperationRequest) -> Result<OperationList, P
     let theirs = answer.inspect_err(|_| note_peer_away(settings, board))?;
     store::learn(settings, board, theirs.version, |own| {
         merge(settings.name(), own, &theirs.operations, |name| {
-            authority(it, &theirs, name)
+            authority(context, &theirs, name)
         })
     });
-    lock::enforce_all(settings, board, it.shards);
+    lock::enforce_all(settings, board, context.shards);
     Ok(theirs)
 }
 
 /// The peer's operations count as interrupted until it says otherwise.
 fn note_peer_away(settings: &Settings, board: &Board) {
     store::note(settings, board, |all| {
-        lifecycle::interrupt(all, |it| it.node != settings.name())
+        lifecycle::interrupt(all, |task| task.node != settings.name())
     });
 }
 
-fn authority(it: Operations<'_>, theirs: &OperationList, name: &str) -> Authority {
-    let Some(id) = it.settings.resources().named(name).map(|it| it.id()) else {
+fn authority(context: Operations<'_>, theirs: &OperationList, name: &str) -> Authority {
+    let Some(id) = context
+        .settings
+        .resources()
+        .named(name)
+        .map(|resource| resource.id())
+    else {
         return Authority::Own;
     };
-    let peer = it.settings.peer();
-    let standing = it.board.read(|board| {
-        let view = board.controller_state(id).and_then(|it| it.view);
+    let peer = context.settings.peer();
+    let standing = context.board.read(|board| {
+        let view = board
+            .controller_state(id)
+            .and_then(|controller| controller.view);
         Standing {
             is_primary: board
                 .shard_state(id)
-                .is_some_and(|it| it.engine.role == Role::Primary),
+                .is_some_and(|shard| shard.engine.role == Role::Primary),
             is_peer_outdated: view
-                .is_some_and(|it| it.primary != peer && !it.in_sync.contains(peer)),
+                .is_some_and(|view| view.primary != peer && !view.in_sync.contains(peer)),
             follows_peer: theirs.served.get(name) == Some(&true),
         }
     });
@@ -142,20 +151,23 @@ fn authority(it: Operations<'_>, theirs: &OperationList, name: &str) -> Authorit
 }
 
 fn counts_on_peer(settings: &Settings, board: &BoardState, id: ResourceId) -> bool {
-    let view = board.controller_state(id).and_then(|it| it.view);
-    view.is_some_and(|it| it.in_sync.contains(settings.peer()))
+    let view = board
+        .controller_state(id)
+        .and_then(|controller| controller.view);
+    view.is_some_and(|view| view.in_sync.contains(settings.peer()))
 }
 
 /// Whether the peer is in `in_sync`, or may be once the view that is being decided is known.
 pub(crate) fn may_peer_take_over(settings: &Settings, board: &BoardState, id: ResourceId) -> bool {
-    let is_deciding = (board.controller_state(id)).is_none_or(|it| it.proposal.is_some());
+    let is_deciding =
+        (board.controller_state(id)).is_none_or(|controller| controller.proposal.is_some());
     is_deciding || counts_on_peer(settings, board, id)
 }
 
 /// Has the peer store the incomplete volumes of a resource. An older peer is told by the operation itself.
-pub(crate) fn send_lock(it: Operations<'_>, name: &str) -> Result<(), PeerError> {
-    match exchange(it) {
-        Ok(theirs) if !covers(&theirs.operations, &store::records(it.board), name) => Err(
+pub(crate) fn send_lock(context: Operations<'_>, name: &str) -> Result<(), PeerError> {
+    match exchange(context) {
+        Ok(theirs) if !covers(&theirs.operations, &store::records(context.board), name) => Err(
             PeerError::NoAnswer("it does not follow this node".to_owned()),
         ),
         Ok(_) | Err(PeerError::Older) => Ok(()),
@@ -164,19 +176,19 @@ pub(crate) fn send_lock(it: Operations<'_>, name: &str) -> Result<(), PeerError>
 }
 
 /// Waits until the peer knows the incomplete volumes of a resource, or can rejoin only past [`defer_add`].
-pub(super) fn share_lock(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
+pub(super) fn share_lock(context: Operations<'_>, name: &str) -> Result<(), ErrorReport> {
     let id = ResourceId::of_name(name);
     let mut wait = Wait::new(Timeout::Peer + Timeout::Disk).slow();
     let is_out = |board: &BoardState| {
         let is_connected = board.shard_state(id)?.engine.connection == ConnectionState::Connected;
-        (!is_connected && !may_peer_take_over(it.settings, board, id)).then_some(())
+        (!is_connected && !may_peer_take_over(context.settings, board, id)).then_some(())
     };
-    while let Err(error) = send_lock(it, name) {
-        if it.board.read(is_out).is_some() {
+    while let Err(error) = send_lock(context, name) {
+        if context.board.read(is_out).is_some() {
             break;
         }
         if wait.pause().is_err() {
-            let peer = it.settings.peer_name();
+            let peer = context.settings.peer_name();
             let what = format!("{peer} has not recorded that {name} is being overwritten");
             return Err(
                 ErrorReport::new(ErrorId::NodeUnreachable, what, error.to_string()).next(format!(
@@ -215,12 +227,12 @@ pub(crate) fn defer_add(
 }
 
 /// A host that has lost its state directory may still be in sync, and lacks only its vote to be promoted.
-pub(super) fn before_readmission(it: Operations<'_>) -> Result<(), ErrorReport> {
-    exchange(it).ok();
-    let records = store::records(it.board);
-    let served = list(it.settings, it.board).served;
+pub(super) fn before_readmission(context: Operations<'_>) -> Result<(), ErrorReport> {
+    exchange(context).ok();
+    let records = store::records(context.board);
+    let served = list(context.settings, context.board).served;
     let mut locks = records
         .iter()
-        .filter(|it| !it.incomplete.is_empty() && served.contains_key(&it.resource));
-    locks.try_for_each(|lock| share_lock(it, &lock.resource))
+        .filter(|task| !task.incomplete.is_empty() && served.contains_key(&task.resource));
+    locks.try_for_each(|lock| share_lock(context, &lock.resource))
 }

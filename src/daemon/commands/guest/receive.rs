@@ -320,7 +320,8 @@ impl Watch {
             _ if activation.lossy => true,
             Arrival::Released { .. } => {
                 let is_found = received_process(guest, incoming.ticket).is_some();
-                // A guest that was found gets long to resume, since a boot would need the same libvirt.
+                // Once the guest's process is known, the timeout is longer. Giving up would cost the guest its memory,
+                // and a boot would wait for the same slow libvirt.
                 let timeout = if is_found {
                     Timeout::Guest.get()
                 } else {

@@ -10,11 +10,11 @@ use twinblk_control::policy::run_intents::Intents;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{self, Timeout};
 
-pub(super) fn report(it: Power<'_>) -> Reply {
-    let resources = it.settings.resources().all();
+pub(super) fn report(power: Power<'_>) -> Reply {
+    let resources = power.settings.resources().all();
     let mut report = PowerReport::default();
-    it.board.read(|board| {
-        report.version = (it.settings.started().to_bits(), board.generation);
+    power.board.read(|board| {
+        report.version = (power.settings.started().to_bits(), board.generation);
         board.power.intents.report_in(&mut report);
         report.unsaved_files.clone_from(&board.power.unsaved);
         report.stop = board.power.stop.report(clock::now());
@@ -23,7 +23,7 @@ pub(super) fn report(it: Power<'_>) -> Reply {
             let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
             let mut workload = WorkloadStatus::default();
             workload.resource.clone_from(&resource.name);
-            it.settings.name().clone_into(&mut workload.node);
+            power.settings.name().clone_into(&mut workload.node);
             shown.word.clone_into(&mut workload.state);
             workload.why.clone_from(&shown.why);
             Some(workload)
@@ -34,57 +34,61 @@ pub(super) fn report(it: Power<'_>) -> Reply {
 }
 
 /// Succeeds only if the peer's intents are stored: that is the acknowledgement.
-pub(super) fn refresh(it: Power<'_>) -> Result<Reply, ErrorReport> {
-    let error = match ask(it, PowerRequest::Report) {
-        Ok(()) => (it.board).read(|board| board.power.unsaved.get(FILE).cloned()),
+pub(super) fn refresh(power: Power<'_>) -> Result<Reply, ErrorReport> {
+    let error = match ask(power, PowerRequest::Report) {
+        Ok(()) => (power.board).read(|board| board.power.unsaved.get(FILE).cloned()),
         Err(error) => Some(error.to_string()),
     };
     let Some(error) = error else {
-        return Ok(report(it));
+        return Ok(report(power));
     };
-    let node = it.settings.name();
+    let node = power.settings.name();
     let what = format!("{node} has not stored the report of its peer: {error}");
     Err(ErrorReport::new(ErrorId::NodeUnreachable, what, ""))
 }
 
 /// Merges the peer's report.
-pub(super) fn pull(it: Power<'_>) -> Result<(), PeerError> {
-    check_seen(it)?;
-    ask(it, PowerRequest::Report)
+pub(super) fn pull(power: Power<'_>) -> Result<(), PeerError> {
+    check_seen(power)?;
+    ask(power, PowerRequest::Report)
 }
 
 /// Has both hosts merge each other's reports. Succeeds if the peer has stored this host's intents.
-pub(crate) fn exchange(it: Power<'_>) -> Result<(), PeerError> {
-    check_seen(it).inspect_err(|_| it.settings.power().note_offered(Intents::new()))?;
-    let offered = it.board.read(|board| board.power.intents.current().clone());
+pub(crate) fn exchange(power: Power<'_>) -> Result<(), PeerError> {
+    check_seen(power).inspect_err(|_| power.settings.power().note_offered(Intents::new()))?;
+    let offered = power
+        .board
+        .read(|board| board.power.intents.current().clone());
     let soon = wait::Deadline::after(Timeout::Brief);
-    let stored = ask(it, PowerRequest::Refresh);
+    let stored = ask(power, PowerRequest::Refresh);
     // A peer that refuses, instead of timing out, can still report what it has.
     if matches!(stored, Err(PeerError::NoAnswer(_))) && !soon.is_over() {
-        pull(it).ok();
+        pull(power).ok();
     }
-    it.settings.power().note_offered(offered);
+    power.settings.power().note_offered(offered);
     stored
 }
 
-fn check_seen(it: Power<'_>) -> Result<(), PeerError> {
-    let is_seen = it.board.read(|board| is_peer_seen(it.settings, board));
+fn check_seen(power: Power<'_>) -> Result<(), PeerError> {
+    let is_seen = power
+        .board
+        .read(|board| is_peer_seen(power.settings, board));
     is_seen.then_some(()).ok_or(PeerError::Away)
 }
 
-fn ask(it: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
-    let theirs = match it.peers.ask(rpc::power_report(request)) {
+fn ask(power: Power<'_>, request: PowerRequest) -> Result<(), PeerError> {
+    let theirs = match power.peers.ask(rpc::power_report(request)) {
         Ok(theirs) => theirs,
         Err(RpcError::Refused(report) | RpcError::Unknown(_, report)) => {
             return Err(PeerError::NoAnswer(report.what));
         }
         Err(RpcError::Older(_)) => {
-            it.settings.power().forget_peer_report();
+            power.settings.power().forget_peer_report();
             return Err(PeerError::Older);
         }
     };
     // Before the write, so that a cluster stop waits for no disk.
-    it.settings.power().merge_peer_report(&theirs);
-    merge_intents(it.settings, it.board, &theirs);
+    power.settings.power().merge_peer_report(&theirs);
+    merge_intents(power.settings, power.board, &theirs);
     Ok(())
 }

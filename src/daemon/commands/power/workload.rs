@@ -77,7 +77,7 @@ impl<'a> Workload<'a> {
             )
             .next("to manage a guest, on its host: twinadm guest protect DOMAIN")
         })?;
-        let timeout = timeout.map(|it| it.min(fixed::REQUEST_MAX));
+        let timeout = timeout.map(|time| time.min(fixed::REQUEST_MAX));
         Ok(Self {
             power,
             resource,

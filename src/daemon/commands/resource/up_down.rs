@@ -776,7 +776,9 @@ pub(crate) fn hand_over_all(settings: &Settings, board: &Board, quorum: &QuorumH
                 let peer = settings.peer_name();
                 tracing::info!(resource = resource.name, "handed over to {peer}");
                 // Hooks go by the role on the board.
-                board.wait_engine(&resource, Timeout::Brief, |it| it.role != Role::Primary);
+                board.wait_engine(&resource, Timeout::Brief, |engine| {
+                    engine.role != Role::Primary
+                });
             }
             Some(Ok(_)) => {}
             _ => tracing::info!(resource = resource.name, "not handed over in time"),

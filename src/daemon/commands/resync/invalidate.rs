@@ -112,7 +112,9 @@ fn check_kept(
     given_up: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
     let (name, node) = (&resource.name, settings.name());
-    let over = board.wait_engine(resource, Timeout::Thread, |it| !it.invalidate_pending);
+    let over = board.wait_engine(resource, Timeout::Thread, |engine| {
+        !engine.invalidate_pending
+    });
     if board.engine(resource, given_up) {
         return Ok(());
     }

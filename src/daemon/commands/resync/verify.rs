@@ -92,10 +92,10 @@ fn check_good_copy(
 /// lost its record.
 pub(crate) fn found_by_peer(peers: &PeerClient, resource: &ResourceConfig) -> bool {
     let differs = peers.view(Some(&resource.name)).fact(|status| {
-        let unmended = |it: &LastVerify| it.unrepaired_bytes() > 0 || is_lost(it);
-        let peers = status.resources.iter().flat_map(|it| &it.peers);
-        let mut volumes = peers.flat_map(|it| &it.volumes);
-        volumes.any(|it| it.last_verify.as_ref().is_some_and(unmended))
+        let unmended = |last: &LastVerify| last.unrepaired_bytes() > 0 || is_lost(last);
+        let peers = status.resources.iter().flat_map(|resource| &resource.peers);
+        let mut volumes = peers.flat_map(|peer| &peer.volumes);
+        volumes.any(|volume| volume.last_verify.as_ref().is_some_and(unmended))
     });
     differs != Fact::No
 }

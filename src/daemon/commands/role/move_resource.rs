@@ -629,8 +629,9 @@ pub(crate) fn see_successor_serve(
     if ended.already {
         return done(false, format!("{name} is Primary on {to} already"));
     }
-    let serves = board.wait_engine(resource, Timeout::Brief, |it| it.peer_role == Role::Primary)
-        || peer_claim(board, resource).is_some_and(|claim| claim.active);
+    let serves = board.wait_engine(resource, Timeout::Brief, |engine| {
+        engine.peer_role == Role::Primary
+    }) || peer_claim(board, resource).is_some_and(|claim| claim.active);
     // Operators move a resource to choose the other copy. One who did not intend that should know.
     let other = match differs {
         true if replicas::is_result_lost(board, resource.id()) => {

@@ -8,40 +8,40 @@ use super::records::{self, Records};
 use crate::daemon::state::settings::Settings;
 
 /// Call it once the volume has left the view, and before its number is free. Repeating it does no harm.
-pub(crate) fn note_removal(it: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
-    let times = it
+pub(crate) fn note_removal(subject: Subject<'_>, volume: u16) -> Result<(), ErrorReport> {
+    let times = subject
         .records()
         .snapshots()?
         .into_iter()
-        .map(|it| it.unix_millis);
-    let mut generations = current(it)?;
+        .map(|snapshot| snapshot.unix_millis);
+    let mut generations = current(subject)?;
     generations.note_removal(volume, times.fold(clock::unix_millis(), u64::max));
-    merge(it, &generations)?;
+    merge(subject, &generations)?;
     // A monitor repeats this when the peer returns.
-    exchange(it).ok();
+    exchange(subject).ok();
     Ok(())
 }
 
 /// What this node knows, and its peer if that answers.
-pub(super) fn current(it: Subject<'_>) -> Result<Generations, ErrorReport> {
-    let merged = it.is_connected().then(|| exchange(it).ok());
+pub(super) fn current(subject: Subject<'_>) -> Result<Generations, ErrorReport> {
+    let merged = subject.is_connected().then(|| exchange(subject).ok());
     merged
         .flatten()
-        .map_or_else(|| it.records().generations(), Ok)
+        .map_or_else(|| subject.records().generations(), Ok)
 }
 
-pub(crate) fn exchange(it: Subject<'_>) -> Result<Generations, ErrorReport> {
-    let query = ContentQuery::Generations(Some(it.records().generations_to_merge()?));
-    merge(it, &it.query_peer(query)?.generations)
+pub(crate) fn exchange(subject: Subject<'_>) -> Result<Generations, ErrorReport> {
+    let query = ContentQuery::Generations(Some(subject.records().generations_to_merge()?));
+    merge(subject, &subject.query_peer(query)?.generations)
 }
 
-pub(super) fn merge(it: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {
-    let (_lock, records) = (records::lock(), it.records());
+pub(super) fn merge(subject: Subject<'_>, other: &Generations) -> Result<Generations, ErrorReport> {
+    let (_lock, records) = (records::lock(), subject.records());
     let mut new = records.generations_to_merge()?;
     new.merge(other);
     if !records.generations().is_ok_and(|old| old == new) {
         records.set_generations(Some(&new))?;
-        it.note_records_changed();
+        subject.note_records_changed();
     }
     Ok(new)
 }
