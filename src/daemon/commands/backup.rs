@@ -17,7 +17,7 @@ use replicator::io::clock;
 
 pub(crate) use self::log::Pending;
 use self::log::{BackupLog, Entry, default_schedule};
-use super::checks::{find_resource, holds_no_data};
+use super::checks::find_resource;
 use super::{Outcome, done};
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, OnFull, StateFile};
 use crate::daemon::peer::relay::PeerClient;
@@ -45,16 +45,13 @@ fn time_file(settings: &Settings, resource: &str) -> StateFile<u64> {
 }
 
 /// Carries out [`Command::BackupEvent`].
-pub(crate) fn carry_out(settings: &Settings, command: Command) -> Outcome {
-    let Command::BackupEvent {
-        resource,
-        event,
-        stamp,
-    } = command
-    else {
-        return Err(holds_no_data(settings));
-    };
-    let name = &find_resource(settings, &resource)?.name;
+pub(crate) fn record_event(
+    settings: &Settings,
+    resource: &str,
+    event: BackupEvent,
+    stamp: Option<u64>,
+) -> Outcome {
+    let name = &find_resource(settings, resource)?.name;
     let changed = update(settings, name, |log| match stamp {
         Some(stamp) => log.merge(Entry { stamp, event }),
         None => log.record(event, clock::unix_millis()),
@@ -116,10 +113,10 @@ pub(crate) fn announce(
 ) {
     let command = Command::BackupEvent {
         resource: resource.to_owned(),
-        event,
+        event: event.clone(),
         stamp: None,
     };
-    if let Err(ErrorReport { what, why, .. }) = carry_out(settings, command.clone()) {
+    if let Err(ErrorReport { what, why, .. }) = record_event(settings, resource, event, None) {
         tracing::warn!(
             resource,
             "the result of its backup is not recorded: {what}: {why}"

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, PairWork, Unmet};
 use replicator::engine::Snapshot;
-use replicator::types::NodeId;
+use replicator::types::{DiskState, NodeId, ResourceId};
 
 use super::role::pre_promote::quote_hook;
 use crate::daemon::net::request::Asker;
 use crate::daemon::report::current::board_status;
+use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::report::no_good_copy::steps_without_copy;
 use crate::daemon::state::board::{Board, Presence};
+use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Done, Order, OrderRefusal};
 use twinblk_control::policy::preconditions;
@@ -169,4 +171,32 @@ pub(crate) fn steps_without_vote(
 ) -> Option<[String; 2]> {
     let shown = board_status(settings, board, Some(&resource.name)).resources;
     shown.first()?.steps_without_vote()
+}
+
+pub(crate) fn find_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
+    let config = settings.config();
+    config.node_id(name).ok_or_else(|| {
+        let what = format!("there is no node {name}");
+        let names = Vec::from_iter(config.nodes.iter().map(|node| node.name.as_str()));
+        let why = format!("the nodes are {}", names.join(", "));
+        ErrorReport::new(ErrorId::NoSuchNode, what, why).next("name one of them")
+    })
+}
+
+/// Records in the history of a resource who has given a command.
+pub(crate) fn note_command(
+    settings: &Settings,
+    history: &History,
+    resource: ResourceId,
+    asker: Asker,
+    text: String,
+) {
+    let by = Some(asker_words(settings, asker));
+    note_history(settings, history, resource, "order", None, by, text);
+}
+
+/// Whether the engine has a disk that it can use.
+pub(crate) fn is_attached(engine: &Snapshot) -> bool {
+    use DiskState::{Attaching, Detaching, Diskless, Failed};
+    !matches!(engine.disk, Diskless | Attaching | Detaching | Failed)
 }

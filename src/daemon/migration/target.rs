@@ -142,9 +142,6 @@ impl TunnelTarget<'_> {
 }
 
 fn is_awaited(board: &BoardState, resource: ResourceId, ticket: u64) -> bool {
-    let incoming = board
-        .resources
-        .get(&resource)
-        .and_then(|it| it.guest.incoming);
+    let incoming = board.known(resource).guest.incoming;
     incoming.is_some_and(|it| it.ticket == ticket && it.arrival == Arrival::Awaited)
 }

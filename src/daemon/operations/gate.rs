@@ -142,57 +142,31 @@ fn is_step_of_running_task(
 /// The task that stands for `verb`. `None` for a verb that conflicts with no task.
 fn task_for(verb: &Verb) -> Option<Operation> {
     use OperationKind as Kind;
-    let (kind, resource, command) = match verb {
-        Verb::Resize {
-            resource,
-            volume,
-            size,
-        } => {
+    let resource = verb.resource().unwrap_or_default();
+    let (kind, command) = match verb {
+        Verb::Resize { volume, size, .. } => {
             let volume = volume.map(|id| format!("/{id}")).unwrap_or_default();
             let size = size
                 .map(|bytes| format!("--size {bytes}B"))
                 .unwrap_or_default();
-            (
-                Kind::Resize,
-                resource,
-                format!("resize {resource}{volume} {size}"),
-            )
+            (Kind::Resize, format!("resize {resource}{volume} {size}"))
         }
-        Verb::VolumeAdd {
-            resource, volume, ..
-        } => (
-            Kind::VolumeAdd,
-            resource,
-            format!("volume add {resource}/{volume}"),
-        ),
-        Verb::VolumeDel { resource, volume } => (
-            Kind::VolumeDel,
-            resource,
-            format!("volume del {resource}/{volume}"),
-        ),
-        Verb::End { resource } => (Kind::Remove, resource, format!("remove {resource}")),
-        Verb::Move { resource, to, .. } => (Kind::Move, resource, format!("move {resource} {to}")),
-        Verb::Apply {
-            resource,
-            dry_run: false,
-            ..
-        } => {
-            let resource = resource.as_deref().unwrap_or_default();
-            return Some(new_task(
-                Kind::Apply,
-                resource,
-                &format!("apply {resource}"),
-            ));
+        Verb::VolumeAdd { volume, .. } => {
+            (Kind::VolumeAdd, format!("volume add {resource}/{volume}"))
         }
-        Verb::Snapshot { resource, step } => match step {
+        Verb::VolumeDel { volume, .. } => {
+            (Kind::VolumeDel, format!("volume del {resource}/{volume}"))
+        }
+        Verb::End { .. } => (Kind::Remove, format!("remove {resource}")),
+        Verb::Move { to, .. } => (Kind::Move, format!("move {resource} {to}")),
+        Verb::Apply { dry_run: false, .. } => (Kind::Apply, format!("apply {resource}")),
+        Verb::Snapshot { step, .. } => match step {
             SnapshotStep::Create(new) => (
                 Kind::Snapshot,
-                resource,
                 format!("snapshot create {resource} {}", new.name),
             ),
             SnapshotStep::Remove { name, id: None } => (
                 Kind::SnapshotRemove,
-                resource,
                 format!("snapshot remove {resource} {name}"),
             ),
             _ => return None,

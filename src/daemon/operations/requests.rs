@@ -156,12 +156,7 @@ fn update(it: Operations<'_>, id: &str, changes: &[OperationChange]) -> Result<(
 
 fn is_changing_role(it: Operations<'_>, name: &str) -> bool {
     let id = ResourceId::of_name(name);
-    it.board.read(|board| {
-        board
-            .resources
-            .get(&id)
-            .is_some_and(|it| !it.passage.is_free())
-    })
+    it.board.read(|board| !board.known(id).passage.is_free())
 }
 
 fn check_primary(it: Operations<'_>, name: &str) -> Result<(), ErrorReport> {

@@ -146,8 +146,7 @@ fn carry_out(
             else {
                 return Ok(true);
             };
-            let shown =
-                board.read(|board| board.resources.get(&resource.id())?.guest.shown.clone());
+            let shown = board.read(|board| board.known(resource.id()).guest.shown.clone());
             let is_served = board.engine(resource, |it| it.role == Role::Primary);
             // Without its connections, the guest would get the errors that the pause is to prevent.
             let is_served = is_served && !board.read(|board| is_disconnected(board, resource.id()));

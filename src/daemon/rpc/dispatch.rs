@@ -4,20 +4,19 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Request, Response, Verb};
+use replicator::admin::{Call, Command, ErrorReport, Reply, Request, Response, Verb};
 use replicator::protocol::ForwardPreamble;
-use replicator::types::NodeId;
 use twinblk_host::wait::{fixed, within};
 
-use super::access::authorize;
 use super::control_socket::ControlHandler;
 use super::first_look::{await_first_look, await_guests};
 use super::resource_verbs::{ResourceVerbs, misrouted};
+use super::route::{check, route};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::apply::receive::{check_files, fetch_files, list_files};
 use crate::daemon::commands::apply::send::Apply;
 use crate::daemon::commands::backup;
-use crate::daemon::commands::checks::{asker_words, check_known, find_resource, holds_no_data};
+use crate::daemon::commands::checks::{check_known, find_resource, holds_no_data, note_command};
 use crate::daemon::commands::guest::check::check_guest;
 use crate::daemon::commands::guest::generations::answer_generation;
 use crate::daemon::commands::guest::libvirt_hook::answer_hook;
@@ -42,19 +41,15 @@ use crate::daemon::commands::query::host::{describe_host, encryption};
 use crate::daemon::commands::query::quorum::show_quorum;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::query::version::version;
-use crate::daemon::commands::query::what_if::{as_asked_of, left_by, what_if};
+use crate::daemon::commands::query::what_if::what_if;
 use crate::daemon::commands::resource::provision::{make_node_part, provide_disks};
 use crate::daemon::commands::resource::remove::{RemovePart, end_resource};
 use crate::daemon::commands::resource::reserve::reserve;
-use crate::daemon::commands::resync::control::{ResyncPriorities, target_elsewhere};
-use crate::daemon::commands::resync::invalidate::invalidate_remote;
-use crate::daemon::commands::resync::verify::primary_elsewhere;
+use crate::daemon::commands::resync::control::ResyncPriorities;
 use crate::daemon::commands::role::accept_loss::{AcceptedLosses, accept_loss};
 use crate::daemon::commands::role::first_primary::check_first_primary;
 use crate::daemon::commands::role::manual_placement::{begin_choice, end_choice, end_choice_by_up};
-use crate::daemon::commands::role::move_resource::{
-    Mover, as_passed_on, as_promotion, node_that_moves, recheck_guest,
-};
+use crate::daemon::commands::role::move_resource::{Mover, recheck_guest};
 use crate::daemon::commands::role::pre_promote::PrePromoteCalls;
 use crate::daemon::commands::snapshot::{Subject, content};
 use crate::daemon::commands::volume::delete::report_volume_use;
@@ -70,7 +65,6 @@ use crate::daemon::operations::report::send_status;
 use crate::daemon::operations::{EntryPoints, Operations};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::automation::AutomationFile;
@@ -137,42 +131,6 @@ impl Dispatcher {
             board: &self.board,
             resource,
         }
-    }
-
-    /// The other node that must carry out the request, or `None` for this one, and the request as it must be
-    /// carried out.
-    fn route(
-        &self,
-        request: Request,
-        asker: Asker,
-    ) -> Result<(Option<NodeId>, Request), ErrorReport> {
-        let Self {
-            settings, board, ..
-        } = self;
-        let request = as_promotion(settings, board, request, asker);
-        if let Some(wanted) = check(settings, &request.clone().into(), asker)? {
-            return Ok((Some(wanted), request));
-        }
-        let elsewhere = match &request.verb {
-            Verb::Verify { .. }
-            | Verb::Resize { .. }
-            | Verb::VolumeAdd { .. }
-            | Verb::VolumeDel { .. } => primary_elsewhere(settings, board, &request, asker),
-            Verb::ResyncFirst { .. } => target_elsewhere(settings, board, &request, asker),
-            _ => invalidate_remote(settings, &request, asker),
-        };
-        if let Some(order) = elsewhere? {
-            return Ok((Some(settings.peer()), order));
-        }
-        if let Some(mover) = node_that_moves(settings, board, &request.verb)? {
-            let request = as_passed_on(request, settings.node_name(mover));
-            return Ok((Some(mover), request));
-        }
-        if let Some(left) = left_by(settings, &request.verb)? {
-            let request = as_asked_of(request, settings.node_name(left));
-            return Ok((Some(left), request));
-        }
-        Ok((None, request))
     }
 
     fn carry_out_here(
@@ -467,9 +425,11 @@ impl Dispatcher {
                     .ok_or_else(|| holds_no_data(&self.settings))?;
                 (calls.answer)(self.operations(), request, timeout, asker, answers)
             }
-            Command::BackupEvent { .. } => {
-                backup::carry_out(&self.settings, command).map(Reply::Response)
-            }
+            Command::BackupEvent {
+                resource,
+                event,
+                stamp,
+            } => backup::record_event(&self.settings, &resource, event, stamp).map(Reply::Response),
             Command::CheckFiles { resource, force } => {
                 let (settings, resource) = (&self.settings, resource.as_deref());
                 check_files(settings, &self.board, &self.peers, resource, force, asker)
@@ -580,11 +540,13 @@ impl Dispatcher {
 
 impl ControlHandler for Dispatcher {
     fn handle(&self, request: Request, asker: Asker, answers: &mut dyn Answers) -> io::Result<()> {
-        match self.route(request, asker) {
+        match route(&self.settings, &self.board, request, asker) {
             Ok((target, request)) => {
-                let serve = |request, answers: &mut dyn Answers| match target {
+                let serve = |request: Request, answers: &mut dyn Answers| match target {
                     None => self.carry_out_here(request, asker, answers),
-                    Some(other) => self.peers.pass_on(other, &request, asker, answers),
+                    Some(other) => self
+                        .peers
+                        .pass_on(other, &Call::from(request), asker, answers),
                 };
                 match self.operation_calls {
                     Some(calls) => {
@@ -606,7 +568,7 @@ impl ControlHandler for Dispatcher {
         let voice = &mut Voice::new(answers);
         power::route(&self.settings, &self.board, &mut call, asker, voice);
         let reply = match check(&self.settings, &call, asker) {
-            Ok(Some(other)) => return self.peers.pass_call_on(other, &call, asker, answers),
+            Ok(Some(other)) => return self.peers.pass_on(other, &call, asker, answers),
             Ok(None) => match &call.command {
                 Command::Tunnel {
                     resource,
@@ -653,7 +615,6 @@ fn note_order(
     let Some(resource) = settings.resources().named(resource) else {
         return;
     };
-    let by = asker_words(settings, asker);
     let text = match ended {
         Ok(Response::Done { changed: false, .. }) => return,
         Ok(Response::Done { message, .. }) => format!("{order}: {message}"),
@@ -663,47 +624,5 @@ fn note_order(
         }
         Err(report) => format!("{order} refused, {}: {}", report.id, report.why),
     };
-    note_history(
-        settings,
-        history,
-        resource.id(),
-        "order",
-        None,
-        Some(by),
-        text,
-    );
-}
-
-/// Checks that the asker may make the request. Returns the other node that the request is for, if any.
-fn check(settings: &Settings, request: &Call, asker: Asker) -> Result<Option<NodeId>, ErrorReport> {
-    let other = addressee(settings, request, asker)?;
-    let target = other.unwrap_or(settings.node());
-    authorize(settings, &request.command, asker, target)?;
-    Ok(other)
-}
-
-/// The node that the request names, unless it is this one.
-fn addressee(
-    settings: &Settings,
-    request: &Call,
-    asker: Asker,
-) -> Result<Option<NodeId>, ErrorReport> {
-    let Some(wanted) = request
-        .node
-        .as_deref()
-        .filter(|wanted| *wanted != settings.name())
-    else {
-        return Ok(None);
-    };
-    // Two nodes that disagree about names would pass a request to each other for ever.
-    if let Some(by) = asker.relayed_by {
-        let what = format!("{} does not forward a request twice", settings.name());
-        let why = format!("{} asked it for {wanted}", settings.node_name(by));
-        let next = "compare the configurations of the nodes: they must be the same";
-        return Err(ErrorReport::new(ErrorId::BadRequest, what, why).next(next));
-    }
-    settings.config().node_id(wanted).map(Some).ok_or_else(|| {
-        let what = format!("there is no node {wanted}");
-        ErrorReport::new(ErrorId::NoSuchNode, what, "it is not configured")
-    })
+    note_command(settings, history, resource.id(), asker, text);
 }

@@ -64,23 +64,12 @@ pub struct CallPolicy {
 impl CallPolicy {
     /// The answer to a call from `address`. `shown` is the node whose certificate the caller has shown, if any.
     fn judge(&self, call: &Call, address: IpAddr, shown: Option<NodeId>) -> PreambleStatus {
-        let (versions, ours, cluster, from, to) = match call {
-            Call::Relay(it) => (it.versions, VersionRange::RELAY, it.cluster, it.from, it.to),
-            Call::Forward(it) => (
-                it.versions,
-                VersionRange::FORWARD,
-                it.cluster,
-                it.from,
-                it.to,
-            ),
-            Call::Secure(it) => (
-                it.versions,
-                VersionRange::SECURE,
-                it.cluster,
-                it.from,
-                it.to,
-            ),
+        let (versions, ours, from, to) = match call {
+            Call::Relay(call) => (call.versions, VersionRange::RELAY, call.from, call.to),
+            Call::Forward(call) => (call.versions, VersionRange::FORWARD, call.from, call.to),
+            Call::Secure(call) => (call.versions, VersionRange::SECURE, call.from, call.to),
         };
+        let cluster = cluster_of(call);
         let is_known = || match (shown, call) {
             (Some(shown), _) => shown == from,
             // The caller shows its certificate after this answer.
@@ -192,11 +181,7 @@ impl UnjudgedCall {
         self.stream.set_nonblocking(false)?;
         let call = read_call(&mut Wire::Clear(self.stream.try_clone()?))?;
         self.call = Some(call);
-        Ok(match call {
-            Call::Relay(it) => it.cluster,
-            Call::Forward(it) => it.cluster,
-            Call::Secure(it) => it.cluster,
-        })
+        Ok(cluster_of(&call))
     }
 
     /// Has the call judged by the policy, and counted against the limits, of another cluster.
@@ -337,6 +322,14 @@ fn read_call(wire: &mut Wire) -> io::Result<Call> {
             "this is a data link, but this node holds no data",
         )),
         Err(error) => Err(io::Error::other(error)),
+    }
+}
+
+fn cluster_of(call: &Call) -> u64 {
+    match call {
+        Call::Relay(call) => call.cluster,
+        Call::Forward(call) => call.cluster,
+        Call::Secure(call) => call.cluster,
     }
 }
 

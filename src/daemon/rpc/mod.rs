@@ -9,3 +9,4 @@ pub(crate) mod incoming_calls;
 pub(crate) mod join_issuer;
 pub(crate) mod libvirt_hook;
 pub(crate) mod resource_verbs;
+mod route;

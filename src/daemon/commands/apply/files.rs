@@ -242,6 +242,10 @@ fn concerns_other_clusters(settings: &Settings, new: &Config) -> bool {
 
 fn invalid(settings: &Settings, found: &[Diagnostic]) -> ErrorReport {
     let what = format!("the files are not valid on {}", settings.name());
+    first_mistake(what, found)
+}
+
+pub(crate) fn first_mistake(what: String, found: &[Diagnostic]) -> ErrorReport {
     let error = found.iter().find(|it| !it.id.is_warning());
     let id = error.map_or(ErrorId::ConfigSyntax, |it| it.id);
     let why = error.map_or_else(String::new, |it| match &it.place {

@@ -116,7 +116,9 @@ impl Apply<'_> {
         for (name, offer) in &plan.offers {
             files.entry(name.clone()).or_default().offer = Some(offer.clone());
         }
-        let (newer, schedule) = (newer_table(&files), newer_schedule(&files));
+        let newer = newer_table(&files);
+        let schedule = offered_texts(&files).find_map(needs_newer_version);
+        let has_newer_key = offered_texts(&files).any(Extensions::has_newer_key);
         let is_needed = !plan.offers.is_empty() || newer.is_some();
         if plan.report.delivery != Delivery::Reached || !is_needed {
             return Ok(());
@@ -136,9 +138,7 @@ impl Apply<'_> {
             Err(RpcError::Refused(it)) if is_wrong_value(&it) && schedule.is_some() => Err(
                 unread_schedule(&plan.report.node, &schedule.unwrap_or_default(), &it),
             ),
-            Err(RpcError::Refused(it))
-                if it.id == ErrorId::UnknownKey.code() && has_newer_key(&files) =>
-            {
+            Err(RpcError::Refused(it)) if it.id == ErrorId::UnknownKey.code() && has_newer_key => {
                 Err(refusal_of(&plan.report.node, it))
             }
             // The arbitrator's other reasons do not hold the data nodes up.
@@ -228,11 +228,7 @@ impl Apply<'_> {
             Some(ErrorId::BadRequest) if !other.is_data() => Delivery::Unsupported,
             Some(ErrorId::BadRequest) => {
                 let why = format!("{name} runs a version that cannot receive them");
-                return Err(ErrorReport::new(
-                    ErrorId::CannotReceiveFiles,
-                    "the files are not applied",
-                    why,
-                )
+                return Err(cannot_receive(why)
                 .next("upgrade that node; or copy the files by hand, then on both data nodes: twinadm adjust"));
             }
             _ => return Err(report),
@@ -258,26 +254,19 @@ impl Apply<'_> {
     }
 }
 
+fn offered_texts(files: &FileStates) -> impl Iterator<Item = &str> {
+    let offers = files.values().filter_map(|file| file.offer.as_ref());
+    offers.filter_map(|offer| offer.text.as_deref())
+}
+
 /// A table in the offered files that version 0.2.0 cannot read.
 fn newer_table(files: &FileStates) -> Option<&'static str> {
-    files
-        .values()
-        .find_map(|it| Extensions::first_in(it.offer.as_ref()?.text.as_ref()?))
+    offered_texts(files).find_map(Extensions::first_in)
 }
 
-/// A schedule in the offered files that version 0.3.0 cannot read.
-fn newer_schedule(files: &FileStates) -> Option<String> {
-    files
-        .values()
-        .find_map(|it| needs_newer_version(it.offer.as_ref()?.text.as_ref()?))
-}
-
-/// Whether the offered files have a key of the cluster that version 0.3.0 or 0.4.0 does not know.
-fn has_newer_key(files: &FileStates) -> bool {
-    let mut texts = files
-        .values()
-        .filter_map(|it| it.offer.as_ref()?.text.as_ref());
-    texts.any(|text| Extensions::has_newer_key(text))
+fn cannot_receive(why: String) -> ErrorReport {
+    let what = "the files are not applied";
+    ErrorReport::new(ErrorId::CannotReceiveFiles, what, why)
 }
 
 /// Version 0.3.0 also reports a schedule that it cannot read as missing.
@@ -292,11 +281,7 @@ fn unread_schedule(node: &str, schedule: &str, refusal: &ErrorReport) -> ErrorRe
         "{node} refuses them ({}: {}), and versions before 0.4.0 cannot read `{schedule}`",
         refusal.what, refusal.why
     );
-    ErrorReport::new(
-        ErrorId::CannotReceiveFiles,
-        "the files are not applied",
-        why,
-    )
+    cannot_receive(why)
     .next(format!(
         "if {node} runs such a version: upgrade twinblk there, restart its daemon, and repeat the command"
     ))
@@ -306,12 +291,7 @@ fn unread_schedule(node: &str, schedule: &str, refusal: &ErrorReport) -> ErrorRe
 
 fn too_old(node: &str, table: &str) -> ErrorReport {
     let why = format!("{node} runs a version that cannot read a [{table}] table");
-    ErrorReport::new(
-        ErrorId::CannotReceiveFiles,
-        "the files are not applied",
-        why,
-    )
-    .next(format!(
+    cannot_receive(why).next(format!(
         "upgrade twinblk on {node}, or remove the table; then: twinadm apply"
     ))
 }
@@ -325,11 +305,7 @@ fn refusal_of(node: &str, report: ErrorReport) -> ErrorReport {
         "{node} runs a version that does not know one of their keys: {}",
         report.why
     );
-    ErrorReport::new(
-        ErrorId::CannotReceiveFiles,
-        "the files are not applied",
-        why,
-    )
+    cannot_receive(why)
     .next(format!(
         "upgrade twinblk on {node}, run `twinadm reexec` there, and repeat the command; or leave the key out"
     ))

@@ -6,7 +6,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::AdminRequest;
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
 
-use crate::daemon::commands::checks::check_running;
+use crate::daemon::commands::checks::{check_running, is_attached};
 use crate::daemon::commands::resource::connection::set_connected;
 use crate::daemon::commands::resource::up_down::{Claim, attach_disk};
 use crate::daemon::commands::role::assumed_clean::check_compared;
@@ -35,13 +35,7 @@ pub(crate) fn attach(
 ) -> Outcome {
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
     let _claim = claim_running(settings, board, claims, resource, timeout)?;
-    let attached = |disk| {
-        !matches!(
-            disk,
-            DiskState::Diskless | DiskState::Detaching | DiskState::Attaching | DiskState::Failed
-        )
-    };
-    if board.engine(resource, |it| attached(it.disk)) {
+    if board.engine(resource, is_attached) {
         return done(false, format!("{} is already attached", resource.name));
     }
     // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.

@@ -229,8 +229,7 @@ pub(crate) fn await_guest<'a>(
     let resource = settings.resources().named(&resource.name)?;
     guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
     let is_wanted = board.read(|board| {
-        let known = board.resources.get(&resource.id());
-        known.is_some_and(|it| it.guest.is_wanted()) && !board.power.stays_off(&resource.name)
+        board.known(resource.id()).guest.is_wanted() && !board.power.stays_off(&resource.name)
     });
     if !is_wanted {
         return None;

@@ -22,6 +22,7 @@ use replicator::types::{Role, ViewNumber};
 use super::release::{Target, Unreleased};
 use super::stop::{GuestStopped, ask_guest, has_guest};
 use super::vhost_disks::VhostDisks;
+use crate::daemon::commands::guest::stop::guest_shown;
 use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
 use crate::daemon::commands::role::manual_placement::lost_addresses;
 use crate::daemon::commands::role::move_resource::{
@@ -318,10 +319,7 @@ pub(crate) fn await_old_process(
 }
 
 fn memory_of(board: &Board, resource: &ResourceConfig) -> Option<u64> {
-    board.read(|board| {
-        let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
-        shown.build.memory_bytes
-    })
+    guest_shown(board, resource)?.build.memory_bytes
 }
 
 pub(crate) fn tell_of_migration(
@@ -697,5 +695,5 @@ impl Departure<'_> {
 
 /// Number of the newest activation before which guests must have ended.
 fn taken(board: &BoardState, resource: &ResourceConfig) -> Option<u64> {
-    Some(board.resources.get(&resource.id())?.guest.activation?.taken)
+    Some(board.known(resource.id()).guest.activation?.taken)
 }

@@ -5,6 +5,7 @@ use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport, Readines
 use super::migrate::is_alive;
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
 use crate::daemon::commands::guest::probe::probe;
+use crate::daemon::commands::guest::stop::guest_shown;
 use crate::daemon::net::request::Answers;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
@@ -24,8 +25,7 @@ pub(crate) fn check_nothing_stays_behind(
     resource: &ResourceConfig,
     reason: Reason,
 ) -> Result<(), ErrorReport> {
-    let shown = board.read(|board| board.known(resource.id()).guest.shown.clone());
-    let (Some(guest), Some(shown)) = (&resource.guest, shown) else {
+    let (Some(guest), Some(shown)) = (&resource.guest, guest_shown(board, resource)) else {
         return Ok(());
     };
     // A guest that fails to start here goes back to the host that has its data.

@@ -98,10 +98,7 @@ pub(crate) fn receive_guest(
 }
 
 fn is_released(board: &BoardState, resource: ResourceId) -> bool {
-    let incoming = board
-        .resources
-        .get(&resource)
-        .and_then(|it| it.guest.incoming);
+    let incoming = board.known(resource).guest.incoming;
     incoming.is_some_and(|it| matches!(it.arrival, Arrival::Released { .. }))
 }
 

@@ -132,9 +132,7 @@ fn complete(guest: &Transfer<'_>, history: &History, layout: &StateLayout) -> Re
 
 fn has_taken_over(guest: &Transfer<'_>) -> bool {
     let id = guest.resource.id();
-    let activation = guest
-        .board
-        .read(|board| board.resources.get(&id)?.guest.activation);
+    let activation = guest.board.read(|board| board.known(id).guest.activation);
     activation.is_some_and(|activation| activation.taken > 0)
 }
 

@@ -10,7 +10,7 @@ use replicator::types::ResourceId;
 
 use super::kills::{KillWatch, was_killed};
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
-use crate::daemon::state::board::{Board, BoardState, GuestBoard};
+use crate::daemon::state::board::{Board, BoardState, GuestBoard, GuestShown};
 use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::{WorkloadHandle, WorkloadRequest};
 use twinblk_control::guests::Stop;
@@ -203,10 +203,7 @@ fn still_runs_report(
             .next("or kill it: the same command with --force");
     }
     let what = format!("{name} stays on {node}: its guest {domain} runs there");
-    let astray = board.read(|board| {
-        let known = board.resources.get(&resource.id());
-        known.and_then(|it| it.guest.shown.as_ref()?.astray.clone())
-    });
+    let astray = guest_shown(board, resource).and_then(|shown| shown.astray);
     if let (StopEnd::Stays, Some(why)) = (end, astray) {
         let domain = quoted(domain);
         return ErrorReport::new(ErrorId::GuestStays, what, why)
@@ -257,15 +254,13 @@ fn still_runs_report(
 
 /// Whether the resource's guest is here, or was until it was stopped for a move.
 pub(crate) fn had_guest(board: &BoardState, resource: ResourceId) -> bool {
-    let known = board.resources.get(&resource);
-    let shown = known.and_then(|it| it.guest.shown.as_ref());
+    let shown = board.known(resource).guest.shown.as_ref();
     shown.is_some_and(|it| it.here || it.went_late)
 }
 
 /// Whether a process of the resource's guest is on this node.
 pub(crate) fn has_guest(board: &BoardState, resource: ResourceId) -> bool {
-    let known = board.resources.get(&resource);
-    let shown = known.and_then(|it| it.guest.shown.as_ref());
+    let shown = board.known(resource).guest.shown.as_ref();
     shown.is_some_and(|it| it.here)
 }
 
@@ -306,6 +301,10 @@ fn waits_for(domain: &str, left: Duration) -> String {
         0 => format!("waiting for {domain} to stop"),
         seconds => format!("waiting for {domain} to shut down, {seconds} s left"),
     }
+}
+
+pub(crate) fn guest_shown(board: &Board, resource: &ResourceConfig) -> Option<GuestShown> {
+    board.read(|board| board.known(resource.id()).guest.shown.clone())
 }
 
 #[cfg(test)]

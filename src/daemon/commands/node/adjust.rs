@@ -16,7 +16,7 @@ use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
 use crate::daemon::commands::Outcome;
-use crate::daemon::commands::apply::files::note_versions;
+use crate::daemon::commands::apply::files::{first_mistake, note_versions};
 use crate::daemon::commands::checks::no_such_resource;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::resource::up_down::Claim;
@@ -185,10 +185,7 @@ pub(crate) fn adjust_selected(
         changes.len()
     );
     let report = resource_files::refusal(refused, settings.config_dir()).next(others);
-    Err(changes
-        .iter()
-        .map(ToString::to_string)
-        .fold(report, ErrorReport::next))
+    Err(report.steps(changes.iter().map(ToString::to_string)))
 }
 
 fn publish_unused(settings: &Settings, board: &Board, files: &Usable) {
@@ -399,18 +396,9 @@ pub(crate) fn load_usable(settings: &Settings) -> Result<Usable, Vec<config::Dia
 
 fn read_usable(settings: &Settings) -> Result<Usable, ErrorReport> {
     let files = load_usable(settings).map_err(|mistakes| {
-        let first = mistakes.iter().find(|it| !it.id.is_warning());
-        let id = first.map_or(ErrorId::ConfigSyntax, |it| it.id);
-        let what = format!(
-            "the files in {} are not valid",
-            settings.config_dir().display()
-        );
-        let why = first.map_or_else(String::new, |it| match &it.place {
-            Some(place) => format!("{}:{}: {}", place.path, place.line, it.message),
-            None => it.message.clone(),
-        });
-        let next = resource_files::check_command(settings.config_dir());
-        ErrorReport::new(id, what, why).next(next)
+        let directory = settings.config_dir();
+        let what = format!("the files in {} are not valid", directory.display());
+        first_mistake(what, &mistakes).next(resource_files::check_command(directory))
     })?;
     for warning in &files.checked.warnings {
         tracing::warn!("[{}] {}", warning.id.code(), warning.message);
@@ -618,22 +606,14 @@ fn change_of(
     };
     let is_busy = |name: &str| plan.busy.contains(&name);
     match difference {
-        Difference::Added(name) => ConfigChange {
+        Difference::Added(name) | Difference::Removed(name) => ConfigChange {
             key: format!("resource {name}"),
             from: None,
             to: None,
-            effect: match is_busy(name) {
-                true => ChangeEffect::WaitsForDown,
-                false => ChangeEffect::Added,
-            },
-        },
-        Difference::Removed(name) => ConfigChange {
-            key: format!("resource {name}"),
-            from: None,
-            to: None,
-            effect: match is_busy(name) {
-                true => ChangeEffect::WaitsForDown,
-                false => ChangeEffect::Removed,
+            effect: match difference {
+                _ if is_busy(name) => ChangeEffect::WaitsForDown,
+                Difference::Added(_) => ChangeEffect::Added,
+                _ => ChangeEffect::Removed,
             },
         },
         Difference::Key {

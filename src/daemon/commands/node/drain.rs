@@ -34,12 +34,15 @@ use twinblk_host::config::{GuestConfig, ResourceConfig};
 use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout};
 
+/// The name of a resource, and what has gone wrong with it.
+type Failure = (String, ErrorReport);
+
 /// What happened to the resources that were served.
 #[derive(Default)]
 struct Drained {
     moved: usize,
     /// Resources that this node still serves, and why.
-    stay: Vec<(String, ErrorReport)>,
+    stay: Vec<Failure>,
     /// Resources whose NBD clients lost their volume by the move, with the clients.
     cut_off: Vec<String>,
     /// Guests that were to migrate live, and were shut down instead.
@@ -49,7 +52,7 @@ struct Drained {
     /// Guests that were shut down, and that nothing starts on the peer.
     left_off: Vec<GuestConfig>,
     /// Resources that the peer now serves but whose guests do not run there, and why.
-    off: Vec<(String, ErrorReport)>,
+    off: Vec<Failure>,
 }
 
 /// What a drain does with a guest that is set to migrate live, and cannot.
@@ -327,55 +330,32 @@ fn nobody_left(settings: &Settings) -> ErrorReport {
         .next(format!("then: twinadm node drain {node}"))
 }
 
-fn do_not_run(settings: &Settings, off: &[(String, ErrorReport)]) -> ErrorReport {
+fn do_not_run(settings: &Settings, off: &[Failure]) -> ErrorReport {
     let (node, peer) = (settings.name(), settings.peer_name());
-    let names: Vec<_> = off.iter().map(|(name, _)| name.as_str()).collect();
-    let reasons: Vec<_> = off
-        .iter()
-        .map(|(name, report)| format!("{name}: {}", report.why))
-        .collect();
     let what = format!(
         "{node} is in standby and serves nothing, but {peer} does not run the guests of {}",
-        names.join(", ")
+        names(off)
     );
     // The same id as for a single `move` that only gave up waiting.
-    let is_slow = |(_, it): &(String, ErrorReport)| it.id == ErrorId::TimedOut.code();
+    let is_slow = |(_, it): &Failure| it.id == ErrorId::TimedOut.code();
     let id = match off.iter().all(is_slow) {
         true => ErrorId::TimedOut,
         false => ErrorId::GuestNotStarted,
     };
-    let report = ErrorReport::new(id, what, reasons.join("; "));
-    let steps = off.first().map(|(_, first)| first.next.as_slice());
-    let steps = steps.unwrap_or_default().iter().cloned();
-    report.steps(steps)
+    ErrorReport::new(id, what, reasons(off)).steps(first_steps(off))
 }
 
 /// `off`: resources that did move, but whose guests do not run on the peer.
-fn still_serves(
-    settings: &Settings,
-    stay: &[(String, ErrorReport)],
-    off: &[(String, ErrorReport)],
-) -> ErrorReport {
+fn still_serves(settings: &Settings, stay: &[Failure], off: &[Failure]) -> ErrorReport {
     let (node, peer) = (settings.name(), settings.peer_name());
-    let names = |all: &[(String, ErrorReport)]| {
-        let names: Vec<_> = all.iter().map(|(name, _)| name.as_str()).collect();
-        names.join(", ")
-    };
-    let reasons: Vec<_> = stay
-        .iter()
-        .chain(off)
-        .map(|(name, report)| format!("{name}: {}", report.why))
-        .collect();
     let mut what = format!("{node} is in standby and still serves {}", names(stay));
     if !off.is_empty() {
         what += &format!("; {peer} does not run the guests of {}", names(off));
     }
-    let mut report = ErrorReport::new(ErrorId::NotDrained, what, reasons.join("; "));
-    let steps = stay.first().map(|(_, first)| first.next.as_slice());
-    for step in steps.unwrap_or_default() {
-        report = report.next(step.clone());
-    }
-    report = report.next(format!("then: twinadm node drain {node}"));
+    let why = reasons(&[stay, off].concat());
+    let mut report = ErrorReport::new(ErrorId::NotDrained, what, why)
+        .steps(first_steps(stay))
+        .next(format!("then: twinadm node drain {node}"));
     let mut unmigrated = stay.to_vec();
     unmigrated.retain(|(_, report)| is_not_migrated(report));
     if !unmigrated.is_empty() {
@@ -385,4 +365,17 @@ fn still_serves(
         ));
     }
     report.next(format!("or cancel the standby: twinadm node resume {node}"))
+}
+
+fn names(failures: &[Failure]) -> String {
+    Vec::from_iter(failures.iter().map(|(name, _)| name.as_str())).join(", ")
+}
+
+fn reasons(failures: &[Failure]) -> String {
+    let reason = |(name, report): &Failure| format!("{name}: {}", report.why);
+    Vec::from_iter(failures.iter().map(reason)).join("; ")
+}
+
+fn first_steps(failures: &[Failure]) -> impl Iterator<Item = &String> {
+    failures.iter().take(1).flat_map(|(_, report)| &report.next)
 }

@@ -111,10 +111,9 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
 fn guests_to_move(node: &Drain<'_>) -> Vec<Arc<ResourceConfig>> {
     let mut all = node.settings.resources().all();
     all.retain(|resource| {
-        let runs = node.board.read(|board| {
-            let known = board.resources.get(&resource.id());
-            serves(board, resource) && known.is_some_and(|it| it.guest.is_wanted())
-        });
+        let runs = node
+            .board
+            .read(|board| serves(board, resource) && board.known(resource.id()).guest.is_wanted());
         let mut guest = resource.guest.iter();
         let follows = guest.any(|it| it.start_on_failover || it.migration.is_some());
         // systemd stops the units of a service as soon as the shutdown begins.

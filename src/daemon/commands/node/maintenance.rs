@@ -6,9 +6,8 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
 use replicator::types::{ConnectionState, NodeId, Role};
 
-use crate::daemon::commands::checks::order_result;
+use crate::daemon::commands::checks::{find_node, order_result};
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
-use crate::daemon::commands::role::move_resource::no_such_node;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{directory_refusal, names_of};
@@ -112,20 +111,19 @@ pub(crate) fn confirm_fenced(
     dead: &str,
 ) -> Outcome {
     let what = format!("{dead} is not confirmed as dead");
-    match settings.config().node_id(dead) {
-        None => return Err(no_such_node(settings, dead)),
-        Some(NodeId::ARBITRATOR) => {
+    match find_node(settings, dead)? {
+        NodeId::ARBITRATOR => {
             let why = "it is the arbitrator: it serves nothing, so no node waits for its end";
             return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
         }
-        Some(node) if node == settings.node() => {
+        node if node == settings.node() => {
             let why = format!("this command went to {dead} itself, which is alive");
             let peer = settings.peer_name();
             let next =
                 format!("run it on the other node: twinadm confirm-fenced {dead} --node {peer}");
             return Err(ErrorReport::new(ErrorId::StillAlive, what, why).next(next));
         }
-        Some(_) => {}
+        _ => {}
     }
     if !settings.node().is_data() {
         let why = format!(
@@ -144,20 +142,11 @@ pub(crate) fn confirm_fenced(
     }
     let mut shortened = 0_usize;
     for resource in &resources {
-        let outcome = quorum.order(resource, Order::Fenced, Timeout::Commit.get(), || true);
-        match order_result(
-            settings,
-            board,
-            resource,
-            Order::Fenced,
-            Timeout::Commit.get(),
-            outcome,
-        ) {
+        let timeout = Timeout::Commit.get();
+        let outcome = quorum.order(resource, Order::Fenced, timeout, || true);
+        match order_result(settings, board, resource, Order::Fenced, timeout, outcome) {
             Ok(ended) => shortened += usize::from(!ended.already),
-            Err(mut report) => {
-                report.what = what;
-                return Err(report);
-            }
+            Err(report) => return Err(ErrorReport { what, ..report }),
         }
     }
     // Only now is it certain that no resource has heard the peer. A guest may wait by now because of its order.

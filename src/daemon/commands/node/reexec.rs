@@ -23,7 +23,7 @@ use crate::daemon::commands::disk::attach::needs_peers_disk;
 use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::resource::idle_clients::{
-    forget_idle_clients, idle_clients, idle_passed_on,
+    connected_clients, forget_idle_clients, idle_clients, idle_passed_on,
 };
 use crate::daemon::commands::resource::suspend_io::{Passing, check_not_suspended};
 use crate::daemon::commands::role::change_role::client_names;
@@ -243,9 +243,7 @@ fn check_changes(settings: &Settings, board: &Board) -> Result<(), ErrorReport> 
         why.join("; ")
     );
     let report = ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
-    let report = harms
-        .into_iter()
-        .fold(report, |report, it| report.next(it.next));
+    let report = report.steps(harms.into_iter().map(|harm| harm.next));
     Err(report.next("then: twinadm reexec"))
 }
 
@@ -268,12 +266,9 @@ pub(crate) fn restart_harms(settings: &Settings, board: &Board, files: &Config) 
 
 /// Whether a client has the resource by its own Unix socket, connected or not.
 fn has_local_clients(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
-    let is_connected = board.read(|board| {
-        let shard = board.shard_state(resource.id());
-        let is_local = |it: &NbdClient| !it.forwarded && it.address.is_none();
-        shard.is_some_and(|it| it.nbd_clients.iter().any(is_local))
-    });
-    is_connected || !idle_clients(settings, board, resource).is_empty()
+    let is_local = |client: &NbdClient| !client.forwarded && client.address.is_none();
+    connected_clients(board, resource).iter().any(is_local)
+        || !idle_clients(settings, board, resource).is_empty()
 }
 
 /// Refuses if a client that has a disk here would not get it back after the restart.
@@ -341,10 +336,7 @@ fn check_own_disk_serves(
         return Ok(());
     }
     let idle = idle_clients(settings, board, resource);
-    let mut clients = board.read(|board| {
-        let shard = board.shard_state(resource.id());
-        shard.map_or_else(Vec::new, |it| it.nbd_clients.to_vec())
-    });
+    let mut clients = connected_clients(board, resource);
     clients.retain(NbdClient::needs_this_node);
     clients.extend(idle.iter().cloned());
     if clients.is_empty() {

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
-use replicator::types::{NodeId, ResourceId};
+use replicator::types::NodeId;
 
-use crate::daemon::commands::checks::order_result;
-use crate::daemon::commands::role::move_resource::no_such_node;
+use crate::daemon::commands::checks::{find_node, order_result};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_state::{is_heard, primary_of};
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Order;
 use twinblk_host::config::ResourceConfig;
@@ -45,15 +45,26 @@ pub(crate) fn restore_vote(
     timeout: Option<Duration>,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let mut command = vote_order(settings, name, gone, timeout)?;
+    if !settings.node().is_data() {
+        let what = format!("{} cannot change votes", settings.name());
+        let why = "it is the arbitrator, and only the Primary of a resource proposes who votes";
+        return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+    }
+    let mut command = VoteOrder {
+        name,
+        voter: find_node(settings, name)?,
+        gone,
+        timeout: timeout.unwrap_or(Timeout::Cluster.get()),
+    };
+    let primary = |id| board.read(|board| Some(primary_of(board, id)?.1));
     let (own, others): (Vec<_>, Vec<_>) = settings
         .resources()
         .all()
         .into_iter()
-        .partition(|it| primary_of_record(board, it.id()) == Some(settings.node()));
+        .partition(|it| primary(it.id()) == Some(settings.node()));
     let its_own: Vec<String> = others
         .iter()
-        .filter(|it| gone && primary_of_record(board, it.id()) == Some(command.voter))
+        .filter(|it| gone && primary(it.id()) == Some(command.voter))
         .map(|it| it.name.clone())
         .collect();
     if !gone && !own.is_empty() {
@@ -102,29 +113,6 @@ pub(crate) fn restore_vote(
     )
 }
 
-/// Checks the command.
-fn vote_order<'a>(
-    settings: &Settings,
-    name: &'a str,
-    gone: bool,
-    timeout: Option<Duration>,
-) -> Result<VoteOrder<'a>, ErrorReport> {
-    if !settings.node().is_data() {
-        let what = format!("{} cannot change votes", settings.name());
-        let why = "it is the arbitrator, and only the Primary of a resource proposes who votes";
-        return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
-    }
-    let Some(voter) = settings.config().node_id(name) else {
-        return Err(no_such_node(settings, name));
-    };
-    Ok(VoteOrder {
-        name,
-        voter,
-        gone,
-        timeout: timeout.unwrap_or(Timeout::Cluster.get()),
-    })
-}
-
 /// Waits until the voter has answered since the command came. If it was started just now with a new store, it still
 /// passes for the voter that it replaces, which has its vote. If it is silent it may be starting, but an operator
 /// who forgot to start it should soon know.
@@ -135,7 +123,7 @@ fn await_voter(board: &Board, command: &mut VoteOrder<'_>) {
         let ago = board.node.as_ref()?.voters[voter.index()].last_seen?;
         (board.node_at? >= begun.plus(ago)).then_some(())
     });
-    if answered.is_none() && !is_heard(board, voter) {
+    if answered.is_none() && !board.read(|board| is_heard(board, voter)) {
         command.timeout = Duration::ZERO;
     }
 }
@@ -197,16 +185,4 @@ fn vote_summary(
         }
         (..) => format!("{node}: {name} votes again, for {changed} of {own}"),
     }
-}
-
-fn is_heard(board: &Board, voter: NodeId) -> bool {
-    let seen = |board: &BoardState| Some(board.node.as_ref()?.voters[voter.index()].seen);
-    board.read(seen) == Some(true)
-}
-
-fn primary_of_record(board: &Board, resource: ResourceId) -> Option<NodeId> {
-    board.read(|board| {
-        let view = board.controller_state(resource)?.view.as_ref()?;
-        Some(view.primary)
-    })
 }

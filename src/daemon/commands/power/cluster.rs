@@ -37,10 +37,7 @@ pub(crate) fn check_not_stopped(
 
 /// Whether the resource's workload may be on this host.
 pub(crate) fn is_on_here(board: &BoardState, resource: &ResourceConfig) -> bool {
-    let shown = board
-        .resources
-        .get(&resource.id())
-        .and_then(|it| it.guest.shown.as_ref());
+    let shown = board.known(resource.id()).guest.shown.as_ref();
     shown.is_some_and(|it| !it.looked || it.is_made || it.here && it.stopped.is_none())
 }
 

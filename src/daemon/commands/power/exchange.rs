@@ -20,7 +20,7 @@ pub(super) fn report(power: Power<'_>) -> Reply {
         report.stop = board.power.stop.report(clock::now());
         report.leftovers.clone_from(&board.power.leftovers);
         let workloads = resources.iter().filter_map(|resource| {
-            let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
+            let shown = board.known(resource.id()).guest.shown.as_ref()?;
             let mut workload = WorkloadStatus::default();
             workload.resource.clone_from(&resource.name);
             power.settings.name().clone_into(&mut workload.node);

@@ -13,10 +13,10 @@ use std::time::Duration;
 use replicator::admin::{Call, Command, ErrorId, ErrorReport, PowerRequest, Reply};
 
 use self::workload::Workload;
-use super::checks::{asker_words, find_resource, holds_no_data};
+use super::checks::{find_resource, holds_no_data};
+use crate::daemon::commands::checks::note_command;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::decisions::note_history;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::history::History;
@@ -91,16 +91,7 @@ pub(crate) fn answer(
     let settings = it.settings;
     let voice = &mut Voice::new(answers);
     let record = |resource: &ResourceConfig, text: &str| {
-        let by = Some(asker_words(settings, asker));
-        note_history(
-            settings,
-            history,
-            resource.id(),
-            "order",
-            None,
-            by,
-            text.to_owned(),
-        );
+        note_command(settings, history, resource.id(), asker, text.to_owned());
     };
     let record_all = |text: &str| {
         for resource in settings.resources().all() {

@@ -17,7 +17,7 @@ use super::exchange::{exchange, pull};
 use super::{Power, agreement, is_located, is_on_peer};
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{
-    ask_guest, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
+    ask_guest, guest_shown, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
 };
 use crate::daemon::commands::role::change_role::clients_leave;
 use crate::daemon::commands::{Outcome, done};
@@ -446,7 +446,7 @@ impl<'a> Workload<'a> {
                 .since(clock::now());
             let settled = board.wait(left.min(SPEAKS_EVERY), |board| {
                 use GuestPhase::{Blocked, Off, Paused, WaitingToRetry};
-                let shown = board.resources.get(&id)?.guest.shown.as_ref()?;
+                let shown = board.known(id).guest.shown.as_ref()?;
                 let is_over =
                     shown.runs || matches!(shown.phase(), Blocked | Off | Paused | WaitingToRetry);
                 (is_over && !board.power.starts.contains(&id)).then(|| shown.clone())
@@ -493,15 +493,7 @@ impl<'a> Workload<'a> {
     }
 
     fn shown(&self) -> GuestShown {
-        let shown = self.power.board.read(|board| {
-            board
-                .resources
-                .get(&self.resource.id())?
-                .guest
-                .shown
-                .clone()
-        });
-        shown.unwrap_or_default()
+        guest_shown(self.power.board, self.resource).unwrap_or_default()
     }
 
     fn condition(&self) -> Option<Condition> {

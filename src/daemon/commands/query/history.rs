@@ -1,7 +1,6 @@
 //! `history`: the newest decisions about a resource.
 
-use replicator::admin::{HISTORY_SCHEMA, HistoryEntry, HistoryReport, Response};
-use replicator::types::ResourceId;
+use replicator::admin::{HISTORY_SCHEMA, HistoryReport, Response};
 
 use crate::daemon::commands::Outcome;
 use crate::daemon::state::history::History;
@@ -23,12 +22,4 @@ pub(crate) fn show_history(
         entries,
         more,
     }))
-}
-
-pub(crate) fn newest_history(
-    history: &History,
-    resource: ResourceId,
-    count: usize,
-) -> Vec<HistoryEntry> {
-    history.newest(resource, count).0
 }

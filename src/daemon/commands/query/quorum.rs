@@ -129,16 +129,11 @@ fn ballot_text(ballot: Ballot) -> String {
 }
 
 fn timing_report(profile: TimingProfile) -> TimingReport {
-    let name = match profile {
-        TimingProfile::Fast => "fast",
-        TimingProfile::Default => "default",
-        TimingProfile::Relaxed => "relaxed",
-    };
     let timing = timing(profile);
     let [beacon, suspicion, lease, grant] =
         [timing.beacon, timing.suspicion, timing.lease, timing.grant].map(|it| it.as_secs_f64());
     TimingReport {
-        profile: name.to_owned(),
+        profile: profile.word().to_owned(),
         beacon_seconds: beacon,
         suspicion_seconds: suspicion,
         lease_seconds: lease,

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use replicator::admin::{
-    Code, ErrorReport, FateKind, FateReport, Request, Response, Verb, WHAT_IF_SCHEMA, WhatIfReport,
-    rfc3339_seconds,
+    Code, FateKind, FateReport, Response, WHAT_IF_SCHEMA, WhatIfReport, rfc3339_seconds,
 };
-use replicator::types::{NodeId, ResourceId, Role};
+use replicator::types::NodeId;
 
 use super::quorum::outlook_now;
 use super::status::Reporter;
 use super::why::controller_silent;
 use crate::daemon::commands::Outcome;
-use crate::daemon::commands::role::move_resource::no_such_node;
+use crate::daemon::commands::checks::find_node;
+use crate::daemon::commands::role::move_resource::primary_now;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::current::moment;
 use crate::daemon::report::errors::names_of;
@@ -23,22 +23,9 @@ use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Blocker, Fate, Order};
 use twinblk_host::config::ResourceConfig;
 
-/// Readdresses the request to `left`, a node that would survive.
-pub(crate) fn as_asked_of(mut request: Request, left: &str) -> Request {
-    request.node = Some(left.to_owned());
-    request
-}
-
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
-/// node can answer, and for any other verb.
-pub(crate) fn left_by(settings: &Settings, verb: &Verb) -> Result<Option<NodeId>, ErrorReport> {
-    let Verb::WhatIf { kill } = verb else {
-        return Ok(None);
-    };
-    let dead = settings
-        .config()
-        .node_id(kill)
-        .ok_or_else(|| no_such_node(settings, kill))?;
+/// node can answer.
+pub(crate) fn left_by(settings: &Settings, dead: NodeId) -> Option<NodeId> {
     // A data node can answer about its peer and about the arbitrator. About a data node its peer answers.
     let can = settings.node().is_data() && dead != settings.node();
     let left = if dead.is_data() {
@@ -46,7 +33,7 @@ pub(crate) fn left_by(settings: &Settings, verb: &Verb) -> Result<Option<NodeId>
     } else {
         NodeId::A
     };
-    Ok((!can).then_some(left))
+    (!can).then_some(left)
 }
 
 pub(crate) fn what_if(
@@ -56,10 +43,7 @@ pub(crate) fn what_if(
     reporter: &Reporter,
     kill: &str,
 ) -> Outcome {
-    let dead = settings
-        .config()
-        .node_id(kill)
-        .ok_or_else(|| no_such_node(settings, kill))?;
+    let dead = find_node(settings, kill)?;
     let Some(Answer::Fates(fates, mut seen)) = quorum.ask(Question::Fates(dead)) else {
         return Err(controller_silent(settings));
     };
@@ -69,7 +53,7 @@ pub(crate) fn what_if(
     let mut told: Vec<_> = resources
         .iter()
         .filter_map(|resource| {
-            let fate = find(&fates, resource.id())?;
+            let (_, fate) = fates.iter().find(|(id, _)| *id == resource.id())?;
             Some(fate_report(settings, board, reporter, resource, kill, fate))
         })
         .collect();
@@ -93,7 +77,8 @@ fn fate_report(
     fate: &Fate,
 ) -> FateReport {
     let names = names_of(settings, resource);
-    let now = primary_now(settings, board, resource);
+    let now = board.read(|board| primary_now(settings, board, resource.id()));
+    let now = now.map(|node| settings.node_name(node).to_owned());
     let mut told = tell(fate, &names, dead, now.as_deref());
     if told.kind == FateKind::Moves {
         board.read(|board| {
@@ -149,27 +134,6 @@ fn why_guest_stays_off(
     };
     let (domain, node) = (&configured.domain, settings.name());
     Some(format!("{domain} would not be started on {node}: {why}"))
-}
-
-/// Name of the node that serves the resource, as far as this node knows.
-fn primary_now(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<String> {
-    let serves = board.read(|board| {
-        let shard = board.shard_state(resource.id());
-        let here = shard.is_some_and(|it| it.engine.role == Role::Primary);
-        let controller = board.controller_state(resource.id());
-        let claim = controller.and_then(|it| it.peer);
-        let there = claim.is_some_and(|it| it.active);
-        here.then_some(settings.node())
-            .or(there.then(|| settings.peer()))
-    });
-    serves.map(|node| settings.node_name(node).to_owned())
-}
-
-fn find(fates: &[(ResourceId, Fate)], resource: ResourceId) -> Option<&Fate> {
-    fates
-        .iter()
-        .find(|(id, _)| *id == resource)
-        .map(|(_, fate)| fate)
 }
 
 struct Told {

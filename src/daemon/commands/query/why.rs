@@ -13,12 +13,13 @@ use replicator::types::{
     BLOCK_LEN, ConnectionState, DiskState, NodeId, View, ViewNumber, VoterSet,
 };
 
-use super::history::newest_history;
 use super::quorum::voter_reports;
 use super::status::Reporter;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::steps_without_vote;
+use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::role::manual_placement::place_of;
+use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::commands::role::pre_promote::quote_hook;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::current::moment;
@@ -63,17 +64,10 @@ pub(crate) fn explain(
             "it is not configured",
         ));
     };
-    let (engine, claim, mismatch) = board.read(|board| {
-        let shard = board.shard_state(resource.id());
-        let engine = shard.map(|it| it.engine.clone());
-        let controller = board.controller_state(resource.id());
-        let claim = controller.and_then(|it| it.peer);
+    let (engine, claim) = (newest(board, resource), peer_claim(board, resource));
+    let mismatch = board.read(|board| {
         let mismatches = board.version_mismatch.iter().chain(&board.tls_mismatch);
-        (
-            engine,
-            claim,
-            Vec::from_iter(mismatches.cloned()).join("; "),
-        )
+        Vec::from_iter(mismatches.cloned()).join("; ")
     });
     let not_understood = (!mismatch.is_empty()).then(|| PreconditionReport {
         name: "understood".to_owned(),
@@ -123,7 +117,7 @@ pub(crate) fn explain(
             let mut shown = reporter.status(Some(name)).resources;
             shown.pop().and_then(|it| it.guest)
         },
-        history: newest_history(history, resource.id(), HISTORY_SHOWN),
+        history: history.newest(resource.id(), HISTORY_SHOWN).0,
         help: match steps_without_vote(settings, board, resource) {
             Some(steps) => steps.to_vec(),
             None => steps_without_copy(settings, board, resource, &why.order_blockers)

@@ -7,10 +7,11 @@
 //! Invariant: none of this is called while the board is locked.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use replicator::admin::text::quoted;
+use replicator::admin::{ErrorId, ErrorReport};
 
+use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::shard;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -24,11 +25,7 @@ pub(crate) fn idle_clients(
     resource: &ResourceConfig,
 ) -> Vec<NbdClient> {
     // In this order, a client that says goodbye meanwhile is in neither list.
-    let connected = board.read(|board| {
-        let shard = board.shard_state(resource.id());
-        shard.map(|it| Arc::clone(&it.nbd_clients))
-    });
-    let connected = connected.as_deref().unwrap_or_default();
+    let connected = connected_clients(board, resource);
     let is_idle = |pid| !connected.iter().any(|it| it.pid == Some(pid));
     let mut idle = shard::owners_on_record(&socket_of(settings, resource), is_idle);
     // A guest may have several volumes.
@@ -74,4 +71,27 @@ fn socket_of(settings: &Settings, resource: &ResourceConfig) -> PathBuf {
     settings
         .config()
         .nbd_socket(settings.node(), settings.run_dir(), name)
+}
+
+pub(crate) fn connected_clients(board: &Board, resource: &ResourceConfig) -> Vec<NbdClient> {
+    let clients = board.read(|board| Some(board.shard_state(resource.id())?.nbd_clients.to_vec()));
+    clients.unwrap_or_default()
+}
+
+/// Refuses while a process of this host has the resource without a connection. `what` heads the error.
+pub(crate) fn check_none_idle(
+    settings: &Settings,
+    board: &Board,
+    resource: &ResourceConfig,
+    what: String,
+) -> Result<(), ErrorReport> {
+    let idle = idle_clients(settings, board, resource);
+    if idle.is_empty() {
+        return Ok(());
+    }
+    let (names, node) = (client_names(&idle), settings.name());
+    let why = format!("{names} has it on {node}, and will connect again");
+    Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
+        .next("stop that process, then run the command again")
+        .next(forget_idle_clients(settings, resource)))
 }

@@ -10,12 +10,11 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Job, RemoveStep, Response};
 use replicator::types::{NodeId, ResourceId, Role};
 
-use super::idle_clients::{forget_idle_clients, idle_clients};
 use super::up_down::Claim;
 use crate::daemon::commands::checks::{asker_words, find_resource};
 use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::query::why::controller_silent;
-use crate::daemon::commands::role::change_role::client_names;
+use crate::daemon::commands::resource::idle_clients::{check_none_idle, connected_clients};
 use crate::daemon::commands::snapshot::generations;
 use crate::daemon::commands::{Outcome, backup, done};
 use crate::daemon::net::request::{Answers, Asker};
@@ -146,29 +145,14 @@ fn check_unused(
     board: &Board,
     resource: &ResourceConfig,
 ) -> Result<(), ErrorReport> {
-    let (clients, serves) = board.read(|board| {
-        let shard = board.shard_state(resource.id());
-        let clients = shard.map_or(0, |it| it.nbd_clients.len());
-        (
-            clients,
-            shard.is_some_and(|it| it.engine.role == Role::Primary),
-        )
-    });
-    if serves {
+    if board.engine(resource, |engine| engine.role == Role::Primary) {
         // The controller refuses and says what to do.
         return Ok(());
     }
     let what = format!("{} is not removed", resource.name);
+    let clients = connected_clients(board, resource).len();
     if clients == 0 {
-        let idle = idle_clients(settings, board, resource);
-        if idle.is_empty() {
-            return Ok(());
-        }
-        let (names, node) = (client_names(&idle), settings.name());
-        let why = format!("{names} has it on {node}, and will connect again");
-        return Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
-            .next("stop that process, then run the command again")
-            .next(forget_idle_clients(settings, resource)));
+        return check_none_idle(settings, board, resource, what);
     }
     let why = format!("{clients} NBD clients are attached on {}", settings.name());
     Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)

@@ -134,11 +134,8 @@ pub(crate) fn resume_io(
     let goes_on = |it: &Snapshot| it.suspension.is_none();
     if board.engine(resource, goes_on) {
         check_serves(settings, board, resource)?;
-        let known = |board: &BoardState| {
-            let known = board.resources.get(&resource.id())?;
-            known.resumed_by.clone()
-        };
-        return Err(not_suspended(resource, board.read(known)));
+        let by = board.read(|board| board.known(resource.id()).resumed_by.clone());
+        return Err(not_suspended(resource, by));
     }
     // Until this has ended, no `suspend-io` may find that writes are suspended already.
     let _passing = pass(claims, resource, Way::Leaving, true);
@@ -234,10 +231,7 @@ pub(crate) fn pass_after_snapshot<'a>(
     resource: &ResourceConfig,
     voice: &mut Voice<'_>,
 ) -> Result<Passing<'a>, ErrorReport> {
-    let is_taking = |board: &BoardState| {
-        let known = board.resources.get(&resource.id());
-        known.is_some_and(|it| it.snapshots.is_taking)
-    };
+    let is_taking = |board: &BoardState| board.known(resource.id()).snapshots.is_taking;
     let check = || check_not_suspended(settings, board, claims, resource, false);
     // A snapshot freezes the guest, takes its copies, and thaws the guest.
     let deadline = Deadline::after(3 * Timeout::Storage.get());

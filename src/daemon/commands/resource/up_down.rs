@@ -587,8 +587,7 @@ pub(crate) fn attach_disk(
                     AttachFailure::Engine(AttachError::Foreign | AttachError::DeviceTooSmall)
                 );
                 let may_be_left_over = board.read(|board| {
-                    let known = board.resources.get(&resource.id());
-                    has_other_volumes && known.is_some_and(|it| it.had_ended_replica)
+                    has_other_volumes && board.known(resource.id()).had_ended_replica
                 });
                 let name = &resource.name;
                 return Err(match may_be_left_over {

@@ -3,13 +3,12 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, MaxRate, Request, Verb};
+use replicator::admin::{ErrorId, ErrorReport, MaxRate};
 use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
 
-use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::replicas::is_target;
@@ -27,14 +26,12 @@ pub(crate) fn pause_resync(
 ) -> Outcome {
     check_running(settings, board, resource)?;
     let (name, node) = (&resource.name, settings.name());
-    let word = if hold { "paused on" } else { "not paused on" };
+    let (word, order) = match hold {
+        true => ("paused on", ResyncOrder::Pause),
+        false => ("not paused on", ResyncOrder::Resume),
+    };
     let already = board.engine(resource, |it| it.sync_paused == hold);
     if !already {
-        let order = if hold {
-            ResyncOrder::Pause
-        } else {
-            ResyncOrder::Resume
-        };
         order_resync(board, shards, resource, order, timeout, |it| {
             it.sync_paused == hold
         })?;
@@ -89,32 +86,13 @@ pub(crate) fn set_resync_rate(
     done(true, format!("resyncs of {name} now run {speed}"))
 }
 
-/// Readdresses `ResyncFirst` to the peer if this node is the source: the target decides which resync goes
-/// first.
-pub(crate) fn target_elsewhere(
-    settings: &Settings,
-    board: &Board,
-    request: &Request,
-    asker: Asker,
-) -> Result<Option<Request>, ErrorReport> {
-    let Verb::ResyncFirst { resource } = &request.verb else {
-        return Ok(None);
-    };
-    let resource = find_resource(settings, resource)?;
-    let is_source = board.engine(&resource, |it| {
-        use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
-        // A Primary that copies from the disk here to its own.
-        let to_primary = it.peer_role == Role::Primary && it.peer_disk == DiskState::Inconsistent;
-        to_primary || matches!(it.replication, PausedSyncS | SyncSource | WFBitMapS)
-    });
-    // It is passed on only once: the resync may have changed its direction.
-    if !is_source || asker.relayed_by.is_some() {
-        return Ok(None);
-    }
-    Ok(Some(Request {
-        node: Some(settings.peer_name().to_owned()),
-        ..request.clone()
-    }))
+/// Whether a resync copies from the disk here.
+pub(crate) fn is_source(engine: &replicator::engine::Snapshot) -> bool {
+    use ReplicationState::{PausedSyncS, SyncSource, WFBitMapS};
+    // A Primary that copies from the disk here to its own.
+    let to_primary =
+        engine.peer_role == Role::Primary && engine.peer_disk == DiskState::Inconsistent;
+    to_primary || matches!(engine.replication, PausedSyncS | SyncSource | WFBitMapS)
 }
 
 pub(crate) fn resync_first(

@@ -7,15 +7,19 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, Request, Verb};
+use replicator::admin::{ErrorId, ErrorReport, Verb};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceId, Role, View};
 
-use crate::daemon::commands::checks::{check_peer, check_running, find_resource, require};
+use crate::daemon::commands::checks::{
+    check_peer, check_running, find_resource, is_attached, require,
+};
+use crate::daemon::commands::volume::resize::engine_silent;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::PeerClaim;
 use twinblk_control::policy::preconditions;
@@ -67,14 +71,7 @@ pub(crate) fn invalidate(
 ) -> Outcome {
     check_peer(settings, Some(from))?;
     check_running(settings, board, resource)?;
-    let Some(known) = known(settings, board, resource) else {
-        let what = format!("no answer about {}", resource.name);
-        return Err(ErrorReport::new(
-            ErrorId::TimedOut,
-            what,
-            "its engine has not reported anything yet",
-        ));
-    };
+    let known = known(settings, board, resource).ok_or_else(|| engine_silent(resource))?;
     if is_copying_all(&known.engine) {
         let message = format!("all of {} is being copied from {from}", resource.name);
         return done(false, format!("{message} already"));
@@ -144,14 +141,12 @@ fn known(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Optio
 }
 
 fn known_to(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> Option<Known> {
-    let peer = settings.peer().index();
     let known = board.resources.get(&resource.id())?;
-    let voters = board.node.as_ref().map(|node| &node.voters);
     Some(Known {
         engine: known.shard.as_ref()?.engine.clone(),
         view: known.controller.as_ref().and_then(|it| it.view),
         peer: known.controller.as_ref().and_then(|it| it.peer),
-        peer_seen: voters.is_some_and(|voters| voters[peer].seen),
+        peer_seen: is_heard(board, settings.peer()),
     })
 }
 
@@ -163,70 +158,53 @@ fn check_may_invalidate(
 ) -> Result<(), ErrorReport> {
     let (name, node) = (&resource.name, settings.name());
     let engine = &known.engine;
-    let refuse = |id, why: String| Err(ErrorReport::new(id, refusing(settings, name, from), why));
+    let refuse = |id, why: String| ErrorReport::new(id, refusing(settings, name, from), why);
     require(settings, name, preconditions::invalidate(engine.role))?;
-    if matches!(
-        engine.disk,
-        DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
-    ) {
-        return refuse(
-            ErrorId::NotAttached,
-            format!("no disk is attached on {node}"),
-        );
+    if !is_attached(engine) {
+        let why = format!("no disk is attached on {node}");
+        return Err(refuse(ErrorId::NotAttached, why));
     }
     let Some(view) = known.view else {
         let why = format!("no node was ever Primary for {name}: there is nothing to copy");
-        return Err(
-            ErrorReport::new(ErrorId::NoPrimary, refusing(settings, name, from), why)
-                .next(format!("twinadm primary {name}")),
-        );
+        return Err(refuse(ErrorId::NoPrimary, why).next(format!("twinadm primary {name}")));
     };
     if view.in_sync == InSync::only(settings.node()) {
         let why = format!(
             "{node} has the only up-to-date copy (view {})",
             view.number.0
         );
-        return refuse(ErrorId::LastGoodCopy, why);
+        return Err(refuse(ErrorId::LastGoodCopy, why));
     }
     check_not_new(engine, refusing(settings, name, from), name, [node, from])?;
     let connected = engine.connection == ConnectionState::Connected;
     let named = view.in_sync.contains(settings.node());
     if !connected && (named || !known.peer_seen) {
         let why = format!("{from} is not connected, but its copy should replace this one");
-        return Err(ErrorReport::new(
-            ErrorId::NodeUnreachable,
-            refusing(settings, name, from),
-            why,
-        )
-        .next(format!("twinadm wait-connect {name}")));
+        return Err(
+            refuse(ErrorId::NodeUnreachable, why).next(format!("twinadm wait-connect {name}"))
+        );
     }
     if named && engine.peer_role != Role::Primary {
         let why = format!(
             "this copy is in sync (view {}), and only a Primary can mark it outdated",
             view.number.0
         );
-        return Err(
-            ErrorReport::new(ErrorId::NoPrimary, refusing(settings, name, from), why)
-                .next(format!("on {from}: twinadm primary {name}"))
-                .next(format!("then: twinadm invalidate {name} --from {from}")),
-        );
+        return Err(refuse(ErrorId::NoPrimary, why)
+            .next(format!("on {from}: twinadm primary {name}"))
+            .next(format!("then: twinadm invalidate {name} --from {from}")));
     }
     let Some(peer) = known.peer else {
         let why = format!(
             "{from} does not report anything about {name}, so it is not known whether its disk works"
         );
-        let report = ErrorReport::new(
-            ErrorId::NodeUnreachable,
-            refusing(settings, name, from),
-            why,
-        );
+        let report = refuse(ErrorId::NodeUnreachable, why);
         return Err(report.next(format!("on {from}: twinadm status {name}")));
     };
     // If its record lets the peer serve, its disk works and holds everything.
     if !(peer.attached && peer.eligible) {
         // The view is not enough: it may still name a Primary whose disk has failed.
         let why = format!("{from} has no working disk, so there may be no other copy");
-        let report = ErrorReport::new(ErrorId::LastGoodCopy, refusing(settings, name, from), why);
+        let report = refuse(ErrorId::LastGoodCopy, why);
         return Err(report.next(format!("on {from}: twinadm status {name}")));
     }
     Ok(())
@@ -268,20 +246,14 @@ fn refusing(settings: &Settings, name: &str, from: &str) -> String {
     )
 }
 
-/// Turns `invalidate-remote` into the `invalidate` that is passed on to the peer; `None` for any other request.
+/// Turns `invalidate-remote` into the `invalidate` that is passed on to the peer.
 pub(crate) fn invalidate_remote(
     settings: &Settings,
-    request: &Request,
+    resource: &str,
+    peer: &str,
+    yes_discard: Option<u64>,
     asker: Asker,
-) -> Result<Option<Request>, ErrorReport> {
-    let Verb::InvalidateRemote {
-        resource,
-        peer,
-        yes_discard,
-    } = &request.verb
-    else {
-        return Ok(None);
-    };
+) -> Result<Verb, ErrorReport> {
     let resource = find_resource(settings, resource)?;
     check_peer(settings, Some(peer))?;
     if asker.relayed_by.is_some() {
@@ -294,15 +266,11 @@ pub(crate) fn invalidate_remote(
         );
         return Err(ErrorReport::new(ErrorId::BadRequest, what, why).next(next));
     }
-    Ok(Some(Request {
-        verb: Verb::Invalidate {
-            resource: resource.name.clone(),
-            from: settings.name().to_owned(),
-            yes_discard: *yes_discard,
-        },
-        node: Some(peer.clone()),
-        timeout_ms: request.timeout_ms,
-    }))
+    Ok(Verb::Invalidate {
+        resource: resource.name.clone(),
+        from: settings.name().to_owned(),
+        yes_discard,
+    })
 }
 
 /// Refuses to discard the data of a new replica, which has none. Once it was recorded as discarded, it would no longer

@@ -2,15 +2,12 @@
 
 use std::time::Duration;
 
-use replicator::admin::{ErrorId, ErrorReport, LastVerify, PairWork, Request, Unmet, Verb};
+use replicator::admin::{ErrorId, ErrorReport, LastVerify, PairWork, Unmet};
 use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
-use replicator::types::{ReplicationState, Role};
+use replicator::types::ReplicationState;
 
-use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource, require};
-use crate::daemon::commands::role::move_resource::no_such_node;
-use crate::daemon::commands::volume::delete::has_left;
+use crate::daemon::commands::checks::{check_mirrored, check_running, find_node, require};
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
@@ -42,10 +39,8 @@ pub(crate) fn verify(
     timeout: Option<Duration>,
 ) -> Outcome {
     check_running(settings, board, resource)?;
-    if let Compare::Repair(Some(keep)) = &work
-        && settings.config().node_id(keep).is_none()
-    {
-        return Err(no_such_node(settings, keep));
+    if let Compare::Repair(Some(keep)) = &work {
+        find_node(settings, keep)?;
     }
     match work {
         Compare::Stop => stop_verify(board, shards, resource, timeout),
@@ -178,10 +173,7 @@ pub(crate) fn until_in_sync(
     engine: &Snapshot,
 ) -> ErrorReport {
     let unmet = Unmet::NotInSync(PairWork::Verify, [engine.disk, engine.peer_disk]);
-    unmet
-        .advice(&resource.name, settings.peer_name())
-        .into_iter()
-        .fold(report, ErrorReport::next)
+    report.steps(unmet.advice(&resource.name, settings.peer_name()))
 }
 
 fn await_verify(
@@ -202,38 +194,6 @@ pub(crate) fn newest(board: &Board, resource: &ResourceConfig) -> Option<Snapsho
     board.read(|board| Some(board.shard_state(id)?.engine.clone()))
 }
 
-/// The request readdressed to the peer, if that is Primary.
-pub(crate) fn primary_elsewhere(
-    settings: &Settings,
-    board: &Board,
-    request: &Request,
-    asker: Asker,
-) -> Result<Option<Request>, ErrorReport> {
-    let (Verb::Verify { resource, .. }
-    | Verb::Resize { resource, .. }
-    | Verb::VolumeAdd { resource, .. }
-    | Verb::VolumeDel { resource, .. }) = &request.verb
-    else {
-        return Ok(None);
-    };
-    let resource = find_resource(settings, resource)?;
-    if matches!(request.verb, Verb::VolumeDel { volume, .. } if has_left(settings, board, &resource, volume))
-    {
-        return Ok(None);
-    }
-    let elsewhere = board.engine(&resource, |it| {
-        it.role != Role::Primary && it.peer_role == Role::Primary
-    });
-    // It is passed on only once: the nodes may disagree about who is Primary.
-    if !elsewhere || asker.relayed_by.is_some() {
-        return Ok(None);
-    }
-    Ok(Some(Request {
-        node: Some(settings.peer_name().to_owned()),
-        ..request.clone()
-    }))
-}
-
 fn is_verifying(engine: &Snapshot) -> bool {
     engine.replication == ReplicationState::VerifyS
 }
@@ -251,6 +211,7 @@ fn no_answer(resource: &ResourceConfig) -> ErrorReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use replicator::types::Role;
 
     #[test]
     fn unknown_never_permits_repairing_the_peer() {

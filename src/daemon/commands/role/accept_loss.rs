@@ -6,11 +6,10 @@
 use replicator::admin::{Command, ErrorId, ErrorReport};
 use replicator::types::{ResourceId, Role, ViewNumber};
 
-use crate::daemon::commands::checks::{asker_words, find_resource};
+use crate::daemon::commands::checks::{find_resource, note_command};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::decisions::note_history;
 use crate::daemon::state::board::{Board, Publisher, subject};
 use crate::daemon::state::history::History;
 use crate::daemon::state::replicas::serves;
@@ -47,16 +46,8 @@ pub(crate) fn accept_loss(
         Some((view, true)) => {
             losses.accept(id, view.number);
             let text = format!("{name} is no longer marked lossy");
-            let by = Some(asker_words(settings, asker));
-            note_history(
-                settings,
-                history,
-                id,
-                "order",
-                None,
-                by,
-                format!("primary --accept-loss: {text}"),
-            );
+            let entry = format!("primary --accept-loss: {text}");
+            note_command(settings, history, id, asker, entry);
             done(true, text)
         }
         Some((view, false)) if view.primary == settings.peer() && asker.relayed_by.is_none() => {

@@ -7,6 +7,7 @@ use replicator::engine::Equality;
 use replicator::types::ConnectionState;
 
 use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
@@ -121,12 +122,10 @@ fn meeting(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -
     else {
         return Meeting::Awaited;
     };
-    let voters = board.node.as_ref().map(|node| &node.voters);
-    let is_heard = voters.is_some_and(|it| it[settings.peer().index()].seen);
     let greets = shard.engine.connection == ConnectionState::Connecting;
     match controller.peer {
         _ if controller.view.is_some() => Meeting::Over(Equality::Known),
-        _ if !greets || !is_heard => Meeting::Over(shard.engine.equality),
+        _ if !greets || !is_heard(board, settings.peer()) => Meeting::Over(shard.engine.equality),
         Some(peer) if peer.up => Meeting::Awaited,
         _ => Meeting::Unlikely,
     }

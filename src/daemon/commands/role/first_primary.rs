@@ -7,7 +7,7 @@ use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, NewDisk, RoomReport};
 use replicator::engine::AdminRequest;
 use replicator::meta::{ReplicaState, Superblock};
-use replicator::types::{ByteLen, NodeId};
+use replicator::types::ByteLen;
 
 use crate::daemon::commands::checks::check_running;
 use crate::daemon::commands::{Outcome, done};
@@ -15,7 +15,8 @@ use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::shard::offline_metadata::change_superblock;
-use crate::daemon::state::board::{Board, BoardState, Presence};
+use crate::daemon::state::board::{Board, Presence};
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::policy::first_promotion::{self, Approval, PeerDisks, Refusal};
 use twinblk_host::config::{MetaPlace, ResourceConfig, size_text};
@@ -60,7 +61,7 @@ pub(crate) fn check_first_primary(
         return Ok(());
     }
     let heard = board.wait(Timeout::Brief.get() / 2, |board| {
-        hears_peer(settings, board).then_some(())
+        is_heard(board, settings.peer()).then_some(())
     });
     let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(&resource.name, None, gives_way));
     let there = match heard {
@@ -78,17 +79,12 @@ pub(crate) fn check_first_primary(
     Ok(())
 }
 
-fn hears_peer(settings: &Settings, board: &BoardState) -> bool {
-    let peer = settings.peer().index();
-    board.node.as_ref().is_some_and(|it| it.voters[peer].seen)
-}
-
 /// Whether the peer, which did not answer, is alive all the same. One that has just died still counts as seen, so
 /// this waits until it would be lost.
 fn still_hears_peer(settings: &Settings, board: &Board) -> bool {
     let patience = timing(settings.config().quorum.timing).suspicion + Timeout::Brief.get();
     let lost = board.wait(patience, |board| {
-        (!hears_peer(settings, board)).then_some(())
+        (!is_heard(board, settings.peer())).then_some(())
     });
     lost.is_none()
 }
@@ -119,32 +115,6 @@ pub(crate) fn give_way(
     done(true, format!("{name} on {node} may be overwritten"))
 }
 
-fn disks_silent(settings: &Settings, name: &str, node: NodeId) -> ErrorReport {
-    let node = settings.node_name(node);
-    let why = format!(
-        "a disk of {node} does not answer in time, so it is not known whether it holds data"
-    );
-    not_yet_first(settings, name, ErrorId::TimedOut, why)
-}
-
-fn peer_unclear(settings: &Settings, name: &str, reason: &str) -> ErrorReport {
-    let peer = settings.peer_name();
-    let why = format!(
-        "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
-    );
-    not_yet_first(settings, name, ErrorId::DataElsewhere, why)
-}
-
-fn not_yet_first(settings: &Settings, name: &str, id: ErrorId, why: String) -> ErrorReport {
-    let here = settings.name();
-    let what = format!("{here} does not become the first Primary of {name} yet");
-    ErrorReport::new(id, what, why)
-        .next(format!("try again: twinadm primary {name}"))
-        .next(format!(
-            "if the data of {here} is good, and that of the other node may be lost: twinadm primary {name} --force"
-        ))
-}
-
 /// What is on this node's disks of a new resource. Empty if the replica is not new or was declared equal; `None`
 /// if a disk does not answer in time.
 pub(crate) fn new_disks(settings: &Settings, resource: &ResourceConfig) -> Option<Vec<NewDisk>> {
@@ -170,10 +140,24 @@ fn refused_first(settings: &Settings, name: &str, refusal: Refusal<'_>) -> Error
         format!("{content} is on {} of {on}", it.disk)
     };
     let primary = format!("twinadm primary {name}");
+    let not_yet = |id: ErrorId, why: String| {
+        ErrorReport::new(id, format!("{what} yet"), why).next(format!("try again: {primary}")).next(format!(
+"if the data of {node} is good, and that of the other node may be lost: {primary} --force"))
+    };
     match refusal {
-        Refusal::TimedOut { here: true } => disks_silent(settings, name, settings.node()),
-        Refusal::TimedOut { here: false } => disks_silent(settings, name, settings.peer()),
-        Refusal::PeerUnknown(reason) => peer_unclear(settings, name, reason),
+        Refusal::TimedOut { here } => {
+            let on = if here { node } else { peer };
+            let why = format!(
+                "a disk of {on} does not answer in time, so it is not known whether it holds data"
+            );
+            not_yet(ErrorId::TimedOut, why)
+        }
+        Refusal::PeerUnknown(reason) => {
+            let why = format!(
+                "{peer} is alive, but does not say whether its disk holds data, which could be overwritten: {reason}"
+            );
+            not_yet(ErrorId::DataElsewhere, why)
+        }
         Refusal::Written { here, disk } => {
             let on = if here { node } else { peer };
             let why = format!(
@@ -292,6 +276,7 @@ mod tests {
     use replicator::types::{BlockCount, ReplicaId, ResourceId, VolumeId};
 
     use super::*;
+    use replicator::types::NodeId;
     use test_common::TestDir;
 
     fn disk(content: Option<&str>, still_zeroes: Option<bool>) -> [NewDisk; 1] {

@@ -10,11 +10,12 @@ use replicator::types::{NodeId, ViewNumber};
 use super::change_role::Promote;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::{check_running, steps_without_vote};
-use crate::daemon::commands::query::history::newest_history;
 use crate::daemon::commands::query::why::{self, controller_silent};
+use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::state::board::{Board, ResourceBoard};
+use crate::daemon::state::board::Board;
+use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::{Settings, timing};
 use twinblk_control::controller::{Blocker, ForceLoss, Keeper, Order, Why};
@@ -143,11 +144,7 @@ pub(crate) fn forced_order(
     yes_lose: Option<&str>,
 ) -> Result<Order, ErrorReport> {
     check_running(settings, board, resource)?;
-    let is_left_over = board.read(|board| {
-        let known = board.resources.get(&resource.id());
-        known.is_some_and(ResourceBoard::is_left_over)
-    });
-    if is_left_over {
+    if board.read(|board| board.known(resource.id()).is_left_over()) {
         let (name, node) = (&resource.name, settings.name());
         let what = format!("{name} cannot be served from {node}, not even by force");
         let why = format!("{node} only has data of a removed resource that had the same name");
@@ -181,12 +178,8 @@ fn would_lose(
 ) -> ErrorReport {
     let (name, node) = (&resource.name, settings.name());
     let peer = settings.peer_name();
-    let (engine, kept) = board.read(|board| {
-        let known = board.resources.get(&resource.id());
-        let engine = known.and_then(|it| it.shard.as_ref());
-        let kept = known.and_then(|it| it.snapshot.clone());
-        (engine.map(|it| it.engine.clone()), kept)
-    });
+    let engine = newest(board, resource);
+    let kept = board.read(|board| board.known(resource.id()).snapshot.clone());
     let told = why::told(settings, resource, why, engine.as_ref());
     let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
     reasons.push(peer_words(settings, board, why));
@@ -221,6 +214,7 @@ fn would_lose(
     let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
     let see_peer =
         format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
+    let peer_answers = board.read(|board| is_heard(board, settings.peer()));
     let instead = match why.force_loss(settings.node()) {
         ForceLoss::Replica(
             Blocker::PeerKeptMore { ahead: true, .. }
@@ -233,7 +227,7 @@ fn would_lose(
             format!("to continue with the data of {peer}, on {peer}: twinadm primary {name}")
         }
         // A peer that answers and does not serve has a reason of its own.
-        ForceLoss::LeftOut | ForceLoss::Replica(_) if peer_answers(settings, board) => see_peer,
+        ForceLoss::LeftOut | ForceLoss::Replica(_) if peer_answers => see_peer,
         ForceLoss::LeftOut | ForceLoss::Replica(_) => {
             format!("to lose nothing: bring {peer} back; it then serves automatically")
         }
@@ -256,13 +250,6 @@ fn would_lose(
             "to accept this loss: twinadm primary {name} --force --yes-lose={}",
             word_for(name, why.view.map_or(ViewNumber::NONE, |view| view.number))
         ))
-}
-
-fn peer_answers(settings: &Settings, board: &Board) -> bool {
-    board.read(|board| {
-        let node = board.node.as_ref();
-        node.is_some_and(|node| node.voters[settings.peer().index()].seen)
-    })
 }
 
 /// Whether the peer may be serving, as far as this node can tell.
@@ -294,7 +281,7 @@ fn peer_words(settings: &Settings, board: &Board, why: &Why) -> String {
 
 /// When this node noted the view, if it still knows.
 fn noted_at(history: &History, resource: &ResourceConfig, view: u64) -> String {
-    let noted = newest_history(history, resource.id(), usize::MAX);
+    let (noted, _) = history.newest(resource.id(), usize::MAX);
     let entry = noted
         .into_iter()
         .rev()

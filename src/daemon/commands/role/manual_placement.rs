@@ -9,6 +9,7 @@ use replicator::types::{Failback, Failover};
 
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::asker_words;
+use crate::daemon::commands::guest::stop::guest_shown;
 use crate::daemon::commands::node::adjust::configured_now;
 use crate::daemon::net::request::Asker;
 use crate::daemon::report::errors::{directory_refusal, names_of};
@@ -179,15 +180,9 @@ pub(crate) fn place_of(
         let readiness = &board.resources.get(&resource.id())?.guest.readiness;
         Some(readiness.obstacles.first()?.what.clone())
     });
-    let (shown, automation, can_start) = board.read(|board| {
-        let known = board.resources.get(&resource.id());
-        let guest = known.and_then(|it| it.guest.shown.as_ref());
-        (
-            known.and_then(|it| it.placement),
-            board.automation,
-            guest.is_some_and(|it| it.can_start),
-        )
-    });
+    let shown = board.read(|board| board.known(resource.id()).placement);
+    let automation = board.read(|board| board.automation);
+    let can_start = guest_shown(board, resource).is_some_and(|guest| guest.can_start);
     let blockers = migration_blockers(board, name);
     let mark = placement_file.mark(&resource.name);
     let went = placement_file.went(name);

@@ -13,12 +13,12 @@ use std::time::Duration;
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorId, ErrorReport, Request, Response, Verb};
 use replicator::io::clock;
-use replicator::types::{NodeId, Role};
+use replicator::types::{NodeId, ResourceId, Role};
 
 use super::assumed_clean::check_compared;
 use super::catch_up::{Hurried, let_peer_catch_up};
 use super::change_role::client_names;
-use crate::daemon::commands::checks::{check_running, find_resource, order_result};
+use crate::daemon::commands::checks::{check_running, find_node, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::kills::{KillWatch, name_kill};
 use crate::daemon::commands::guest::migrate::{Migrate, await_old_process, migrate_or};
@@ -45,7 +45,7 @@ use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_moves::GuestMoves;
 use crate::daemon::state::guest_rules::Departure;
 use crate::daemon::state::placement::PlacementFile;
@@ -68,15 +68,6 @@ pub(crate) struct HandedOver {
     pub(crate) ended: Done,
     /// A verify has found that the two copies differ.
     differs: bool,
-}
-
-/// Readdresses a `move` to the node `mover`, which will carry it out.
-pub(crate) fn as_passed_on(mut request: Request, mover: &str) -> Request {
-    request.node = Some(mover.to_owned());
-    if let Verb::Move { passed_on, .. } = &mut request.verb {
-        *passed_on = true;
-    }
-    request
 }
 
 /// Hands resources to the peer, for `move`, `node drain` and automatic placement.
@@ -373,22 +364,14 @@ pub(crate) fn as_promotion(
     }
 }
 
-/// The node that has to carry out this move, if it is the other one. `None` if this node answers, and for any
-/// verb but `move`.
+/// The node that has to carry out this move, if it is the other one. `None` if this node answers.
 pub(crate) fn node_that_moves(
     settings: &Settings,
     board: &Board,
-    verb: &Verb,
+    name: &str,
+    to: &str,
+    passed_on: bool,
 ) -> Result<Option<NodeId>, ErrorReport> {
-    let Verb::Move {
-        resource,
-        to,
-        passed_on,
-        ..
-    } = verb
-    else {
-        return Ok(None);
-    };
     let successor = successor(settings, to)?;
     let mover = successor.peer();
     if mover == settings.node() {
@@ -397,9 +380,9 @@ pub(crate) fn node_that_moves(
     if !settings.node().is_data() {
         return Ok(Some(mover));
     }
-    let resource = &*find_resource(settings, resource)?;
+    let resource = &*find_resource(settings, name)?;
     check_not_stopped(board, || format!("{} was not moved to {to}", resource.name))?;
-    if *passed_on {
+    if passed_on {
         return Ok(None);
     }
     match who_serves(settings, board, resource) {
@@ -411,28 +394,33 @@ pub(crate) fn node_that_moves(
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
 fn who_serves(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
-    board.wait(Timeout::Brief.get() / 4, |board| {
-        let shard = board.shard_state(resource.id());
-        if shard.is_some_and(|it| it.engine.role == Role::Primary) {
-            return Some(settings.node());
-        }
-        let controller = board.controller_state(resource.id());
-        let claim = controller.and_then(|it| it.peer);
-        claim.is_some_and(|it| it.active).then(|| settings.peer())
-    })
+    let primary = |board: &BoardState| primary_now(settings, board, resource.id());
+    board.wait(Timeout::Brief.get() / 4, primary)
+}
+
+pub(crate) fn primary_now(
+    settings: &Settings,
+    board: &BoardState,
+    id: ResourceId,
+) -> Option<NodeId> {
+    let shard = board.shard_state(id);
+    if shard.is_some_and(|shard| shard.engine.role == Role::Primary) {
+        return Some(settings.node());
+    }
+    let claim = board.controller_state(id)?.peer?;
+    claim.active.then(|| settings.peer())
 }
 
 /// Finds the data node named `to`.
 fn successor(settings: &Settings, to: &str) -> Result<NodeId, ErrorReport> {
-    match settings.config().node_id(to) {
-        Some(node) if node.is_data() => Ok(node),
-        Some(_) => {
+    match find_node(settings, to)? {
+        node if node.is_data() => Ok(node),
+        _ => {
             let what = format!("{to} cannot be Primary");
             let why = "it is the arbitrator: it votes and holds no data";
             let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why);
             Err(report.next("name a data node"))
         }
-        None => Err(no_such_node(settings, to)),
     }
 }
 
@@ -542,10 +530,7 @@ pub(crate) fn recheck_guest(settings: &Settings, board: &Board, name: &str) {
         return;
     };
     let cannot_start = board.read(|board| {
-        let shown = board
-            .resources
-            .get(&id)
-            .and_then(|it| it.guest.shown.as_ref());
+        let shown = board.known(id).guest.shown.as_ref();
         shown.is_some_and(|it| !it.can_start && !it.here && it.shortage.is_none())
     });
     if cannot_start {
@@ -665,17 +650,4 @@ pub(crate) fn starts_by_hand(guests: &[GuestConfig], node: &str) -> String {
         names.join(", "),
         steps.join("; ")
     )
-}
-
-/// The error for a node name that is not configured.
-pub(crate) fn no_such_node(settings: &Settings, name: &str) -> ErrorReport {
-    let what = format!("there is no node {name}");
-    let names: Vec<_> = settings
-        .config()
-        .nodes
-        .iter()
-        .map(|it| it.name.as_str())
-        .collect();
-    let why = format!("the nodes are {}", names.join(", "));
-    ErrorReport::new(ErrorId::NoSuchNode, what, why).next("name one of them")
 }

@@ -229,10 +229,7 @@ pub(crate) fn quote_hook(
     text: &str,
 ) -> String {
     let plain = names_of(settings, resource).why(Blocker::HookRefused);
-    let said = board.read(|board| {
-        let known = board.resources.get(&resource.id());
-        known.map(|it| it.hook_said.clone()).unwrap_or_default()
-    });
+    let said = board.read(|board| board.known(resource.id()).hook_said.clone());
     text.replacen(&plain, &format!("{plain}: {said}"), 1)
 }
 

@@ -33,6 +33,7 @@ use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Ro
 
 use self::records::Records;
 use super::{Outcome, done};
+use crate::daemon::commands::guest::stop::guest_shown;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
@@ -137,11 +138,8 @@ impl<'a> Subject<'a> {
     }
 
     pub(crate) fn read<T>(self, look: impl Fn(&SnapshotBoard) -> T) -> T {
-        self.board
-            .read(|board| match board.resources.get(&self.resource.id()) {
-                Some(known) => look(&known.snapshots),
-                None => look(&SnapshotBoard::default()),
-            })
+        let id = self.resource.id();
+        self.board.read(|board| look(&board.known(id).snapshots))
     }
 
     /// Has the monitors look at the records again.
@@ -160,15 +158,8 @@ impl<'a> Subject<'a> {
     /// Refuses if an external snapshot of libvirt lies on top of the volume. The volume then lacks the newest data, and
     /// other content would not fit that file.
     fn check_no_overlay(self, what: String) -> Result<(), ErrorReport> {
-        let overlay = self.board.read(|board| {
-            let shown = board
-                .resources
-                .get(&self.resource.id())?
-                .guest
-                .shown
-                .as_ref()?;
-            shown.astray.clone().filter(|_| shown.past_mirror)
-        });
+        let shown = guest_shown(self.board, self.resource).filter(|shown| shown.past_mirror);
+        let overlay = shown.and_then(|shown| shown.astray);
         overlay.map_or(Ok(()), |why| {
             Err(ErrorReport::new(ErrorId::GuestStays, what, why)
                 .next("merge that file first: /usr/share/doc/twinblk/troubleshooting.md"))

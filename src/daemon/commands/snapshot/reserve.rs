@@ -9,8 +9,7 @@ use replicator::types::Role;
 use super::{Subject, step_done};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::stop::{ask_guest, has_guest, stop_guest};
-use crate::daemon::commands::resource::idle_clients::{forget_idle_clients, idle_clients};
-use crate::daemon::commands::role::change_role::client_names;
+use crate::daemon::commands::resource::idle_clients::{check_none_idle, connected_clients};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::{incomplete, store};
 use crate::daemon::os::process_activity::MainThread;
@@ -74,12 +73,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         })?;
     check_unused(it)?;
     // A backup must not keep a guest from starting after a failover.
-    let is_starting = board.read(|board| {
-        board
-            .resources
-            .get(&id)
-            .is_some_and(|it| it.guest.is_wanted())
-    });
+    let is_starting = board.read(|board| board.known(id).guest.is_wanted());
     if is_starting && !is_replacing(it, asker) && incomplete(board, name).is_none() {
         return Err(refusal(it, ErrorId::NotReplaced, "its guest is starting")
             .next("run the command again"));
@@ -119,11 +113,8 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
 
 fn disconnect(it: Subject<'_>, pid: i32) {
     let resource = it.resource.id();
-    let places = it.board.read(|board| {
-        let clients = board.shard_state(resource).map(|it| it.nbd_clients.iter());
-        BTreeSet::from_iter(clients.into_iter().flatten().map(|it| it.place))
-    });
-    for place in places {
+    let clients = connected_clients(it.board, it.resource);
+    for place in BTreeSet::from_iter(clients.iter().map(|client| client.place)) {
         it.shards.send(ShardCommand::Reconnect {
             resource,
             place,
@@ -166,17 +157,8 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
         return Err(refusal(it, ErrorId::NotReplaced, why).next(next));
     }
     it.check_no_overlay(format!("{} is not available on {node}", it.resource.name))?;
-    let idle = idle_clients(it.settings, it.board, it.resource);
-    if idle.is_empty() {
-        return Ok(());
-    }
-    let why = format!(
-        "{} has it on {node}, and will connect again",
-        client_names(&idle)
-    );
-    Err(refusal(it, ErrorId::ClientsAttached, why)
-        .next("stop that process, then run the command again")
-        .next(forget_idle_clients(it.settings, it.resource)))
+    let what = format!("{} is not available for this command", it.resource.name);
+    check_none_idle(it.settings, it.board, it.resource, what)
 }
 
 /// Whether the asker runs a recorded rollback or restore of the resource.

@@ -23,6 +23,7 @@ use super::resize::{
 };
 use crate::daemon::commands::checks::{check_running, find_resource};
 use crate::daemon::commands::node::adjust::adjust;
+use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
@@ -224,10 +225,7 @@ pub(crate) fn effect_on_volumes(
 
 /// Size of the view, if one is known.
 pub(crate) fn size_in_force(board: &Board, resource: &ResourceConfig) -> Option<BlockCount> {
-    let total = board.read(|board| {
-        let shard = board.shard_state(resource.id())?;
-        shard.engine.size_blocks.map(BlockCount)
-    });
+    let total = newest(board, resource)?.size_blocks.map(BlockCount);
     total.filter(|total| total.0 > 0)
 }
 
@@ -472,9 +470,7 @@ pub(crate) fn occupied(
     board: &Board,
     resource: &ResourceConfig,
 ) -> Result<Vec<String>, ErrorReport> {
-    let size = snapshot_of(board, resource)
-        .ok()
-        .and_then(|it| it.size_blocks);
+    let size = newest(board, resource).and_then(|it| it.size_blocks);
     let row = resource.row();
     let volumes = row.disk_places().zip(&resource.volumes);
     let waiting = volumes.filter(|(nr, _)| size.is_some_and(|size| row.start(*nr).0 >= size));

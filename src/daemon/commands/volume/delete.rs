@@ -18,9 +18,10 @@ use replicator::types::{
 
 use super::add::adjust_there;
 use super::resize::{check_may_resize, room_here, room_there, snapshot_of};
-use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::checks::{check_running, find_resource, is_attached};
 use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
 use crate::daemon::commands::node::adjust::{adjust, read_files};
+use crate::daemon::commands::resource::idle_clients::connected_clients;
 use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::resync::verify::until_in_sync;
 use crate::daemon::commands::snapshot::{Subject, generations};
@@ -293,10 +294,7 @@ fn check_attached(
 ) -> Result<Snapshot, ErrorReport> {
     check_running(settings, board, resource)?;
     let engine = snapshot_of(board, resource)?;
-    if !matches!(
-        engine.disk,
-        DiskState::Diskless | DiskState::Attaching | DiskState::Detaching | DiskState::Failed
-    ) {
+    if is_attached(&engine) {
         return Ok(engine);
     }
     let (name, node) = (&resource.name, settings.name());
@@ -507,16 +505,8 @@ fn users_of(
         None => definitions(&libvirt, &kinds),
     };
     let guests = guests_with(defined, &export);
-    let clients = board.read(|board| {
-        let clients = board
-            .shard_state(resource.id())
-            .map(|it| &it.nbd_clients[..]);
-        clients
-            .unwrap_or_default()
-            .iter()
-            .filter(|it| it.place == place)
-            .count()
-    });
+    let clients = connected_clients(board, resource).into_iter();
+    let clients = clients.filter(|client| client.place == place).count();
     let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
     processes.chain(guests).chain(clients).collect()
 }

@@ -301,15 +301,13 @@ pub(crate) fn snapshot_of(
     board: &Board,
     resource: &ResourceConfig,
 ) -> Result<Snapshot, ErrorReport> {
-    let found = board.read(|board| Some(board.shard_state(resource.id())?.engine.clone()));
-    found.ok_or_else(|| {
-        let what = format!("no answer about {}", resource.name);
-        ErrorReport::new(
-            ErrorId::TimedOut,
-            what,
-            "its engine has not reported anything yet",
-        )
-    })
+    newest(board, resource).ok_or_else(|| engine_silent(resource))
+}
+
+pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
+    let what = format!("no answer about {}", resource.name);
+    let why = "its engine has not reported anything yet";
+    ErrorReport::new(ErrorId::TimedOut, what, why)
 }
 
 // --- Room --------------------------------------------------------------------------------

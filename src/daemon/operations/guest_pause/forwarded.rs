@@ -17,7 +17,6 @@ use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use twinblk_host::libvirt::Libvirt;
 use twinblk_host::rpc::{self, RpcError};
 use twinblk_host::wait::{FOREVER, Wait, fixed};
 
@@ -103,7 +102,7 @@ impl<'a> ForwardedPause<'a> {
                     cause: Cause::System(error),
                 })
         };
-        let libvirt = Libvirt::of(settings.config().node(settings.node()));
+        let libvirt = settings.libvirt();
         let mut on_wait = || {
             voice.remind_after(WORTH_TELLING, || {
                 format!("{} is pausing the guests that it forwards", settings.name())

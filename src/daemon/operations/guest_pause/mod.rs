@@ -140,7 +140,7 @@ pub(crate) fn pause_guests(
     scope: Scope,
     on_wait: &mut dyn FnMut(),
 ) -> Result<Option<fs::File>, NotPaused> {
-    let libvirt = Libvirt::of(settings.config().node(settings.node()));
+    let libvirt = settings.libvirt();
     pause_all(
         settings.run_dir(),
         &libvirt,

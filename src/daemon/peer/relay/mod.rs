@@ -12,9 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, Reply, Request, Response, Status, Verb,
-};
+use replicator::admin::{Call, Command, ErrorId, ErrorReport, Reply, Response, Status, Verb};
 use replicator::io::clock;
 use replicator::protocol::{PreambleStatus, RelayPreamble, VersionRange};
 use replicator::types::NodeId;
@@ -243,17 +241,6 @@ impl PeerClient {
     /// # Errors
     /// When the client is gone.
     pub(crate) fn pass_on(
-        &self,
-        target: NodeId,
-        request: &Request,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> io::Result<()> {
-        self.pass_call_on(target, &request.clone().into(), asker, answers)
-    }
-
-    /// Like [`Self::pass_on`], for any request.
-    pub(crate) fn pass_call_on(
         &self,
         target: NodeId,
         request: &Call,

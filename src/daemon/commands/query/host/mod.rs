@@ -186,7 +186,7 @@ fn guests_to_start(
                 .guest
                 .as_ref()
                 .filter(|it| it.start_on_failover && it.service.is_none())?;
-            let shown = board.resources.get(&resource.id())?.guest.shown.as_ref()?;
+            let shown = board.known(resource.id()).guest.shown.as_ref()?;
             let build = builds.get(&guest.domain).unwrap_or(&shown.build).clone();
             Some(GuestReport {
                 domain: guest.domain.clone(),
