@@ -8,12 +8,13 @@ use replicator::engine::Snapshot;
 use replicator::types::{DiskState, NodeId, ResourceId};
 
 use super::role::pre_promote::quote_hook;
+use crate::daemon::commands::local::Local;
 use crate::daemon::net::request::Asker;
 use crate::daemon::report::current::board_status;
 use crate::daemon::report::decisions::note_history;
-use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::report::errors;
 use crate::daemon::report::no_good_copy::steps_without_copy;
-use crate::daemon::state::board::{Board, Presence};
+use crate::daemon::state::board::Presence;
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Done, Order, OrderRefusal};
@@ -90,8 +91,7 @@ pub(crate) fn require(
 
 /// Refuses unless this node is Primary, and its peer mirrors it.
 pub(crate) fn check_mirrored(
-    settings: &Settings,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     engine: &Snapshot,
     work: PairWork,
 ) -> Result<(), ErrorReport> {
@@ -103,7 +103,7 @@ pub(crate) fn check_mirrored(
         engine.replication,
         disks,
     );
-    require(settings, &resource.name, unmet)
+    require(local.settings, local.name(), unmet)
 }
 
 pub(crate) fn check_volume(
@@ -115,14 +115,10 @@ pub(crate) fn check_volume(
 }
 
 /// Refuses unless the resource runs here.
-pub(crate) fn check_running(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    let name = &resource.name;
-    let not_up = || require(settings, name, Some(Unmet::NotUp));
-    match board.presence(resource) {
+pub(crate) fn check_running(local: Local<'_>) -> Result<(), ErrorReport> {
+    let name = local.name();
+    let not_up = || require(local.settings, name, Some(Unmet::NotUp));
+    match local.presence() {
         Presence::Running => Ok(()),
         Presence::Away => not_up(),
         Presence::Leaving => not_up().map_err(|report| ErrorReport {
@@ -135,27 +131,25 @@ pub(crate) fn check_running(
 
 /// Turns the controller's answer to an order into what the client sees.
 pub(crate) fn order_result(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     order: Order,
     timeout: Duration,
     outcome: Option<Result<Done, OrderRefusal>>,
 ) -> Result<Done, ErrorReport> {
     let without_copy = match (order, &outcome) {
         (Order::Primary, Some(Err(OrderRefusal::Blocked { blockers, .. }))) => {
-            steps_without_copy(settings, board, resource, blockers)
+            steps_without_copy(local.settings, local.board, local.resource, blockers)
         }
         _ => None,
     };
-    let names = names_of(settings, resource);
+    let names = local.names();
     errors::order_outcome(outcome, order, timeout, names).map_err(|mut report| {
-        report.why = quote_hook(settings, board, resource, &report.why);
+        report.why = quote_hook(local, &report.why);
         if let Some(steps) = without_copy {
             report.next = steps;
         }
         let serves = matches!(order, Order::Primary | Order::ReadmitVoter(_));
-        if serves && let Some(steps) = steps_without_vote(settings, board, resource) {
+        if serves && let Some(steps) = steps_without_vote(local) {
             report.next = steps.to_vec();
         }
         report
@@ -164,12 +158,8 @@ pub(crate) fn order_result(
 
 /// What helps if the node that has all data has no vote. The controller of each node only knows why that node does
 /// not serve, and the explanation would refer to the other one.
-pub(crate) fn steps_without_vote(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Option<[String; 2]> {
-    let shown = board_status(settings, board, Some(&resource.name)).resources;
+pub(crate) fn steps_without_vote(local: Local<'_>) -> Option<[String; 2]> {
+    let shown = board_status(local.settings, local.board, Some(local.name())).resources;
     shown.first()?.steps_without_vote()
 }
 

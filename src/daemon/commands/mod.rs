@@ -5,6 +5,7 @@ pub(crate) mod backup;
 pub(crate) mod checks;
 pub(crate) mod disk;
 pub(crate) mod guest;
+pub(crate) mod local;
 pub(crate) mod node;
 pub(crate) mod power;
 pub(crate) mod query;

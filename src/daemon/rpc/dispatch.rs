@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use replicator::admin::{Call, Command, ErrorReport, Reply, Request, Response, Verb};
 use replicator::protocol::ForwardPreamble;
+use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{fixed, within};
 
 use super::control_socket::ControlHandler;
@@ -23,19 +24,17 @@ use crate::daemon::commands::guest::libvirt_hook::answer_hook;
 use crate::daemon::commands::guest::readiness::answer_readiness;
 use crate::daemon::commands::guest::receive::{receive_guest, set_paused};
 use crate::daemon::commands::guest::state::GuestStateSteps;
-use crate::daemon::commands::node::adjust::adjust;
+use crate::daemon::commands::node::adjust::{Adjuster, adjust};
 use crate::daemon::commands::node::bench_net::{answer_net, bench_net};
 use crate::daemon::commands::node::drain::{Drain, Unmigratable};
 use crate::daemon::commands::node::drill::{drill_isolate, drill_scratch};
 use crate::daemon::commands::node::evacuate::evacuate;
-use crate::daemon::commands::node::maintenance::{
-    confirm_fenced, freeze_automation, maintenance, node_resume,
-};
+use crate::daemon::commands::node::maintenance::{Switches, confirm_fenced};
 use crate::daemon::commands::node::measure::measure;
 use crate::daemon::commands::node::reexec::reexec;
 use crate::daemon::commands::node::replace::answer_replace;
 use crate::daemon::commands::node::voter::restore_vote;
-use crate::daemon::commands::power::{self, Power};
+use crate::daemon::commands::power;
 use crate::daemon::commands::query::events::stream_events;
 use crate::daemon::commands::query::host::{describe_host, encryption};
 use crate::daemon::commands::query::quorum::show_quorum;
@@ -47,12 +46,10 @@ use crate::daemon::commands::resource::remove::{RemovePart, end_resource};
 use crate::daemon::commands::resource::reserve::reserve;
 use crate::daemon::commands::resync::control::ResyncPriorities;
 use crate::daemon::commands::role::accept_loss::{AcceptedLosses, accept_loss};
-use crate::daemon::commands::role::first_primary::check_first_primary;
-use crate::daemon::commands::role::manual_placement::{begin_choice, end_choice, end_choice_by_up};
 use crate::daemon::commands::role::move_resource::{Mover, recheck_guest};
 use crate::daemon::commands::role::pre_promote::PrePromoteCalls;
 use crate::daemon::commands::snapshot::{Subject, content};
-use crate::daemon::commands::volume::delete::report_volume_use;
+use crate::daemon::commands::volume::delete::volume_use;
 use crate::daemon::mapping::Mapper;
 use crate::daemon::migration::target::TunnelTarget;
 use crate::daemon::net::forward::ClientKind;
@@ -105,6 +102,46 @@ pub(crate) struct Dispatcher {
 }
 
 impl Dispatcher {
+    pub(super) fn adjuster(&self) -> Adjuster<'_> {
+        Adjuster {
+            settings: &self.settings,
+            board: &self.board,
+            claims: &self.claims,
+            quorum: &self.quorum,
+            shards: &self.shards,
+        }
+    }
+
+    pub(super) fn snapshots_of<'a>(&'a self, resource: &'a ResourceConfig) -> Subject<'a> {
+        Subject {
+            settings: &self.settings,
+            board: &self.board,
+            claims: &self.claims,
+            snapshots: &self.snapshots,
+            shards: &self.shards,
+            peers: &self.peers,
+            resource,
+        }
+    }
+
+    pub(super) fn guest_states(&self) -> GuestStateSteps<'_> {
+        GuestStateSteps {
+            settings: &self.settings,
+            board: &self.board,
+            peers: &self.peers,
+            history: &self.history,
+            copies: &self.state_copies,
+        }
+    }
+
+    fn switches(&self) -> Switches<'_> {
+        Switches {
+            settings: &self.settings,
+            quorum: &self.quorum,
+            file: &self.automation_file,
+        }
+    }
+
     fn operations(&self) -> Operations<'_> {
         Operations {
             settings: &self.settings,
@@ -118,10 +155,8 @@ impl Dispatcher {
         Drain {
             settings: &self.settings,
             board: &self.board,
-            quorum: &self.quorum,
-            peers: &self.peers,
             mover: &self.mover,
-            automation_file: &self.automation_file,
+            switches: self.switches(),
         }
     }
 
@@ -133,147 +168,86 @@ impl Dispatcher {
         }
     }
 
+    /// Serves the verbs that send their own final line, and sends that of all others.
     fn carry_out_here(
         &self,
         request: Request,
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> io::Result<()> {
-        let Self {
-            settings,
-            board,
-            quorum,
-            shards,
-            peers,
-            reporter,
-            history,
-            placement_file,
-            shutdown,
-            ..
-        } = self;
+        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (claims, quorum, shards) = (&*self.claims, &*self.quorum, &*self.shards);
         if let Err(report) = await_first_look(board, &request.verb) {
             return answers.send(&Response::Error(report));
         }
-        match &request.verb {
-            Verb::Events2 { resource, now } => {
-                return stream_events(
-                    settings,
-                    board,
-                    reporter,
-                    resource.as_deref(),
-                    *now,
-                    answers,
-                );
+        let resource = request.verb.resource().map(str::to_owned);
+        let resource = resource.as_deref();
+        match request.verb {
+            Verb::Events2 { now, .. } => {
+                stream_events(settings, board, &self.reporter, resource, now, answers)
             }
             Verb::Reexec => {
-                return reexec(
-                    settings,
-                    board,
-                    &self.claims,
-                    quorum,
-                    peers,
-                    shutdown,
-                    answers,
-                );
-            }
-            Verb::BenchNet { peer, time_ms } => {
-                return bench_net(settings, peers, peer, *time_ms, asker, answers);
+                let shutdown = &self.shutdown;
+                reexec(settings, board, claims, quorum, peers, shutdown, answers)
             }
             Verb::AnswerNet {
                 message_bytes,
                 clear,
-            } => return answer_net(settings, peers, *message_bytes, *clear, answers),
+            } => answer_net(settings, peers, message_bytes, clear, answers),
             Verb::Reserve { resource, alone } => {
-                return reserve(settings, board, shards, resource, *alone, asker, answers);
+                reserve(settings, board, shards, &resource, alone, asker, answers)
             }
             Verb::AwaitGuest { resource, ticket } => {
-                return receive_guest(settings, board, shards, resource, *ticket, answers);
+                receive_guest(settings, board, shards, &resource, ticket, answers)
             }
-            Verb::Part { order } => {
-                return make_node_part(settings, quorum, order, asker, answers);
-            }
-            Verb::Disks { order } => return provide_disks(settings, order, asker, answers),
-            Verb::RemovePart { resource, step } => {
-                return RemovePart {
-                    settings,
-                    board,
-                    quorum,
-                    placement_file,
-                }
-                .run(resource, *step, asker, answers);
-            }
-            _ => {}
-        }
-        let timeout = request
-            .timeout_ms
-            .map(|millis| Duration::from_millis(millis).min(fixed::REQUEST_MAX));
-        let resource = request.verb.resource().map(str::to_owned);
-        let order = request.verb.words();
-        let response = self.carry_out_and_place(request.verb, timeout, asker, answers);
-        if let Ok(Response::Status(status)) = response {
-            return send_status(settings, board, *status, resource.as_deref(), answers);
-        }
-        match (order, resource) {
-            (Some(order), Some(resource)) => {
-                note_order(settings, history, &resource, &order, asker, &response);
-            }
-            (Some(order), None) => {
-                for resource in settings.resources().all() {
-                    note_order(settings, history, &resource.name, &order, asker, &response);
-                }
-            }
-            (None, _) => {}
-        }
-        // A daemon before 0.4.0 passes the steps on as they are.
-        let response = response.map_err(|report| match asker.relayed_by {
-            Some(_) => report.read_elsewhere(settings.name()),
-            None => report,
-        });
-        answers.send(&response.unwrap_or_else(Response::Error))
-    }
-
-    /// Carries out a verb. An order that goes against the resource's preferred node is recorded as a choice before
-    /// it takes effect, so that no failback undoes it.
-    fn carry_out_and_place(
-        &self,
-        verb: Verb,
-        timeout: Option<Duration>,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let Self {
-            settings,
-            board,
-            peers,
-            placement_file,
-            ..
-        } = self;
-        let ends_choice = match &verb {
-            Verb::Up { resource } => Some(resource.clone()),
-            _ => None,
-        };
-        if let Verb::Primary {
-            resource, force, ..
-        } = &verb
-        {
-            check_first_primary(
+            Verb::Part { order } => make_node_part(settings, quorum, &order, asker, answers),
+            Verb::Disks { order } => provide_disks(settings, &order, asker, answers),
+            Verb::RemovePart { resource, step } => RemovePart {
                 settings,
                 board,
-                peers,
-                &*find_resource(settings, resource)?,
-                *force,
-                asker,
-            )?;
+                quorum,
+                placement_file: &self.placement_file,
+            }
+            .run(&resource, step, asker, answers),
+            verb => {
+                let timeout = request.timeout_ms.map(Duration::from_millis);
+                let timeout = timeout.map(|time| time.min(fixed::REQUEST_MAX));
+                let order = verb.words();
+                let outcome = self.carry_out(verb, timeout, asker, answers);
+                if let Some(order) = order {
+                    self.note_order(resource, &order, asker, &outcome);
+                }
+                match outcome {
+                    Ok(Response::Status(status)) => {
+                        send_status(settings, board, *status, resource, answers)
+                    }
+                    // A daemon before 0.4.0 passes the steps on as they are.
+                    Err(report) if asker.relayed_by.is_some() => {
+                        answers.send(&Response::Error(report.read_elsewhere(settings.name())))
+                    }
+                    outcome => answers.send(&outcome.unwrap_or_else(Response::Error)),
+                }
+            }
         }
-        let choice = begin_choice(settings, placement_file, &verb, asker);
-        let mut outcome = self.carry_out(verb, timeout, asker, answers);
-        if let Some(choice) = choice {
-            end_choice(settings, placement_file, &choice, timeout, &mut outcome);
+    }
+
+    /// Records who gave an order and how it ended, in the history of `only` one resource or of all.
+    fn note_order(&self, only: Option<&str>, order: &str, asker: Asker, ended: &Outcome) {
+        let text = match ended {
+            Ok(Response::Done { changed: false, .. }) => return,
+            Ok(Response::Done { message, .. }) => format!("{order}: {message}"),
+            Ok(_) => return,
+            Err(report) if report.is_undecided() => {
+                format!("{order} undecided, {}: {}", report.id, report.why)
+            }
+            Err(report) => format!("{order} refused, {}: {}", report.id, report.why),
+        };
+        let (settings, history) = (&self.settings, &self.history);
+        for resource in settings.resources().all() {
+            if only.is_none_or(|name| name == resource.name) {
+                note_command(settings, history, resource.id(), asker, text.clone());
+            }
         }
-        if let Some(resource) = ends_choice {
-            end_choice_by_up(settings, board, placement_file, &resource, &mut outcome);
-        }
-        outcome
     }
 
     fn carry_out(
@@ -283,17 +257,10 @@ impl Dispatcher {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        let Self {
-            settings,
-            board,
-            quorum,
-            shards,
-            peers,
-            reporter,
-            automation_file,
-            claims,
-            ..
-        } = self;
+        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (claims, quorum, reporter) = (&*self.claims, &*self.quorum, &*self.reporter);
+        let (adjuster, switches) = (self.adjuster(), self.switches());
+        let adjusted = |dry_run| move |changes| Response::Adjusted { changes, dry_run };
         match verb {
             Verb::Version => Ok(Response::Version(version(settings))),
             Verb::Status { resource } => {
@@ -316,38 +283,22 @@ impl Dispatcher {
                 resource,
                 volume,
                 may_leave,
-            } => report_volume_use(settings, board, &resource, volume, may_leave),
+            } => volume_use(settings, board, &resource, volume, may_leave).map(Response::VolumeUse),
             Verb::Apply {
                 resource,
                 dry_run,
                 force,
-            } => Apply {
-                settings,
-                board,
-                claims,
-                quorum,
-                shards,
-                peers,
-            }
-            .run(resource.as_deref(), dry_run, force),
+            } => Apply { adjuster, peers }.run(resource.as_deref(), dry_run, force),
             Verb::ListFiles => list_files(settings, asker),
-            Verb::FetchFiles => fetch_files(settings, board, claims, quorum, shards, peers, asker),
-            Verb::Adjust { resource, dry_run } => adjust(
-                settings,
-                board,
-                claims,
-                quorum,
-                shards,
-                resource.as_deref(),
-                dry_run,
-            ),
+            Verb::FetchFiles => fetch_files(adjuster, peers, asker).map(adjusted(false)),
+            Verb::Adjust { resource, dry_run } => {
+                adjust(adjuster, resource.as_deref(), dry_run).map(adjusted(dry_run))
+            }
             Verb::NodeDrain => self.drain().run(Unmigratable::Stays, timeout, answers),
             Verb::NodeEvacuate => evacuate(&self.drain(), answers),
-            Verb::NodeResume => node_resume(settings, quorum, automation_file),
-            Verb::Maintenance { on } => maintenance(settings, quorum, automation_file, on),
-            Verb::FreezeAutomation { on } => {
-                freeze_automation(settings, quorum, automation_file, on)
-            }
+            Verb::NodeResume => switches.node_resume(),
+            Verb::Maintenance { on } => switches.maintenance(on),
+            Verb::FreezeAutomation { on } => switches.freeze_automation(on),
             Verb::ConfirmFenced { dead } => {
                 confirm_fenced(settings, board, &self.fences, quorum, &dead)
             }
@@ -364,47 +315,10 @@ impl Dispatcher {
             Verb::VoterReplace { voter } => {
                 restore_vote(settings, board, quorum, &voter, true, timeout, answers)
             }
-            Verb::Events2 { .. }
-            | Verb::InvalidateRemote { .. }
-            | Verb::BenchNet { .. }
-            | Verb::AnswerNet { .. }
-            | Verb::Reserve { .. }
-            | Verb::AwaitGuest { .. }
-            | Verb::Part { .. }
-            | Verb::Disks { .. }
-            | Verb::RemovePart { .. }
-            | Verb::Reexec => Err(misrouted()),
-            Verb::Why { .. }
-            | Verb::History { .. }
-            | Verb::Up { .. }
-            | Verb::Down { .. }
-            | Verb::Attach { .. }
-            | Verb::Detach { .. }
-            | Verb::Connect { .. }
-            | Verb::Disconnect { .. }
-            | Verb::PauseSync { .. }
-            | Verb::ResumeSync { .. }
-            | Verb::Room { .. }
-            | Verb::Resize { .. }
-            | Verb::VolumeAdd { .. }
-            | Verb::VolumeDel { .. }
-            | Verb::Map { .. }
-            | Verb::Unmap { .. }
-            | Verb::RefreshGuest { .. }
-            | Verb::SuspendIo { .. }
-            | Verb::ResumeIo { .. }
-            | Verb::Snapshot { .. }
-            | Verb::Resync { .. }
-            | Verb::ResyncFirst { .. }
-            | Verb::Primary { .. }
-            | Verb::Verify { .. }
-            | Verb::Invalidate { .. }
-            | Verb::Secondary { .. }
-            | Verb::GuestState { .. }
-            | Verb::BackupDone { .. }
-            | Verb::Move { .. }
-            | Verb::PrePromote { .. }
-            | Verb::ReleaseGuest { .. } => {
+            Verb::BenchNet { peer, time_ms } => {
+                bench_net(settings, peers, &peer, time_ms, asker, answers)
+            }
+            verb => {
                 let carry_out = self.resource_verbs.ok_or_else(|| holds_no_data(settings))?;
                 carry_out(self, verb, timeout, asker, answers)
             }
@@ -417,64 +331,22 @@ impl Dispatcher {
         asker: Asker,
         answers: &mut dyn Answers,
     ) -> Result<Reply, ErrorReport> {
-        let (command, timeout) = (call.command, call.timeout_ms.map(Duration::from_millis));
-        match command {
+        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let timeout = call.timeout_ms.map(Duration::from_millis);
+        match call.command {
             Command::Operation { request } => {
                 let calls = self
                     .operation_calls
-                    .ok_or_else(|| holds_no_data(&self.settings))?;
+                    .ok_or_else(|| holds_no_data(settings))?;
                 (calls.answer)(self.operations(), request, timeout, asker, answers)
             }
-            Command::BackupEvent {
-                resource,
-                event,
-                stamp,
-            } => backup::record_event(&self.settings, &resource, event, stamp).map(Reply::Response),
-            Command::CheckFiles { resource, force } => {
-                let (settings, resource) = (&self.settings, resource.as_deref());
-                check_files(settings, &self.board, &self.peers, resource, force, asker)
-                    .map(Reply::Response)
-            }
-            Command::ArrivePaused {
-                resource,
-                ticket,
-                paused,
-            } => set_paused(&self.settings, &resource, ticket, paused).map(Reply::Response),
-            Command::TunnelCheck { resource } => {
-                self.tunnel(&resource).check().map(Reply::Response)
-            }
-            Command::AcceptLoss { resource } => {
-                let (settings, board, peers) = (&self.settings, &self.board, &self.peers);
-                accept_loss(
-                    settings,
-                    board,
-                    &self.losses,
-                    peers,
-                    &self.history,
-                    &resource,
-                    asker,
-                )
-                .map(Reply::Response)
-            }
-            Command::Replace(step) => {
-                answer_replace(&self.settings, &self.board, step, asker).map(Reply::Response)
-            }
             Command::Content { resource, query } => {
-                let subject = Subject {
-                    settings: &self.settings,
-                    board: &self.board,
-                    claims: &self.claims,
-                    snapshots: &self.snapshots,
-                    shards: &self.shards,
-                    peers: &self.peers,
-                    resource: &*find_resource(&self.settings, &resource)?,
-                };
-                content::answer(subject, query).map(Reply::Content)
+                let resource = find_resource(settings, &resource)?;
+                content::answer(self.snapshots_of(&resource), query).map(Reply::Content)
             }
-            Command::Encryption => Ok(encryption::describe(&self.settings)),
+            Command::Encryption => Ok(encryption::describe(settings)),
             Command::Measure(subject) => {
-                let (settings, quorum, peers) = (&self.settings, &self.quorum, &self.peers);
-                measure(settings, quorum, peers, &subject, asker, answers)
+                measure(settings, &self.quorum, peers, &subject, asker, answers)
             }
             Command::NotifySync { intent } => Ok(self.notifier.answer_sync(intent, asker)),
             Command::NotifyRelay { receiver, message } => {
@@ -482,56 +354,63 @@ impl Dispatcher {
             }
             Command::NotifyTest => self.notifier.test(),
             Command::GuestGeneration { resource, step } => {
-                let handles = GuestStateSteps {
-                    settings: &self.settings,
-                    board: &self.board,
-                    peers: &self.peers,
-                    history: &self.history,
-                    copies: &self.state_copies,
-                };
-                answer_generation(&handles, &resource, &step)
+                answer_generation(&self.guest_states(), &resource, &step)
             }
+            Command::Power(request) => {
+                let handles = self.mover.power();
+                power::answer(handles, &self.history, &request, timeout, asker, answers)
+            }
+            Command::Readiness(step) => answer_readiness(settings, board, peers, &step, answers),
+            command => self
+                .carry_out_command(command, timeout, asker, answers)
+                .map(Reply::Response),
+        }
+    }
+
+    /// The commands that are answered like verbs.
+    fn carry_out_command(
+        &self,
+        command: Command,
+        timeout: Option<Duration>,
+        asker: Asker,
+        answers: &mut dyn Answers,
+    ) -> Outcome {
+        let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let (history, losses) = (&*self.history, &*self.losses);
+        match command {
+            Command::BackupEvent {
+                resource,
+                event,
+                stamp,
+            } => backup::record_event(settings, &resource, event, stamp),
+            Command::CheckFiles { resource, force } => {
+                check_files(settings, board, peers, resource.as_deref(), force, asker)
+            }
+            Command::CheckForwarded { resource, count } => {
+                confirm_forwarded(board, &resource, count)
+            }
+            Command::ArrivePaused {
+                resource,
+                ticket,
+                paused,
+            } => set_paused(settings, &resource, ticket, paused),
+            Command::TunnelCheck { resource } => self.tunnel(&resource).check(),
+            Command::AcceptLoss { resource } => {
+                accept_loss(settings, board, losses, peers, history, &resource, asker)
+            }
+            Command::Replace(step) => answer_replace(settings, board, step, asker),
             // The rest of the hook's time is for the answer.
             Command::LibvirtHook(action) => within(fixed::LIBVIRT_HOOK * 3 / 5, || {
-                answer_hook(
-                    &self.settings,
-                    &self.board,
-                    &self.peers,
-                    &self.history,
-                    &action,
-                )
-            })
-            .map(Reply::Response),
-            Command::Power(request) => {
-                let it = Power {
-                    settings: &self.settings,
-                    board: &self.board,
-                    peers: &self.peers,
-                };
-                power::answer(it, &self.history, &request, timeout, asker, answers)
-            }
+                answer_hook(settings, board, peers, history, &action)
+            }),
             Command::DrillScratch { time_ms } => {
-                let time = Duration::from_millis(time_ms);
-                drill_scratch(&self.settings, &self.peers, time, asker).map(Reply::Response)
+                drill_scratch(settings, peers, Duration::from_millis(time_ms), asker)
             }
             Command::DrainRestarting => {
-                await_guests(&self.board, None)?;
+                await_guests(board, None)?;
                 let outcome = self.drain().run(Unmigratable::Restarts, timeout, answers);
-                for resource in self.settings.resources().all() {
-                    let order = "node drain --restart";
-                    note_order(
-                        &self.settings,
-                        &self.history,
-                        &resource.name,
-                        order,
-                        asker,
-                        &outcome,
-                    );
-                }
-                outcome.map(Reply::Response)
-            }
-            Command::Readiness(step) => {
-                answer_readiness(&self.settings, &self.board, &self.peers, &step, answers)
+                self.note_order(None, "node drain --restart", asker, &outcome);
+                outcome
             }
             _ => Err(misrouted()),
         }
@@ -577,9 +456,6 @@ impl ControlHandler for Dispatcher {
                 } => {
                     return self.tunnel(resource).serve(*ticket, *stream, answers);
                 }
-                Command::CheckForwarded { resource, count } => {
-                    return answers.send(&confirm_forwarded(&self.board, resource, *count));
-                }
                 Command::PauseForwarded { resources } => {
                     return pause_for_peer(&self.settings, &self.board, resources, answers);
                 }
@@ -601,28 +477,4 @@ impl ControlHandler for Dispatcher {
             Err(error) => tracing::warn!(%error, "a forwarded client is disconnected"),
         }
     }
-}
-
-/// Records in the history who gave an order and how it ended.
-fn note_order(
-    settings: &Settings,
-    history: &History,
-    resource: &str,
-    order: &str,
-    asker: Asker,
-    ended: &Outcome,
-) {
-    let Some(resource) = settings.resources().named(resource) else {
-        return;
-    };
-    let text = match ended {
-        Ok(Response::Done { changed: false, .. }) => return,
-        Ok(Response::Done { message, .. }) => format!("{order}: {message}"),
-        Ok(_) => return,
-        Err(report) if report.is_undecided() => {
-            format!("{order} undecided, {}: {}", report.id, report.why)
-        }
-        Err(report) => format!("{order} refused, {}: {}", report.id, report.why),
-    };
-    note_command(settings, history, resource.id(), asker, text);
 }

@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
-use replicator::admin::{ErrorId, ErrorReport, Response, UnusedFile};
+use replicator::admin::{ErrorId, ErrorReport, UnusedFile};
 use replicator::io::{clock, realtime};
 use replicator::types::{Instant, NodeId, ResourceId};
 
@@ -740,22 +740,20 @@ pub(crate) fn read_files_again(node: &Handles) {
             ),
         }
     }
-    match adjust::adjust(
-        &node.settings,
-        &node.board,
-        &node.claims,
-        &node.quorum,
-        &node.shards,
-        None,
-        false,
-    ) {
-        Ok(Response::Adjusted { changes, .. }) => {
+    let adjuster = adjust::Adjuster {
+        settings: &node.settings,
+        board: &node.board,
+        claims: &node.claims,
+        quorum: &node.quorum,
+        shards: &node.shards,
+    };
+    match adjust::adjust(adjuster, None, false) {
+        Ok(changes) => {
             tracing::info!(
                 "SIGHUP: {} differences between the files and the running state",
                 changes.len()
             );
         }
-        Ok(_) => {}
         Err(report) => tracing::error!(id = report.id, "{} ({})", report.what, report.why),
     }
 }

@@ -18,6 +18,7 @@ use super::supervisor::CHECK_INTERVAL;
 use super::task::{Task, new_pid};
 use super::{Guest, Peer, Replica};
 use crate::daemon::commands::guest::stop::ask_guest;
+use crate::daemon::commands::local::Local;
 use crate::daemon::monitors::peer_sync::{PeerSync, Records};
 use crate::daemon::monitors::placement::PlacementMonitor;
 use crate::daemon::monitors::scheduler::Monitor;
@@ -281,7 +282,10 @@ impl Host {
     pub(crate) fn during_migration<T>(&self, meanwhile: impl FnOnce() -> T) -> T {
         let handles = self.handles();
         let resource = handles.settings.resources().named("web").unwrap();
-        let _request = ask_guest(&handles.settings, &handles.board, &resource, Stop::Migrates);
+        let _request = ask_guest(
+            Local::new(&handles.settings, &handles.board, &resource),
+            Stop::Migrates,
+        );
         meanwhile()
     }
 

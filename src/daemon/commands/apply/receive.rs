@@ -2,17 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use replicator::admin::{ErrorId, ErrorReport, FileChange, FileOffer, Response};
+use replicator::admin::{ConfigChange, ErrorId, ErrorReport, FileChange, FileOffer, Response};
 use replicator::types::{NodeId, ResourceId};
 
 use super::files::{self, CLUSTER_FILE, Texts};
-use crate::daemon::commands::node::adjust::{Selection, adjust_selected};
+use crate::daemon::commands::node::adjust::{Adjuster, Selection, adjust_selected};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
-use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed, note_version};
 use crate::daemon::state::settings::Settings;
@@ -81,28 +78,17 @@ fn is_applied(theirs: &FileStates, name: &str, texts: &Texts) -> bool {
 
 /// Fetches the files that the asking node offers, writes them, and adjusts what they define.
 pub(crate) fn fetch_files(
-    settings: &Settings,
-    board: &Board,
-    claims: &Claims,
-    quorum: &QuorumHandle,
-    shards: &Shards,
+    adjuster: Adjuster<'_>,
     peers: &PeerClient,
     asker: Asker,
-) -> Outcome {
+) -> Result<Vec<ConfigChange>, ErrorReport> {
+    let settings = adjuster.settings;
     let sender = sender(asker)?;
     let theirs = files::ask_for_states(settings, peers, sender)?;
-    let (before, after) = take(settings, board, sender, &theirs)?;
+    let (before, after) = take(settings, adjuster.board, sender, &theirs)?;
     let offered = |name: &String| theirs.get(name).is_some_and(|it| it.offer.is_some());
     if after.keys().all(|name| is_applied(&theirs, name, &after)) {
-        return adjust_selected(
-            settings,
-            board,
-            claims,
-            quorum,
-            shards,
-            &Selection::All,
-            false,
-        );
+        return adjust_selected(adjuster, &Selection::All, false);
     }
     // The other files may have edits that nobody has applied yet.
     let defined = |texts: &Texts| -> Vec<String> {
@@ -119,15 +105,7 @@ pub(crate) fn fetch_files(
     resources.extend(defined(&after));
     resources.retain(|_| settings.node().is_data());
     let cluster = is_applied(&theirs, CLUSTER_FILE, &after);
-    adjust_selected(
-        settings,
-        board,
-        claims,
-        quorum,
-        shards,
-        &Selection::Only { cluster, resources },
-        false,
-    )
+    adjust_selected(adjuster, &Selection::Only { cluster, resources }, false)
 }
 
 /// Files to write, each with whether `--force` gives up an edit for it.

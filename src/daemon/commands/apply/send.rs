@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use replicator::admin::{
     ApplyReport, Code, Command, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
-    FileOffer, NodeApplied, Problem, Reply, Response,
+    FileOffer, NodeApplied, Problem, Response,
 };
 use replicator::types::NodeId;
 
@@ -12,12 +12,9 @@ use super::compat::is_unknown_table;
 use super::files::{self, Texts};
 use super::receive::conflict;
 use crate::daemon::commands::Outcome;
-use crate::daemon::commands::node::adjust::adjust;
+use crate::daemon::commands::node::adjust::{Adjuster, adjust};
 use crate::daemon::net::request::Asker;
-use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::file_ledger::{Direction, FileStates, digest, note_agreed};
 use crate::daemon::state::settings::Settings;
@@ -26,11 +23,7 @@ use twinblk_host::rpc::{self, RpcError};
 
 /// The handles that `apply` needs.
 pub(crate) struct Apply<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) claims: &'a Claims,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) shards: &'a Shards,
+    pub(crate) adjuster: Adjuster<'a>,
     pub(crate) peers: &'a PeerClient,
 }
 
@@ -44,9 +37,7 @@ struct Plan {
 impl Apply<'_> {
     /// Applies the file that defines `resource`, or all files. `force` also replaces what was edited on other nodes.
     pub(crate) fn run(&self, resource: Option<&str>, dry_run: bool, force: bool) -> Outcome {
-        let Self {
-            settings, board, ..
-        } = *self;
+        let (settings, board) = (self.adjuster.settings, self.adjuster.board);
         if !settings.node().is_data() {
             let what = format!("the files of {} are not applied", settings.name());
             let report = ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, "it only votes");
@@ -54,7 +45,7 @@ impl Apply<'_> {
         }
         let _alone = settings.ledger().lock_for_sending();
         let texts = files::read(settings)?;
-        let mut changes = self.adjust(resource, true)?;
+        let mut changes = adjust(self.adjuster, resource, true)?;
         let is_asked = |name: &str| files::is_asked(resource, texts.get(name));
         files::check(settings, board, &texts, is_asked)?;
         let mut plans = Vec::new();
@@ -66,7 +57,7 @@ impl Apply<'_> {
         }
         if !dry_run {
             // In this order, so that what this node refuses never travels.
-            changes = self.adjust(resource, false)?;
+            changes = adjust(self.adjuster, resource, false)?;
             self.record_offers(&plans)?;
         }
         let mut nodes = vec![NodeApplied {
@@ -86,24 +77,6 @@ impl Apply<'_> {
         Ok(Response::Applied(ApplyReport { nodes, dry_run }))
     }
 
-    fn adjust(
-        &self,
-        resource: Option<&str>,
-        dry_run: bool,
-    ) -> Result<Vec<ConfigChange>, ErrorReport> {
-        let (quorum, shards) = (self.quorum, self.shards);
-        let response = adjust(
-            self.settings,
-            self.board,
-            self.claims,
-            quorum,
-            shards,
-            resource,
-            dry_run,
-        )?;
-        Ok(rpc::adjust(resource, dry_run).read(Reply::Response(response))?)
-    }
-
     /// Refuses files that the other node would refuse, before any node takes them.
     fn check_there(
         &self,
@@ -112,7 +85,7 @@ impl Apply<'_> {
         force: bool,
     ) -> Result<(), ErrorReport> {
         // That node takes all offers or none, so those that it is still owed count, too.
-        let mut files = self.settings.ledger().of(plan.other);
+        let mut files = self.adjuster.settings.ledger().of(plan.other);
         for (name, offer) in &plan.offers {
             files.entry(name.clone()).or_default().offer = Some(offer.clone());
         }
@@ -168,7 +141,7 @@ impl Apply<'_> {
         dry_run: bool,
         force: bool,
     ) -> Result<Option<Plan>, ErrorReport> {
-        let settings = self.settings;
+        let settings = self.adjuster.settings;
         let ours = files::states(settings, texts, other);
         if !ours.keys().any(|it| is_asked(it)) {
             return Ok(None);
@@ -218,11 +191,11 @@ impl Apply<'_> {
 
     /// The files of `other`; none if it cannot be asked.
     fn reach(&self, other: NodeId) -> Result<(Delivery, FileStates), ErrorReport> {
-        let report = match files::ask_for_states(self.settings, self.peers, other) {
+        let report = match files::ask_for_states(self.adjuster.settings, self.peers, other) {
             Ok(theirs) => return Ok((Delivery::Reached, theirs)),
             Err(report) => report,
         };
-        let name = self.settings.node_name(other);
+        let name = self.adjuster.settings.node_name(other);
         let delivery = match ErrorId::from_code(&report.id) {
             Some(ErrorId::NodeUnreachable | ErrorId::DaemonGone) => Delivery::Away,
             Some(ErrorId::BadRequest) if !other.is_data() => Delivery::Unsupported,
@@ -237,8 +210,8 @@ impl Apply<'_> {
     }
 
     fn record_offers(&self, plans: &[Plan]) -> Result<(), ErrorReport> {
-        files::note_versions(self.settings);
-        let recorded = self.settings.ledger().update(|nodes| {
+        files::note_versions(self.adjuster.settings);
+        let recorded = self.adjuster.settings.ledger().update(|nodes| {
             for plan in plans {
                 for (name, offer) in &plan.offers {
                     let file = nodes[plan.other.index()].entry(name.clone()).or_default();
@@ -247,7 +220,7 @@ impl Apply<'_> {
             }
         });
         recorded.map_err(|error| {
-            let directory = self.settings.state_dir().display();
+            let directory = self.adjuster.settings.state_dir().display();
             let what = format!("the applied files cannot be recorded in {directory}");
             ErrorReport::new(ErrorId::DirectoryUnusable, what, error.to_string())
         })

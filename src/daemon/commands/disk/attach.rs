@@ -7,6 +7,7 @@ use replicator::engine::AdminRequest;
 use replicator::types::{ConnectionState, DiskState, InSync, NodeId, Role};
 
 use crate::daemon::commands::checks::{check_running, is_attached};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resource::connection::set_connected;
 use crate::daemon::commands::resource::up_down::{Claim, attach_disk};
 use crate::daemon::commands::role::assumed_clean::check_compared;
@@ -16,81 +17,71 @@ use crate::daemon::commands::volume::resize::all_volumes;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::errors::names_of;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::replicas;
-use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::Input;
-use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout};
 
 pub(crate) fn attach(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &Claims,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    let _claim = claim_running(settings, board, claims, resource, timeout)?;
-    if board.engine(resource, is_attached) {
-        return done(false, format!("{} is already attached", resource.name));
+    let _claim = claim_running(local, claims, timeout)?;
+    if local.engine(is_attached) {
+        return done(false, format!("{} is already attached", local.name()));
     }
     // An earlier `attach` or `detach` may have begun to release it, and still waits for the disk.
-    if board.engine(resource, |it| {
-        matches!(it.disk, DiskState::Failed | DiskState::Detaching)
-    }) {
-        let_failed_disk_go(settings, board, shards, resource, timeout)?;
+    if local.engine(|it| matches!(it.disk, DiskState::Failed | DiskState::Detaching)) {
+        let_failed_disk_go(local, shards, timeout)?;
     }
-    attach_disk(settings, board, shards, resource, timeout).map_err(|report| {
-        let serves = board.engine(resource, |it| it.role == Role::Primary);
-        or_another_disk(report, &resource.name, serves)
+    attach_disk(local, shards, timeout).map_err(|report| {
+        let serves = local.is_primary();
+        or_another_disk(report, local.name(), serves)
     })?;
-    shards.attachments.end_retries(resource.id());
+    shards.attachments.end_retries(local.id());
     done(
         true,
-        format!("{}{} is attached", resource.name, all_volumes(resource)),
+        format!(
+            "{}{} is attached",
+            local.name(),
+            all_volumes(local.resource)
+        ),
     )
 }
 
 /// Takes the claim of a resource that is up. The order that had the claim before may have been a `down`.
 fn claim_running<'a>(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &'a Claims,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<Claim<'a>, ErrorReport> {
-    let claim = Claim::take(settings, claims, resource, timeout)?;
-    check_running(settings, board, resource)?;
+    let claim = Claim::take(local.settings, claims, local.resource, timeout)?;
+    check_running(local)?;
     Ok(claim)
 }
 
 /// `up` of a resource that is up: attaches and connects it again if that was undone by hand. Returns whether
 /// anything was done. The caller must hold the resource's claim.
 pub(crate) fn make_whole(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<bool, ErrorReport> {
     // A Primary without a disk serves from its peer's, and this one may be dead: `attach` tries it.
-    let detached = board.engine(resource, |it| {
-        it.disk == DiskState::Diskless && it.role != Role::Primary
-    });
+    let detached = local.engine(|it| it.disk == DiskState::Diskless && it.role != Role::Primary);
     if detached {
-        attach_disk(settings, board, shards, resource, timeout)?;
-        shards.attachments.end_retries(resource.id());
+        attach_disk(local, shards, timeout)?;
+        shards.attachments.end_retries(local.id());
     }
     // If the peer was refused, trying again does not help.
-    let alone = board.engine(resource, |it| {
-        it.connection == ConnectionState::StandAlone && it.refused.is_none()
-    });
+    let alone =
+        local.engine(|it| it.connection == ConnectionState::StandAlone && it.refused.is_none());
     if alone {
-        set_connected(settings, board, shards, resource, true, Some(timeout))?;
+        set_connected(local, shards, true, Some(timeout))?;
     }
     Ok(detached || alone)
 }
@@ -98,18 +89,16 @@ pub(crate) fn make_whole(
 /// Detaches a failed disk so that it can be attached from the beginning. Waits until no operation can land on it
 /// any more.
 fn let_failed_disk_go(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    let (name, peer) = (&resource.name, settings.peer_name());
+    let (name, peer) = (local.name(), local.peer_name());
     // Guests of the only replica are held anyway, and are served again once it is attached.
-    let serves = board.engine(resource, |it| it.role == Role::Primary);
-    let serves_from_peer = serves_from_peer(settings, board, resource);
-    if serves && !serves_from_peer && !is_only_replica(settings, board, resource) {
-        let what = format!("{name} cannot be attached on {} now", settings.name());
+    let serves = local.is_primary();
+    let serves_from_peer = serves_from_peer(local);
+    if serves && !serves_from_peer && !is_only_replica(local) {
+        let what = format!("{name} cannot be attached on {} now", local.node_name());
         let why = format!("it is Primary here, and {peer} does not serve for its failed disk yet");
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!("once {peer} does: twinadm attach {name}"))
@@ -117,14 +106,14 @@ fn let_failed_disk_go(
                 "if {peer} is lost permanently, this says what helps: twinadm status {name}"
             )));
     }
-    shards.admin(resource, AdminRequest::Detach);
+    shards.admin(local.resource, AdminRequest::Detach);
     let gone = |it: &replicator::engine::Snapshot| {
         it.disk == DiskState::Diskless && (serves_from_peer || it.role != Role::Primary)
     };
-    if board.wait_engine(resource, timeout, gone) {
+    if local.wait_engine(timeout, gone) {
         return Ok(());
     }
-    let what = format!("{name} is not attached on {}", settings.name());
+    let what = format!("{name} is not attached on {}", local.node_name());
     let why = "operations on the failed disk have not ended and could still change the disk";
     Err(ErrorReport::new(ErrorId::TimedOut, what, why)
         .next("fix the disk that does not answer")
@@ -132,42 +121,36 @@ fn let_failed_disk_go(
 }
 
 /// Whether the newest view known here counts on this node's replica alone.
-fn is_only_replica(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
-    counts_on_only(board, resource, settings.node())
+fn is_only_replica(local: Local<'_>) -> bool {
+    counts_on_only(local, local.settings.node())
 }
 
 /// Whether the newest view known here counts on the peer's replica alone. Then a Primary here serves from it, and
 /// its own disk can be exchanged.
-fn serves_from_peer(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
-    counts_on_only(board, resource, settings.peer())
+fn serves_from_peer(local: Local<'_>) -> bool {
+    counts_on_only(local, local.settings.peer())
 }
 
 /// Whether the newest view that is known here has only the replica of `node` in sync.
-pub(crate) fn counts_on_only(board: &Board, resource: &ResourceConfig, node: NodeId) -> bool {
-    board.read(|board| {
-        let controller = board.controller_state(resource.id());
-        let view = controller.and_then(|it| it.view.as_ref());
-        view.is_some_and(|view| view.in_sync == InSync::only(node))
-    })
+pub(crate) fn counts_on_only(local: Local<'_>, node: NodeId) -> bool {
+    local.view().map(|view| view.in_sync) == Some(InSync::only(node))
 }
 
 /// Refuses an order that would take the only up-to-date copy away while the peer, without a disk, serves guests
 /// from it. Nothing else on a Secondary shows this.
 pub(crate) fn check_no_guests_live_here(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     state: &str,
     order: &str,
 ) -> Result<(), ErrorReport> {
-    let peer_serves = peer_claim(board, resource).is_some_and(|it| it.active);
+    let peer_serves = peer_claim(local.board, local.resource).is_some_and(|it| it.active);
     // If it is detached or has failed, no guest uses it.
-    let is_whole = board.engine(resource, |it| it.disk == DiskState::UpToDate);
-    if !is_whole || !peer_serves || !is_only_replica(settings, board, resource) {
+    let is_whole = local.engine(|it| it.disk == DiskState::UpToDate);
+    if !is_whole || !peer_serves || !is_only_replica(local) {
         return Ok(());
     }
-    let (name, node) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
+    let (name, node) = (local.name(), local.node_name());
+    let peer = local.peer_name();
     let what = format!("{name} stays {state} on {node}");
     let why = format!("{peer} has no up-to-date copy: its guests read and write this disk");
     Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
@@ -182,30 +165,22 @@ pub(crate) fn check_no_guests_live_here(
 
 /// Whether this node is Primary and its guests use the peer's disk, also while everything is still being copied to
 /// its own one.
-pub(crate) fn needs_peers_disk(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> bool {
-    let serves_from_peer = serves_from_peer(settings, board, resource);
+pub(crate) fn needs_peers_disk(local: Local<'_>) -> bool {
+    let serves_from_peer = serves_from_peer(local);
     let needs_peer = |it: &replicator::engine::Snapshot| {
         let is_away = matches!(it.disk, DiskState::Diskless | DiskState::Failed);
         it.role == Role::Primary && (is_away || serves_from_peer)
     };
-    board.engine(resource, needs_peer) && !is_only_replica(settings, board, resource)
+    local.engine(needs_peer) && !is_only_replica(local)
 }
 
 /// Refuses to disconnect a Primary from its peer while its guests use the peer's disk.
-pub(crate) fn check_disk_is_here(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    if !needs_peers_disk(settings, board, resource) {
+pub(crate) fn check_disk_is_here(local: Local<'_>) -> Result<(), ErrorReport> {
+    if !needs_peers_disk(local) {
         return Ok(());
     }
-    let (name, node) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
+    let (name, node) = (local.name(), local.node_name());
+    let peer = local.peer_name();
     let what = format!("{name} stays connected on {node}");
     let why = format!("no disk here is up to date: its guests read and write that of {peer}");
     Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
@@ -214,60 +189,56 @@ pub(crate) fn check_disk_is_here(
 }
 
 pub(crate) fn detach(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &Claims,
     quorum: &QuorumHandle,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    let _claim = claim_running(settings, board, claims, resource, timeout)?;
-    let name = &resource.name;
-    let retried = shards.attachments.end_retries(resource.id());
-    if board.engine(resource, |it| it.disk == DiskState::Diskless) {
+    let _claim = claim_running(local, claims, timeout)?;
+    let name = local.name();
+    let retried = shards.attachments.end_retries(local.id());
+    if local.engine(|it| it.disk == DiskState::Diskless) {
         return match retried {
             true => done(true, format!("{name} is no longer attached automatically")),
             false => done(false, format!("{name} is already detached")),
         };
     }
-    let failed = board.engine(resource, |it| it.disk == DiskState::Failed);
-    let serves = board.engine(resource, |it| it.role == Role::Primary);
-    let serves_from_peer = serves_from_peer(settings, board, resource);
+    let failed = local.engine(|it| it.disk == DiskState::Failed);
+    let serves = local.is_primary();
+    let serves_from_peer = serves_from_peer(local);
     let works = serves && !failed && !serves_from_peer;
     let deadline = Deadline::after(timeout);
     if works {
-        leave_guests_to_peer(settings, board, quorum, shards, resource, timeout)?;
-    } else if serves
-        && !(failed && (serves_from_peer || is_only_replica(settings, board, resource)))
-    {
-        let what = format!("{name} stays attached on {}", settings.name());
+        leave_guests_to_peer(local, quorum, shards, timeout)?;
+    } else if serves && !(failed && (serves_from_peer || is_only_replica(local))) {
+        let what = format!("{name} stays attached on {}", local.node_name());
         let why = match failed {
             true => "it is Primary here, and the view still counts on its failed disk",
             false => "it is Primary here, and everything is being copied to this disk",
         };
-        let peer = settings.peer_name();
+        let peer = local.peer_name();
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!("twinadm move {name} {peer}"))
             .next(format!("then: twinadm detach {name}")));
     }
-    check_no_guests_live_here(settings, board, resource, "attached", "detach")?;
-    shards.admin(resource, AdminRequest::Detach);
+    check_no_guests_live_here(local, "attached", "detach")?;
+    shards.admin(local.resource, AdminRequest::Detach);
     let left = deadline.left().max(timeout / 4);
-    if board.wait_engine(resource, left, |it| it.disk == DiskState::Diskless) {
+    if local.wait_engine(left, |it| it.disk == DiskState::Diskless) {
         let guests = match works {
             true => format!(
                 "; its guests use the disk of {}, the only up-to-date copy until you attach one on {}",
-                settings.peer_name(),
-                settings.name()
+                local.peer_name(),
+                local.node_name()
             ),
             false => String::new(),
         };
-        let message = format!("{name}{} is detached{guests}", all_volumes(resource));
+        let message = format!("{name}{} is detached{guests}", all_volumes(local.resource));
         return done(true, message);
     }
-    let what = format!("{name} is still attached on {}", settings.name());
+    let what = format!("{name} is still attached on {}", local.node_name());
     Err(ErrorReport::new(
         ErrorId::TimedOut,
         what,
@@ -278,27 +249,26 @@ pub(crate) fn detach(
 /// Has the guests of this Primary use the peer's disk, although the one here works. Refuses if they might have to
 /// wait for that.
 fn leave_guests_to_peer(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     quorum: &QuorumHandle,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
+    let board = local.board;
     let deadline = Deadline::after(timeout);
-    let (name, id, node) = (&resource.name, resource.id(), settings.name());
+    let (name, id, node) = (local.name(), local.id(), local.node_name());
     let what = format!("{name} stays attached on {node}");
     let again = format!("twinadm detach {name}");
-    if board.engine(resource, |it| it.suspension.is_some()) {
+    if local.engine(|it| it.suspension.is_some()) {
         let why = "writes are suspended (suspend-io): snapshots of this disk may be under way";
         let report = ErrorReport::new(ErrorId::IoSuspended, what, why);
         return Err(report.next(format!("twinadm resume-io {name}, then: {again}")));
     }
-    check_compared(settings, board, resource)?;
+    check_compared(local)?;
     let differs = |board: &BoardState| board.resources.get(&id).is_some_and(replicas::differs);
     if board.read(differs) {
         // A `move` may choose the other copy, since guests are started again for it.
-        let peer = settings.peer_name();
+        let peer = local.peer_name();
         if replicas::is_result_lost(board, id) {
             let why = format!("the record of verifies is lost, so the copy of {peer} may differ");
             let next = format!("twinadm verify {name} --wait, then: {again}");
@@ -321,15 +291,15 @@ fn leave_guests_to_peer(
     if let Some(blocker) = blocker {
         let why = format!(
             "it is Primary here, and no other disk can serve its guests: {}",
-            names_of(settings, resource).why(blocker)
+            local.names().why(blocker)
         );
         return Err(ErrorReport::new(ErrorId::LastGoodCopy, what, why)
             .next(format!("twinadm wait-sync {name}"))
             .next(format!("then: {again}")));
     }
-    let _hurried = let_peer_catch_up(settings, board, shards, resource, &again, deadline.left())?;
-    shards.admin(resource, AdminRequest::Leave);
-    let peer = settings.peer();
+    let _hurried = let_peer_catch_up(local, shards, &again, deadline.left())?;
+    shards.admin(local.resource, AdminRequest::Leave);
+    let peer = local.settings.peer();
     let decided = board.wait(deadline.left(), |board| {
         let view = board.controller_state(id)?.view?;
         let engine = &board.shard_state(id)?.engine;
@@ -337,7 +307,7 @@ fn leave_guests_to_peer(
         is_left.then_some(())
     });
     decided.ok_or_else(|| {
-        let peer = settings.node_name(peer);
+        let peer = local.settings.node_name(peer);
         let why = format!("its guests do not use the disk of {peer} yet");
         ErrorReport::new(ErrorId::TimedOut, what, why)
             .next(format!("twinadm status {name}"))

@@ -11,6 +11,7 @@ use replicator::meta::ReplicaState;
 use replicator::types::DiskState;
 use serde::{Deserialize, Serialize};
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::os::state_file::{Format, Kind, OnDamage, StateFile};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_state::is_heard;
@@ -158,16 +159,15 @@ fn describe(
 }
 
 /// Replaces the advice after a failed attach, which would otherwise be to create new metadata.
-pub(crate) fn with_advice(
-    board: &Board,
-    resource: &ResourceConfig,
-    mut report: ErrorReport,
-) -> ErrorReport {
+pub(crate) fn with_advice(local: Local<'_>, mut report: ErrorReport) -> ErrorReport {
     let is_about = |problem: &&Problem| {
         problem.id == Code::FormerDiskNeeded.code()
-            && problem.resource.as_ref() == Some(&resource.name)
+            && problem.resource.as_deref() == Some(local.name())
     };
-    if let Some(problem) = board.read(|board| board.self_check.iter().find(is_about).cloned()) {
+    if let Some(problem) = local
+        .board
+        .read(|board| board.self_check.iter().find(is_about).cloned())
+    {
         report.why += &format!("; {}", problem.what);
         report.next = problem.next;
     }

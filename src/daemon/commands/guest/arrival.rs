@@ -10,7 +10,7 @@ use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use replicator::io::clock;
 use replicator::types::{GuestPhase, ResourceId};
 
-use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::commands::role::move_resource::Mover;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_moves::GuestMoves;
@@ -226,7 +226,7 @@ pub(crate) fn await_guest<'a>(
     resource: &ResourceConfig,
 ) -> Option<Awaited<'a>> {
     let guest = resource.guest.as_ref();
-    let resource = settings.resources().named(&resource.name)?;
+    let current = settings.resources().named(&resource.name)?;
     guest.filter(|it| it.start_on_failover && stop != Stop::Migrates)?;
     let is_wanted = board.read(|board| {
         board.known(resource.id()).guest.is_wanted() && !board.power.stays_off(&resource.name)
@@ -239,7 +239,7 @@ pub(crate) fn await_guest<'a>(
         settings,
         board,
         moves,
-        resource,
+        resource: current,
         activation,
         looks: 0,
         told: None,
@@ -249,24 +249,22 @@ pub(crate) fn await_guest<'a>(
 
 /// Waits until each guest runs on the other node, is back here or was stopped, within [`arrival_timeout`].
 pub(crate) fn see_guests_start(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
+    mover: &Mover,
     mut awaited: Vec<Awaited<'_>>,
     voice: &mut Voice<'_>,
 ) -> Absent {
-    let peer = settings.peer_name();
+    let peer = mover.settings.peer_name();
     // If the other node cannot start a guest, it gives the resource back, and the guest starts here.
     let (began, mut timeout) = (clock::now(), Timeout::Change + Timeout::Change);
     let mut absent = Absent::default();
     while !awaited.is_empty() {
-        let said = peers.view(None);
+        let said = mover.peers.view(None);
         let phases = awaited
             .iter()
             .filter_map(|awaited| said.guest(&awaited.resource.name).map(GuestStatus::phase));
         let waited = clock::now().since(began);
         timeout = arrival_timeout(timeout, waited, phases);
-        let is_over = waited >= timeout || board.read(|board| board.stopping);
+        let is_over = waited >= timeout || mover.board.read(|board| board.stopping);
         awaited.retain_mut(|it| {
             let there = said.resource(&it.resource.name);
             let fate = match it.look(there) {
@@ -293,7 +291,9 @@ pub(crate) fn see_guests_start(
             voice.remind_after(SPEAKS_AFTER, || {
                 format!("waiting until {} runs on {peer}", first.domain())
             });
-            board.wait(ASK_EVERY, |board| board.stopping.then_some(()));
+            mover
+                .board
+                .wait(ASK_EVERY, |board| board.stopping.then_some(()));
         }
     }
     absent

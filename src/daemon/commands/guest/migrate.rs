@@ -17,31 +17,28 @@ use std::time::Duration;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, Response};
 use replicator::io::clock;
-use replicator::types::{Role, ViewNumber};
+use replicator::types::ViewNumber;
 
 use super::release::{Target, Unreleased};
 use super::stop::{GuestStopped, ask_guest, has_guest};
 use super::vhost_disks::VhostDisks;
-use crate::daemon::commands::guest::stop::guest_shown;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
 use crate::daemon::commands::role::manual_placement::lost_addresses;
 use crate::daemon::commands::role::move_resource::{
-    self, HandedOver, peer_claim, see_successor_serve,
+    self, HandedOver, Mover, peer_claim, see_successor_serve,
 };
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::migration::source::{Tunnel, TunnelError};
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
 use crate::daemon::state::guest_disks::{await_connections, is_resuming};
-use crate::daemon::state::guest_moves::GuestMoves;
-use crate::daemon::state::placement::{Chosen, PlacementFile};
+use crate::daemon::state::placement::Chosen;
 use crate::daemon::state::readiness::FailedMigration;
-use crate::daemon::state::settings::Settings;
 use crate::daemon::state::workload_handle::WorkloadRequest;
 use crate::daemon::workloads::hypervisor::{
     Confirmed, JobRecord, LiveMigration, SourceGuest, memory_timeout,
@@ -72,14 +69,8 @@ fn while_running(board: &Board, limit: Duration) -> Wait<'_> {
 
 /// A guest on its way to the other node. While this value lives, no other guest gets the volume on either node.
 struct Departure<'a> {
-    settings: &'a Settings,
-    board: &'a Board,
-    moves: &'a GuestMoves,
-    quorum: &'a QuorumHandle,
-    shards: &'a Shards,
-    peers: &'a PeerClient,
-    placement_file: &'a PlacementFile,
-    resource: &'a ResourceConfig,
+    mover: &'a Mover,
+    local: Local<'a>,
     guest: &'a GuestConfig,
     /// The guest's process.
     pid: i32,
@@ -117,129 +108,106 @@ impl From<Fault> for Unsent {
 
 impl Drop for Departure<'_> {
     fn drop(&mut self) {
-        tell_of_migration(self.shards, self.resource, None);
+        tell_of_migration(&self.mover.shards, self.local.resource, None);
     }
 }
 
-/// A move with a live migration.
-pub(crate) struct Migrate<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) moves: &'a GuestMoves,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) shards: &'a Shards,
-    pub(crate) peers: &'a PeerClient,
-    pub(crate) placement_file: &'a PlacementFile,
+/// Migrates the guest, and moves its volume in the moment in which it is paused. `still` may refuse before that.
+pub(crate) fn migrate(
+    mover: &Mover,
+    resource: &ResourceConfig,
+    timeout: Duration,
+    voice: &mut Voice<'_>,
+    still: impl FnOnce() -> Result<(), ErrorReport>,
+) -> Outcome {
+    let local = mover.local(resource);
+    let guest = resource.guest.as_ref();
+    let (guest, how) = guest
+        .and_then(|it| Some((it, it.migration.as_ref()?)))
+        .expect("only a guest with `migrate-to` migrates");
+    let stays = |why: String| not_migrated(local, guest, why);
+    let (pid, condition) = match wait_until_ready(local, guest, timeout) {
+        Ok(ready) => ready,
+        // Another order has moved it meanwhile.
+        Err(_) if peer_claim(local.board, resource).is_some_and(|it| it.active) => {
+            let (name, peer) = (&resource.name, local.peer_name());
+            return done(false, format!("{name} is Primary on {peer} already"));
+        }
+        Err(why) => return Err(stays(why)),
+    };
+    // Read first, so that whatever `still` misses counts as a change.
+    let before = circumstances(local);
+    still()?;
+    let is_paused = condition == Condition::Paused;
+    let departure = begin_departure(mover, resource, guest, pid, is_paused, before);
+    let mut departure = departure.map_err(stays)?;
+    if is_paused && !departure.target.leaves_paused() {
+        return Err(would_be_resumed(local, guest));
+    }
+    let sent = departure.send(how, voice);
+    let confirmed = sent.map_err(|why| match departure.is_here() {
+        true => stays(why),
+        false => departure.lost(why),
+    })?;
+    departure.await_exit().map_err(stays)?;
+    let handed = departure.hand_over(timeout, voice);
+    let handed = handed.map_err(|why| departure.lost(why))?;
+    let released = departure.release(handed.ended.view, confirmed.is_paused, voice);
+    released.map_err(|failure| match failure {
+        Unreleased::Lost(why) => departure.lost(why),
+        Unreleased::Unknown(why) => departure.unknown(why),
+    })?;
+    let there = match (departure.target.leaves_paused(), confirmed.is_paused) {
+        (true, _) => "stays paused there",
+        (false, true) => "runs there although it was paused: the daemon there is older",
+        (false, false) => "runs there",
+    };
+    confirmed.finish(Timeout::Brief.get());
+    let mut outcome = see_successor_serve(local, &handed);
+    if let Ok(Response::Done { message, .. }) = &mut outcome {
+        *message += &format!("; {} was migrated live, and {there}", guest.domain);
+    }
+    outcome
 }
 
-impl Migrate<'_> {
-    /// Migrates the guest, and moves its volume in the moment in which it is paused. `still` may refuse before that.
-    pub(crate) fn run(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Duration,
-        voice: &mut Voice<'_>,
-        still: impl FnOnce() -> Result<(), ErrorReport>,
-    ) -> Outcome {
-        let guest = resource.guest.as_ref();
-        let (guest, how) = guest
-            .and_then(|it| Some((it, it.migration.as_ref()?)))
-            .expect("only a guest with `migrate-to` migrates");
-        let stays = |why: String| not_migrated(self.settings, resource, guest, why);
-        let (pid, condition) =
-            match wait_until_ready(self.settings, self.board, resource, guest, timeout) {
-                Ok(ready) => ready,
-                // Another order has moved it meanwhile.
-                Err(_) if peer_claim(self.board, resource).is_some_and(|it| it.active) => {
-                    let (name, peer) = (&resource.name, self.settings.peer_name());
-                    return done(false, format!("{name} is Primary on {peer} already"));
-                }
-                Err(why) => return Err(stays(why)),
-            };
-        // Read first, so that whatever `still` misses counts as a change.
-        let before = circumstances(self.board, resource);
-        still()?;
-        let is_paused = condition == Condition::Paused;
-        let departure = self.begin_departure(resource, guest, pid, is_paused, before);
-        let mut departure = departure.map_err(stays)?;
-        if is_paused && !departure.target.leaves_paused() {
-            return Err(would_be_resumed(self.settings, resource, guest));
-        }
-        let sent = departure.send(how, voice);
-        let confirmed = sent.map_err(|why| match departure.is_here() {
-            true => stays(why),
-            false => departure.lost(why),
-        })?;
-        departure.await_exit().map_err(stays)?;
-        let handed = departure.hand_over(timeout, voice);
-        let handed = handed.map_err(|why| departure.lost(why))?;
-        let released = departure.release(handed.ended.view, confirmed.is_paused, voice);
-        released.map_err(|failure| match failure {
-            Unreleased::Lost(why) => departure.lost(why),
-            Unreleased::Unknown(why) => departure.unknown(why),
-        })?;
-        let there = match (departure.target.leaves_paused(), confirmed.is_paused) {
-            (true, _) => "stays paused there",
-            (false, true) => "runs there although it was paused: the daemon there is older",
-            (false, false) => "runs there",
-        };
-        confirmed.finish(Timeout::Brief.get());
-        let mut outcome = see_successor_serve(self.settings, self.board, resource, &handed);
-        if let Ok(Response::Done { message, .. }) = &mut outcome {
-            *message += &format!("; {} was migrated live, and {there}", guest.domain);
-        }
-        outcome
+fn begin_departure<'a>(
+    mover: &'a Mover,
+    resource: &'a ResourceConfig,
+    guest: &'a GuestConfig,
+    pid: i32,
+    is_paused: bool,
+    before: Circumstances,
+) -> Result<Departure<'a>, String> {
+    let local = mover.local(resource);
+    // QEMU flushes the disks before it sends the last pages.
+    if !await_connections(local.board, resource.id()) {
+        return Err("one of its disks has not connected since the daemon restarted".to_owned());
     }
-
-    fn begin_departure<'a>(
-        &'a self,
-        resource: &'a ResourceConfig,
-        guest: &'a GuestConfig,
-        pid: i32,
-        is_paused: bool,
-        before: Circumstances,
-    ) -> Result<Departure<'a>, String> {
-        // QEMU flushes the disks before it sends the last pages.
-        if !await_connections(self.board, resource.id()) {
-            return Err("one of its disks has not connected since the daemon restarted".to_owned());
-        }
-        let vhost_disks = VhostDisks::of(self.settings, self.board, resource, pid)?;
-        let target = Target::have_await(self.settings, self.peers, &resource.name, is_paused)?;
-        tell_of_migration(self.shards, resource, Some(MigrationSide::Source { pid }));
-        Ok(Departure {
-            settings: self.settings,
-            board: self.board,
-            moves: self.moves,
-            quorum: self.quorum,
-            shards: self.shards,
-            peers: self.peers,
-            placement_file: self.placement_file,
-            resource,
-            guest,
-            pid,
-            taken: self.board.read(|board| taken(board, resource)),
-            vhost_disks,
-            before,
-            hurried: None,
-            target,
-            _stopped: ask_guest(self.settings, self.board, resource, Stop::Migrates),
-        })
-    }
+    let vhost_disks = VhostDisks::of(local, pid)?;
+    let target = Target::have_await(local.settings, &mover.peers, &resource.name, is_paused)?;
+    tell_of_migration(&mover.shards, resource, Some(MigrationSide::Source { pid }));
+    Ok(Departure {
+        mover,
+        local,
+        guest,
+        pid,
+        taken: local.board.read(|board| taken(board, resource)),
+        vhost_disks,
+        before,
+        hurried: None,
+        target,
+        _stopped: ask_guest(local, Stop::Migrates),
+    })
 }
 
 /// What a move does to the guest here: it is migrated if it may be and its condition allows that, and otherwise stopped
 /// as `stop` says.
-pub(crate) fn migrate_or(
-    settings: &Settings,
-    board: &Board,
-    stop: Stop,
-    resource: &ResourceConfig,
-) -> Stop {
-    let guest = resource.guest.as_ref().filter(|it| it.migration.is_some());
-    let (is_here, in_force) = board.read(|board| {
+pub(crate) fn migrate_or(local: Local<'_>, stop: Stop) -> Stop {
+    let guest = local.guest().filter(|it| it.migration.is_some());
+    let (is_here, in_force) = local.board.read(|board| {
         (
-            has_guest(board, resource.id()),
-            board.known(resource.id()).guest.stop,
+            has_guest(board, local.id()),
+            board.known(local.id()).guest.stop,
         )
     });
     // The guest is exiting because another command has migrated it. A stop would make that one give its copy up.
@@ -253,7 +221,7 @@ pub(crate) fn migrate_or(
         Stop::Wished => Action::Failback(Transfer::Live),
         _ => Action::Move(Transfer::Live),
     };
-    match condition_now(settings, board, resource, guest).map(|it| treatment(it, action)) {
+    match condition_now(local, guest).map(|it| treatment(it, action)) {
         Some(Treatment::Kill | Treatment::AwaitOff | Treatment::Offline | Treatment::Refuse) => {
             stop
         }
@@ -262,14 +230,10 @@ pub(crate) fn migrate_or(
 }
 
 /// The guest's condition. The board's may be some seconds old, but knows of stops and kills, which libvirt does not.
-fn condition_now(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    guest: &GuestConfig,
-) -> Option<Condition> {
-    let (known, pid) = board.read(|board| {
-        let guest = &board.resources.get(&resource.id())?.guest;
+fn condition_now(local: Local<'_>, guest: &GuestConfig) -> Option<Condition> {
+    let settings = local.settings;
+    let (known, pid) = local.board.read(|board| {
+        let guest = &board.resources.get(&local.id())?.guest;
         guest.condition.zip(guest.shown.as_ref().map(|it| it.pid))
     })?;
     // libvirt answers nothing while it waits for a process to exit.
@@ -291,35 +255,29 @@ pub(super) fn is_alive(pid: i32) -> bool {
 
 /// Waits while the process of a guest that was migrated here is still exiting on the other node. Until then that node
 /// lacks the memory, and its libvirt may not answer. What is in the way after that is refused by the checks of a move.
-pub(crate) fn await_old_process(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
-    resource: &ResourceConfig,
-    voice: &mut Voice<'_>,
-) {
-    let Some(guest) = resource.guest.as_ref().filter(|it| it.migration.is_some()) else {
+pub(crate) fn await_old_process(local: Local<'_>, peers: &PeerClient, voice: &mut Voice<'_>) {
+    let Some(guest) = local.guest().filter(|it| it.migration.is_some()) else {
         return;
     };
     let lingers = || {
-        let view = peers.view(Some(&resource.name));
-        let there = view.guest(&resource.name)?;
+        let view = peers.view(Some(local.name()));
+        let there = view.guest(local.name())?;
         // With any other process, a node names itself as the guest's host.
         there
             .pid
-            .filter(|_| there.node.as_deref() == Some(settings.name()))
+            .filter(|_| there.node.as_deref() == Some(local.node_name()))
     };
-    let mut wait = while_running(board, memory_timeout(memory_of(board, resource))).slow();
+    let mut wait = while_running(local.board, memory_timeout(memory_of(local))).slow();
     while lingers().is_some() && wait.pause().is_ok() {
         voice.remind_after(SPEAKS_AFTER, || {
-            let (domain, peer) = (&guest.domain, settings.peer_name());
+            let (domain, peer) = (&guest.domain, local.peer_name());
             format!("waiting until {peer} has freed the memory that {domain} had there")
         });
     }
 }
 
-fn memory_of(board: &Board, resource: &ResourceConfig) -> Option<u64> {
-    guest_shown(board, resource)?.build.memory_bytes
+fn memory_of(local: Local<'_>) -> Option<u64> {
+    local.guest_shown()?.build.memory_bytes
 }
 
 pub(crate) fn tell_of_migration(
@@ -334,15 +292,13 @@ pub(crate) fn tell_of_migration(
 /// Waits until the guest can be migrated, for which it may have to be resumed or woken, and the other node could take
 /// its volume at once. Returns the guest's process id and condition.
 fn wait_until_ready(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     guest: &GuestConfig,
     timeout: Duration,
 ) -> Result<(i32, Condition), String> {
     let process = |board: &BoardState| {
-        check_peer_could_serve(settings, board, resource)?;
-        let known = board.resources.get(&resource.id()).map(|it| &it.guest);
+        check_peer_could_serve(local, board)?;
+        let known = board.resources.get(&local.id()).map(|it| &it.guest);
         if known.is_some_and(|it| it.incoming.is_some() || it.stop != Stop::No) {
             return Err("another command for it is under way".to_owned());
         }
@@ -351,17 +307,15 @@ fn wait_until_ready(
         shown.pid.ok_or_else(|| format!("it is {}", shown.word))
     };
     let ready = |timeout: &mut Duration| -> Result<_, String> {
-        let pid = board.read(process)?;
-        let condition = condition_now(settings, board, resource, guest);
+        let pid = local.board.read(process)?;
+        let condition = condition_now(local, guest);
         let condition = condition.ok_or("it is being started, or migrated by somebody else")?;
         match treatment(condition, Action::Move(Transfer::Live)) {
             Treatment::Proceed | Treatment::Reconnect | Treatment::AsIs => {
                 return Ok((pid, condition));
             }
             Treatment::Resume | Treatment::Wake => {
-                settings
-                    .workloads()
-                    .send(resource.id(), WorkloadRequest::Resume);
+                local.workloads().send(local.id(), WorkloadRequest::Resume);
                 *timeout = (Timeout::Query + Timeout::Query).max(*timeout);
             }
             _ => {}
@@ -369,11 +323,11 @@ fn wait_until_ready(
         Err(format!("its condition is still {}", condition.word()))
     };
     // A pause for a restart of the daemon must not travel with the guest.
-    if board.read(|board| is_resuming(board, resource.id())) {
-        await_connections(board, resource.id());
+    if local.board.read(|board| is_resuming(board, local.id())) {
+        await_connections(local.board, local.id());
     }
     let (began, mut timeout) = (clock::now(), timeout / 2);
-    let mut wait = while_running(board, FOREVER).slow();
+    let mut wait = while_running(local.board, FOREVER).slow();
     loop {
         let result = ready(&mut timeout);
         if result.is_ok() || clock::now().since(began) >= timeout || wait.pause().is_err() {
@@ -382,13 +336,9 @@ fn wait_until_ready(
     }
 }
 
-fn check_peer_could_serve(
-    settings: &Settings,
-    board: &BoardState,
-    resource: &ResourceConfig,
-) -> Result<(), String> {
-    let (name, peer) = (&resource.name, settings.peer_name());
-    let controller = board.controller_state(resource.id());
+fn check_peer_could_serve(local: Local<'_>, board: &BoardState) -> Result<(), String> {
+    let (name, peer) = (local.name(), local.peer_name());
+    let controller = board.controller_state(local.id());
     match controller.and_then(|it| it.move_blocker) {
         None => Ok(()),
         Some(Blocker::PeerSilent) => Err(format!("{peer} does not answer")),
@@ -398,21 +348,17 @@ fn check_peer_could_serve(
     }
 }
 
-fn circumstances(board: &Board, resource: &ResourceConfig) -> Circumstances {
-    let (automation, moves) = board.read(|board| (board.automation, board.moves));
+fn circumstances(local: Local<'_>) -> Circumstances {
+    let (automation, moves) = local.board.read(|board| (board.automation, board.moves));
     Circumstances {
         automation,
-        failback: (moves == Some(resource.id())).then(|| lost_addresses(board)),
+        failback: (moves == Some(local.id())).then(|| lost_addresses(local.board)),
     }
 }
 
-fn would_be_resumed(
-    settings: &Settings,
-    resource: &ResourceConfig,
-    guest: &GuestConfig,
-) -> ErrorReport {
-    let (name, domain) = (&resource.name, &guest.domain);
-    let (here, there) = (settings.name(), settings.peer_name());
+fn would_be_resumed(local: Local<'_>, guest: &GuestConfig) -> ErrorReport {
+    let (name, domain) = (local.name(), &guest.domain);
+    let (here, there) = (local.node_name(), local.peer_name());
     let what = format!("{name} stays on {here}: its guest {domain} is paused");
     let why = format!("the daemon of {there} is older, and would resume it");
     ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
@@ -423,14 +369,9 @@ fn would_be_resumed(
         .next(format!("or upgrade twinblk on {there} first"))
 }
 
-fn not_migrated(
-    settings: &Settings,
-    resource: &ResourceConfig,
-    guest: &GuestConfig,
-    why: String,
-) -> ErrorReport {
-    let (name, domain) = (&resource.name, &guest.domain);
-    let (here, there) = (settings.name(), settings.peer_name());
+fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: String) -> ErrorReport {
+    let (name, domain) = (local.name(), &guest.domain);
+    let (here, there) = (local.node_name(), local.peer_name());
     let what =
         format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
     ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
@@ -443,14 +384,15 @@ fn not_migrated(
 impl Departure<'_> {
     /// Migrates the guest. Success means that the other host has all of it, and that libvirt ends it here.
     fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<Confirmed, String> {
-        let peer = self.settings.config().node(self.settings.peer());
+        let settings = self.local.settings;
+        let peer = settings.config().node(settings.peer());
         let peer = peer.expect("both data nodes are configured");
         let target = how.arguments(&peer.name, migration_address(&peer.addresses));
         let ended = match how.is_tunnelled() {
             true => self.send_through_tunnel(&target[1..], voice),
             false => self.send_to(&target, voice),
         };
-        let record = FailedMigration::of(self.settings, &self.resource.name);
+        let record = FailedMigration::of(settings, self.local.name());
         match ended {
             Ok(confirmed) => {
                 record.forget();
@@ -474,9 +416,9 @@ impl Departure<'_> {
         voice: &mut Voice<'_>,
     ) -> Result<Confirmed, Unsent> {
         let tunnel = Tunnel {
-            settings: self.settings,
-            peers: self.peers,
-            resource: &self.resource.name,
+            settings: self.local.settings,
+            peers: &self.mover.peers,
+            resource: self.local.name(),
             domain: &self.guest.domain,
             ticket: self.target.ticket(),
         };
@@ -494,11 +436,11 @@ impl Departure<'_> {
 
     /// `target`: the URI of the other libvirt, and the options of `virsh migrate`.
     fn send_to(&mut self, target: &[String], voice: &mut Voice<'_>) -> Result<Confirmed, Unsent> {
-        let (domain, peer) = (&self.guest.domain, self.settings.peer_name());
-        let memory_bytes = memory_of(self.board, self.resource);
+        let (domain, peer) = (&self.guest.domain, self.local.peer_name());
+        let memory_bytes = memory_of(self.local);
         let guest = SourceGuest {
-            domain: self.settings.libvirt().domain(domain),
-            record: JobRecord::of(self.settings, domain, self.pid),
+            domain: self.local.settings.libvirt().domain(domain),
+            record: JobRecord::of(self.local.settings, domain, self.pid),
             memory_bytes,
         };
         let mut migration = LiveMigration::begin(guest, target)?;
@@ -513,7 +455,7 @@ impl Departure<'_> {
                     return migration.abort().ok_or(Unsent::GivenUp(why));
                 }
                 if self.hurried.is_none() {
-                    self.hurried = hurry_if_behind(self.board, self.shards, self.resource);
+                    self.hurried = hurry_if_behind(self.local, &self.mover.shards);
                 }
             } else if clock::now().since(here_at) >= memory_timeout(memory_bytes) {
                 break;
@@ -539,8 +481,8 @@ impl Departure<'_> {
             wait.pause()
                 .map_err(|_| "libvirt does not end its process")?;
         }
-        let workloads = self.settings.workloads();
-        workloads.send(self.resource.id(), WorkloadRequest::Departed);
+        let workloads = self.local.workloads();
+        workloads.send(self.local.id(), WorkloadRequest::Departed);
         Ok(())
     }
 
@@ -552,16 +494,16 @@ impl Departure<'_> {
     /// Why the migration must be given up, while the guest can still go on here.
     fn check(&self) -> Result<(), String> {
         self.check_failback()?;
-        self.board.read(|board| {
+        self.local.board.read(|board| {
             self.check_still_wanted(board)?;
-            self.vhost_disks.check(board, self.resource)?;
+            self.vhost_disks.check(board, self.local.resource)?;
             let (before, now) = (self.before.automation, board.automation);
             if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
                 return Err(
                     "an operator has ended the drain, or stopped automatic moves".to_owned(),
                 );
             }
-            check_peer_could_serve(self.settings, board, self.resource)
+            check_peer_could_serve(self.local, board)
         })?;
         self.target.check_awaits()
     }
@@ -571,13 +513,13 @@ impl Departure<'_> {
             return Ok(());
         };
         // Automatic moves take turns, and this one must not keep the other guests from leaving.
-        if lost_addresses(self.board)
+        if lost_addresses(self.local.board)
             .iter()
             .any(|it| !lost.contains(it))
         {
             return Err("this host has lost its network".to_owned());
         }
-        match self.placement_file.mark(&self.resource.name) {
+        match self.mover.placement_file.mark(self.local.name()) {
             Some(mark) if mark.chosen == Chosen::Here => {
                 Err("an operator has chosen this host".to_owned())
             }
@@ -586,7 +528,7 @@ impl Departure<'_> {
     }
 
     fn check_still_wanted(&self, board: &BoardState) -> Result<(), String> {
-        let known = board.resources.get(&self.resource.id());
+        let known = board.resources.get(&self.local.id());
         match known.map(|it| it.guest.stop) {
             _ if board.stopping => Err("the daemon is stopping".to_owned()),
             Some(Stop::Migrates) => Ok(()),
@@ -596,31 +538,19 @@ impl Departure<'_> {
 
     /// Moves the volume of the guest, which has left. What is in the way may pass, so this is repeated.
     fn hand_over(&self, timeout: Duration, voice: &mut Voice<'_>) -> Result<HandedOver, String> {
-        let resource = self.resource;
+        let board = self.local.board;
         let mut wait = Wait::new(paused_step_timeout());
         loop {
-            self.board.read(|board| self.check_still_wanted(board))?;
+            board.read(|board| self.check_still_wanted(board))?;
             self.target.check_awaits()?;
-            let report = match move_resource::hand_over(
-                self.settings,
-                self.board,
-                self.quorum,
-                self.moves,
-                resource,
-                timeout,
-                voice,
-            ) {
+            let report = match move_resource::hand_over(self.mover, self.local, timeout, voice) {
                 Ok(handed) => return Ok(handed),
                 Err(report) => report,
             };
-            let may_pass = self.board.read(|board| {
-                let blocker = board
-                    .controller_state(resource.id())
-                    .and_then(|it| it.move_blocker);
-                blocker.is_none_or(|it| it.may_pass())
-            });
-            let serves = self.board.engine(resource, |it| it.role == Role::Primary);
-            if !(serves && may_pass) || wait.pause().is_err() {
+            let id = self.local.id();
+            let blocker = board.read(|board| board.controller_state(id)?.move_blocker);
+            let may_pass = blocker.is_none_or(|blocker| blocker.may_pass());
+            if !(self.local.is_primary() && may_pass) || wait.pause().is_err() {
                 return Err(format!("{}: {}", report.what, report.why));
             }
             voice.remind_after(SPEAKS_AFTER, || {
@@ -636,7 +566,7 @@ impl Departure<'_> {
         is_paused: bool,
         voice: &mut Voice<'_>,
     ) -> Result<(), Unreleased> {
-        let (board, resource, before) = (self.board, self.resource, self.taken);
+        let (board, resource, before) = (self.local.board, self.local.resource, self.taken);
         let is_taken = || board.read(|board| taken(board, resource)) != before;
         if is_taken() {
             // The guest would take them for durable (R17).
@@ -645,7 +575,7 @@ impl Departure<'_> {
         }
         let disks = board.read(|board| self.vhost_disks.check(board, resource));
         disks.map_err(Unreleased::Lost)?;
-        let (domain, peer) = (&self.guest.domain, self.settings.peer_name());
+        let (domain, peer) = (&self.guest.domain, self.local.peer_name());
         let mut wait = while_running(board, FOREVER);
         self.target.release(view, is_paused, || {
             voice.remind_after(SPEAKS_AFTER, || {
@@ -665,8 +595,8 @@ impl Departure<'_> {
 
     /// The error for a guest whose volume has moved, and which may still continue with its memory.
     fn unknown(&self, why: String) -> ErrorReport {
-        let (name, domain) = (&self.resource.name, &self.guest.domain);
-        let there = self.settings.peer_name();
+        let (name, domain) = (self.local.name(), &self.guest.domain);
+        let there = self.local.peer_name();
         let what = format!(
             "{name} has moved to {there}, but it is not known yet whether {domain} continues there"
         );
@@ -676,8 +606,8 @@ impl Departure<'_> {
 
     /// The error for a guest that has ended on this host, and was not seen to continue on the other one.
     fn lost(&self, why: String) -> ErrorReport {
-        let (name, domain) = (&self.resource.name, &self.guest.domain);
-        let here = self.settings.name();
+        let (name, domain) = (self.local.name(), &self.guest.domain);
+        let here = self.local.node_name();
         let what =
             format!("{domain} has ended on {here}, and was not seen to continue on the other host");
         let next = match self.guest.start_on_failover {

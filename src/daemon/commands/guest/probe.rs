@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use replicator::types::GuestPhase;
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::power::Power;
 use crate::daemon::commands::power::exchange::exchange;
 use crate::daemon::report::progress::Voice;
@@ -19,14 +20,9 @@ use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 
 /// Probes a guest of which no process is known. If the hypervisor does not answer, the board stays as it is.
-pub(crate) fn probe(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    voice: &mut Voice<'_>,
-) {
-    let (id, workloads) = (resource.id(), settings.workloads());
-    let seems_off = board.read(|board| {
+pub(crate) fn probe(local: Local<'_>, voice: &mut Voice<'_>) {
+    let (id, workloads) = (local.id(), local.workloads());
+    let seems_off = local.board.read(|board| {
         let guest = &board.known(id).guest;
         guest.incoming.is_none()
             && guest
@@ -35,9 +31,8 @@ pub(crate) fn probe(
                 .any(|shown| !shown.here && !shown.is_made)
     });
     // Only twinblk starts a service.
-    let Some(guest) = resource
-        .guest
-        .as_ref()
+    let Some(guest) = local
+        .guest()
         .filter(|guest| seems_off && guest.service.is_none())
     else {
         return;
@@ -58,14 +53,14 @@ pub(crate) fn probe(
             format!("checking whether {} runs", guest.domain)
         });
     });
-    if board.wait(wait, is_current).is_none() {
+    if local.board.wait(wait, is_current).is_none() {
         voice.tell(format!(
             "the hypervisor does not confirm that {} is off",
             guest.domain
         ));
     }
     if has_turn {
-        workloads.end_turn(id, settings.power());
+        workloads.end_turn(id, local.settings.power());
     }
 }
 
@@ -75,7 +70,7 @@ pub(crate) fn notice_start(power: Power<'_>, resource: &ResourceConfig, voice: &
     if !board.read(|board| serves(board, resource)) {
         return;
     }
-    probe(settings, board, resource, voice);
+    probe(Local::new(settings, board, resource), voice);
     end_stop_if_running(settings, board, resource);
     if board.read(|board| board.power.has_unheard_start(&resource.name)) {
         // The monitor repeats this, and a peer that does not answer gets no running guest.

@@ -5,7 +5,7 @@ use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport, Readines
 use super::migrate::is_alive;
 use crate::daemon::commands::checks::{find_resource, holds_no_data};
 use crate::daemon::commands::guest::probe::probe;
-use crate::daemon::commands::guest::stop::guest_shown;
+use crate::daemon::commands::local::Local;
 use crate::daemon::net::request::Answers;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::readiness::{HostCheck, assess_now, copy, libvirt_failed, prepare};
@@ -16,16 +16,13 @@ use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::host_check::fingerprint;
 use twinblk_control::guests::Fault;
 use twinblk_control::policy::reception::Reason;
-use twinblk_host::config::ResourceConfig;
 
 /// Refuses a move that would leave a disk of the guest behind.
 pub(crate) fn check_nothing_stays_behind(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     reason: Reason,
 ) -> Result<(), ErrorReport> {
-    let (Some(guest), Some(shown)) = (&resource.guest, guest_shown(board, resource)) else {
+    let (Some(guest), Some(shown)) = (&local.resource.guest, local.guest_shown()) else {
         return Ok(());
     };
     // A guest that fails to start here goes back to the host that has its data.
@@ -35,8 +32,8 @@ pub(crate) fn check_nothing_stays_behind(
     {
         return Ok(());
     }
-    let (name, here, domain) = (&resource.name, settings.name(), &guest.domain);
-    let report = match assess_now(settings, board, None, resource) {
+    let (name, here, domain) = (local.name(), local.node_name(), &guest.domain);
+    let report = match assess_now(local.settings, local.board, None, local.resource) {
         Some(own) if own.ties.is_empty() => return Ok(()),
         Some(own) => {
             let what = format!("{name} stays on {here}: a disk of {domain} would stay behind");
@@ -54,7 +51,7 @@ pub(crate) fn check_nothing_stays_behind(
             ))
         }
     };
-    Err(report.next(step_to_move_regardless(settings, name)))
+    Err(report.next(step_to_move_regardless(local.settings, name)))
 }
 
 pub(crate) fn step_to_move_regardless(settings: &Settings, name: &str) -> String {
@@ -87,10 +84,11 @@ pub(crate) fn answer_readiness(
     match step {
         ReadinessStep::Assess { resource } => {
             let resource = find_resource(settings, resource)?;
+            let local = Local::new(settings, board, &resource);
             // The asking node reads from the status next whether the guest could start. A domain counts as missing
             // there only when two probes have missed it.
             for _ in 0..2 {
-                probe(settings, board, &resource, &mut Voice::new(answers));
+                probe(local, &mut Voice::new(answers));
             }
             if resource.guest.iter().any(|guest| guest.qemu.is_some()) {
                 return Ok(Reply::Readiness(ReadinessReport::default()));

@@ -17,6 +17,7 @@ use replicator::types::{DiskState, GuestPhase, Instant, NodeId, ResourceId, Role
 use super::migrate::tell_of_migration;
 use super::state::GuestState;
 use crate::daemon::commands::checks::find_resource;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::report::errors::guest_fault;
@@ -152,21 +153,16 @@ fn begin_reception<'a>(
 /// Lets the guest of the migration `ticket` continue, and waits until it does. `view` is the one by which the source
 /// knows that this node follows it. This may be repeated, also after the migration: a refusal is final, and a timeout
 /// is not.
-pub(crate) fn release_guest(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    ticket: u64,
-    view: ViewNumber,
-) -> Outcome {
-    let id = resource.id();
-    let refused = |why: &str| not_received(settings, &resource.name, why.to_owned());
+pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> Outcome {
+    let (settings, board) = (local.settings, local.board);
+    let id = local.id();
+    let refused = |why: &str| not_received(settings, local.name(), why.to_owned());
     let deadline = Deadline::after(Timeout::Query);
     let pending = |why: &str| {
         let what = format!(
             "the guest of {} does not continue on {} yet",
-            resource.name,
-            settings.name()
+            local.name(),
+            local.node_name()
         );
         ErrorReport::new(ErrorId::TimedOut, what, why)
     };
@@ -183,7 +179,7 @@ pub(crate) fn release_guest(
     }
     match board.wait(deadline, fate) {
         Some(Fate::Continues) => {
-            activate_if_paused(settings, board, resource);
+            activate_if_paused(local);
             done(true, "the guest continues")
         }
         Some(Fate::Lost) => Err(refused("the guest's process there has ended")),
@@ -192,15 +188,16 @@ pub(crate) fn release_guest(
 }
 
 /// A guest that is resumed activates its disks itself.
-fn activate_if_paused(settings: &Settings, board: &Board, resource: &ResourceConfig) {
-    let received = board.read(|board| board.known(resource.id()).guest.received);
-    if let Some(guest) = &resource.guest
+fn activate_if_paused(local: Local<'_>) {
+    let settings = local.settings;
+    let received = local.read(|known| known.guest.received);
+    if let Some(guest) = &local.resource.guest
         && received.is_some_and(|it| it.stays_paused)
         && let Err(error) = settings.libvirt().domain(&guest.domain).activate_disks()
     {
-        let (resource, why) = (&resource.name, guest_fault(&error.into()));
+        let why = guest_fault(&error.into());
         tracing::warn!(
-            resource,
+            resource = local.name(),
             "its paused guest has inactive disks; resume it before a move or a resize: {why}"
         );
     }

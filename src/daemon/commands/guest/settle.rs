@@ -5,21 +5,16 @@
 
 use std::time::Duration;
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::guest_disks::await_connections;
 use twinblk_control::guests::condition::{Action, END_TIMEOUT, Treatment, treatment};
-use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Wait, scaled};
 
 /// Returns when `action` can go on, or has waited in vain. Nothing that follows needs the wait for its safety.
-pub(crate) fn settle(
-    board: &Board,
-    resource: &ResourceConfig,
-    action: Action,
-    voice: &mut Voice<'_>,
-) {
-    let (id, Some(guest)) = (resource.id(), &resource.guest) else {
+pub(crate) fn settle(local: Local<'_>, action: Action, voice: &mut Voice<'_>) {
+    let (id, Some(guest)) = (local.id(), &local.resource.guest) else {
         return;
     };
     let is_settled = |board: &BoardState| {
@@ -35,6 +30,6 @@ pub(crate) fn settle(
         silence = SPEAKS_EVERY;
         voice.is_unheard()
     });
-    board.wait(wait, is_settled);
-    await_connections(board, id);
+    local.board.wait(wait, is_settled);
+    await_connections(local.board, id);
 }

@@ -9,9 +9,9 @@ use replicator::io::clock;
 use replicator::types::ResourceId;
 
 use super::kills::{KillWatch, was_killed};
+use crate::daemon::commands::local::Local;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice, WORTH_TELLING};
-use crate::daemon::state::board::{Board, BoardState, GuestBoard, GuestShown};
-use crate::daemon::state::settings::Settings;
+use crate::daemon::state::board::{Board, BoardState, GuestBoard};
 use crate::daemon::state::workload_handle::{WorkloadHandle, WorkloadRequest};
 use twinblk_control::guests::Stop;
 use twinblk_control::guests::condition::Condition;
@@ -76,7 +76,7 @@ impl GuestStopped {
 /// A request to a guest to stop.
 #[derive(Clone, Copy)]
 struct StopRequest<'a> {
-    resource: &'a ResourceConfig,
+    local: Local<'a>,
     domain: &'a str,
     stop: Stop,
     /// How long the guest may take to shut down.
@@ -97,27 +97,25 @@ enum StopEnd {
 /// Stops the resource's guest on this node, if there is one. That may take a minute; the client hears of it by
 /// `voice`.
 pub(crate) fn stop_guest(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     stop: Stop,
     voice: &mut Voice<'_>,
 ) -> Result<GuestStopped, ErrorReport> {
-    let stopped = ask_guest(settings, board, resource, stop);
-    let Some(guest) = &resource.guest else {
+    let stopped = ask_guest(local, stop);
+    let Some(guest) = &local.resource.guest else {
         return Ok(stopped);
     };
     let request = StopRequest {
-        resource,
+        local,
         domain: &guest.domain,
         stop,
         given: match stop {
             Stop::KeptOff | Stop::Forced => Duration::ZERO,
             _ => time_to_shut_down(&guest.on_demote),
         },
-        wish: board.read(|board| board.known(resource.id()).guest.wish),
+        wish: local.read(|known| known.guest.wish),
     };
-    match await_stop(board, &request, voice) {
+    match await_stop(&request, voice) {
         StopEnd::Off => {
             // Commands that move many resources report each one as progress.
             if let Some(kill) = stopped.kill() {
@@ -125,43 +123,36 @@ pub(crate) fn stop_guest(
             }
             Ok(stopped)
         }
-        end => Err(still_runs_report(settings, board, &request, end)),
+        end => Err(still_runs_report(&request, end)),
     }
 }
 
 /// Like [`stop_guest`], but does not wait for the guest, so that others can be asked at the same time.
-pub(crate) fn ask_guest(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    stop: Stop,
-) -> GuestStopped {
-    let id = resource.guest.is_some().then(|| resource.id());
-    let watch = KillWatch::begin(board, resource);
+pub(crate) fn ask_guest(local: Local<'_>, stop: Stop) -> GuestStopped {
+    let id = local.resource.guest.is_some().then(|| local.id());
+    let watch = KillWatch::begin(local.board, local.resource);
     if let Some(id) = id {
-        settings
-            .workloads()
-            .send(id, WorkloadRequest::BeginStop(stop));
+        local.workloads().send(id, WorkloadRequest::BeginStop(stop));
     }
     GuestStopped {
-        workloads: Arc::clone(settings.workloads()),
-        board: board.clone(),
+        workloads: Arc::clone(local.workloads()),
+        board: local.board.clone(),
         resource: id,
         watch,
     }
 }
 
-fn await_stop(board: &Board, request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
-    let (id, domain) = (request.resource.id(), request.domain);
+fn await_stop(request: &StopRequest<'_>, voice: &mut Voice<'_>) -> StopEnd {
+    let (id, domain) = (request.local.id(), request.domain);
     let begun = clock::now();
     let asked_until = begun.plus(request.given);
     let until = asked_until.plus(stop_grace());
     loop {
-        let exit_time = board.read(|board| time_to_exit(board, id));
+        let exit_time = request.local.board.read(|board| time_to_exit(board, id));
         let left = until
             .plus(exit_time.unwrap_or_default())
             .since(clock::now());
-        let ended = board.wait(left.min(SPEAKS_EVERY), |board| {
+        let ended = request.local.board.wait(left.min(SPEAKS_EVERY), |board| {
             let end = stop_end(&board.known(id).guest, request.wish);
             end.or(board.stopping.then_some(StopEnd::Stays))
         });
@@ -179,20 +170,11 @@ fn await_stop(board: &Board, request: &StopRequest<'_>, voice: &mut Voice<'_>) -
 }
 
 /// Why the guest still runs, and what to do about it.
-fn still_runs_report(
-    settings: &Settings,
-    board: &Board,
-    request: &StopRequest<'_>,
-    end: StopEnd,
-) -> ErrorReport {
-    let StopRequest {
-        resource,
-        domain,
-        stop,
-        given,
-        ..
-    } = *request;
-    let (name, node) = (&resource.name, settings.name());
+fn still_runs_report(request: &StopRequest<'_>, end: StopEnd) -> ErrorReport {
+    let local = request.local;
+    let (resource, domain) = (local.resource, request.domain);
+    let (stop, given) = (request.stop, request.given);
+    let (name, node) = (&resource.name, local.node_name());
     if service_of(resource).is_some() {
         let what = format!("{name} stays on {node}: its service has not stopped");
         let why = "a unit does not end, or a filesystem cannot be unmounted";
@@ -203,7 +185,7 @@ fn still_runs_report(
             .next("or kill it: the same command with --force");
     }
     let what = format!("{name} stays on {node}: its guest {domain} runs there");
-    let astray = guest_shown(board, resource).and_then(|shown| shown.astray);
+    let astray = local.guest_shown().and_then(|shown| shown.astray);
     if let (StopEnd::Stays, Some(why)) = (end, astray) {
         let domain = quoted(domain);
         return ErrorReport::new(ErrorId::GuestStays, what, why)
@@ -215,9 +197,7 @@ fn still_runs_report(
                  there stays there"
             ));
     }
-    if end == StopEnd::Stays
-        && board.read(|it| it.known(resource.id()).guest.has_libvirt_failed_stop)
-    {
+    if end == StopEnd::Stays && local.read(|known| known.guest.has_libvirt_failed_stop) {
         let why = "it was not asked to shut down, because libvirt has failed or not answered";
         let domain = quoted(domain);
         return ErrorReport::new(ErrorId::GuestStays, what, why)
@@ -301,10 +281,6 @@ fn waits_for(domain: &str, left: Duration) -> String {
         0 => format!("waiting for {domain} to stop"),
         seconds => format!("waiting for {domain} to shut down, {seconds} s left"),
     }
-}
-
-pub(crate) fn guest_shown(board: &Board, resource: &ResourceConfig) -> Option<GuestShown> {
-    board.read(|board| board.known(resource.id()).guest.shown.clone())
 }
 
 #[cfg(test)]

@@ -3,29 +3,25 @@
 use replicator::admin::text::quoted;
 use replicator::admin::{Code, ErrorReport};
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::operations::guest_pause::VolumeUse;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::running_guest::RunningGuest;
 use twinblk_control::guests::risk::{Management, OnDisconnect};
-use twinblk_host::config::ResourceConfig;
 
 /// Refuses to move `resource` while a domain of libvirt would stay behind and get I/O errors. A pause would not help,
 /// since a guest never gets back a volume that was served elsewhere.
 pub(crate) fn check_stranded_guests(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     what: impl FnOnce() -> String,
 ) -> Result<(), ErrorReport> {
-    let libvirt = settings.libvirt();
-    let uses = VolumeUse::all(settings, board).into_iter();
+    let libvirt = local.settings.libvirt();
+    let uses = VolumeUse::all(local.settings, local.board).into_iter();
     let stranded = uses
-        .filter(|used| used.resource.name == resource.name)
+        .filter(|used| used.resource.name == local.name())
         .find_map(|used| {
-            let guest = RunningGuest::of(used.pid, resource, &libvirt)
+            let guest = RunningGuest::of(used.pid, local.resource, &libvirt)
                 .filter(|guest| guest.is_of_libvirt() && guest.management != Management::Managed)?;
-            let disks = guest.disks(&resource.name, used.volume_count);
+            let disks = guest.disks(local.name(), used.volume_count);
             disks
                 .iter()
                 .any(|disk| *disk < OnDisconnect::Pauses)
@@ -34,7 +30,7 @@ pub(crate) fn check_stranded_guests(
     let Some(guest) = stranded else {
         return Ok(());
     };
-    let (node, domain) = (settings.name(), quoted(&guest.name));
+    let (node, domain) = (local.node_name(), quoted(&guest.name));
     let why = format!(
         "the unmanaged guest {} would stay on {node} without its disk, and get I/O errors",
         guest.name

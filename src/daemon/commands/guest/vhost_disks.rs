@@ -6,8 +6,8 @@
 
 use std::fs;
 
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
+use crate::daemon::commands::local::Local;
+use crate::daemon::state::board::BoardState;
 use twinblk_host::config::ResourceConfig;
 
 /// The vhost-user connections of a guest, as they were when its migration began.
@@ -19,13 +19,8 @@ pub(super) struct VhostDisks {
 
 impl VhostDisks {
     /// Fails unless each vhost-user disk of the process `pid` is connected.
-    pub(super) fn of(
-        settings: &Settings,
-        board: &Board,
-        resource: &ResourceConfig,
-        pid: i32,
-    ) -> Result<Self, String> {
-        let sockets = resource.vhost_sockets(settings.run_dir());
+    pub(super) fn of(local: Local<'_>, pid: i32) -> Result<Self, String> {
+        let sockets = local.resource.vhost_sockets(local.settings.run_dir());
         let mut places = Vec::new();
         if !sockets.is_empty() {
             let line = fs::read(format!("/proc/{pid}/cmdline"))
@@ -46,8 +41,8 @@ impl VhostDisks {
                 interruptions: None,
             });
         }
-        let interruptions = board.read(|board| {
-            let shard = board.shard_state(resource.id())?;
+        let interruptions = local.read(|known| {
+            let shard = known.shard.as_ref()?;
             let is_connected = |place: &usize| {
                 shard
                     .nbd_clients

@@ -10,12 +10,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use replicator::admin::{ChangeEffect, ConfigChange, ErrorId, ErrorReport, Response};
+use replicator::admin::{ChangeEffect, ConfigChange, ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, ResyncOrder, ResyncPolicy};
 use replicator::io::DiskNumber;
 use replicator::types::{DiskState, NodeId, ReplicationProtocol};
 
-use crate::daemon::commands::Outcome;
 use crate::daemon::commands::apply::files::{first_mistake, note_versions};
 use crate::daemon::commands::checks::no_such_resource;
 use crate::daemon::commands::guest::stop::has_guest;
@@ -38,6 +37,16 @@ use twinblk_host::config::{
 };
 use twinblk_host::disk_users;
 use twinblk_host::wait::{Deadline, Timeout};
+
+/// The handles through which a configuration takes effect.
+#[derive(Clone, Copy)]
+pub(crate) struct Adjuster<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) claims: &'a Claims,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) shards: &'a Shards,
+}
 
 /// The part of the configuration that is adjusted.
 pub(crate) enum Selection {
@@ -116,31 +125,24 @@ impl Plan<'_> {
 
 /// Applies the files to `resource`, or all they say if it is `None`. With `dry_run` only lists the changes.
 pub(crate) fn adjust(
-    settings: &Settings,
-    board: &Board,
-    claims: &Claims,
-    quorum: &QuorumHandle,
-    shards: &Shards,
+    adjuster: Adjuster<'_>,
     resource: Option<&str>,
     dry_run: bool,
-) -> Outcome {
+) -> Result<Vec<ConfigChange>, ErrorReport> {
     let selection = resource.map_or(Selection::All, |name| Selection::Only {
         cluster: false,
         resources: [name.to_owned()].into(),
     });
-    adjust_selected(settings, board, claims, quorum, shards, &selection, dry_run)
+    adjust_selected(adjuster, &selection, dry_run)
 }
 
 /// Like [`adjust`]. It reads the files once, however many resources are selected.
 pub(crate) fn adjust_selected(
-    settings: &Settings,
-    board: &Board,
-    claims: &Claims,
-    quorum: &QuorumHandle,
-    shards: &Shards,
+    adjuster: Adjuster<'_>,
     selection: &Selection,
     dry_run: bool,
-) -> Outcome {
+) -> Result<Vec<ConfigChange>, ErrorReport> {
+    let (settings, board) = (adjuster.settings, adjuster.board);
     let _alone = settings.lock_for_adjust();
     let files = read_usable(settings)?;
     let (in_force, new) = (config_in_force(settings), &files.checked.config);
@@ -155,7 +157,7 @@ pub(crate) fn adjust_selected(
             check_files(settings, &files, &in_force, Some(name))?;
         }
     }
-    let plan = plan(settings, board, claims, &in_force, new, selection);
+    let plan = plan(adjuster, &in_force, new, selection);
     plan.check_devices(settings.node())?;
     let mut changes = changes_of(settings, board, &plan);
     let old = settings.extensions();
@@ -170,14 +172,14 @@ pub(crate) fn adjust_selected(
             Record::of(&files).write(settings.state_dir());
             note_versions(settings);
         }
-        put_plan_in_force(settings, board, quorum, shards, plan, &changes)?;
+        put_plan_in_force(adjuster, plan, &changes)?;
     }
     let Some(refused) = files
         .refused
         .first()
         .filter(|_| matches!(selection, Selection::All))
     else {
-        return Ok(Response::Adjusted { changes, dry_run });
+        return Ok(changes);
     };
     let done = if dry_run { "would be" } else { "were" };
     let others = format!(
@@ -225,13 +227,12 @@ fn check_files(
 
 /// Works out how each resource can follow the files now.
 fn plan<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
-    claims: &'a Claims,
+    adjuster: Adjuster<'a>,
     in_force: &'a Config,
     new: &'a Config,
     selection: &'a Selection,
 ) -> Plan<'a> {
+    let (settings, board) = (adjuster.settings, adjuster.board);
     let mut plan = Plan {
         in_force,
         new,
@@ -264,7 +265,7 @@ fn plan<'a>(
             Duration::ZERO
         };
         // Nobody can bring the resource up or down while its configuration is replaced.
-        let claim = Claim::take_unknown(claims, one, timeout);
+        let claim = Claim::take_unknown(adjuster.claims, one, timeout);
         if is_repointed {
             board.wait_engine(one, deadline.left(), |engine| {
                 engine.disk != DiskState::Attaching
@@ -327,19 +328,17 @@ fn changes_of(settings: &Settings, board: &Board, plan: &Plan<'_>) -> Vec<Config
 /// Applies the plan and logs its `changes`. `Err` names the resources that cannot take their new volumes now: they
 /// keep the old ones, so that the configuration in force matches what runs.
 fn put_plan_in_force(
-    settings: &Settings,
-    board: &Board,
-    quorum: &QuorumHandle,
-    shards: &Shards,
+    adjuster: Adjuster<'_>,
     plan: Plan<'_>,
     changes: &[ConfigChange],
 ) -> Result<(), ErrorReport> {
+    let (settings, board) = (adjuster.settings, adjuster.board);
     // The claims are held until the end.
     let (mut list, _claims) = (plan.list, plan.claims);
     let mut refused = Vec::new();
     for (old, new) in &plan.reshaped {
         let disks = open_further(settings, board, old, new);
-        match disks.and_then(|disks| take_volumes(shards, new, disks)) {
+        match disks.and_then(|disks| take_volumes(adjuster.shards, new, disks)) {
             Ok(()) => replace(&mut list, new),
             Err(report) => refused.push((&new.name, report)),
         }
@@ -352,7 +351,7 @@ fn put_plan_in_force(
     }
     let without_guest = list.iter().filter(|it| it.guest.is_none());
     let without_guest: Vec<_> = without_guest.map(ResourceConfig::id).collect();
-    put_in_force(settings, board, quorum, shards, list);
+    put_in_force(adjuster, list);
     board.wait(Timeout::Thread, |board| {
         let mut known = without_guest
             .iter()
@@ -360,7 +359,7 @@ fn put_plan_in_force(
         known.all(|it| it.guest.shown.is_none()).then_some(())
     });
     if plan.selection.has(None) {
-        put_resync_in_force(settings, shards, plan.new.resync);
+        put_resync_in_force(settings, adjuster.shards, plan.new.resync);
     }
     log_adjusted(changes, refused)
 }
@@ -470,13 +469,8 @@ pub(crate) fn config_in_force(settings: &Settings) -> Config {
     config
 }
 
-fn put_in_force(
-    settings: &Settings,
-    board: &Board,
-    quorum: &QuorumHandle,
-    shards: &Shards,
-    list: Vec<ResourceConfig>,
-) {
+fn put_in_force(adjuster: Adjuster<'_>, list: Vec<ResourceConfig>) {
+    let (settings, shards) = (adjuster.settings, adjuster.shards);
     let configured = list.iter().map(|it| configured_now(settings, it)).collect();
     let access = NbdAccess {
         has_default: list.len() == 1,
@@ -495,9 +489,9 @@ fn put_in_force(
         let snapshot = resource.resync_snapshot == ResyncSnapshot::Lvm;
         shards.admin(&resource, AdminRequest::SnapshotFirst(snapshot));
     }
-    quorum.tell(Input::Configured(configured));
+    adjuster.quorum.tell(Input::Configured(configured));
     shards.send(ShardCommand::NbdAccess(Box::new(access)));
-    board.announce();
+    adjuster.board.announce();
 }
 
 pub(crate) fn configured_now(settings: &Settings, resource: &ResourceConfig) -> Configured {

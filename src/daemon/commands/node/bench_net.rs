@@ -23,12 +23,14 @@ use twinblk_host::rpc::RpcError;
 use twinblk_host::wait::{FOREVER, Timeout, Unknown, Wait};
 
 use super::bench_stream::{Load, Span, answer, measure};
+use crate::daemon::commands::Outcome;
 use crate::daemon::net::accept::ConnectionPermit;
 use crate::daemon::net::dial::words;
 use crate::daemon::net::forward::forget_at_the_end;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::progress::Voice;
 use crate::daemon::state::settings::{Settings, timing};
 
 /// Connections that together use the full bandwidth: a single one is limited by one core on each side, or by its
@@ -73,7 +75,10 @@ const PRIORITY: i32 = 2;
 
 /// What is measured.
 #[derive(Clone, Copy)]
-struct Way {
+struct Way<'a> {
+    settings: &'a Settings,
+    peers: &'a PeerClient,
+    asker: Asker,
     target: NodeId,
     /// Index of the target's address; `None`: the first that works, beginning with the one that carries data.
     path: Option<usize>,
@@ -82,9 +87,6 @@ struct Way {
 }
 
 /// Measures the connection to `peer` for `time_ms`, at least 1 s and at most 60 s.
-///
-/// # Errors
-/// When the client is gone.
 pub(crate) fn bench_net(
     settings: &Settings,
     peers: &PeerClient,
@@ -92,17 +94,16 @@ pub(crate) fn bench_net(
     time_ms: u64,
     asker: Asker,
     answers: &mut dyn Answers,
-) -> io::Result<()> {
-    let report = other_node(settings, peer).and_then(|target| {
-        let way = Way {
-            target,
-            path: None,
-            queue_max: None,
-        };
-        measure_way(settings, peers, way, time_ms, asker, answers)
-    });
-    let report = report.map(|report| Response::Net(Box::new(report)));
-    answers.send(&report.unwrap_or_else(Response::Error))
+) -> Outcome {
+    let way = Way {
+        settings,
+        peers,
+        asker,
+        target: other_node(settings, peer)?,
+        path: None,
+        queue_max: None,
+    };
+    measure_way(way, time_ms, answers).map(|report| Response::Net(Box::new(report)))
 }
 
 /// Measures one path to the other host. Beacons share its queues, so these are kept far below the suspicion time.
@@ -115,11 +116,14 @@ pub(super) fn bench_path(
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
     let way = Way {
+        settings,
+        peers,
+        asker,
         target: settings.peer(),
         path: Some(path),
         queue_max: Some(timing(settings.config().quorum.timing).suspicion / 10),
     };
-    measure_way(settings, peers, way, time_ms, asker, answers)
+    measure_way(way, time_ms, answers)
 }
 
 fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
@@ -142,76 +146,57 @@ fn other_node(settings: &Settings, name: &str) -> Result<NodeId, ErrorReport> {
 }
 
 fn measure_way(
-    settings: &Settings,
-    peers: &PeerClient,
-    way: Way,
+    way: Way<'_>,
     time_ms: u64,
-    asker: Asker,
     answers: &mut dyn Answers,
 ) -> Result<NetReport, ErrorReport> {
     let time = Duration::from_millis(time_ms).clamp(TIME_MIN, TIME_MAX);
-    let target = way.target;
-    let name = settings.node_name(target);
-    let tell = |answers: &mut dyn Answers, message: String| {
-        // [`run`] notices when the client is gone.
-        answers.send(&Response::Progress { message }).ok();
-    };
+    let (target, name) = (way.target, way.settings.node_name(way.target));
     let echo_time = time / 4;
     let flood_time = time - echo_time;
-    let wire = open_way(settings, peers, way, ECHO, asker)?;
+    let wire = open_way(way, ECHO)?;
     let ends = [wire.socket().local_addr(), wire.socket().peer_addr()];
     let [from, to] = ends.map(|it| it.map_or("?".to_owned(), |it| it.ip().to_string()));
     let mtu = getsockopt(wire.socket(), sockopt::IpMtu).ok();
-    tell(
-        answers,
-        format!("{name}: sending one small message at a time"),
-    );
-    let echo = run(settings, target, vec![wire], ECHO, echo_time, answers)?;
+    Voice::new(answers).tell(format!("{name}: sending one small message at a time"));
+    let echo = run(way, vec![wire], ECHO, echo_time, answers)?;
     let flood = way.queue_max.map_or(FLOOD, |queue| Load {
         latency_max: Some(queue + Duration::from_secs_f64(echo.p50_microseconds / 1e6)),
         ..PACED
     });
-    let wires: Result<Vec<_>, _> = (0..STREAMS)
-        .map(|_| open_way(settings, peers, way, flood, asker))
-        .collect();
+    let wires: Result<Vec<_>, _> = (0..STREAMS).map(|_| open_way(way, flood)).collect();
     let seconds = flood_time.as_secs_f64();
-    tell(
-        answers,
-        format!(
-            "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same \
-             link and may be slower"
-        ),
+    let message = format!(
+        "{name}: sending as much as possible for {seconds:.0} s; replicated writes and resyncs use the same link and \
+         may be slower"
     );
-    let throughput = run(settings, target, wires?, flood, flood_time, answers)?;
+    Voice::new(answers).tell(message);
+    let throughput = run(way, wires?, flood, flood_time, answers)?;
     let end = |node: &str, address| NetEnd {
         node: node.to_owned(),
         address,
     };
     Ok(NetReport {
-        from: end(settings.name(), from),
+        from: end(way.settings.name(), from),
         to: end(name, to),
         mtu: mtu.and_then(|mtu| u32::try_from(mtu).ok()),
-        tls: peers.security().is_some_and(|it| it.covers_links()),
-        replicates: settings.node().is_data() && target.is_data(),
+        tls: way.peers.security().is_some_and(|it| it.covers_links()),
+        replicates: way.settings.node().is_data() && target.is_data(),
         echo,
         throughput,
     })
 }
 
 /// Opens a connection on which `target` answers messages of this load.
-fn open_way(
-    settings: &Settings,
-    peers: &PeerClient,
-    Way { target, path, .. }: Way,
-    load: Load,
-    asker: Asker,
-) -> Result<Wire, ErrorReport> {
-    let clear = peers.security().is_some_and(|it| !it.covers_links());
+fn open_way(way: Way<'_>, load: Load) -> Result<Wire, ErrorReport> {
+    let clear = way.peers.security().is_some_and(|it| !it.covers_links());
     let verb = Verb::AnswerNet {
         message_bytes: load.message_len as u64,
         clear,
     };
-    let mut wire = peers.call_by(target, path, &Request::from(verb), asker)?;
+    let mut wire = way
+        .peers
+        .call_by(way.target, way.path, &Request::from(verb), way.asker)?;
     let greeted = wire
         .first_answer(Timeout::Thread.get())
         .and_then(|greeting| {
@@ -224,23 +209,23 @@ fn open_way(
         Ok(Response::Progress { .. }) if clear => Ok(Wire::Clear(wire.into_parts().1)),
         Ok(Response::Progress { .. }) => Ok(wire),
         Ok(Response::Error(report)) => {
-            Err(RpcError::from(report).explain_older(|_| does_not_know(settings, target)))
+            Err(RpcError::from(report).explain_older(|_| does_not_know(way)))
         }
-        Ok(_) => Err(does_not_know(settings, target)),
-        Err(error) => Err(cut(settings, target, &error)),
+        Ok(_) => Err(does_not_know(way)),
+        Err(error) => Err(cut(way, &error)),
     }
 }
 
-fn does_not_know(settings: &Settings, target: NodeId) -> ErrorReport {
-    let name = settings.node_name(target);
+fn does_not_know(way: Way<'_>) -> ErrorReport {
+    let name = way.settings.node_name(way.target);
     let what = format!("the connection to {name} cannot be measured");
     let why = format!("the daemon of {name} is older and does not support this");
     ErrorReport::new(ErrorId::BadRequest, what, why)
         .next(format!("install this version of twinblk on {name}, too"))
 }
 
-fn cut(settings: &Settings, target: NodeId, error: &io::Error) -> ErrorReport {
-    let name = settings.node_name(target);
+fn cut(way: Way<'_>, error: &io::Error) -> ErrorReport {
+    let name = way.settings.node_name(way.target);
     let what = format!("{name} disconnected during the measurement");
     ErrorReport::new(ErrorId::DaemonGone, what, words(error))
         .next(format!(
@@ -251,8 +236,7 @@ fn cut(settings: &Settings, target: NodeId, error: &io::Error) -> ErrorReport {
 
 /// Sends `load` on all connections for `time`. The first tenth does not count, since TCP is still speeding up.
 fn run(
-    settings: &Settings,
-    target: NodeId,
+    way: Way<'_>,
     wires: Vec<Wire>,
     load: Load,
     time: Duration,
@@ -289,7 +273,7 @@ fn run(
         }
     });
     if let Some(error) = failed {
-        return Err(cut(settings, target, &error));
+        return Err(cut(way, &error));
     }
     let seconds = span.until.since(span.from).as_secs_f64();
     Ok(case(&latencies, load, streams, seconds))

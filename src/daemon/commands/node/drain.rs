@@ -10,18 +10,17 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport, Status};
 use replicator::types::Role;
 
-use super::maintenance::change_automation;
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::kills::{KillWatch, name_kills};
 use crate::daemon::commands::guest::migrate::migrate_or;
+use crate::daemon::commands::local::Local;
+use crate::daemon::commands::node::maintenance::Switches;
 use crate::daemon::commands::role::move_resource::{
     Mover, clients_left_behind, guest_left_off, starts_by_hand,
 };
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::check_unpinned;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
@@ -66,10 +65,8 @@ pub(crate) enum Unmigratable {
 pub(crate) struct Drain<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) board: &'a Board,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) peers: &'a PeerClient,
     pub(crate) mover: &'a Mover,
-    pub(crate) automation_file: &'a AutomationFile,
+    pub(crate) switches: Switches<'a>,
 }
 
 impl Drain<'_> {
@@ -80,16 +77,12 @@ impl Drain<'_> {
         timeout: Option<Duration>,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        let standby = change_automation(self.settings, self.quorum, self.automation_file, |now| {
-            now.standby = true
-        });
+        let standby = self.switches.change(|now| now.standby = true);
         let mut changed = standby.map_err(|report| or_move_each(self.settings, report))?;
-        let view = self.peers.view(None);
+        let view = self.mover.peers.view(None);
         if view.fact(|peer| needs_this_node(self.settings, self.board, peer)) == Fact::Yes {
             if changed {
-                change_automation(self.settings, self.quorum, self.automation_file, |now| {
-                    now.standby = false
-                })?;
+                self.switches.change(|now| now.standby = false)?;
             }
             return Err(nobody_left(self.settings));
         }
@@ -136,7 +129,7 @@ impl Drain<'_> {
             report.why += &notes;
             Err(report)
         };
-        if let Err(mut report) = check_drains(self.settings, self.automation_file) {
+        if let Err(mut report) = check_drains(self.settings, self.switches.file) {
             report.why += &format!("; {moved} moved to {peer} before that");
             return refuse(report);
         }
@@ -176,29 +169,29 @@ impl Drain<'_> {
         let mut drained = Drained::default();
         let mut tried = BTreeSet::new();
         let mut awaited = Vec::new();
-        while check_drains(self.settings, self.automation_file).is_ok() {
+        while check_drains(self.settings, self.switches.file).is_ok() {
             let mut serving = serving(self.settings, self.board);
             serving.retain(|it| tried.insert(it.id()));
             if serving.is_empty() {
                 break;
             }
             for (index, resource) in serving.iter().enumerate() {
-                if check_drains(self.settings, self.automation_file).is_err() {
+                if check_drains(self.settings, self.switches.file).is_err() {
                     break;
                 }
-                let name = &resource.name;
+                let (name, local) = (&resource.name, self.mover.local(resource));
                 let place = format!("{} of {}", index + 1, serving.len());
                 voice.tell(format!("{place}: moving {name} to {peer}"));
                 self.mover.notice_start(resource, voice);
-                let clients = clients_left_behind(self.settings, self.board, resource);
+                let clients = clients_left_behind(local);
                 let drains = || {
                     check_unpinned(self.board, name)?;
-                    check_drains(self.settings, self.automation_file)
+                    check_drains(self.settings, self.switches.file)
                 };
                 let attempt = |stop, voice: &mut Voice<'_>| {
                     let guest =
                         await_guest(self.settings, self.board, &self.mover.moves, stop, resource);
-                    let left_off = guest_left_off(self.board, stop, resource);
+                    let left_off = guest_left_off(local, stop);
                     drains()?;
                     self.mover.move_volume(
                         Reason::Drain,
@@ -211,12 +204,12 @@ impl Drain<'_> {
                     Ok::<_, ErrorReport>((guest, left_off))
                 };
                 let watch = KillWatch::begin(self.board, resource);
-                let planned = migrate_or(self.settings, self.board, Stop::Asked, resource);
+                let planned = migrate_or(local, Stop::Asked);
                 let (stop, moved) = match attempt(planned, voice) {
                     Err(report)
                         if unmigratable == Unmigratable::Restarts
                             && is_not_migrated(&report)
-                            && serves(self.board, resource) =>
+                            && local.is_primary() =>
                     {
                         voice.tell(format!("{place}: {}; restarting it on {peer}", report.why));
                         (Stop::Asked, attempt(Stop::Asked, voice))
@@ -244,7 +237,7 @@ impl Drain<'_> {
                         }
                     }
                     // Its migration failed after the volume had moved.
-                    Err(report) if stop == Stop::Migrates && !serves(self.board, resource) => {
+                    Err(report) if stop == Stop::Migrates && !local.is_primary() => {
                         voice.tell(format!("{}: {}", report.what, report.why));
                         drained.moved += 1;
                         drained.off.push((name.clone(), report));
@@ -256,7 +249,7 @@ impl Drain<'_> {
                 }
             }
         }
-        let absent = see_guests_start(self.settings, self.board, self.peers, awaited, voice);
+        let absent = see_guests_start(self.mover, awaited, voice);
         for astray in absent.astray {
             let (name, report) = (astray.resource.name.clone(), astray.report);
             voice.tell(format!("{}: {}", report.what, report.why));
@@ -304,12 +297,8 @@ fn check_drains(settings: &Settings, automation_file: &AutomationFile) -> Result
 
 fn serving(settings: &Settings, board: &Board) -> Vec<Arc<ResourceConfig>> {
     let mut all = settings.resources().all();
-    all.retain(|it| serves(board, it));
+    all.retain(|resource| Local::new(settings, board, resource).is_primary());
     all
-}
-
-fn serves(board: &Board, resource: &ResourceConfig) -> bool {
-    board.engine(resource, |engine| engine.role == Role::Primary)
 }
 
 /// Whether the peer is in standby, too, while either node serves something: then this node must not be drained.

@@ -42,22 +42,22 @@ pub(crate) fn evacuate(node: &Drain<'_>, answers: &mut dyn Answers) -> Outcome {
             format!("{name} moves nothing: the cluster is stopped"),
         );
     }
-    if node.automation_file.now().keeps_places() {
+    if node.switches.file.now().keeps_places() {
         let why = "maintenance is on, or automation is frozen";
         return done(false, format!("{name} keeps its guests: {why}"));
     }
-    let told = |automation| node.quorum.set_automation(automation);
+    let told = |automation| node.switches.quorum.set_automation(automation);
     // The standby of `node drain` outlasts the reboot, and keeps its advice.
-    if !node.automation_file.now().standby {
+    if !node.switches.file.now().standby {
         let problem = Problem::new(
             ErrorId::Standby,
             format!("{name} is in standby while it shuts down"),
         )
         .why("it takes nothing over automatically")
         .steps(["none; the standby ends when its daemon starts again"]);
-        node.quorum.explain_standby(Some(problem));
+        node.switches.quorum.explain_standby(Some(problem));
     }
-    node.automation_file.set_transient_standby(true, told);
+    node.switches.file.set_transient_standby(true, told);
     // A libvirt that hangs must not delay the shutdown once for each guest.
     wait::within(Timeout::Query, || {
         for resource in node.settings.resources().all() {
@@ -131,7 +131,7 @@ fn move_guest(node: &Drain<'_>, resource: &ResourceConfig, voice: &mut Voice<'_>
         let still = || check_in_standby(node);
         (node.mover).move_volume(Reason::Evacuation, stop, resource, None, voice, still)
     };
-    let stop = migrate_or(node.settings, node.board, Stop::Asked, resource);
+    let stop = migrate_or(node.mover.local(resource), Stop::Asked);
     match attempt(stop, voice) {
         Err(report) if stop == Stop::Migrates && node.board.read(|it| serves(it, resource)) => {
             check_peer_stays_up(node, resource)?;
@@ -150,7 +150,7 @@ fn check_peer_stays_up(node: &Drain<'_>, resource: &ResourceConfig) -> Result<()
 
 fn check_in_standby(node: &Drain<'_>) -> Result<(), ErrorReport> {
     let why = "`node resume` has ended the standby";
-    match node.automation_file.now().standby {
+    match node.switches.file.now().standby {
         true => Ok(()),
         false => Err(ErrorReport::new(
             ErrorId::NotDrained,

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::io::clock;
-use replicator::types::{ConnectionState, NodeId, Role};
+use replicator::types::{ConnectionState, NodeId};
 
 use crate::daemon::commands::checks::{find_node, order_result};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::quorum::handle::QuorumHandle;
-use crate::daemon::report::errors::{directory_refusal, names_of};
+use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::state::automation::AutomationFile;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::fences::Fences;
@@ -19,86 +20,76 @@ use twinblk_control::controller::{Automation, Blocker, Order};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 
-pub(crate) fn change_automation(
-    settings: &Settings,
-    quorum: &QuorumHandle,
-    automation_file: &AutomationFile,
-    change: impl FnOnce(&mut Automation),
-) -> Result<bool, ErrorReport> {
-    if !settings.node().is_data() {
-        let what = format!("{} has nothing to hand over", settings.name());
-        let why = "it is the arbitrator: it serves nothing and takes nothing over";
-        return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+/// The switches of this node's automation: standby, maintenance and the freeze.
+pub(crate) struct Switches<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) quorum: &'a QuorumHandle,
+    pub(crate) file: &'a AutomationFile,
+}
+
+impl Switches<'_> {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Automation)) -> Result<bool, ErrorReport> {
+        if !self.settings.node().is_data() {
+            let what = format!("{} has nothing to hand over", self.settings.name());
+            let why = "it is the arbitrator: it serves nothing and takes nothing over";
+            return Err(ErrorReport::new(ErrorId::ArbitratorHoldsNoData, what, why));
+        }
+        let told = |automation| self.quorum.set_automation(automation);
+        let mut is_drained = false;
+        let change = |stored: &mut Automation| {
+            change(stored);
+            is_drained = stored.standby;
+        };
+        let changed = self.file.change(change, told);
+        if is_drained && changed.is_ok() {
+            self.quorum.explain_standby(None);
+        }
+        changed.map_err(|error| directory_refusal(self.settings.state_dir(), &error))
     }
-    let told = |automation| quorum.set_automation(automation);
-    let mut is_drained = false;
-    let change = |stored: &mut Automation| {
-        change(stored);
-        is_drained = stored.standby;
-    };
-    let changed = automation_file.change(change, told);
-    if is_drained && changed.is_ok() {
-        quorum.explain_standby(None);
+
+    pub(crate) fn maintenance(&self, on: bool) -> Outcome {
+        let changed = self.change(|now| now.maintenance = on)?;
+        let node = self.settings.name();
+        let already = if changed { "" } else { " already" };
+        done(
+            changed,
+            match on {
+                true => format!(
+                    "maintenance is on at {node}{already}: it takes nothing over automatically, and hands nothing \
+                     over when it stops"
+                ),
+                false => format!("maintenance is off at {node}{already}"),
+            },
+        )
     }
-    changed.map_err(|error| directory_refusal(settings.state_dir(), &error))
-}
 
-pub(crate) fn maintenance(
-    settings: &Settings,
-    quorum: &QuorumHandle,
-    automation_file: &AutomationFile,
-    on: bool,
-) -> Outcome {
-    let changed = change_automation(settings, quorum, automation_file, |now| {
-        now.maintenance = on
-    })?;
-    let node = settings.name();
-    let already = if changed { "" } else { " already" };
-    done(
-        changed,
-        match on {
-            true => format!(
-                "maintenance is on at {node}{already}: it takes nothing over automatically, and hands nothing \
-                 over when it stops"
-            ),
-            false => format!("maintenance is off at {node}{already}"),
-        },
-    )
-}
+    pub(crate) fn freeze_automation(&self, on: bool) -> Outcome {
+        let changed = self.change(|now| now.frozen = on)?;
+        let node = self.settings.name();
+        let already = if changed { "" } else { " already" };
+        done(
+            changed,
+            match on {
+                true => {
+                    format!(
+                        "automation is frozen at {node}{already}: it starts nothing automatically"
+                    )
+                }
+                false => format!("automation is not frozen at {node}{already}"),
+            },
+        )
+    }
 
-pub(crate) fn freeze_automation(
-    settings: &Settings,
-    quorum: &QuorumHandle,
-    automation_file: &AutomationFile,
-    on: bool,
-) -> Outcome {
-    let changed = change_automation(settings, quorum, automation_file, |now| now.frozen = on)?;
-    let node = settings.name();
-    let already = if changed { "" } else { " already" };
-    done(
-        changed,
-        match on {
-            true => {
-                format!("automation is frozen at {node}{already}: it starts nothing automatically")
-            }
-            false => format!("automation is not frozen at {node}{already}"),
-        },
-    )
-}
-
-pub(crate) fn node_resume(
-    settings: &Settings,
-    quorum: &QuorumHandle,
-    automation_file: &AutomationFile,
-) -> Outcome {
-    let changed = change_automation(settings, quorum, automation_file, |now| now.standby = false)?;
-    let told = |automation| quorum.set_automation(automation);
-    let changed = automation_file.set_transient_standby(false, told) || changed;
-    settings.operations().hold_backups(None);
-    let node = settings.name();
-    match changed {
-        true => done(true, format!("{node} can take over resources again")),
-        false => done(false, format!("{node} is not in standby")),
+    pub(crate) fn node_resume(&self) -> Outcome {
+        let changed = self.change(|now| now.standby = false)?;
+        let told = |automation| self.quorum.set_automation(automation);
+        let changed = self.file.set_transient_standby(false, told) || changed;
+        self.settings.operations().hold_backups(None);
+        let node = self.settings.name();
+        match changed {
+            true => done(true, format!("{node} can take over resources again")),
+            false => done(false, format!("{node} is not in standby")),
+        }
     }
 }
 
@@ -142,9 +133,9 @@ pub(crate) fn confirm_fenced(
     }
     let mut shortened = 0_usize;
     for resource in &resources {
-        let timeout = Timeout::Commit.get();
+        let (local, timeout) = (Local::new(settings, board, resource), Timeout::Commit.get());
         let outcome = quorum.order(resource, Order::Fenced, timeout, || true);
-        match order_result(settings, board, resource, Order::Fenced, timeout, outcome) {
+        match order_result(local, Order::Fenced, timeout, outcome) {
             Ok(ended) => shortened += usize::from(!ended.already),
             Err(report) => return Err(ErrorReport { what, ..report }),
         }
@@ -179,17 +170,17 @@ fn check_none_waits(
     dead: &str,
 ) -> Result<(), ErrorReport> {
     for resource in resources {
-        let names = names_of(settings, resource);
+        let local = Local::new(settings, board, resource);
+        let names = local.names();
         let what = format!(
             "guests of {} still wait, even if {dead} is dead",
             names.resource
         );
-        let serves = board.engine(resource, |it| it.role == Role::Primary);
-        let report = match serves {
-            true if has_lease(board, resource, Timeout::Brief.get()) => continue,
+        let report = match local.is_primary() {
+            true if has_lease(local, Timeout::Brief.get()) => continue,
             true => without_lease(settings, what),
             false => {
-                let Some(blocker) = lacks_votes_to_take_over(settings, board, resource) else {
+                let Some(blocker) = lacks_votes_to_take_over(local) else {
                     continue;
                 };
                 ErrorReport::new(ErrorId::NoQuorum, what, names.why(blocker))
@@ -202,16 +193,12 @@ fn check_none_waits(
 }
 
 /// Why this node cannot follow its peer as Primary, if that is the lack of a majority.
-fn lacks_votes_to_take_over(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Option<Blocker> {
-    board.read(|board| {
-        let state = board.controller_state(resource.id()).filter(|it| it.up)?;
+fn lacks_votes_to_take_over(local: Local<'_>) -> Option<Blocker> {
+    local.read(|known| {
+        let state = known.controller.as_ref().filter(|it| it.up)?;
         state
             .view
-            .filter(|view| view.primary != settings.node() && !view.held)?;
+            .filter(|view| view.primary != local.settings.node() && !view.held)?;
         let mut blockers = state.blockers.iter().copied();
         blockers.find(|it| matches!(it, Blocker::NoQuorum { .. }))
     })

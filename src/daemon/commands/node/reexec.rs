@@ -21,9 +21,10 @@ use super::adjust::{self, config_in_force, is_away, load_usable};
 use super::hung_disk::hanging_disk;
 use crate::daemon::commands::disk::attach::needs_peers_disk;
 use crate::daemon::commands::guest::stop::has_guest;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::resource::idle_clients::{
-    connected_clients, forget_idle_clients, idle_clients, idle_passed_on,
+    forget_idle_clients, idle_clients, idle_passed_on,
 };
 use crate::daemon::commands::resource::suspend_io::{Passing, check_not_suspended};
 use crate::daemon::commands::role::change_role::client_names;
@@ -137,7 +138,8 @@ fn check_reexec<'a>(
     // Snapshots that an operator is taking depend on the writes that are held here.
     let passings = resources
         .iter()
-        .map(|resource| check_not_suspended(settings, board, claims, resource, false))
+        .map(|resource| Local::new(settings, board, resource))
+        .map(|local| check_not_suspended(local, claims, false))
         .collect::<Result<_, _>>()?;
     check_no_migration(settings, board)?;
     check_disks(settings, board)?;
@@ -256,7 +258,7 @@ pub(crate) fn restart_harms(settings: &Settings, board: &Board, files: &Config) 
     let runs = |resource: &ResourceConfig| Runs {
         up: !is_away(board, resource, true),
         guest: board.read(|board| has_guest(board, resource.id())),
-        clients: has_local_clients(settings, board, resource),
+        clients: has_local_clients(Local::new(settings, board, resource)),
         blocks: size_in_force(board, resource),
     };
     let is_in_use =
@@ -265,16 +267,15 @@ pub(crate) fn restart_harms(settings: &Settings, board: &Board, files: &Config) 
 }
 
 /// Whether a client has the resource by its own Unix socket, connected or not.
-fn has_local_clients(settings: &Settings, board: &Board, resource: &ResourceConfig) -> bool {
+fn has_local_clients(local: Local<'_>) -> bool {
     let is_local = |client: &NbdClient| !client.forwarded && client.address.is_none();
-    connected_clients(board, resource).iter().any(is_local)
-        || !idle_clients(settings, board, resource).is_empty()
+    local.clients().iter().any(is_local) || !idle_clients(local).is_empty()
 }
 
 /// Refuses if a client that has a disk here would not get it back after the restart.
 fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
     for resource in settings.resources().all() {
-        let id = resource.id();
+        let (local, id) = (Local::new(settings, board, &resource), resource.id());
         let connected = board.read(|board| {
             let shard = board.shard_state(id);
             let secondary = shard.filter(|it| it.engine.role != Role::Primary);
@@ -282,7 +283,7 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
         });
         // A restart of the Primary cuts all of them off, and those that are idle do not connect again at once.
         let idle = match connected {
-            Some(_) => idle_passed_on(settings, board, &resource),
+            Some(_) => idle_passed_on(local),
             None => Vec::new(),
         };
         let passed_on = [connected.unwrap_or_default(), idle.clone()].concat();
@@ -301,11 +302,11 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
             ));
             return Err(match idle.is_empty() {
                 true => report,
-                false => report.next(forget_idle_clients(settings, &resource)),
+                false => report.next(forget_idle_clients(local)),
             });
         }
-        check_own_disk_serves(settings, board, &resource)?;
-        let serves = board.engine(&resource, |it| it.role == Role::Primary);
+        check_own_disk_serves(local)?;
+        let serves = local.is_primary();
         // A voter whose store is new answers, but has no vote. This node's own vote is not enough either, even if
         // it once decided alone: after a start it would wait for a command.
         let seen = board.read(|board| votes_seen(board, &resource));
@@ -327,38 +328,34 @@ fn check_served_again(settings: &Settings, board: &Board) -> Result<(), ErrorRep
 
 /// Refuses while clients of this Primary use the peer's disk. Only a node whose own disk counts can begin to serve,
 /// so the peer would take over, and what these clients know about the data would then be outdated.
-fn check_own_disk_serves(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    if !needs_peers_disk(settings, board, resource) {
+fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
+    if !needs_peers_disk(local) {
         return Ok(());
     }
-    let idle = idle_clients(settings, board, resource);
-    let mut clients = connected_clients(board, resource);
+    let idle = idle_clients(local);
+    let mut clients = local.clients();
     clients.retain(NbdClient::needs_this_node);
     clients.extend(idle.iter().cloned());
     if clients.is_empty() {
         return Ok(());
     }
-    let (name, peer) = (&resource.name, settings.peer_name());
+    let (name, peer) = (local.name(), local.peer_name());
     let why = format!(
         "clients of {name} use the disk of {peer}, because the one here is not up to date: {peer} would serve \
          after the restart, and they would lose their disk ({})",
         client_names(&clients)
     );
-    let report = ErrorReport::new(ErrorId::ClientsAttached, not_again(settings), why);
+    let report = ErrorReport::new(ErrorId::ClientsAttached, not_again(local.settings), why);
     let report = report
         .next(format!(
             "on {}, once a disk works: twinadm attach {name}, then twinadm wait-sync {name}",
-            settings.name()
+            local.node_name()
         ))
         .next(format!("or: twinadm move {name} {peer}"))
         .next("then: twinadm reexec");
     Err(match idle.is_empty() {
         true => report,
-        false => report.next(forget_idle_clients(settings, resource)),
+        false => report.next(forget_idle_clients(local)),
     })
 }
 

@@ -9,6 +9,7 @@ use replicator::io::clock;
 use replicator::types::NodeId;
 
 use crate::daemon::commands::checks::{find_node, order_result};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
@@ -155,7 +156,8 @@ fn order_all(
                 voice.remind(|| format!("waiting for {name} and a majority of voters"));
                 !voice.is_unheard()
             });
-            match order_result(settings, board, resource, order, timeout, outcome) {
+            let local = Local::new(settings, board, resource);
+            match order_result(local, order, timeout, outcome) {
                 Ok(ended) => changed += usize::from(!ended.already),
                 Err(report) => refused.push((resource.name.clone(), report)),
             }

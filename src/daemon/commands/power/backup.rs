@@ -2,10 +2,10 @@
 
 use replicator::admin::{Code, ErrorReport, Operation, OperationKind};
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::operations::cancel::{Cause, cancel};
 use crate::daemon::report::progress::Voice;
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
+use crate::daemon::state::board::BoardState;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 
@@ -15,18 +15,14 @@ fn holder(board: &BoardState, resource: &ResourceConfig) -> Option<i32> {
 }
 
 /// The backup that has reserved the resource.
-pub(super) fn reserving_backup(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Option<Operation> {
-    board.read(|board| {
+pub(super) fn reserving_backup(local: Local<'_>) -> Option<Operation> {
+    local.board.read(|board| {
         // A process of another PID namespace has the id 0.
-        let pid = holder(board, resource).filter(|it| *it > 0)?;
+        let pid = holder(board, local.resource).filter(|it| *it > 0)?;
         let is_its_record = |it: &Operation| {
             it.kind == OperationKind::Backup
                 && it.is_running()
-                && it.node == settings.name()
+                && it.node == local.node_name()
                 && it.pid == Some(pid)
         };
         board
@@ -41,21 +37,19 @@ pub(super) fn reserving_backup(
 /// Returns whether there was such a backup. Its process has to end: without the reservation it would go on reading a
 /// volume that changes.
 pub(super) fn end_reserving_backup(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     voice: &mut Voice<'_>,
 ) -> Result<bool, ErrorReport> {
-    let Some(backup) = reserving_backup(settings, board, resource) else {
+    let Some(backup) = reserving_backup(local) else {
         return Ok(false);
     };
-    let name = &resource.name;
+    let name = local.name();
     voice.tell(format!(
         "ending the backup that keeps {name} unused; a scheduled one is repeated"
     ));
-    cancel(settings, board, &backup.id, Cause::Start, voice)?;
-    let ended = board.wait(Timeout::Commit, |board| {
-        (holder(board, resource) != backup.pid).then_some(true)
+    cancel(local.settings, local.board, &backup.id, Cause::Start, voice)?;
+    let ended = local.board.wait(Timeout::Commit, |board| {
+        (holder(board, local.resource) != backup.pid).then_some(true)
     });
     ended.ok_or_else(|| {
         let what = format!("a backup keeps {name} unused");

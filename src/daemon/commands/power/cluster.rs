@@ -57,12 +57,7 @@ pub(super) fn stop(
     record: impl FnOnce(&str),
     voice: &mut Voice<'_>,
 ) -> Outcome {
-    let (
-        Power {
-            settings, board, ..
-        },
-        began,
-    ) = (it, clock::now());
+    let (settings, board, began) = (it.settings, it.board, clock::now());
     if matches!(pull(it), Err(PeerError::Older)) {
         let peer = settings.peer_name();
         let why = format!("{peer} runs an older version, which would take the guests over");

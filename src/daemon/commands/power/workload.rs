@@ -17,8 +17,9 @@ use super::exchange::{exchange, pull};
 use super::{Power, agreement, is_located, is_on_peer};
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{
-    ask_guest, guest_shown, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
+    ask_guest, has_guest, stop_grace, time_to_exit, time_to_shut_down, time_to_stop,
 };
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::change_role::clients_leave;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::operations::reconcile::PeerError;
@@ -42,7 +43,7 @@ use twinblk_host::wait::{Timeout, fixed, scaled};
 /// One command about one guest or service.
 pub(super) struct Workload<'a> {
     power: Power<'a>,
-    resource: &'a ResourceConfig,
+    local: Local<'a>,
     guest: &'a GuestConfig,
     action: PowerAction,
     force: bool,
@@ -80,7 +81,7 @@ impl<'a> Workload<'a> {
         let timeout = timeout.map(|time| time.min(fixed::REQUEST_MAX));
         Ok(Self {
             power,
-            resource,
+            local: Local::new(power.settings, power.board, resource),
             guest,
             action,
             force,
@@ -96,7 +97,7 @@ impl<'a> Workload<'a> {
         voice: &mut Voice<'_>,
     ) -> Outcome {
         let outcome = self.carry_out(dry_run, record, voice);
-        name_kill(outcome, self.resource, self.kill.get())
+        name_kill(outcome, self.local.resource, self.kill.get())
     }
 
     fn carry_out(
@@ -105,9 +106,7 @@ impl<'a> Workload<'a> {
         record: impl FnOnce(&str),
         voice: &mut Voice<'_>,
     ) -> Outcome {
-        let Power {
-            settings, board, ..
-        } = self.power;
+        let (settings, board) = (self.local.settings, self.local.board);
         let (domain, node) = (&self.guest.domain, settings.name());
         let _turn = (!dry_run).then(|| self.take_turn()).transpose()?;
         let has_killed = self.kill.get().is_some();
@@ -116,7 +115,7 @@ impl<'a> Workload<'a> {
         }
         self.check()?;
         let shown = self.shown();
-        let stays_off = board.read(|board| board.power.stays_off(&self.resource.name));
+        let stays_off = board.read(|board| board.power.stays_off(self.local.name()));
         let (verb, changes) = match self.action {
             PowerAction::Start => {
                 let runs = shown.runs && self.condition() != Some(Condition::Exiting);
@@ -135,9 +134,7 @@ impl<'a> Workload<'a> {
         if changes {
             record(&step);
         }
-        if self.action != PowerAction::Stop
-            && end_reserving_backup(settings, board, self.resource, voice)?
-        {
+        if self.action != PowerAction::Stop && end_reserving_backup(self.local, voice)? {
             self.check()?;
         }
         let result = match self.action {
@@ -151,19 +148,19 @@ impl<'a> Workload<'a> {
         let mut message = match (self.action, changes) {
             (PowerAction::Stop, true) => format!(
                 "{domain} is stopped until: twinadm start {}",
-                self.resource.name
+                self.local.name()
             ),
             (PowerAction::Stop, false) => format!("{domain} is stopped already"),
             (_, true) => format!("{domain} runs on {node}"),
             (_, false) => format!("{domain} runs on {node} already"),
         };
         if stays_off || self.action == PowerAction::Stop {
-            message += &agreement::caveat(self.power, &self.resource.name, shared);
+            message += &agreement::caveat(self.power, self.local.name(), shared);
         }
         if self.action == PowerAction::Stop
-            && !board.read(|board| is_located(settings, board, self.resource))
+            && !board.read(|board| is_located(settings, board, self.local.resource))
         {
-            let (name, peer) = (&self.resource.name, settings.peer_name());
+            let (name, peer) = (self.local.name(), settings.peer_name());
             message += &format!(
                 "\nwarning: if {peer} has taken {name} over, {domain} still runs there; to stop it, on {peer}: twinadm stop {name}"
             );
@@ -179,12 +176,9 @@ impl<'a> Workload<'a> {
 
     /// Brings the board up to date. The last probe is up to five seconds old, and the guest may have been paused since.
     fn probe(&self) {
-        let id = self.resource.id();
-        self.power
-            .settings
-            .workloads()
-            .send(id, WorkloadRequest::Probe);
-        self.power.board.wait(Timeout::Commit, |board| {
+        let id = self.local.id();
+        self.local.workloads().send(id, WorkloadRequest::Probe);
+        self.local.board.wait(Timeout::Commit, |board| {
             // libvirt does not answer while it waits for a process to end.
             let is_exiting = board.known(id).guest.condition == Some(Condition::Exiting);
             (is_exiting || !board.power.starts.contains(&id)).then_some(())
@@ -193,14 +187,10 @@ impl<'a> Workload<'a> {
 
     /// Waits for an earlier command. With `force`, the workload is killed for one that waits for its shutdown.
     fn take_turn(&self) -> Result<Turn<'a>, ErrorReport> {
-        let (
-            Power {
-                settings, board, ..
-            },
-            id,
-        ) = (self.power, self.resource.id());
+        let (settings, board) = (self.local.settings, self.local.board);
+        let id = self.local.id();
         if self.force && board.read(|board| board.power.commands.get(&id) == Some(&true)) {
-            let request = ask_guest(settings, board, self.resource, Stop::Forced);
+            let request = ask_guest(self.local, Stop::Forced);
             request.is_off_within(Timeout::Commit.get());
             self.kill.set(request.kill());
         }
@@ -215,15 +205,9 @@ impl<'a> Workload<'a> {
     }
 
     fn check(&self) -> Result<(), ErrorReport> {
-        let Power {
-            settings, board, ..
-        } = self.power;
-        let (name, id, peer) = (
-            &self.resource.name,
-            self.resource.id(),
-            settings.peer_name(),
-        );
-        if board.read(|board| is_on_peer(settings, board, self.resource)) {
+        let (settings, board) = (self.local.settings, self.local.board);
+        let (name, id, peer) = (self.local.name(), self.local.id(), settings.peer_name());
+        if board.read(|board| is_on_peer(settings, board, self.local.resource)) {
             let report = self.refusal(ErrorId::OrderUnderWay, format!("{peer} has {name} now"));
             return Err(report.next("run the command again"));
         }
@@ -240,7 +224,7 @@ impl<'a> Workload<'a> {
             check_unpinned(board, name).map_err(|it| self.blocked_by(it))?;
         }
         let is_peer_older = matches!(pull(self.power), Err(PeerError::Older));
-        if self.resource.forward && board.read(|board| self.runs_on_peer(board)) {
+        if self.local.resource.forward && board.read(|board| self.runs_on_peer(board)) {
             let report = self.refusal(
                 ErrorId::GuestStays,
                 format!("it runs on {peer}, apart from its volume"),
@@ -270,21 +254,19 @@ impl<'a> Workload<'a> {
     fn runs_on_peer(&self, board: &BoardState) -> bool {
         let mut theirs = board.power.peer.workloads.iter();
         theirs.any(|it| {
-            it.resource == self.resource.name && GuestPhase::of_word(&it.state).is_running()
+            it.resource == self.local.name() && GuestPhase::of_word(&it.state).is_running()
         }) && board
-            .controller_state(self.resource.id())
+            .controller_state(self.local.id())
             .is_some_and(|it| it.peer.is_some())
     }
 
     fn check_start(&self, stop: Stop) -> Result<(), ErrorReport> {
-        let Power {
-            settings, board, ..
-        } = self.power;
-        let (name, shown) = (&self.resource.name, self.shown());
+        let (settings, board) = (self.local.settings, self.local.board);
+        let (name, shown) = (self.local.name(), self.shown());
         check_not_stopped(board, || self.not_done())?;
         if board
             .wait(Timeout::Thread, |board| {
-                serves(board, self.resource).then_some(())
+                serves(board, self.local.resource).then_some(())
             })
             .is_none()
         {
@@ -297,7 +279,7 @@ impl<'a> Workload<'a> {
             return Err(self.refusal(Code::VolumesIncomplete, format!("{name} is half written")));
         }
         // That is ended first, and then everything is checked again.
-        if reserving_backup(settings, board, self.resource).is_some() {
+        if reserving_backup(self.local).is_some() {
             return Ok(());
         }
         if stop != Stop::No {
@@ -320,33 +302,23 @@ impl<'a> Workload<'a> {
         if shown.here || shown.is_made || GuestPhase::of_word(shown.word) == GuestPhase::Starting {
             return Ok(());
         }
-        clients_leave(
-            settings,
-            board,
-            self.resource,
-            Order::Secondary,
-            false,
-            Timeout::Commit.get(),
+        clients_leave(self.local, Order::Secondary, false, Timeout::Commit.get()).map_err(
+            |report| {
+                self.refusal(
+                    ErrorId::ClientsAttached,
+                    format!("{name} is in use: {}", report.why),
+                )
+                .next(format!(
+                    "on {}, end that client, or: twinadm unmap {name}",
+                    settings.name()
+                ))
+            },
         )
-        .map_err(|report| {
-            self.refusal(
-                ErrorId::ClientsAttached,
-                format!("{name} is in use: {}", report.why),
-            )
-            .next(format!(
-                "on {}, end that client, or: twinadm unmap {name}",
-                settings.name()
-            ))
-        })
     }
 
     fn stop(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
-        let (
-            Power {
-                settings, board, ..
-            },
-            name,
-        ) = (self.power, &self.resource.name);
+        let (settings, board) = (self.local.settings, self.local.board);
+        let name = self.local.name();
         store_stop(settings, board, name)
             .map_err(|error| directory_refusal(settings.state_dir(), &error))?;
         exchange(self.power).ok();
@@ -359,19 +331,15 @@ impl<'a> Workload<'a> {
     }
 
     fn shut_down(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
-        let (
-            Power {
-                settings, board, ..
-            },
-            id,
-        ) = (self.power, self.resource.id());
-        let (name, domain) = (&self.resource.name, &self.guest.domain);
+        let (settings, board) = (self.local.settings, self.local.board);
+        let id = self.local.id();
+        let (name, domain) = (self.local.name(), &self.guest.domain);
         if !self.force {
             wait_until_thawed(settings, board, name).map_err(|it| self.blocked_by(it))?;
         }
         let given = time_to_shut_down(&self.guest.on_demote);
         let (stop, timeout) = match self.force || given.is_zero() && self.timeout.is_none() {
-            true => (Stop::ordered(self.force), time_to_stop(self.resource)),
+            true => (Stop::ordered(self.force), time_to_stop(self.local.resource)),
             false => (Stop::Wished, given),
         };
         let timeout = self.timeout.unwrap_or(timeout);
@@ -383,7 +351,7 @@ impl<'a> Workload<'a> {
             None => asked_until,
         };
         settings.workloads().send(id, WorkloadRequest::HoldOff);
-        let request = ask_guest(settings, board, self.resource, stop);
+        let request = ask_guest(self.local, stop);
         while !request.is_off_within(deadline().since(clock::now()).min(SPEAKS_EVERY)) {
             let left = deadline().since(clock::now());
             if !left.is_zero() {
@@ -416,14 +384,10 @@ impl<'a> Workload<'a> {
     }
 
     fn start(&self, voice: &mut Voice<'_>) -> Result<(), ErrorReport> {
-        let (
-            Power {
-                settings, board, ..
-            },
-            id,
-        ) = (self.power, self.resource.id());
+        let (settings, board) = (self.local.settings, self.local.board);
+        let id = self.local.id();
         let domain = &self.guest.domain;
-        agreement::end_stop(self.power, self.resource, self.timeout, voice)
+        agreement::end_stop(self.power, self.local.resource, self.timeout, voice)
             .map_err(|it| self.blocked_by(it))?;
         if self
             .condition()
@@ -467,9 +431,9 @@ impl<'a> Workload<'a> {
 
     fn not_running(&self, id: ErrorId, shown: &GuestShown) -> ErrorReport {
         let (name, domain, node) = (
-            &self.resource.name,
+            self.local.name(),
             &self.guest.domain,
-            self.power.settings.name(),
+            self.local.node_name(),
         );
         let why = shown
             .why
@@ -493,13 +457,11 @@ impl<'a> Workload<'a> {
     }
 
     fn shown(&self) -> GuestShown {
-        guest_shown(self.power.board, self.resource).unwrap_or_default()
+        self.local.guest_shown().unwrap_or_default()
     }
 
     fn condition(&self) -> Option<Condition> {
-        self.power
-            .board
-            .read(|board| board.known(self.resource.id()).guest.condition)
+        self.local.read(|known| known.guest.condition)
     }
 
     fn not_done(&self) -> String {

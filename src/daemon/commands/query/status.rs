@@ -5,6 +5,7 @@ use std::sync::Arc;
 use replicator::admin::{Status, StatusReport, WatchdogStatus};
 
 use crate::daemon::commands::backup::last_backup;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
 use crate::daemon::commands::role::manual_placement::place_of;
 use crate::daemon::operations::report::with_operations;
@@ -44,10 +45,9 @@ impl Reporter {
         let mut status = board_status(&self.settings, &self.board, resource);
         for shown in &mut status.resources {
             let resource = configured.iter().find(|it| it.name == shown.name);
-            shown.placement = resource
-                .and_then(|it| place_of(&self.settings, &self.board, &self.placement_file, it));
-            let idle =
-                resource.map_or_else(Vec::new, |it| idle_clients(&self.settings, &self.board, it));
+            let local = resource.map(|resource| Local::new(&self.settings, &self.board, resource));
+            shown.placement = local.and_then(|local| place_of(local, &self.placement_file));
+            let idle = local.map_or_else(Vec::new, idle_clients);
             let processes = idle.iter().filter_map(|it| it.pid);
             shown.idle_clients = processes.map(|pid| format!("process {pid}")).collect();
         }

@@ -12,16 +12,15 @@ use super::status::Reporter;
 use super::why::controller_silent;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::find_node;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::move_resource::primary_now;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::current::moment;
-use crate::daemon::report::errors::names_of;
 use crate::daemon::report::refusals::Names;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::readiness;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{Blocker, Fate, Order};
-use twinblk_host::config::ResourceConfig;
 
 /// The node that has to answer `what-if`, if it is not this one: a data node that would survive. `None` if this
 /// node can answer.
@@ -54,7 +53,8 @@ pub(crate) fn what_if(
         .iter()
         .filter_map(|resource| {
             let (_, fate) = fates.iter().find(|(id, _)| *id == resource.id())?;
-            Some(fate_report(settings, board, reporter, resource, kill, fate))
+            let local = Local::new(settings, board, resource);
+            Some(fate_report(local, reporter, kill, fate))
         })
         .collect();
     told.sort_by(|one, other| one.resource.cmp(&other.resource));
@@ -68,71 +68,59 @@ pub(crate) fn what_if(
     })))
 }
 
-fn fate_report(
-    settings: &Settings,
-    board: &Board,
-    reporter: &Reporter,
-    resource: &ResourceConfig,
-    dead: &str,
-    fate: &Fate,
-) -> FateReport {
-    let names = names_of(settings, resource);
-    let now = board.read(|board| primary_now(settings, board, resource.id()));
+fn fate_report(local: Local<'_>, reporter: &Reporter, dead: &str, fate: &Fate) -> FateReport {
+    let settings = local.settings;
+    let names = local.names();
+    let now = local
+        .board
+        .read(|board| primary_now(settings, board, local.id()));
     let now = now.map(|node| settings.node_name(node).to_owned());
     let mut told = tell(fate, &names, dead, now.as_deref());
     if told.kind == FateKind::Moves {
-        board.read(|board| {
+        local.board.read(|board| {
             // A failover boots the guest.
             let all = readiness::problems(board).into_iter();
             let all = all.filter(|it| !it.is(Code::MigrationBlocked));
-            for problem in all.filter(|it| it.resource.as_ref() == Some(&resource.name)) {
+            for problem in all.filter(|it| it.resource.as_deref() == Some(local.name())) {
                 told.why.push(problem.what.clone());
                 told.help.extend(problem.next.first().cloned());
             }
         });
     }
     FateReport {
-        resource: resource.name.clone(),
+        resource: local.resource.name.clone(),
         fate: told.kind,
         text: told.text,
         primary_then: match told.kind {
             FateKind::Unaffected => now.clone(),
-            FateKind::GoesOn | FateKind::Moves => Some(settings.name().to_owned()),
+            FateKind::GoesOn | FateKind::Moves => Some(local.node_name().to_owned()),
             FateKind::Held | FateKind::NobodyServes => None,
         },
         primary_now: now,
         after_seconds: told.after.map(|after| after.as_secs_f64()),
         why: told.why,
         guest_stays_off: (told.kind == FateKind::Moves)
-            .then(|| why_guest_stays_off(settings, board, reporter, resource))
+            .then(|| why_guest_stays_off(local, reporter))
             .flatten(),
         help: told.help,
     }
 }
 
 /// Why this node would not start the resource's guest after a takeover.
-fn why_guest_stays_off(
-    settings: &Settings,
-    board: &Board,
-    reporter: &Reporter,
-    resource: &ResourceConfig,
-) -> Option<String> {
-    let configured = resource.guest.as_ref()?;
-    let is_unready = board.read(|board| {
-        (board.resources.get(&resource.id()))
-            .is_some_and(|it| !it.guest.readiness.obstacles.is_empty())
-    });
+fn why_guest_stays_off(local: Local<'_>, reporter: &Reporter) -> Option<String> {
+    let configured = local.guest()?;
+    let is_unready = local.read(|known| !known.guest.readiness.obstacles.is_empty());
     let why = if configured.start_on_failover && is_unready {
         "that host lacks something that it needs".to_owned()
     } else if configured.start_on_failover {
-        let status = reporter.status(Some(&resource.name)).resources.pop()?;
+        let status = reporter.status(Some(local.name())).resources.pop()?;
         let guest = status.guest.filter(|it| it.can_start == Some(false))?;
         let unknown = || "it is not defined there, or its hypervisor does not answer".to_owned();
         guest.why.unwrap_or_else(unknown)
     } else {
         "its table says on-failover = \"leave\"".to_owned()
     };
-    let (domain, node) = (&configured.domain, settings.name());
+    let (domain, node) = (&configured.domain, local.node_name());
     Some(format!("{domain} would not be started on {node}: {why}"))
 }
 

@@ -17,23 +17,21 @@ use super::quorum::voter_reports;
 use super::status::Reporter;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::steps_without_vote;
-use crate::daemon::commands::resync::verify::newest;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::manual_placement::place_of;
 use crate::daemon::commands::role::move_resource::peer_claim;
 use crate::daemon::commands::role::pre_promote::quote_hook;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
 use crate::daemon::report::current::moment;
-use crate::daemon::report::errors::names_of;
 use crate::daemon::report::no_good_copy::steps_without_copy;
 use crate::daemon::report::refusals::Names;
-use crate::daemon::state::board::Board;
 use crate::daemon::state::history::History;
 use crate::daemon::state::placement::PlacementFile;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::{
     Blocker, Check, ForceLoss, Keeper, Order, PeerClaim, Precondition, Timing, Why,
 };
-use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::config::Config;
 
 /// How many past decisions are shown with the answer.
 const HISTORY_SHOWN: usize = 3;
@@ -44,27 +42,26 @@ pub(crate) fn votes_needed() -> u8 {
 }
 
 pub(crate) fn explain(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     quorum: &QuorumHandle,
     reporter: &Reporter,
     history: &History,
     placement_file: &PlacementFile,
-    resource: &ResourceConfig,
 ) -> Outcome {
-    let name = &resource.name;
-    let Some(Answer::Why(why)) = quorum.ask(Question::Why(resource.id())) else {
+    let (settings, board) = (local.settings, local.board);
+    let name = local.name();
+    let Some(Answer::Why(why)) = quorum.ask(Question::Why(local.id())) else {
         return Err(controller_silent(settings));
     };
     let Some(why) = why else {
-        let what = format!("{} knows nothing about {name}", settings.name());
+        let what = format!("{} knows nothing about {name}", local.node_name());
         return Err(ErrorReport::new(
             ErrorId::NoSuchResource,
             what,
             "it is not configured",
         ));
     };
-    let (engine, claim) = (newest(board, resource), peer_claim(board, resource));
+    let (engine, claim) = (local.snapshot(), peer_claim(board, local.resource));
     let mismatch = board.read(|board| {
         let mismatches = board.version_mismatch.iter().chain(&board.tls_mismatch);
         Vec::from_iter(mismatches.cloned()).join("; ")
@@ -75,18 +72,18 @@ pub(crate) fn explain(
         text: mismatch,
     });
     let not_understood = Vec::from_iter(not_understood);
-    let told = told(settings, resource, &why, engine.as_ref());
+    let told = told(local, &why, engine.as_ref());
     let mut preconditions = told.preconditions();
     for row in &mut preconditions {
-        row.text = quote_hook(settings, board, resource, &row.text);
+        row.text = quote_hook(local, &row.text);
     }
     Ok(Response::Why(Box::new(WhyReport {
         schema: WHY_SCHEMA.to_owned(),
         generated: rfc3339_seconds(moment().unix_millis),
-        node: settings.name().to_owned(),
-        resource: name.clone(),
+        node: local.node_name().to_owned(),
+        resource: name.to_owned(),
         verdict: told.verdict(),
-        summary: quote_hook(settings, board, resource, &told.summary()),
+        summary: quote_hook(local, &told.summary()),
         preconditions: [preconditions, not_understood].concat(),
         view: why
             .view
@@ -112,30 +109,25 @@ pub(crate) fn explain(
         peer: claim.map(|claim| peer_report(settings.config(), settings.peer(), claim)),
         force_loses: told.force_loses().0,
         force_loses_bytes: told.force_loses().1,
-        placement: place_of(settings, board, placement_file, resource),
+        placement: place_of(local, placement_file),
         guest: {
             let mut shown = reporter.status(Some(name)).resources;
             shown.pop().and_then(|it| it.guest)
         },
-        history: history.newest(resource.id(), HISTORY_SHOWN).0,
-        help: match steps_without_vote(settings, board, resource) {
+        history: history.newest(local.id(), HISTORY_SHOWN).0,
+        help: match steps_without_vote(local) {
             Some(steps) => steps.to_vec(),
-            None => steps_without_copy(settings, board, resource, &why.order_blockers)
+            None => steps_without_copy(settings, board, local.resource, &why.order_blockers)
                 .unwrap_or_else(|| told.help()),
         },
     })))
 }
 
-pub(crate) fn told<'a>(
-    settings: &'a Settings,
-    resource: &'a ResourceConfig,
-    why: &'a Why,
-    engine: Option<&'a Snapshot>,
-) -> Told<'a> {
+pub(crate) fn told<'a>(local: Local<'a>, why: &'a Why, engine: Option<&'a Snapshot>) -> Told<'a> {
     Told {
-        config: settings.config(),
-        node: settings.node(),
-        names: names_of(settings, resource),
+        config: local.settings.config(),
+        node: local.settings.node(),
+        names: local.names(),
         why,
         engine,
     }

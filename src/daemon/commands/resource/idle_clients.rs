@@ -6,33 +6,25 @@
 //!
 //! Invariant: none of this is called while the board is locked.
 
-use std::path::PathBuf;
-
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::change_role::client_names;
 use crate::daemon::shard;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
 use crate::daemon::state::shard_snapshot::NbdClient;
-use twinblk_host::config::ResourceConfig;
 
 /// Running processes and mapped devices of this host that have a volume of the resource to write to, but no connection now.
-pub(crate) fn idle_clients(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Vec<NbdClient> {
+pub(crate) fn idle_clients(local: Local<'_>) -> Vec<NbdClient> {
     // In this order, a client that says goodbye meanwhile is in neither list.
-    let connected = connected_clients(board, resource);
+    let connected = local.clients();
     let is_idle = |pid| !connected.iter().any(|it| it.pid == Some(pid));
-    let mut idle = shard::owners_on_record(&socket_of(settings, resource), is_idle);
+    let mut idle = shard::owners_on_record(&local.nbd_socket(), is_idle);
     // A guest may have several volumes.
     idle.sort_by_key(|it| it.pid);
     idle.dedup_by_key(|it| it.pid);
-    let has_idle_device = board.read(|board| {
-        let shard = board.shard_state(resource.id());
+    let has_idle_device = local.read(|known| {
+        let shard = known.shard.as_ref();
         shard.is_some_and(|it| it.device_claims.iter().any(|it| !it.is_connected))
     });
     idle.extend(has_idle_device.then(|| NbdClient {
@@ -44,54 +36,33 @@ pub(crate) fn idle_clients(
 
 /// Like [`idle_clients`], but only those that this node, a Secondary, passes on to the Primary. Others have
 /// nothing to lose here.
-pub(crate) fn idle_passed_on(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Vec<NbdClient> {
-    let passed_on = shard::pids_passed_on(&socket_of(settings, resource));
-    let mut idle = idle_clients(settings, board, resource);
+pub(crate) fn idle_passed_on(local: Local<'_>) -> Vec<NbdClient> {
+    let passed_on = shard::pids_passed_on(&local.nbd_socket());
+    let mut idle = idle_clients(local);
     idle.retain(|it| it.pid.is_some_and(|pid| passed_on.contains(&pid)));
     idle
 }
 
 /// The next step if such a process does not use the volume any more: a disk that was detached while it had no
 /// connection has said no goodbye.
-pub(crate) fn forget_idle_clients(settings: &Settings, resource: &ResourceConfig) -> String {
-    let file = shard::owners_file(&socket_of(settings, resource));
-    let node = settings.name();
+pub(crate) fn forget_idle_clients(local: Local<'_>) -> String {
+    let file = shard::owners_file(&local.nbd_socket());
+    let node = local.node_name();
     format!(
         "or, if it no longer uses it, on {node}: rm {}",
         quoted(&file.to_string_lossy())
     )
 }
 
-fn socket_of(settings: &Settings, resource: &ResourceConfig) -> PathBuf {
-    let name = &resource.name;
-    settings
-        .config()
-        .nbd_socket(settings.node(), settings.run_dir(), name)
-}
-
-pub(crate) fn connected_clients(board: &Board, resource: &ResourceConfig) -> Vec<NbdClient> {
-    let clients = board.read(|board| Some(board.shard_state(resource.id())?.nbd_clients.to_vec()));
-    clients.unwrap_or_default()
-}
-
 /// Refuses while a process of this host has the resource without a connection. `what` heads the error.
-pub(crate) fn check_none_idle(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    what: String,
-) -> Result<(), ErrorReport> {
-    let idle = idle_clients(settings, board, resource);
+pub(crate) fn check_none_idle(local: Local<'_>, what: String) -> Result<(), ErrorReport> {
+    let idle = idle_clients(local);
     if idle.is_empty() {
         return Ok(());
     }
-    let (names, node) = (client_names(&idle), settings.name());
+    let (names, node) = (client_names(&idle), local.node_name());
     let why = format!("{names} has it on {node}, and will connect again");
     Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
         .next("stop that process, then run the command again")
-        .next(forget_idle_clients(settings, resource)))
+        .next(forget_idle_clients(local)))
 }

@@ -8,13 +8,14 @@ use std::io;
 use std::time::Duration;
 
 use replicator::admin::{ErrorId, ErrorReport, Job, RemoveStep, Response};
-use replicator::types::{NodeId, ResourceId, Role};
+use replicator::types::{NodeId, ResourceId};
 
 use super::up_down::Claim;
 use crate::daemon::commands::checks::{asker_words, find_resource};
 use crate::daemon::commands::disk::former_paths;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::query::why::controller_silent;
-use crate::daemon::commands::resource::idle_clients::{check_none_idle, connected_clients};
+use crate::daemon::commands::resource::idle_clients::check_none_idle;
 use crate::daemon::commands::snapshot::generations;
 use crate::daemon::commands::{Outcome, backup, done};
 use crate::daemon::net::request::{Answers, Asker};
@@ -29,7 +30,7 @@ use crate::daemon::state::power::clear_intent;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::guest_state::GuestState;
 use twinblk_control::controller::Order;
-use twinblk_host::config::{ResourceConfig, name_fault};
+use twinblk_host::config::name_fault;
 use twinblk_host::wait::{Timeout, Wait};
 
 /// This node's part of `remove`.
@@ -112,7 +113,7 @@ pub(crate) fn end_resource(
     let _claim = match &resource {
         Some(resource) => {
             let claim = Claim::take(settings, claims, resource, timeout)?;
-            check_unused(settings, board, resource)?;
+            check_unused(Local::new(settings, board, resource))?;
             Some(claim)
         }
         None => None,
@@ -140,21 +141,20 @@ fn remembers(
 
 /// Refuses if a Secondary here has clients: they use the Primary through this node, or wait for one. That includes
 /// guests without a connection.
-fn check_unused(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    if board.engine(resource, |engine| engine.role == Role::Primary) {
+fn check_unused(local: Local<'_>) -> Result<(), ErrorReport> {
+    if local.is_primary() {
         // The controller refuses and says what to do.
         return Ok(());
     }
-    let what = format!("{} is not removed", resource.name);
-    let clients = connected_clients(board, resource).len();
+    let what = format!("{} is not removed", local.name());
+    let clients = local.clients().len();
     if clients == 0 {
-        return check_none_idle(settings, board, resource, what);
+        return check_none_idle(local, what);
     }
-    let why = format!("{clients} NBD clients are attached on {}", settings.name());
+    let why = format!(
+        "{clients} NBD clients are attached on {}",
+        local.node_name()
+    );
     Err(ErrorReport::new(ErrorId::ClientsAttached, what, why)
         .next("shut them down, then run the command again"))
 }

@@ -8,23 +8,20 @@ use std::io;
 use std::sync::mpsc::sync_channel;
 
 use replicator::admin::{ErrorId, ErrorReport, Response};
-use replicator::types::Role;
 
 use super::connection::set_connected;
 use crate::daemon::commands::checks::{check_running, find_resource};
+use crate::daemon::commands::local::Local;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 /// A reservation. Dropping it undoes what was changed for it.
 struct Reserved<'a> {
-    settings: &'a Settings,
-    board: &'a Board,
+    local: Local<'a>,
     shards: &'a Shards,
-    resource: &'a ResourceConfig,
     pid: i32,
     /// Whether the peer was disconnected for it.
     alone: bool,
@@ -33,24 +30,17 @@ struct Reserved<'a> {
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
         if self.alone
-            && let Err(report) = set_connected(
-                self.settings,
-                self.board,
-                self.shards,
-                self.resource,
-                true,
-                None,
-            )
+            && let Err(report) = set_connected(self.local, self.shards, true, None)
         {
             tracing::warn!(
-                resource = self.resource.name,
+                resource = self.local.name(),
                 why = report.why,
                 "{}",
                 report.what
             );
         }
         self.shards.send(ShardCommand::Free {
-            resource: self.resource.id(),
+            resource: self.local.id(),
             pid: self.pid,
         });
     }
@@ -73,7 +63,8 @@ pub(crate) fn reserve(
         Ok(resource) => resource,
         Err(report) => return answers.send(&Response::Error(report)),
     };
-    let reserved = match begin_reservation(settings, board, shards, &resource, alone, asker) {
+    let local = Local::new(settings, board, &resource);
+    let reserved = match begin_reservation(local, shards, alone, asker) {
         Ok(reserved) => reserved,
         Err(report) => return answers.send(&Response::Error(report)),
     };
@@ -84,34 +75,35 @@ pub(crate) fn reserve(
 }
 
 fn begin_reservation<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    local: Local<'a>,
     shards: &'a Shards,
-    resource: &'a ResourceConfig,
     alone: bool,
     asker: Asker,
 ) -> Result<Reserved<'a>, ErrorReport> {
-    check_running(settings, board, resource)?;
-    let name = &resource.name;
+    check_running(local)?;
+    let name = local.name();
     let refused = |id, why: String| {
         let what = format!("{name} cannot be reserved for one process");
         ErrorReport::new(id, what, why)
     };
     let Some(pid) = asker.pid else {
-        let why = format!("that process must be on the machine of {}", settings.name());
+        let why = format!(
+            "that process must be on the machine of {}",
+            local.node_name()
+        );
         return Err(refused(ErrorId::BadRequest, why)
-            .next(format!("run the command on {}", settings.name())));
+            .next(format!("run the command on {}", local.node_name())));
     };
-    if !board.engine(resource, |it| it.role == Role::Primary) {
+    if !local.is_primary() {
         let why = format!(
             "{} is not Primary, so no process can write here",
-            settings.name()
+            local.node_name()
         );
         return Err(refused(ErrorId::NoPrimary, why).next(format!(
             "run the command on the node that is Primary: twinadm status {name}"
         )));
     }
-    if let Some(guest) = &resource.guest {
+    if let Some(guest) = &local.resource.guest {
         let why = format!(
             "the guest {} is bound to it, and may start at any time",
             guest.domain
@@ -122,15 +114,13 @@ fn begin_reservation<'a>(
     let (answer, answered) = sync_channel(1);
     // From here on the reservation is undone on drop, even if no answer comes in time.
     let mut reserved = Reserved {
-        settings,
-        board,
+        local,
         shards,
-        resource,
         pid,
         alone: false,
     };
     shards.send(ShardCommand::Reserve {
-        resource: resource.id(),
+        resource: local.id(),
         pid,
         answer,
     });
@@ -142,7 +132,7 @@ fn begin_reservation<'a>(
     }
     if alone {
         reserved.alone = true;
-        set_connected(settings, board, shards, resource, false, None)?;
+        set_connected(local, shards, false, None)?;
     }
     Ok(reserved)
 }

@@ -7,16 +7,15 @@ use replicator::engine::{AdminRequest, Snapshot, Suspension};
 use replicator::types::{DiskState, ResourceId, Role};
 
 use crate::daemon::commands::checks::{asker_words, check_running};
-use crate::daemon::commands::resync::verify::newest;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::change_role::{has_lease, without_lease};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::report::progress::{SPEAKS_EVERY, Voice};
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::passage::Way;
-use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::preconditions;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Deadline, Timeout};
@@ -37,53 +36,44 @@ impl Drop for Passing<'_> {
 /// Suspends guests' writes. Succeeds once nothing is under way and everything is durable; otherwise writes go
 /// on.
 pub(crate) fn suspend_io(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &Claims,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Option<Duration>,
 ) -> Outcome {
-    check_running(settings, board, resource)?;
-    check_serves(settings, board, resource)?;
-    let name = &resource.name;
-    let mut passing = pass(claims, resource, Way::Suspending, false).ok_or_else(|| {
+    check_running(local)?;
+    check_serves(local)?;
+    let name = local.name();
+    let mut passing = pass(claims, local.resource, Way::Suspending, false).ok_or_else(|| {
         let what = format!("writes to {name} are not suspended");
         let why = "a command is running that ends an earlier suspension or the role as Primary";
         ErrorReport::new(ErrorId::OrderUnderWay, what, why)
     })?;
     let is_settled = |it: &Snapshot| it.suspension == Some(Suspension::Settled);
-    if board.engine(resource, is_settled) {
+    if local.engine(is_settled) {
         return done(false, format!("writes to {name} are suspended already"));
     }
-    shards.admin(resource, AdminRequest::SuspendIo);
-    board.wait_engine(
-        resource,
-        timeout.unwrap_or(Timeout::Cluster.get()),
-        is_settled,
-    );
+    shards.admin(local.resource, AdminRequest::SuspendIo);
+    local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_settled);
     // Decided in one step: another order may just have been told that writes are suspended.
-    let given_up = claims.passage(resource.id(), |passage| {
-        if !board.engine(resource, is_settled) {
+    let given_up = claims.passage(local.id(), |passage| {
+        if !local.engine(is_settled) {
             return Some(passage.give_up());
         }
-        claims.note_resumed_by(resource.id(), None);
+        claims.note_resumed_by(local.id(), None);
         None
     });
     let Some(is_last) = given_up else {
-        return done(true, suspended_words(settings, board, resource));
+        return done(true, suspended_words(local));
     };
     passing.way = Way::Leaving;
     if is_last {
-        withdraw_suspension(board, shards, resource);
+        withdraw_suspension(local, shards);
     }
-    let serves = |it: &Snapshot| it.role == Role::Primary;
-    if !board.engine(resource, serves) {
-        return Err(no_longer_primary(settings, board, resource));
-    }
-    if !has_lease(board, resource, Duration::ZERO) {
+    check_serves(local)?;
+    if !has_lease(local, Duration::ZERO) {
         let what = format!("writes to {name} are not suspended, but they wait already");
-        return Err(without_lease(settings, what));
+        return Err(without_lease(local.settings, what));
     }
     let then = match is_last {
         true => "they continue",
@@ -95,22 +85,22 @@ pub(crate) fn suspend_io(
 }
 
 /// Lets writes go on, and waits for that: until then the engine may still report that they are suspended.
-pub(crate) fn withdraw_suspension(board: &Board, shards: &Shards, resource: &ResourceConfig) {
-    shards.admin(resource, AdminRequest::ResumeIo);
-    board.wait(Timeout::Commit, |board| {
-        let shard = board.shard_state(resource.id());
+pub(crate) fn withdraw_suspension(local: Local<'_>, shards: &Shards) {
+    shards.admin(local.resource, AdminRequest::ResumeIo);
+    local.board.wait(Timeout::Commit, |board| {
+        let shard = board.shard_state(local.id());
         shard
             .is_none_or(|it| it.engine.suspension.is_none())
             .then_some(())
     });
 }
 
-fn suspended_words(settings: &Settings, board: &Board, resource: &ResourceConfig) -> String {
-    let name = &resource.name;
-    let (node, peer) = (settings.name(), settings.peer_name());
+fn suspended_words(local: Local<'_>) -> String {
+    let name = local.name();
+    let (node, peer) = (local.node_name(), local.peer_name());
     let whole = |disk| disk == DiskState::UpToDate;
-    let here = board.engine(resource, |it| whole(it.disk));
-    let there = board.engine(resource, |it| whole(it.peer_disk));
+    let here = local.engine(|it| whole(it.disk));
+    let there = local.engine(|it| whole(it.peer_disk));
     let disks = match (here, there) {
         (true, true) => "both disks durably hold the same data".to_owned(),
         (false, true) => format!("only the disk of {peer} durably holds all data"),
@@ -120,40 +110,38 @@ fn suspended_words(settings: &Settings, board: &Board, resource: &ResourceConfig
 }
 
 pub(crate) fn resume_io(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &Claims,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Option<Duration>,
     asker: Asker,
 ) -> Outcome {
-    check_running(settings, board, resource)?;
-    let name = &resource.name;
-    let before = newest(board, resource).map_or(0, |it| it.resumes);
+    check_running(local)?;
+    let name = local.name();
+    let before = local.snapshot().map_or(0, |it| it.resumes);
     let goes_on = |it: &Snapshot| it.suspension.is_none();
-    if board.engine(resource, goes_on) {
-        check_serves(settings, board, resource)?;
-        let by = board.read(|board| board.known(resource.id()).resumed_by.clone());
-        return Err(not_suspended(resource, by));
+    if local.engine(goes_on) {
+        check_serves(local)?;
+        let by = local.read(|known| known.resumed_by.clone());
+        return Err(not_suspended(local.resource, by));
     }
     // Until this has ended, no `suspend-io` may find that writes are suspended already.
-    let _passing = pass(claims, resource, Way::Leaving, true);
-    let by = asker_words(settings, asker);
-    claims.note_resumed_by(resource.id(), Some(by));
-    shards.admin(resource, AdminRequest::ResumeIo);
+    let _passing = pass(claims, local.resource, Way::Leaving, true);
+    let by = asker_words(local.settings, asker);
+    claims.note_resumed_by(local.id(), Some(by));
+    shards.admin(local.resource, AdminRequest::ResumeIo);
     // Without a lease, the peer may have taken over and served guests, also while the snapshots were taken.
     let is_proven = |it: &Snapshot| it.resumes > before;
     let ends = |it: &Snapshot| is_proven(it) || it.role != Role::Primary;
-    let has_ended = board.wait_engine(resource, timeout.unwrap_or(Timeout::Cluster.get()), ends);
-    if board.engine(resource, is_proven) {
+    let has_ended = local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), ends);
+    if local.engine(is_proven) {
         return done(true, format!("writes to {name} continue"));
     }
     if has_ended {
-        return Err(not_suspended(resource, None));
+        return Err(not_suspended(local.resource, None));
     }
-    if board.engine(resource, goes_on) {
-        let (node, peer) = (settings.name(), settings.peer_name());
+    if local.engine(goes_on) {
+        let (node, peer) = (local.node_name(), local.peer_name());
         let what = format!("writes to {name} may have continued before this command");
         let why = format!("{node} has lost its lease, and {peer} may have taken over");
         let report = ErrorReport::new(ErrorId::NoQuorum, what, why);
@@ -167,22 +155,17 @@ pub(crate) fn resume_io(
 }
 
 /// Refuses unless this node is Primary: guests write only there, so only there can writes be held.
-fn check_serves(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    if board.engine(resource, |it| it.role == Role::Primary) {
+fn check_serves(local: Local<'_>) -> Result<(), ErrorReport> {
+    if local.is_primary() {
         return Ok(());
     }
-    Err(no_longer_primary(settings, board, resource))
+    Err(no_longer_primary(local))
 }
 
-fn no_longer_primary(settings: &Settings, board: &Board, resource: &ResourceConfig) -> ErrorReport {
-    let unmet = preconditions::suspend_on_secondary(
-        board.engine(resource, |it| it.peer_role == Role::Primary),
-    );
-    unmet.report(&resource.name, settings.name(), settings.peer_name())
+fn no_longer_primary(local: Local<'_>) -> ErrorReport {
+    let unmet =
+        preconditions::suspend_on_secondary(local.engine(|it| it.peer_role == Role::Primary));
+    unmet.report(local.name(), local.node_name(), local.peer_name())
 }
 
 pub(crate) fn pass<'a>(
@@ -204,45 +187,43 @@ pub(crate) fn pass<'a>(
 /// Refuses if writes are suspended: the operator who did that relies on it. While the result is kept nobody can
 /// suspend them, since a guest may take its time to stop before the role is given up.
 pub(crate) fn check_not_suspended<'a>(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &'a Claims,
-    resource: &ResourceConfig,
     force: bool,
 ) -> Result<Passing<'a>, ErrorReport> {
-    let passing = pass(claims, resource, Way::Leaving, force);
+    let passing = pass(claims, local.resource, Way::Leaving, force);
     if let Some(passing) = passing
         // Without an engine there is no suspension: the resource may be halfway up or down.
-        && (force || !board.engine(resource, |it| it.suspension.is_some()))
+        && (force || !local.engine(|it| it.suspension.is_some()))
     {
         return Ok(passing);
     }
-    let what = format!("{} stays Primary on {}", resource.name, settings.name());
+    let what = format!("{} stays Primary on {}", local.name(), local.node_name());
     let why = "writes are suspended (suspend-io), but the next Primary would let them continue";
-    let next = format!("twinadm resume-io {}, then try again", resource.name);
+    let next = format!("twinadm resume-io {}, then try again", local.name());
     Err(ErrorReport::new(ErrorId::IoSuspended, what, why).next(next))
 }
 
 /// Like [`check_not_suspended`] without force, but waits for a snapshot, which suspends writes only for a moment.
 pub(crate) fn pass_after_snapshot<'a>(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     claims: &'a Claims,
-    resource: &ResourceConfig,
     voice: &mut Voice<'_>,
 ) -> Result<Passing<'a>, ErrorReport> {
-    let is_taking = |board: &BoardState| board.known(resource.id()).snapshots.is_taking;
-    let check = || check_not_suspended(settings, board, claims, resource, false);
+    let is_taking = |board: &BoardState| board.known(local.id()).snapshots.is_taking;
+    let check = || check_not_suspended(local, claims, false);
     // A snapshot freezes the guest, takes its copies, and thaws the guest.
     let deadline = Deadline::after(3 * Timeout::Storage.get());
     loop {
         match check() {
-            Err(_) if board.read(is_taking) && !deadline.is_over() => {}
+            Err(_) if local.board.read(is_taking) && !deadline.is_over() => {}
             // The snapshot may have ended just now.
             result => return result.or_else(|_| check()),
         }
-        voice.tell(format!("waiting for a snapshot of {}", resource.name));
-        board.wait(SPEAKS_EVERY, |board| (!is_taking(board)).then_some(()));
+        voice.tell(format!("waiting for a snapshot of {}", local.name()));
+        local
+            .board
+            .wait(SPEAKS_EVERY, |board| (!is_taking(board)).then_some(()));
     }
 }
 

@@ -20,6 +20,7 @@ use crate::daemon::commands::disk::attach::{
 use crate::daemon::commands::disk::former_paths;
 use crate::daemon::commands::guest::kills::name_kill;
 use crate::daemon::commands::guest::stop::{has_guest, stop_guest};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resync::control::resyncs_take_turns;
 use crate::daemon::commands::role::change_role::{clients_leave, tools_leave};
 use crate::daemon::commands::role::majority::check_majority;
@@ -119,171 +120,111 @@ impl Drop for Claim<'_> {
     }
 }
 
-/// The command `down`.
-pub(crate) struct Down<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) claims: &'a Claims,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) shards: &'a Shards,
-}
-
-impl Down<'_> {
-    pub(crate) fn run(
-        &self,
-        resource: &ResourceConfig,
-        force: bool,
-        timeout: Option<Duration>,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let mut voice = Voice::new(answers);
-        let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-        let _claim = Claim::take(self.settings, self.claims, resource, timeout)?;
-        let _passing =
-            check_not_suspended(self.settings, self.board, self.claims, resource, force)?;
-        if !force {
-            check_no_guests_live_here(self.settings, self.board, resource, "up", "down")?;
-        }
-        check_majority(self.settings, self.board, resource, Order::Down)?;
-        tools_leave(
-            self.settings,
-            self.board,
-            resource,
-            Order::Down,
-            force,
-            timeout,
-        )?;
-        let stopped = stop_guest(
-            self.settings,
-            self.board,
-            resource,
-            Stop::ordered(force),
-            &mut voice,
-        )?;
-        let kill = stopped.kill();
-        clients_leave(
-            self.settings,
-            self.board,
-            resource,
-            Order::Down,
-            force,
-            timeout,
-        )?;
-        let was_there = self.board.presence(resource) != Presence::Away;
-        let outcome = self.quorum.order(resource, Order::Down, timeout, || {
-            voice.remind(|| errors::waits_for_demotion(resource));
-            !voice.is_unheard()
-        });
-        let ended = order_result(
-            self.settings,
-            self.board,
-            resource,
-            Order::Down,
-            timeout,
-            outcome,
-        )?;
-        if was_there {
-            // Removing may take the whole timeout again. `twinadm` counts its own from the newest line that it
-            // received.
-            voice.remind_after(WORTH_TELLING, || {
-                format!("{}: releasing its disk", resource.name)
-            });
-            remove(self.settings, self.board, self.shards, resource, timeout)?;
-        } else {
-            self.shards.attachments.end_retries(resource.id());
-        }
-        let outcome = match was_there || !ended.already {
-            true => done(true, format!("{} is down", resource.name)),
-            false => done(false, format!("{} is already down", resource.name)),
-        };
-        name_kill(outcome, resource, kill)
+pub(crate) fn down(
+    local: Local<'_>,
+    claims: &Claims,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    force: bool,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Outcome {
+    let mut voice = Voice::new(answers);
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
+    let _claim = Claim::take(local.settings, claims, local.resource, timeout)?;
+    let _passing = check_not_suspended(local, claims, force)?;
+    if !force {
+        check_no_guests_live_here(local, "up", "down")?;
     }
+    check_majority(local, Order::Down)?;
+    tools_leave(local, Order::Down, force, timeout)?;
+    let stopped = stop_guest(local, Stop::ordered(force), &mut voice)?;
+    let kill = stopped.kill();
+    clients_leave(local, Order::Down, force, timeout)?;
+    let was_there = local.presence() != Presence::Away;
+    let outcome = quorum.order(local.resource, Order::Down, timeout, || {
+        voice.remind(|| errors::waits_for_demotion(local.resource));
+        !voice.is_unheard()
+    });
+    let ended = order_result(local, Order::Down, timeout, outcome)?;
+    if was_there {
+        // Removing may take the whole timeout again. `twinadm` counts its own from the newest line that it
+        // received.
+        voice.remind_after(WORTH_TELLING, || {
+            format!("{}: releasing its disk", local.name())
+        });
+        remove(local, shards, timeout)?;
+    } else {
+        shards.attachments.end_retries(local.id());
+    }
+    let outcome = match was_there || !ended.already {
+        true => done(true, format!("{} is down", local.name())),
+        false => done(false, format!("{} is already down", local.name())),
+    };
+    name_kill(outcome, local.resource, kill)
 }
 
-/// The command `up`.
-pub(crate) struct Up<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) claims: &'a Claims,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) shards: &'a Shards,
-}
-
-impl Up<'_> {
-    pub(crate) fn run(
-        &self,
-        resource: &ResourceConfig,
-        timeout: Option<Duration>,
-        asker: &dyn Answers,
-    ) -> Outcome {
-        let Self {
-            settings,
-            board,
-            claims,
-            quorum,
-            shards,
-        } = *self;
-        let timeout = timeout.unwrap_or(Timeout::Change.get());
-        let claim = Claim::take(settings, claims, resource, timeout)?;
-        let changed;
-        wait_left(settings, board, resource, timeout)?;
-        if check_running(settings, board, resource).is_err() {
-            changed = true;
-            add(settings, board, shards, resource)?;
-            if let Err(report) = attach_disk(settings, board, shards, resource, timeout) {
-                // Otherwise the daemon goes on trying, as it did before this order.
-                if !is_retried(board, resource.id()) {
-                    remove(settings, board, shards, resource, Timeout::Cluster.get())?;
-                }
-                return Err(report);
+pub(crate) fn up(
+    local: Local<'_>,
+    claims: &Claims,
+    quorum: &QuorumHandle,
+    shards: &Shards,
+    timeout: Option<Duration>,
+    asker: &dyn Answers,
+) -> Outcome {
+    let timeout = timeout.unwrap_or(Timeout::Change.get());
+    let claim = Claim::take(local.settings, claims, local.resource, timeout)?;
+    let changed;
+    wait_left(local, timeout)?;
+    if check_running(local).is_err() {
+        changed = true;
+        add(local, shards)?;
+        if let Err(report) = attach_disk(local, shards, timeout) {
+            // Otherwise the daemon goes on trying, as it did before this order.
+            if !is_retried(local.board, local.id()) {
+                remove(local, shards, Timeout::Cluster.get())?;
             }
-        } else {
-            changed = make_whole(settings, board, shards, resource, timeout)?;
+            return Err(report);
         }
-        let held_by = held_by(board, resource);
-        let outcome = quorum.order(resource, Order::Up, timeout, || !asker.is_gone());
-        if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
-            // The voter store has no room for this resource: remove what was just added.
-            remove(settings, board, shards, resource, Timeout::Cluster.get())?;
-        }
-        // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
-        // recorded as up. Or it would be refused, because the controller carries out one order at a time.
-        drop(claim);
-        let ended = order_result(settings, board, resource, Order::Up, timeout, outcome)?;
-        let name = &resource.name;
-        let word = if changed || !ended.already {
-            "is up"
-        } else {
-            "is already up"
-        };
-        let hold = held_by.map_or_else(String::new, |node| {
-            tell_of_hold(settings, board, resource, node)
-        });
-        done(changed || !ended.already, format!("{name} {word}{hold}"))
+    } else {
+        changed = make_whole(local, shards, timeout)?;
     }
+    let held_by = held_by(local.board, local.resource);
+    let outcome = quorum.order(local.resource, Order::Up, timeout, || !asker.is_gone());
+    if matches!(outcome, Some(Err(OrderRefusal::UnknownResource))) {
+        // The voter store has no room for this resource: remove what was just added.
+        remove(local, shards, Timeout::Cluster.get())?;
+    }
+    // Not before: a `down` that waits for the claim could overtake this order, and the resource would be down, but
+    // recorded as up. Or it would be refused, because the controller carries out one order at a time.
+    drop(claim);
+    let ended = order_result(local, Order::Up, timeout, outcome)?;
+    let name = local.name();
+    let word = if changed || !ended.already {
+        "is up"
+    } else {
+        "is already up"
+    };
+    let hold = held_by.map_or_else(String::new, |node| tell_of_hold(local, node));
+    done(changed || !ended.already, format!("{name} {word}{hold}"))
 }
 
 /// The end of the answer to `up`: what has become of an operator's hold on `holder`, and what ends it.
-fn tell_of_hold(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    holder: NodeId,
-) -> String {
-    let name = &resource.name;
+fn tell_of_hold(local: Local<'_>, holder: NodeId) -> String {
+    let name = local.name();
     // It had served from its peer's disk, and gets a resync only from a Primary.
-    if counts_on_only(board, resource, holder.peer()) {
-        let peer = settings.node_name(holder.peer());
+    if counts_on_only(local, holder.peer()) {
+        let peer = local.settings.node_name(holder.peer());
         return format!(
             ", but an operator holds it, and only {peer} has the data; to serve it: twinadm primary {name} --node \
              {peer}"
         );
     }
-    if holder != settings.node() {
-        let holder = settings.node_name(holder);
+    if holder != local.settings.node() {
+        let holder = local.settings.node_name(holder);
         return format!(", but an operator holds it until: twinadm up {name} --node {holder}");
     }
-    match is_lifted(board, resource) {
+    match is_lifted(local) {
         true => ", and an operator's hold is lifted".to_owned(),
         false => format!(
             ", and an operator's hold ends once {name} can be served here: twinadm why {name}; if the daemon \
@@ -301,9 +242,9 @@ pub(crate) fn held_by(board: &Board, resource: &ResourceConfig) -> Option<NodeId
 }
 
 /// Whether the voters record, within `Timeout::Peer`, that the hold is over.
-fn is_lifted(board: &Board, resource: &ResourceConfig) -> bool {
-    let lifted = board.wait(Timeout::Peer, |board| {
-        let view = board.known(resource.id()).controller.as_ref()?.view?;
+fn is_lifted(local: Local<'_>) -> bool {
+    let lifted = local.board.wait(Timeout::Peer, |board| {
+        let view = board.known(local.id()).controller.as_ref()?.view?;
         (!view.held).then_some(())
     });
     lifted.is_some()
@@ -342,36 +283,29 @@ pub(crate) fn up_again(
     shards: &Shards,
     resource: &ResourceConfig,
 ) {
+    let local = Local::new(settings, board, resource);
     let claim = Claim::inherited(claims, resource);
     // The engine connects on its own. An explicit order to connect would clear a refusal by the peer.
-    let Err(failure) = add_and_attach(settings, board, shards, resource) else {
+    let Err(failure) = add_and_attach(local, shards) else {
         return tracing::info!(resource = resource.name, "is up");
     };
     let (name, what, why) = (&resource.name, &failure.what, &failure.why);
     tracing::error!(id = failure.id, resource = name, "{what} ({why})");
-    if may_be_there_later(board, resource) {
+    if may_be_there_later(local) {
         shards.attachments.begin_retries(resource.id());
         drop(claim);
-        attach_again(settings, board, claims, shards, resource);
+        attach_again(local, claims, shards);
     }
 }
 
-fn add_and_attach(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    add(settings, board, shards, resource)?;
-    attach_disk(settings, board, shards, resource, Timeout::Change.get())
+fn add_and_attach(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
+    add(local, shards)?;
+    attach_disk(local, shards, Timeout::Change.get())
 }
 
 /// Whether the newest attempt failed for a reason that may pass, and not for what the metadata says.
-fn may_be_there_later(board: &Board, resource: &ResourceConfig) -> bool {
-    board.read(|board| {
-        let Some(known) = board.resources.get(&resource.id()) else {
-            return false;
-        };
+fn may_be_there_later(local: Local<'_>) -> bool {
+    local.read(|known| {
         let failure = known.shard.as_ref().and_then(|it| it.attach_error.as_ref());
         match (known.presence, failure) {
             (Presence::Away, _) => known.add_failed.is_some(),
@@ -384,17 +318,11 @@ fn may_be_there_later(board: &Board, resource: &ResourceConfig) -> bool {
 }
 
 /// Retries until the resource is attached, an operator takes over, or the daemon stops.
-fn attach_again(
-    settings: &Settings,
-    board: &Board,
-    claims: &Claims,
-    shards: &Shards,
-    resource: &ResourceConfig,
-) {
-    let id = resource.id();
+fn attach_again(local: Local<'_>, claims: &Claims, shards: &Shards) {
+    let id = local.id();
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let ended = board.wait(pause, |board| {
+        let ended = local.board.wait(pause, |board| {
             let given_up = !board.known(id).retried;
             (board.stopping || given_up).then_some(())
         });
@@ -403,30 +331,29 @@ fn attach_again(
         }
         pause = (pause * 2).min(RETRY_PAUSE_MAX);
         // `adjust` may have added volumes meanwhile.
-        let Some(resource) = settings.resources().with_id(id) else {
+        let Some(current) = local.settings.resources().with_id(id) else {
             return;
         };
-        let resource = &*resource;
+        let local = Local {
+            resource: &current,
+            ..local
+        };
         // An order that holds the claim goes first.
-        let Ok(_claim) = Claim::take(settings, claims, resource, Duration::ZERO) else {
+        let Ok(_claim) = Claim::take(local.settings, claims, local.resource, Duration::ZERO) else {
             continue;
         };
         // The order that had the claim until now may have been `down`.
-        if !is_retried(board, id) {
+        if !is_retried(local.board, id) {
             return;
         }
         // An engine that is still reading its metadata is left alone.
-        let over = match board.read(|board| disk_of(board, id)) {
-            None if board.presence(resource) == Presence::Away => {
-                add_and_attach(settings, board, shards, resource).is_ok()
-            }
-            Some(DiskState::Diskless) => {
-                attach_disk(settings, board, shards, resource, Timeout::Change.get()).is_ok()
-            }
+        let over = match local.board.read(|board| disk_of(board, id)) {
+            None if local.presence() == Presence::Away => add_and_attach(local, shards).is_ok(),
+            Some(DiskState::Diskless) => attach_disk(local, shards, Timeout::Change.get()).is_ok(),
             Some(DiskState::Attaching | DiskState::Detaching) | None => false,
             Some(_) => true,
         };
-        if over || !may_be_there_later(board, resource) {
+        if over || !may_be_there_later(local) {
             shards.attachments.end_retries(id);
             return;
         }
@@ -444,38 +371,33 @@ fn disk_of(board: &BoardState, id: ResourceId) -> Option<DiskState> {
 }
 
 /// Adds the resource to the shard: its engine and its NBD socket, but no disk yet.
-fn add(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    let id = resource.id();
-    let terms = terms_of(settings, resource);
+fn add(local: Local<'_>, shards: &Shards) -> Result<(), ErrorReport> {
+    let id = local.id();
+    let terms = terms_of(local);
     shards.attachments.begin_add(id);
     // Held until the command is sent, so that a change of these settings reaches the new engine.
-    let resync = settings.resync();
-    let setup = setup_of(settings, resource, terms, &resync);
+    let resync = local.settings.resync();
+    let setup = setup_of(local, terms, &resync);
     shards.send(ShardCommand::Add(Box::new(setup)));
     drop(resync);
     // Before a disk is attached, and so before any client can be served.
-    compat::import_file(settings, board, shards, resource);
-    operations::enforce(settings, board, shards, &resource.name);
+    compat::import_file(local, shards);
+    operations::enforce(local.settings, local.board, shards, local.name());
     // An `adjust` at the same moment may have sent its change before this engine existed.
-    let now = terms_of(settings, resource);
+    let now = terms_of(local);
     if now != terms {
-        shards.admin(resource, AdminRequest::Protocol(now.0));
-        shards.admin(resource, AdminRequest::AheadTerms(now.1));
+        shards.admin(local.resource, AdminRequest::Protocol(now.0));
+        shards.admin(local.resource, AdminRequest::AheadTerms(now.1));
     }
-    let known = settings.resources().with_id(id);
-    let snapshot = known.as_deref().unwrap_or(resource).resync_snapshot;
+    let known = local.settings.resources().with_id(id);
+    let snapshot = known.as_deref().unwrap_or(local.resource).resync_snapshot;
     shards.admin(
-        resource,
+        local.resource,
         AdminRequest::SnapshotFirst(snapshot == ResyncSnapshot::Lvm),
     );
-    let waits = ResyncOrder::Wait(resyncs_take_turns(settings));
-    shards.admin(resource, AdminRequest::Resync(waits));
-    let added = board.wait(Timeout::Cluster, |board| {
+    let waits = ResyncOrder::Wait(resyncs_take_turns(local.settings));
+    shards.admin(local.resource, AdminRequest::Resync(waits));
+    let added = local.board.wait(Timeout::Cluster, |board| {
         let known = board.known(id);
         match &known.add_failed {
             Some(error) => Some(Err(error.clone())),
@@ -484,40 +406,33 @@ fn add(
     });
     match added {
         Some(Ok(())) => Ok(()),
-        Some(Err(error)) => Err(add_refusal(settings, resource, Some(error))),
-        None => Err(add_refusal(settings, resource, None)),
+        Some(Err(error)) => Err(add_refusal(local, Some(error))),
+        None => Err(add_refusal(local, None)),
     }
 }
 
 /// Settings that `adjust` may have changed since the resource was looked up: this order waited for others.
-fn terms_of(settings: &Settings, resource: &ResourceConfig) -> (ReplicationProtocol, AheadTerms) {
-    let known = settings.resources().with_id(resource.id());
-    let now = known.as_deref().unwrap_or(resource);
-    (settings.protocol_of(now), now.ahead)
+fn terms_of(local: Local<'_>) -> (ReplicationProtocol, AheadTerms) {
+    let known = local.settings.resources().with_id(local.id());
+    let now = known.as_deref().unwrap_or(local.resource);
+    (local.settings.protocol_of(now), now.ahead)
 }
 
 /// What the shard needs to know of a resource.
 fn setup_of(
-    settings: &Settings,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     (protocol, ahead): (ReplicationProtocol, AheadTerms),
     resync: &ResyncConfig,
 ) -> ResourceSetup {
+    let (settings, resource) = (local.settings, local.resource);
     ResourceSetup {
-        resource: resource.id(),
+        resource: local.id(),
         name: resource.name.clone(),
         row: resource.row(),
-        nbd_socket: settings.config().nbd_socket(
-            settings.node(),
-            settings.run_dir(),
-            &resource.name,
-        ),
+        nbd_socket: local.nbd_socket(),
         vhost_socket: resource.vhost_socket(settings.run_dir()),
         nbd_allow: resource.nbd_allow.clone(),
-        lease: settings
-            .resources()
-            .lease(resource.id())
-            .unwrap_or_default(),
+        lease: settings.resources().lease(local.id()).unwrap_or_default(),
         peer_timeout: settings.config().net.timeout,
         disk_timeout: resource
             .volumes
@@ -536,24 +451,18 @@ fn setup_of(
 }
 
 /// Why a resource was not added; `error` is `None` if the shard does not answer.
-fn add_refusal(
-    settings: &Settings,
-    resource: &ResourceConfig,
-    error: Option<String>,
-) -> ErrorReport {
+fn add_refusal(local: Local<'_>, error: Option<String>) -> ErrorReport {
     let what = format!(
         "{} cannot be exported on {}",
-        resource.name,
-        settings.name()
+        local.name(),
+        local.node_name()
     );
     let Some(error) = error else {
         let why = "the event loop does not answer";
         return ErrorReport::new(ErrorId::TimedOut, what, why);
     };
     let report = ErrorReport::new(ErrorId::DirectoryUnusable, what, error);
-    let socket = settings
-        .config()
-        .nbd_socket(settings.node(), settings.run_dir(), &resource.name);
+    let socket = local.nbd_socket();
     match socket.as_os_str().len() > SOCKET_PATH_MAX {
         true => report
             .next("use a shorter run directory or name: a socket's path has at most 107 bytes"),
@@ -563,16 +472,15 @@ fn add_refusal(
 
 /// Opens and attaches the backing devices of the resource's volumes.
 pub(crate) fn attach_disk(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
+    let (settings, resource) = (local.settings, local.resource);
     // The process that held a busy device may still be exiting (R14).
     let mut busy = Wait::new(Timeout::Thread).slow();
     loop {
-        match attach_once(settings, board, shards, resource, timeout)? {
+        match attach_once(local, shards, timeout)? {
             Ok(()) => {
                 former_paths::note_attached(settings, resource);
                 return Ok(());
@@ -580,16 +488,15 @@ pub(crate) fn attach_disk(
             Err(AttachFailure::Open(error)) if error.is_transient() && busy.pause().is_ok() => {}
             Err(failure) => {
                 let report =
-                    errors::attach_report(&failure, resource, settings.node(), settings.name());
-                let report = former_paths::with_advice(board, resource, report);
+                    errors::attach_report(&failure, resource, settings.node(), local.node_name());
+                let report = former_paths::with_advice(local, report);
                 let has_other_volumes = matches!(
                     failure,
                     AttachFailure::Engine(AttachError::Foreign | AttachError::DeviceTooSmall)
                 );
-                let may_be_left_over = board.read(|board| {
-                    has_other_volumes && board.known(resource.id()).had_ended_replica
-                });
-                let name = &resource.name;
+                let may_be_left_over =
+                    local.read(|known| has_other_volumes && known.had_ended_replica);
+                let name = local.name();
                 return Err(match may_be_left_over {
                     true => report.next(format!(
                         "if this copy is from before {name} was removed: twinadm remove {name} --left-over"
@@ -602,13 +509,12 @@ pub(crate) fn attach_disk(
 }
 
 fn attach_once(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<Result<(), AttachFailure>, ErrorReport> {
-    let id = resource.id();
+    let (settings, resource) = (local.settings, local.resource);
+    let id = local.id();
     let Some(first) = resource.volumes.first() else {
         return Ok(Ok(()));
     };
@@ -621,62 +527,40 @@ fn attach_once(
             disks: resource.volumes.iter().map(disk).collect(),
             meta: resource.meta(settings.node()),
             options: first.options,
-            stored: board.marks(id),
-            neighbours: neighbours(
-                others.iter().map(|it| &**it),
-                settings.node(),
-                &resource.name,
-            ),
+            stored: local.board.marks(id),
+            neighbours: neighbours(others.iter().map(|it| &**it), settings.node(), local.name()),
         }),
     });
     let ended = shards.attachments.await_attach(id, timeout);
     let ended = ended.map(|result| result.map(|_| ()));
     ended.ok_or_else(|| {
-        let what = format!("{} is not attached on {}", resource.name, settings.name());
+        let what = format!("{} is not attached on {}", local.name(), local.node_name());
         let why = "opening the disk and reading its metadata takes too long";
         ErrorReport::new(ErrorId::TimedOut, what, why)
     })
 }
 
 /// Flushes and closes the replica, then takes the resource off the shard.
-fn remove(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-    timeout: Duration,
-) -> Result<(), ErrorReport> {
+fn remove(local: Local<'_>, shards: &Shards, timeout: Duration) -> Result<(), ErrorReport> {
     let begun = clock::now();
     let detached_by = begun.plus(Timeout::Disk.get().min(timeout));
-    begin_to_leave(shards, resource, false);
-    end_leaving(
-        settings,
-        board,
-        shards,
-        resource,
-        detached_by,
-        begun.plus(timeout),
-    )
+    begin_to_leave(shards, local.resource, false);
+    end_leaving(local, shards, detached_by, begun.plus(timeout))
 }
 
 /// Waits until an earlier instance of the resource has no operations on its devices left: they could land among
 /// those of a new instance (R14).
-fn wait_left(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    timeout: Duration,
-) -> Result<(), ErrorReport> {
-    let id = resource.id();
-    let left = board.wait(timeout, |board| {
+fn wait_left(local: Local<'_>, timeout: Duration) -> Result<(), ErrorReport> {
+    let id = local.id();
+    let left = local.board.wait(timeout, |board| {
         (board.known(id).presence != Presence::Leaving).then_some(())
     });
-    left.ok_or_else(|| still_leaving(settings, resource))
+    left.ok_or_else(|| still_leaving(local))
 }
 
-fn still_leaving(settings: &Settings, resource: &ResourceConfig) -> ErrorReport {
-    let name = &resource.name;
-    let what = format!("{name} is not down on {} yet", settings.name());
+fn still_leaving(local: Local<'_>) -> ErrorReport {
+    let name = local.name();
+    let what = format!("{name} is not down on {} yet", local.node_name());
     ErrorReport::new(ErrorId::TimedOut, what, errors::STILL_LEAVING)
         .next("fix the disk that does not answer; the rest is then done automatically")
         .next(format!("then: twinadm up {name}"))
@@ -702,27 +586,22 @@ fn begin_to_leave(shards: &Shards, resource: &ResourceConfig, comes_back: bool) 
 
 /// Waits until `detached_by` for the replica to be closed, then takes the resource away.
 fn end_leaving(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     detached_by: Instant,
     gone_by: Instant,
 ) -> Result<(), ErrorReport> {
-    let id = resource.id();
+    let id = local.id();
     let patience = detached_by.since(clock::now());
     // A resource that is already leaving has received all these requests.
-    if board.presence(resource) == Presence::Running {
-        if !board.wait_engine(resource, patience, |it| it.disk == DiskState::Diskless) {
-            tracing::warn!(
-                resource = resource.name,
-                "the disk was not released in time"
-            );
+    if local.presence() == Presence::Running {
+        if !local.wait_engine(patience, |it| it.disk == DiskState::Diskless) {
+            tracing::warn!(resource = local.name(), "the disk was not released in time");
         }
         shards.attachments.begin_removal(id);
         shards.send(ShardCommand::Remove { resource: id });
     }
-    wait_left(settings, board, resource, gone_by.since(clock::now()))
+    wait_left(local, gone_by.since(clock::now()))
 }
 
 /// Whether a guest or another NBD client will wait for this daemon while it is stopped.
@@ -734,7 +613,7 @@ pub(crate) fn has_clients(settings: &Settings, board: &Board) -> bool {
         })
     });
     let mut running = running_resources(settings, board).into_iter();
-    is_connected || running.any(|it| !idle_clients(settings, board, &it).is_empty())
+    is_connected || running.any(|it| !idle_clients(Local::new(settings, board, &it)).is_empty())
 }
 
 /// Before an orderly stop: hands each resource that nothing uses here to the peer, if the peer can take it.
@@ -760,7 +639,7 @@ pub(crate) fn hand_over_all(settings: &Settings, board: &Board, quorum: &QuorumH
                     && !has_guest(board, id)
             });
             // A guest that is between two connections keeps its disk here, too.
-            may_go && idle_clients(settings, board, resource).is_empty()
+            may_go && idle_clients(Local::new(settings, board, resource)).is_empty()
         });
     let begun: Vec<_> = idle
         .map(|resource| {
@@ -815,7 +694,8 @@ pub(crate) fn remove_all(settings: &Settings, board: &Board, shards: &Shards, co
     let detached_by = clock::now().plus(Timeout::Disk.get());
     let gone_by = detached_by.plus(Timeout::Thread.get());
     for resource in running {
-        if let Err(report) = end_leaving(settings, board, shards, &resource, detached_by, gone_by) {
+        let local = Local::new(settings, board, &resource);
+        if let Err(report) = end_leaving(local, shards, detached_by, gone_by) {
             tracing::warn!(resource = resource.name, "{} ({})", report.what, report.why);
         }
     }
@@ -823,7 +703,7 @@ pub(crate) fn remove_all(settings: &Settings, board: &Board, shards: &Shards, co
 
 pub(crate) fn running_resources(settings: &Settings, board: &Board) -> Vec<Arc<ResourceConfig>> {
     let all = settings.resources().all().into_iter();
-    all.filter(|resource| check_running(settings, board, resource).is_ok())
+    all.filter(|resource| check_running(Local::new(settings, board, resource)).is_ok())
         .collect()
 }
 

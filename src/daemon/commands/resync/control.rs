@@ -8,55 +8,50 @@ use replicator::engine::{AdminRequest, ResyncOrder};
 use replicator::types::{DiskState, ReplicationState, ResourceId, ResyncRate, Role};
 
 use crate::daemon::commands::checks::check_running;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, Publisher, subject};
+use crate::daemon::state::board::{Publisher, subject};
 use crate::daemon::state::replicas::is_target;
 use crate::daemon::state::settings::Settings;
-use twinblk_host::config::{ResourceConfig, size_text};
+use twinblk_host::config::size_text;
 use twinblk_host::wait::Timeout;
 
 pub(crate) fn pause_resync(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     hold: bool,
     timeout: Option<Duration>,
 ) -> Outcome {
-    check_running(settings, board, resource)?;
-    let (name, node) = (&resource.name, settings.name());
+    check_running(local)?;
+    let (name, node) = (local.name(), local.node_name());
     let (word, order) = match hold {
         true => ("paused on", ResyncOrder::Pause),
         false => ("not paused on", ResyncOrder::Resume),
     };
-    let already = board.engine(resource, |it| it.sync_paused == hold);
+    let already = local.engine(|it| it.sync_paused == hold);
     if !already {
-        order_resync(board, shards, resource, order, timeout, |it| {
-            it.sync_paused == hold
-        })?;
+        order_resync(local, shards, order, timeout, |it| it.sync_paused == hold)?;
     }
     let mut message = format!("resyncs of {name} are {word} {node}");
     if already {
         message += " already";
     }
-    if !hold && board.engine(resource, |it| it.peer_sync_paused) {
-        let peer = settings.peer_name();
+    if !hold && local.engine(|it| it.peer_sync_paused) {
+        let peer = local.peer_name();
         message += &format!(", but still on {peer}: twinadm resume-sync {name} --node {peer}");
     }
     done(!already, message)
 }
 
 pub(crate) fn set_resync_rate(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     max_rate: MaxRate,
     timeout: Option<Duration>,
 ) -> Outcome {
-    check_running(settings, board, resource)?;
-    let name = &resource.name;
+    check_running(local)?;
+    let name = local.name();
     let rate = match max_rate {
         MaxRate::Auto => Some(ResyncRate::Auto),
         MaxRate::Unlimited => Some(ResyncRate::Unlimited),
@@ -72,17 +67,12 @@ pub(crate) fn set_resync_rate(
         ResyncRate::Auto => "as fast as possible without slowing guests".to_owned(),
         ResyncRate::BytesPerSecond(rate) => format!("at {}/s at most", size_text(rate.get())),
     };
-    if board.engine(resource, |it| it.resync_rate == rate) {
+    if local.engine(|it| it.resync_rate == rate) {
         return done(false, format!("resyncs of {name} already run {speed}"));
     }
-    order_resync(
-        board,
-        shards,
-        resource,
-        ResyncOrder::Rate(rate),
-        timeout,
-        |it| it.resync_rate == rate,
-    )?;
+    order_resync(local, shards, ResyncOrder::Rate(rate), timeout, |it| {
+        it.resync_rate == rate
+    })?;
     done(true, format!("resyncs of {name} now run {speed}"))
 }
 
@@ -95,18 +85,13 @@ pub(crate) fn is_source(engine: &replicator::engine::Snapshot) -> bool {
     to_primary || matches!(engine.replication, PausedSyncS | SyncSource | WFBitMapS)
 }
 
-pub(crate) fn resync_first(
-    settings: &Settings,
-    board: &Board,
-    priorities: &ResyncPriorities,
-    resource: &ResourceConfig,
-) -> Outcome {
-    check_running(settings, board, resource)?;
-    let name = &resource.name;
-    if !board.engine(resource, is_target) {
+pub(crate) fn resync_first(local: Local<'_>, priorities: &ResyncPriorities) -> Outcome {
+    check_running(local)?;
+    let name = local.name();
+    if !local.engine(is_target) {
         return done(false, format!("no resync of {name} is running"));
     }
-    let changed = priorities.put_first(resource.id());
+    let changed = priorities.put_first(local.id());
     done(
         changed,
         format!("the resync of {name} now goes before others"),
@@ -114,18 +99,17 @@ pub(crate) fn resync_first(
 }
 
 fn order_resync(
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     order: ResyncOrder,
     timeout: Option<Duration>,
     is_so: impl Fn(&replicator::engine::Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
-    shards.admin(resource, AdminRequest::Resync(order));
-    if board.wait_engine(resource, timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
+    shards.admin(local.resource, AdminRequest::Resync(order));
+    if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
         return Ok(());
     }
-    let what = format!("no answer about the resyncs of {}", resource.name);
+    let what = format!("no answer about the resyncs of {}", local.name());
     let why = "the engine did not accept the command in time";
     Err(ErrorReport::new(ErrorId::TimedOut, what, why))
 }

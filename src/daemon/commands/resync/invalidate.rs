@@ -14,11 +14,12 @@ use replicator::types::{BLOCK_LEN, ConnectionState, DiskState, InSync, ResourceI
 use crate::daemon::commands::checks::{
     check_peer, check_running, find_resource, is_attached, require,
 };
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::volume::resize::engine_silent;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::controller::PeerClaim;
@@ -61,40 +62,38 @@ struct Known {
 }
 
 pub(crate) fn invalidate(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     from: &str,
     yes_discard: Option<u64>,
     timeout: Option<Duration>,
 ) -> Outcome {
-    check_peer(settings, Some(from))?;
-    check_running(settings, board, resource)?;
-    let known = known(settings, board, resource).ok_or_else(|| engine_silent(resource))?;
+    check_peer(local.settings, Some(from))?;
+    check_running(local)?;
+    let known = known(local).ok_or_else(|| engine_silent(local.resource))?;
     if is_copying_all(&known.engine) {
-        let message = format!("all of {} is being copied from {from}", resource.name);
+        let message = format!("all of {} is being copied from {from}", local.name());
         return done(false, format!("{message} already"));
     }
-    check_may_invalidate(settings, resource, from, &known)?;
-    check_discard(settings, resource, from, &known, yes_discard)?;
-    let Some(_sole) = Sole::of(&settings.resources().invalidating, resource.id()) else {
+    check_may_invalidate(local.settings, local.resource, from, &known)?;
+    check_discard(local.settings, local.resource, from, &known, yes_discard)?;
+    let Some(_sole) = Sole::of(&local.settings.resources().invalidating, local.id()) else {
         let why = "another client is waiting for the same command".to_owned();
-        let what = refusing(settings, &resource.name, from);
+        let what = refusing(local.settings, local.name(), from);
         return Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why));
     };
     let before = known.engine.invalidations;
     let given_up = |it: &Snapshot| it.invalidations > before;
-    shards.admin(resource, AdminRequest::Invalidate);
+    shards.admin(local.resource, AdminRequest::Invalidate);
     let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-    if !board.wait_engine(resource, timeout, given_up) {
-        shards.admin(resource, AdminRequest::KeepData);
-        check_kept(settings, board, resource, from, given_up)?;
+    if !local.wait_engine(timeout, given_up) {
+        shards.admin(local.resource, AdminRequest::KeepData);
+        check_kept(local, from, given_up)?;
     }
     let message = format!(
         "{} on {} is invalid now: all of it is copied from {from}",
-        resource.name,
-        settings.name()
+        local.name(),
+        local.node_name()
     );
     done(true, message)
 }
@@ -102,17 +101,13 @@ pub(crate) fn invalidate(
 /// Called after the order was taken back. The error says whether the data are kept; `Ok` means that a record had
 /// begun, so they were thrown away all the same.
 fn check_kept(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     from: &str,
     given_up: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
-    let (name, node) = (&resource.name, settings.name());
-    let over = board.wait_engine(resource, Timeout::Thread, |engine| {
-        !engine.invalidate_pending
-    });
-    if board.engine(resource, given_up) {
+    let (name, node) = (local.name(), local.node_name());
+    let over = local.wait_engine(Timeout::Thread, |engine| !engine.invalidate_pending);
+    if local.engine(given_up) {
         return Ok(());
     }
     let (what, why) = if over {
@@ -132,21 +127,21 @@ fn check_kept(
 
 /// Collects what decides about the order. A peer that has just started gets time for its first word about the
 /// resource.
-fn known(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Known> {
+fn known(local: Local<'_>) -> Option<Known> {
     let told = |known: &Known| known.peer.is_some() || !known.peer_seen;
-    let patient = board.wait(Timeout::Brief, |board| {
-        known_to(settings, board, resource).filter(told)
-    });
-    patient.or_else(|| board.read(|board| known_to(settings, board, resource)))
+    let patient = local
+        .board
+        .wait(Timeout::Brief, |board| known_to(local, board).filter(told));
+    patient.or_else(|| local.board.read(|board| known_to(local, board)))
 }
 
-fn known_to(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> Option<Known> {
-    let known = board.resources.get(&resource.id())?;
+fn known_to(local: Local<'_>, board: &BoardState) -> Option<Known> {
+    let known = board.resources.get(&local.id())?;
     Some(Known {
         engine: known.shard.as_ref()?.engine.clone(),
         view: known.controller.as_ref().and_then(|it| it.view),
         peer: known.controller.as_ref().and_then(|it| it.peer),
-        peer_seen: is_heard(board, settings.peer()),
+        peer_seen: is_heard(board, local.settings.peer()),
     })
 }
 

@@ -7,10 +7,10 @@ use replicator::engine::{AdminRequest, Snapshot, VerifyOrder};
 use replicator::types::ReplicationState;
 
 use crate::daemon::commands::checks::{check_mirrored, check_running, find_node, require};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::Board;
 use crate::daemon::state::replicas::is_lost;
 use crate::daemon::state::settings::Settings;
 use twinblk_control::policy::evidence::Fact;
@@ -30,36 +30,31 @@ pub(crate) enum Compare {
 }
 
 pub(crate) fn verify(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
     peers: &PeerClient,
-    resource: &ResourceConfig,
     work: Compare,
     timeout: Option<Duration>,
 ) -> Outcome {
-    check_running(settings, board, resource)?;
+    check_running(local)?;
     if let Compare::Repair(Some(keep)) = &work {
-        find_node(settings, keep)?;
+        find_node(local.settings, keep)?;
     }
     match work {
-        Compare::Stop => stop_verify(board, shards, resource, timeout),
-        Compare::Only | Compare::Repair(_) => {
-            start_verify(settings, board, shards, peers, resource, &work, timeout)
-        }
+        Compare::Stop => stop_verify(local, shards, timeout),
+        Compare::Only | Compare::Repair(_) => start_verify(local, shards, peers, &work, timeout),
     }
 }
 
 /// Refuses a repair that may keep the wrong copy. It keeps the Primary's, but the operator may have found out
 /// which copy is good while the other node was Primary.
 fn check_good_copy(
-    settings: &Settings,
+    local: Local<'_>,
     peers: &PeerClient,
-    resource: &ResourceConfig,
     keep: Option<&str>,
 ) -> Result<(), ErrorReport> {
-    let (name, own) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
+    let (name, own) = (local.name(), local.node_name());
+    let peer = local.peer_name();
     let refuse = |why: String| {
         let what = format!("{name} is not repaired");
         ErrorReport::new(ErrorId::WouldDiscard, what, why)
@@ -68,8 +63,8 @@ fn check_good_copy(
         "if {peer}'s copy is the good one: twinadm move {name} {peer}, then run this command there"
     );
     match keep {
-        Some(_) => require(settings, name, preconditions::repair(keep, own)),
-        None if found_by_peer(peers, resource) => {
+        Some(_) => require(local.settings, name, preconditions::repair(keep, own)),
+        None if found_by_peer(peers, local.resource) => {
             let why = format!(
                 "{peer} may know of differences from when it was Primary, and {own}'s blocks would now be \
                  written over {peer}'s"
@@ -95,40 +90,33 @@ pub(crate) fn found_by_peer(peers: &PeerClient, resource: &ResourceConfig) -> bo
     differs != Fact::No
 }
 
-fn stop_verify(
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-    timeout: Option<Duration>,
-) -> Outcome {
-    let name = &resource.name;
-    if !board.engine(resource, is_verifying) {
+fn stop_verify(local: Local<'_>, shards: &Shards, timeout: Option<Duration>) -> Outcome {
+    let name = local.name();
+    if !local.engine(is_verifying) {
         return done(false, format!("no verify of {name} is running"));
     }
     let order = AdminRequest::Verify(VerifyOrder::Stop);
-    shards.admin(resource, order);
-    await_verify(board, resource, timeout, |it| !is_verifying(it))?;
+    shards.admin(local.resource, order);
+    await_verify(local, timeout, |it| !is_verifying(it))?;
     done(true, format!("the verify of {name} is stopped"))
 }
 
 fn start_verify(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
     peers: &PeerClient,
-    resource: &ResourceConfig,
     work: &Compare,
     timeout: Option<Duration>,
 ) -> Outcome {
     let repair = matches!(work, Compare::Repair(_));
-    let name = &resource.name;
-    let Some(engine) = newest(board, resource) else {
-        return Err(no_answer(resource));
+    let name = local.name();
+    let Some(engine) = local.snapshot() else {
+        return Err(no_answer(local.resource));
     };
     let runs = engine.verify.as_ref().filter(|_| is_verifying(&engine));
     let word = if repair { " and repaired" } else { "" };
     if let Some(report) = runs {
-        let own = settings.name();
+        let own = local.node_name();
         let keeps_other =
             matches!(work, Compare::Repair(Some(keep)) if report.repair && keep != own);
         if report.repair == repair && !keeps_other {
@@ -143,24 +131,24 @@ fn start_verify(
             .next(format!("twinadm verify {name} --stop"))
             .next("then run the command again"));
     }
-    check_mirrored(settings, resource, &engine, PairWork::Verify)?;
+    check_mirrored(local, &engine, PairWork::Verify)?;
     if let Compare::Repair(keep) = work {
-        check_good_copy(settings, peers, resource, keep.as_deref())?;
+        check_good_copy(local, peers, keep.as_deref())?;
     }
     let before = engine.verifies_begun;
     shards.admin(
-        resource,
+        local.resource,
         AdminRequest::Verify(VerifyOrder::Start { repair }),
     );
     // The engine drops the order if the replicas have stopped mirroring since the check.
     let has_begun = |it: &Snapshot| it.verifies_begun > before;
-    await_verify(board, resource, timeout, |it| {
+    await_verify(local, timeout, |it| {
         has_begun(it) || it.replication != ReplicationState::Established
     })?;
-    let engine = newest(board, resource).ok_or_else(|| no_answer(resource))?;
+    let engine = local.snapshot().ok_or_else(|| no_answer(local.resource))?;
     if !has_begun(&engine) {
-        check_mirrored(settings, resource, &engine, PairWork::Verify)?;
-        return Err(no_answer(resource));
+        check_mirrored(local, &engine, PairWork::Verify)?;
+        return Err(no_answer(local.resource));
     }
     done(true, format!("{name} is being compared{word}"))
 }
@@ -177,21 +165,14 @@ pub(crate) fn until_in_sync(
 }
 
 fn await_verify(
-    board: &Board,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     timeout: Option<Duration>,
     is_so: impl Fn(&Snapshot) -> bool,
 ) -> Result<(), ErrorReport> {
-    if board.wait_engine(resource, timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
+    if local.wait_engine(timeout.unwrap_or(Timeout::Cluster.get()), is_so) {
         return Ok(());
     }
-    Err(no_answer(resource))
-}
-
-/// The newest snapshot of the engine.
-pub(crate) fn newest(board: &Board, resource: &ResourceConfig) -> Option<Snapshot> {
-    let id = resource.id();
-    board.read(|board| Some(board.shard_state(id)?.engine.clone()))
+    Err(no_answer(local.resource))
 }
 
 fn is_verifying(engine: &Snapshot) -> bool {

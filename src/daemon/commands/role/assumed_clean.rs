@@ -6,10 +6,9 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::Equality;
 use replicator::types::ConnectionState;
 
-use crate::daemon::state::board::{Board, BoardState};
+use crate::daemon::commands::local::Local;
+use crate::daemon::state::board::BoardState;
 use crate::daemon::state::guest_state::is_heard;
-use crate::daemon::state::settings::Settings;
-use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
 
 /// What is known of the peer of a new resource.
@@ -25,23 +24,19 @@ enum Meeting {
 
 /// Refuses the first Primary of a resource if only one replica was declared equal, or if both were and they are
 /// not.
-pub(crate) fn check_said_equal(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    let Some(equality) = meet(settings, board, resource) else {
+pub(crate) fn check_said_equal(local: Local<'_>) -> Result<(), ErrorReport> {
+    let Some(equality) = meet(local) else {
         return Ok(());
     };
-    let (name, node) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
+    let (name, node) = (local.name(), local.node_name());
+    let peer = local.peer_name();
     let create = format!("twinadm create-md {name} --force");
     let anew =
         |on: &str, order: &str| format!("on {on}: twinadm down {name}; {order}; twinadm up {name}");
     let (why, next) = match equality {
         Equality::Known | Equality::Assumed => return Ok(()),
         Equality::SaidOfOne(said) => {
-            let said = settings.node_name(said);
+            let said = local.settings.node_name(said);
             let other = if said == node { peer } else { node };
             let why = format!(
                 "{said} was set up as if both disks were equal (--assume-clean), but {other} was not, or a guest \
@@ -82,16 +77,12 @@ pub(crate) fn check_said_equal(
 
 /// Refuses to make a copy Primary that was only declared equal and never compared. If it is not equal, guests
 /// would continue on other data, and the next comparison would copy these over the good ones.
-pub(crate) fn check_compared(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    if !board.engine(resource, |it| it.equality == Equality::Assumed) {
+pub(crate) fn check_compared(local: Local<'_>) -> Result<(), ErrorReport> {
+    if !local.engine(|it| it.equality == Equality::Assumed) {
         return Ok(());
     }
-    let (name, node) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
+    let (name, node) = (local.name(), local.node_name());
+    let peer = local.peer_name();
     let what = format!("{name} stays on {node} until both copies are compared");
     let why = format!(
         "{peer}'s copy was only declared equal (create-md --assume-clean), and was not compared yet"
@@ -101,23 +92,23 @@ pub(crate) fn check_compared(
         .next("then run this command again"))
 }
 
-fn meet(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<Equality> {
-    let over = |board: &BoardState| match meeting(settings, board, resource) {
+fn meet(local: Local<'_>) -> Option<Equality> {
+    let over = |board: &BoardState| match meeting(local, board) {
         Meeting::Over(equality) => Some(equality),
         Meeting::Awaited | Meeting::Unlikely => None,
     };
     // The last beacon may be older than the command.
-    let soon = board.wait(Timeout::Brief.get() / 2, over);
-    let patient = || match board.read(|board| meeting(settings, board, resource)) {
+    let soon = local.board.wait(Timeout::Brief.get() / 2, over);
+    let patient = || match local.board.read(|board| meeting(local, board)) {
         // Only a replica that was declared equal waits for a peer that seems not to have the resource up.
-        Meeting::Unlikely if !board.engine(resource, |it| it.equality == Equality::Assumed) => None,
-        _ => board.wait(Timeout::Thread, over),
+        Meeting::Unlikely if !local.engine(|it| it.equality == Equality::Assumed) => None,
+        _ => local.board.wait(Timeout::Thread, over),
     };
     soon.or_else(patient)
 }
 
-fn meeting(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -> Meeting {
-    let id = resource.id();
+fn meeting(local: Local<'_>, board: &BoardState) -> Meeting {
+    let id = local.id();
     let (Some(controller), Some(shard)) = (board.controller_state(id), board.shard_state(id))
     else {
         return Meeting::Awaited;
@@ -125,7 +116,9 @@ fn meeting(settings: &Settings, board: &BoardState, resource: &ResourceConfig) -
     let greets = shard.engine.connection == ConnectionState::Connecting;
     match controller.peer {
         _ if controller.view.is_some() => Meeting::Over(Equality::Known),
-        _ if !greets || !is_heard(board, settings.peer()) => Meeting::Over(shard.engine.equality),
+        _ if !greets || !is_heard(board, local.settings.peer()) => {
+            Meeting::Over(shard.engine.equality)
+        }
         Some(peer) if peer.up => Meeting::Awaited,
         _ => Meeting::Unlikely,
     }

@@ -7,9 +7,8 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::io::clock;
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::shard::api::Shards;
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 
 /// Guests are held for the move once the peer is less than this far behind.
@@ -38,36 +37,33 @@ fn is_close(engine: &Snapshot) -> bool {
 }
 
 /// Slows guests down until the returned value is dropped, if the peer is more than [`LAG_MAX`] behind.
-pub(crate) fn hurry_if_behind<'a>(
-    board: &'a Board,
-    shards: &'a Shards,
-    resource: &'a ResourceConfig,
-) -> Option<Hurried<'a>> {
-    if board.engine(resource, is_close) {
+pub(crate) fn hurry_if_behind<'a>(local: Local<'a>, shards: &'a Shards) -> Option<Hurried<'a>> {
+    if local.engine(is_close) {
         return None;
     }
-    shards.admin(resource, AdminRequest::Hurry(true));
-    Some(Hurried { shards, resource })
+    shards.admin(local.resource, AdminRequest::Hurry(true));
+    Some(Hurried {
+        shards,
+        resource: local.resource,
+    })
 }
 
 /// Waits until the peer is at most [`LAG_MAX`] behind. If it is further behind, guests are slowed down until the
 /// returned value is dropped. `command` has the peer serve, and is named if it cannot.
 pub(crate) fn let_peer_catch_up<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
+    local: Local<'a>,
     shards: &'a Shards,
-    resource: &'a ResourceConfig,
     command: &str,
     timeout: Duration,
 ) -> Result<Option<Hurried<'a>>, ErrorReport> {
-    let Some(hurried) = hurry_if_behind(board, shards, resource) else {
+    let Some(hurried) = hurry_if_behind(local, shards) else {
         return Ok(None);
     };
     let patience = timeout.saturating_sub(MOVE_TAKES).max(timeout / 2);
-    if board.wait_engine(resource, patience, is_close) {
+    if local.wait_engine(patience, is_close) {
         return Ok(Some(hurried));
     }
-    let (name, peer) = (&resource.name, settings.peer_name());
+    let (name, peer) = (local.name(), local.peer_name());
     let what = format!("{peer} cannot serve {name} yet");
     let why = format!(
         "{peer} is more than {} s behind the guests' writes, and did not catch up within {} s although the guests \

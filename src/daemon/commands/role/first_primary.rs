@@ -10,6 +10,7 @@ use replicator::meta::{ReplicaState, Superblock};
 use replicator::types::ByteLen;
 
 use crate::daemon::commands::checks::check_running;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Asker;
 use crate::daemon::peer::relay::PeerClient;
@@ -45,33 +46,27 @@ fn peer_disks(answer: Result<RoomReport, RpcError>, is_alive: impl Fn() -> bool)
 
 /// Refuses the first Primary of a resource if that could lose data that the operator did not mention.
 pub(crate) fn check_first_primary(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     peers: &PeerClient,
-    resource: &ResourceConfig,
     force: bool,
     asker: Asker,
 ) -> Result<(), ErrorReport> {
-    let (id, peer) = (resource.id(), settings.peer());
-    let is_founded = board.read(|board| {
-        let controller = board.controller_state(id);
-        controller.is_some_and(|it| it.view.is_some())
-    });
-    if is_founded || check_running(settings, board, resource).is_err() {
+    let settings = local.settings;
+    let peer = settings.peer();
+    if local.view().is_some() || check_running(local).is_err() {
         return Ok(());
     }
-    let heard = board.wait(Timeout::Brief.get() / 2, |board| {
+    let heard = local.board.wait(Timeout::Brief.get() / 2, |board| {
         is_heard(board, settings.peer()).then_some(())
     });
-    let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(&resource.name, None, gives_way));
+    let ask = |gives_way| peers.ask_as(asker, peer, rpc::room(local.name(), None, gives_way));
     let there = match heard {
-        Some(()) => peer_disks(ask(false), || still_hears_peer(settings, board)),
+        Some(()) => peer_disks(ask(false), || still_hears_peer(settings, local.board)),
         None => PeerDisks::Absent,
     };
-    let here = new_disks(settings, resource);
+    let here = new_disks(settings, local.resource);
     let decided = first_promotion::decide(here.as_deref(), &there, force);
-    if decided.map_err(|it| refused_first(settings, &resource.name, it))?
-        == Approval::OverwritesPeer
+    if decided.map_err(|it| refused_first(settings, local.name(), it))? == Approval::OverwritesPeer
     {
         // Without an answer the peer refuses to have its data overwritten, and `status` says what to do.
         ask(true).ok();
@@ -90,27 +85,23 @@ fn still_hears_peer(settings: &Settings, board: &Board) -> bool {
 }
 
 /// Lets the data of the peer, which becomes the first Primary, be copied over those on this node's new disks.
-pub(crate) fn give_way(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-) -> Outcome {
-    let (name, node) = (&resource.name, settings.name());
-    match board.presence(resource) {
+pub(crate) fn give_way(local: Local<'_>, shards: &Shards) -> Outcome {
+    let settings = local.settings;
+    let (name, node) = (local.name(), local.node_name());
+    match local.presence() {
         Presence::Away => {
-            let names = resource.replica_ids();
+            let names = local.resource.replica_ids();
             let change = |it: &mut Superblock| {
                 if it.node == settings.node() && names.contains(&it.resource) {
                     it.give_way();
                 }
             };
-            change_superblock(&resource.meta(settings.node()), change).map_err(|error| {
+            change_superblock(&local.resource.meta(settings.node()), change).map_err(|error| {
                 let what = format!("the metadata of {name} on {node} cannot be changed");
                 twinblk_host::system_error::report(what, &error)
             })?;
         }
-        _ => shards.admin(resource, AdminRequest::GiveWay),
+        _ => shards.admin(local.resource, AdminRequest::GiveWay),
     }
     done(true, format!("{name} on {node} may be overwritten"))
 }

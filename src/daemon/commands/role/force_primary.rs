@@ -7,14 +7,14 @@ use std::time::Duration;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{NodeId, ViewNumber};
 
-use super::change_role::Promote;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::{check_running, steps_without_vote};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::query::why::{self, controller_silent};
-use crate::daemon::commands::resync::verify::newest;
+use crate::daemon::commands::role::change_role::promote;
 use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::state::board::Board;
+use crate::daemon::state::board::{Board, ResourceBoard};
 use crate::daemon::state::guest_state::is_heard;
 use crate::daemon::state::history::History;
 use crate::daemon::state::settings::{Settings, timing};
@@ -65,68 +65,41 @@ fn is_confirmed(resource: &str, view: Option<ViewNumber>, yes_lose: Option<&str>
     view.is_some_and(|view| yes_lose == Some(&word_for(resource, view)))
 }
 
-/// The command `primary --force`.
-pub(crate) struct ForcePrimary<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) history: &'a History,
-}
-
-impl ForcePrimary<'_> {
-    /// Carries out `primary --force`.
-    pub(crate) fn run(
-        &self,
-        resource: &ResourceConfig,
-        yes_lose: Option<&str>,
-        timeout: Option<Duration>,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let order = forced_order(
-            self.settings,
-            self.board,
-            self.quorum,
-            self.history,
-            resource,
-            yes_lose,
-        )?;
-        if order == Order::Force {
-            return Promote {
-                settings: self.settings,
-                board: self.board,
-                quorum: self.quorum,
-            }
-            .run(resource, order, true, timeout, answers);
-        }
-        // A node that has just died still seems alive, and then there may be no majority. The order would wait in
-        // vain, so it waits only until that is clear, and then says what force would lose.
-        let grant = timing(self.settings.config().quorum.timing).grant;
-        let patience = match self.quorum.ask(Question::Why(resource.id())) {
-            Some(Answer::Why(Some(why))) if why.view.is_some() => patience(
-                &why.order_blockers,
-                grant.max(why.grant.remaining.unwrap_or_default()),
-            ),
-            _ => None,
-        };
-        let timeout = match (timeout, patience) {
-            (Some(wanted), Some(patience)) => Some(wanted.min(patience)),
-            (wanted, patience) => wanted.or(patience),
-        };
-        Promote {
-            settings: self.settings,
-            board: self.board,
-            quorum: self.quorum,
-        }
-        .run(resource, order, true, timeout, answers)
-        .map_err(
-            |refusal| match self.quorum.ask(Question::Why(resource.id())) {
-                Some(Answer::Why(Some(why))) if is_needed(&why) && !is_hopeless(&why) => {
-                    would_lose(self.settings, self.board, self.history, resource, &why)
-                }
-                _ => without_own_command(refusal, resource.name.as_str()),
-            },
-        )
+/// Carries out `primary --force`.
+pub(crate) fn force_primary(
+    local: Local<'_>,
+    quorum: &QuorumHandle,
+    history: &History,
+    yes_lose: Option<&str>,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Outcome {
+    let order = forced_order(local, quorum, history, yes_lose)?;
+    if order == Order::Force {
+        return promote(local, quorum, order, true, timeout, answers);
     }
+    // A node that has just died still seems alive, and then there may be no majority. The order would wait in
+    // vain, so it waits only until that is clear, and then says what force would lose.
+    let grant = timing(local.settings.config().quorum.timing).grant;
+    let patience = match quorum.ask(Question::Why(local.id())) {
+        Some(Answer::Why(Some(why))) if why.view.is_some() => patience(
+            &why.order_blockers,
+            grant.max(why.grant.remaining.unwrap_or_default()),
+        ),
+        _ => None,
+    };
+    let timeout = match (timeout, patience) {
+        (Some(wanted), Some(patience)) => Some(wanted.min(patience)),
+        (wanted, patience) => wanted.or(patience),
+    };
+    promote(local, quorum, order, true, timeout, answers).map_err(|refusal| {
+        match quorum.ask(Question::Why(local.id())) {
+            Some(Answer::Why(Some(why))) if is_needed(&why) && !is_hopeless(&why) => {
+                would_lose(local, history, &why)
+            }
+            _ => without_own_command(refusal, local.name()),
+        }
+    })
 }
 
 /// The operator has just run `primary --force`, so the refusal must not suggest it. Other verbs may still need `--force`.
@@ -136,16 +109,14 @@ fn without_own_command(refusal: ErrorReport, resource: &str) -> ErrorReport {
 
 /// The controller's order for `primary --force`. It is [`Order::Force`] only if the loss was confirmed.
 pub(crate) fn forced_order(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     quorum: &QuorumHandle,
     history: &History,
-    resource: &ResourceConfig,
     yes_lose: Option<&str>,
 ) -> Result<Order, ErrorReport> {
-    check_running(settings, board, resource)?;
-    if board.read(|board| board.known(resource.id()).is_left_over()) {
-        let (name, node) = (&resource.name, settings.name());
+    check_running(local)?;
+    if local.read(ResourceBoard::is_left_over) {
+        let (name, node) = (local.name(), local.node_name());
         let what = format!("{name} cannot be served from {node}, not even by force");
         let why = format!("{node} only has data of a removed resource that had the same name");
         return Err(
@@ -154,11 +125,11 @@ pub(crate) fn forced_order(
             )),
         );
     }
-    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(resource.id())) else {
-        return Err(controller_silent(settings));
+    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
+        return Err(controller_silent(local.settings));
     };
     // Whether the order can do without force is decided by the controller.
-    if is_confirmed(&resource.name, why.view.map(|view| view.number), yes_lose) {
+    if is_confirmed(local.name(), why.view.map(|view| view.number), yes_lose) {
         return Ok(Order::Force);
     }
     if !is_needed(&why) || is_hopeless(&why) {
@@ -166,30 +137,25 @@ pub(crate) fn forced_order(
         // confirmation.
         return Ok(Order::Primary);
     }
-    Err(would_lose(settings, board, history, resource, &why))
+    Err(would_lose(local, history, &why))
 }
 
-fn would_lose(
-    settings: &Settings,
-    board: &Board,
-    history: &History,
-    resource: &ResourceConfig,
-    why: &Why,
-) -> ErrorReport {
-    let (name, node) = (&resource.name, settings.name());
-    let peer = settings.peer_name();
-    let engine = newest(board, resource);
-    let kept = board.read(|board| board.known(resource.id()).snapshot.clone());
-    let told = why::told(settings, resource, why, engine.as_ref());
+fn would_lose(local: Local<'_>, history: &History, why: &Why) -> ErrorReport {
+    let settings = local.settings;
+    let (name, node) = (local.name(), local.node_name());
+    let peer = local.peer_name();
+    let engine = local.snapshot();
+    let kept = local.read(|known| known.snapshot.clone());
+    let told = why::told(local, why, engine.as_ref());
     let mut reasons = vec![format!("this would lose {}", told.force_loses().0)];
-    reasons.push(peer_words(settings, board, why));
+    reasons.push(peer_words(settings, local.board, why));
     if let Some(view) = &why.view {
         let counts = view.in_sync.contains(settings.node());
         let state = if counts { "in sync" } else { "outdated" };
         reasons.push(format!(
             "{node} is {state} in view {}{}",
             view.number,
-            noted_at(history, resource, view.number.0)
+            noted_at(history, local.resource, view.number.0)
         ));
     }
     if why
@@ -214,7 +180,7 @@ fn would_lose(
     let mut report = ErrorReport::new(ErrorId::WouldLose, what, reasons.join("; "));
     let see_peer =
         format!("to lose nothing, see what {peer} has: twinadm status {name} --node {peer}");
-    let peer_answers = board.read(|board| is_heard(board, settings.peer()));
+    let peer_answers = local.board.read(|board| is_heard(board, settings.peer()));
     let instead = match why.force_loss(settings.node()) {
         ForceLoss::Replica(
             Blocker::PeerKeptMore { ahead: true, .. }
@@ -234,7 +200,7 @@ fn would_lose(
         ForceLoss::MayBeOverruled => see_peer,
         _ => "to lose nothing: bring another voter back".to_owned(),
     };
-    report = match steps_without_vote(settings, board, resource) {
+    report = match steps_without_vote(local) {
         Some(steps) => report.steps(steps),
         None => report.next(instead),
     };

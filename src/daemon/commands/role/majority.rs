@@ -3,9 +3,9 @@
 use replicator::admin::ErrorReport;
 use replicator::types::VoterSet;
 
-use crate::daemon::report::errors::{self, names_of};
-use crate::daemon::state::board::{Board, BoardState};
-use crate::daemon::state::settings::Settings;
+use crate::daemon::commands::local::Local;
+use crate::daemon::report::errors;
+use crate::daemon::state::board::BoardState;
 use twinblk_control::controller::{Blocker, Order, OrderRefusal};
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::Timeout;
@@ -18,19 +18,14 @@ pub(crate) fn votes_seen(board: &BoardState, resource: &ResourceConfig) -> usize
 
 /// Refuses an order that would be refused anyway after its guest was stopped: without a majority nobody can
 /// record that this node no longer serves. Waits a little, since a lost arbitrator is asked only once a second.
-pub(crate) fn check_majority(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    order: Order,
-) -> Result<(), ErrorReport> {
-    if resource.guest.is_none() {
+pub(crate) fn check_majority(local: Local<'_>, order: Order) -> Result<(), ErrorReport> {
+    if local.resource.guest.is_none() {
         return Ok(());
     }
-    let may_begin = board.wait(Timeout::Peer, |board| {
-        let controller = board.controller_state(resource.id());
+    let may_begin = local.board.wait(Timeout::Peer, |board| {
+        let controller = board.controller_state(local.id());
         let serves = controller.is_some_and(|it| it.activated);
-        let seen = votes_seen(board, resource);
+        let seen = votes_seen(board, local.resource);
         // A view that was forced without the other voters needs no vote but this node's.
         let view = controller.and_then(|it| it.view.as_ref());
         let needed = view.map_or(VoterSet::MAJORITY, |it| it.voters.needed());
@@ -39,14 +34,10 @@ pub(crate) fn check_majority(
     if may_begin.is_some() {
         return Ok(());
     }
-    let seen = board.read(|board| votes_seen(board, resource));
+    let seen = local.board.read(|board| votes_seen(board, local.resource));
     let refusal = OrderRefusal::Blocked {
         blockers: vec![Blocker::NoQuorum { seen }],
         waited: Timeout::Peer.get(),
     };
-    Err(errors::refusal_report(
-        &refusal,
-        order,
-        names_of(settings, resource),
-    ))
+    Err(errors::refusal_report(&refusal, order, local.names()))
 }

@@ -9,10 +9,10 @@ use replicator::types::{Failback, Failover};
 
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::checks::asker_words;
-use crate::daemon::commands::guest::stop::guest_shown;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::node::adjust::configured_now;
 use crate::daemon::net::request::Asker;
-use crate::daemon::report::errors::{directory_refusal, names_of};
+use crate::daemon::report::errors::directory_refusal;
 use crate::daemon::report::placement;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::placement::{Chosen, Mark, PlacementFile};
@@ -166,39 +166,34 @@ pub(crate) fn wish_of(settings: &Settings, resource: &ResourceConfig) -> Wish {
 
 /// How the resource stands to its preferred node, for `status` and `why`.
 pub(crate) fn place_of(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     placement_file: &PlacementFile,
-    resource: &ResourceConfig,
 ) -> Option<PlacementStatus> {
-    let prefer = resource.prefer?;
-    let name = &resource.name;
+    let prefer = local.resource.prefer?;
+    let name = local.name();
     let failed = placement_file.trial(name).failed;
     let failed =
         failed.map(|why| format!("{why}; once that is fixed, on that node: twinadm up {name}"));
-    let obstacle = board.read(|board| {
-        let readiness = &board.resources.get(&resource.id())?.guest.readiness;
-        Some(readiness.obstacles.first()?.what.clone())
-    });
-    let shown = board.read(|board| board.known(resource.id()).placement);
-    let automation = board.read(|board| board.automation);
-    let can_start = guest_shown(board, resource).is_some_and(|guest| guest.can_start);
-    let blockers = migration_blockers(board, name);
-    let mark = placement_file.mark(&resource.name);
+    let obstacle = local.read(|known| Some(known.guest.readiness.obstacles.first()?.what.clone()));
+    let shown = local.read(|known| known.placement);
+    let automation = local.board.read(|board| board.automation);
+    let can_start = local.guest_shown().is_some_and(|guest| guest.can_start);
+    let blockers = migration_blockers(local.board, name);
+    let mark = placement_file.mark(local.name());
     let went = placement_file.went(name);
     Some(placement::tell(&placement::Told {
-        names: names_of(settings, resource),
-        is_preferred: prefer == settings.node(),
+        names: local.names(),
+        is_preferred: prefer == local.settings.node(),
         mark: mark.as_ref(),
         automation,
-        guest_fails: match resource.guest.is_some() && !can_start {
-            true if service_of(resource).is_some() => Some("`status` there says why"),
+        guest_fails: match local.resource.guest.is_some() && !can_start {
+            true if service_of(local.resource).is_some() => Some("`status` there says why"),
             true => Some(placement::CANNOT_START),
             false => obstacle.as_deref().or(failed.as_deref()),
         },
         migration_blocker: blockers.first().map(|it| it.what.as_str()),
         went: &went,
-        failback: &placement::wish_text(&wish_of(settings, resource)),
+        failback: &placement::wish_text(&wish_of(local.settings, local.resource)),
         shown,
         now: clock::now(),
         unix_seconds: clock::unix_millis() / 1000,

@@ -21,12 +21,13 @@ use super::change_role::client_names;
 use crate::daemon::commands::checks::{check_running, find_node, find_resource, order_result};
 use crate::daemon::commands::guest::arrival::{await_guest, see_guests_start};
 use crate::daemon::commands::guest::kills::{KillWatch, name_kill};
-use crate::daemon::commands::guest::migrate::{Migrate, await_old_process, migrate_or};
+use crate::daemon::commands::guest::migrate::{await_old_process, migrate, migrate_or};
 use crate::daemon::commands::guest::probe::notice_start;
 use crate::daemon::commands::guest::readiness::check_nothing_stays_behind;
 use crate::daemon::commands::guest::state::Transfer;
 use crate::daemon::commands::guest::stop::{had_guest, has_guest, stop_guest};
 use crate::daemon::commands::guest::stranded::check_stranded_guests;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::power::Power;
 use crate::daemon::commands::power::cluster::check_not_stopped;
 use crate::daemon::commands::query::why::controller_silent;
@@ -42,7 +43,7 @@ use crate::daemon::operations::guest_pause::forwarded::ForwardedPause;
 use crate::daemon::operations::undo::wait_until_thawed;
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::quorum::handle::{Answer, Question, QuorumHandle};
-use crate::daemon::report::errors::{self, names_of};
+use crate::daemon::report::errors;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::{Board, BoardState};
@@ -95,14 +96,21 @@ pub(crate) struct Prepared<'a> {
 }
 
 impl Mover {
+    pub(crate) fn local<'a>(&'a self, resource: &'a ResourceConfig) -> Local<'a> {
+        Local::new(&self.settings, &self.board, resource)
+    }
+
     /// See [`notice_start`]. A command calls this before it chooses how to stop the guest.
     pub(crate) fn notice_start(&self, resource: &ResourceConfig, voice: &mut Voice<'_>) {
-        let power = Power {
+        notice_start(self.power(), resource, voice);
+    }
+
+    pub(crate) fn power(&self) -> Power<'_> {
+        Power {
             settings: &self.settings,
             board: &self.board,
             peers: &self.peers,
-        };
-        notice_start(power, resource, voice);
+        }
     }
 
     /// Moves the resource, and waits until its guest runs on the other node. `stop`: what happens to the guest here.
@@ -114,13 +122,11 @@ impl Mover {
         timeout: Option<Duration>,
         voice: &mut Voice<'_>,
     ) -> Outcome {
-        let name = &resource.name;
+        let (local, name) = (self.local(resource), &resource.name);
         check_not_stopped(&self.board, || format!("{name} was not moved to {to}"))?;
         if successor(&self.settings, to)? == self.settings.node() {
             // This node is the target: either it serves by now, or no node does.
-            return match who_serves(&self.settings, &self.board, resource)
-                == Some(self.settings.node())
-            {
+            return match who_serves(local) == Some(self.settings.node()) {
                 true => done(false, format!("{name} is Primary on {to} already")),
                 false => Err(nobody_serves(&self.settings, resource, to)),
             };
@@ -141,13 +147,7 @@ impl Mover {
             && *changed
         {
             let domain = awaited.domain().to_owned();
-            let mut absent = see_guests_start(
-                &self.settings,
-                &self.board,
-                &self.peers,
-                vec![awaited],
-                voice,
-            );
+            let mut absent = see_guests_start(self, vec![awaited], voice);
             if let Some(astray) = absent.astray.pop() {
                 return name_kill(Err(astray.report), resource, kill);
             }
@@ -170,8 +170,9 @@ impl Mover {
         voice: &mut Voice<'_>,
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
-        let clients = clients_left_behind(&self.settings, &self.board, resource);
-        let guest = guest_left_off(&self.board, stop, resource);
+        let local = self.local(resource);
+        let clients = clients_left_behind(local);
+        let guest = guest_left_off(local, stop);
         let to = self.settings.peer_name();
         let mut outcome = self.move_stopping(reason, stop, resource, timeout, voice, still);
         if let Ok(Response::Done { changed, message }) = &mut outcome
@@ -190,9 +191,7 @@ impl Mover {
             && !self.board.read(|board| has_guest(board, resource.id()))
         {
             // It was shut down for the move, and is not started here again either.
-            let node = match who_serves(&self.settings, &self.board, resource)
-                == Some(self.settings.node())
-            {
+            let node = match who_serves(local) == Some(self.settings.node()) {
                 true => self.settings.name(),
                 false => to,
             };
@@ -211,20 +210,21 @@ impl Mover {
         voice: &mut Voice<'_>,
     ) -> Result<Prepared<'a>, ErrorReport> {
         let (settings, board, peers) = (&*self.settings, &self.board, &*self.peers);
+        let local = self.local(resource);
         let (id, name, to) = (resource.id(), &resource.name, settings.peer_name());
         let refused = || format!("{name} was not moved to {to}");
         check_not_stopped(board, refused)?;
-        check_running(settings, board, resource)?;
-        check_not_mapped(settings, board, resource)?;
-        check_stranded_guests(settings, board, resource, refused)?;
+        check_running(local)?;
+        check_not_mapped(local)?;
+        check_stranded_guests(local, refused)?;
         let mut destination = Destination::new(self, reason, resource);
         // Before the waits, so that a drain of the peer during them is noticed.
         destination.check(Load::Volume)?;
-        let passing = pass_after_snapshot(settings, board, &self.claims, resource, voice)?;
+        let passing = pass_after_snapshot(local, &self.claims, voice)?;
         wait_until_thawed(settings, board, name)?;
-        await_old_process(settings, board, peers, resource, voice);
+        await_old_process(local, peers, voice);
         let timeout = timeout.unwrap_or(Timeout::Commit.get());
-        check_movable(settings, board, &self.quorum, resource, timeout)?;
+        check_movable(local, &self.quorum, timeout)?;
         let (runs, was_off) = board.read(|board| {
             let guest = &board.known(id).guest;
             let stays_off =
@@ -239,12 +239,11 @@ impl Mover {
         if runs {
             destination.check(load)?;
         }
-        check_compared(settings, board, resource)?;
+        check_compared(local)?;
         let (begun, command) = (clock::now(), format!("twinadm move {name} {to}"));
-        let hurried =
-            let_peer_catch_up(settings, board, &self.shards, resource, &command, timeout)?;
+        let hurried = let_peer_catch_up(local, &self.shards, &command, timeout)?;
         let timeout = timeout.saturating_sub(clock::now().since(begun));
-        check_nothing_stays_behind(settings, board, resource, reason)?;
+        check_nothing_stays_behind(local, reason)?;
         let transfer = Transfer::of(settings, board, peers, resource);
         destination.confirm(load, voice, |voice| {
             send_state(transfer.as_ref(), stop, voice)
@@ -271,7 +270,7 @@ impl Mover {
         still: impl FnOnce() -> Result<(), ErrorReport>,
     ) -> Outcome {
         let mut prepared = self.prepare(reason, stop, resource, timeout, voice)?;
-        let (name, timeout) = (&resource.name, prepared.timeout);
+        let (local, name, timeout) = (self.local(resource), &resource.name, prepared.timeout);
         // Stopping the guest may take a minute, and the peer may be drained meanwhile.
         let still = || {
             prepared
@@ -284,20 +283,11 @@ impl Mover {
         forwarded.on_peer(&self.peers, Some(name), &refused(), voice)?;
         // The guest may have powered off during these checks. It then moves without a migration, but is never killed.
         let stop = match stop {
-            Stop::Migrates => migrate_or(&self.settings, &self.board, Stop::Wished, resource),
+            Stop::Migrates => migrate_or(local, Stop::Wished),
             stop => stop,
         };
         if stop == Stop::Migrates {
-            return Migrate {
-                settings: &self.settings,
-                board: &self.board,
-                moves: &self.moves,
-                quorum: &self.quorum,
-                shards: &self.shards,
-                peers: &self.peers,
-                placement_file: &self.placement_file,
-            }
-            .run(resource, timeout, voice, still);
+            return migrate(self, resource, timeout, voice, still);
         }
         // Somebody may have started it during the checks.
         let request = match prepared.was_off {
@@ -305,20 +295,12 @@ impl Mover {
             false => stop,
         };
         // Dropped at the end of this function: if the order failed, the guest then starts again.
-        let _stopped = stop_guest(&self.settings, &self.board, resource, request, voice)?;
+        let _stopped = stop_guest(local, request, voice)?;
         // Again, for what the guest wrote while it shut down. A migration carries that itself.
         send_state(prepared.transfer.as_ref(), stop, voice)?;
         still()?;
-        let handed = hand_over(
-            &self.settings,
-            &self.board,
-            &self.quorum,
-            &self.moves,
-            resource,
-            timeout,
-            voice,
-        )?;
-        see_successor_serve(&self.settings, &self.board, resource, &handed)
+        let handed = hand_over(self, local, timeout, voice)?;
+        see_successor_serve(local, &handed)
     }
 }
 
@@ -385,7 +367,7 @@ pub(crate) fn node_that_moves(
     if passed_on {
         return Ok(None);
     }
-    match who_serves(settings, board, resource) {
+    match who_serves(Local::new(settings, board, resource)) {
         Some(serves) => Ok((serves == mover).then_some(mover)),
         None => Err(nobody_serves(settings, resource, to)),
     }
@@ -393,9 +375,9 @@ pub(crate) fn node_that_moves(
 
 /// The node that serves, as far as this one knows. Waits a moment, since the news of a beacon may not be on the
 /// board yet.
-fn who_serves(settings: &Settings, board: &Board, resource: &ResourceConfig) -> Option<NodeId> {
-    let primary = |board: &BoardState| primary_now(settings, board, resource.id());
-    board.wait(Timeout::Brief.get() / 4, primary)
+fn who_serves(local: Local<'_>) -> Option<NodeId> {
+    let primary = |board: &BoardState| primary_now(local.settings, board, local.id());
+    local.board.wait(Timeout::Brief.get() / 4, primary)
 }
 
 pub(crate) fn primary_now(
@@ -449,61 +431,51 @@ fn nobody_serves(settings: &Settings, resource: &ResourceConfig, to: &str) -> Er
 
 /// Refuses a move that cannot succeed, before the guest is stopped for it.
 fn check_movable(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     quorum: &QuorumHandle,
-    resource: &ResourceConfig,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
-    if resource.guest.is_none() {
+    if local.resource.guest.is_none() {
         return Ok(());
     }
     // A peer that the view leaves out only for a moment is waited for while the guest still runs.
-    quorum.tell(Input::PeerNeeded(resource.id()));
+    quorum.tell(Input::PeerNeeded(local.id()));
     let patience = (Timeout::Peer + Timeout::Peer).min(timeout / LEAVE_SHARE);
-    board.wait(patience, |board| {
-        let controller = board.controller_state(resource.id());
+    local.board.wait(patience, |board| {
+        let controller = board.controller_state(local.id());
         let blocker = controller.and_then(|it| it.move_blocker);
         let returns = matches!(blocker, Some(Blocker::PeerNotInSync { returns: true, .. }));
         (!returns).then_some(())
     });
-    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(resource.id())) else {
-        return Err(controller_silent(settings));
+    let Some(Answer::Why(Some(why))) = quorum.ask(Question::Why(local.id())) else {
+        return Err(controller_silent(local.settings));
     };
     let hopeless = |blocker: &Blocker| !blocker.may_pass();
     if why.active.is_none() {
         return Ok(());
     }
     if !why.move_blockers.iter().any(hopeless) {
-        return check_all_mirrored(settings, board, resource);
+        return check_all_mirrored(local);
     }
     let refusal = OrderRefusal::Blocked {
         blockers: why.move_blockers,
         waited: Duration::ZERO,
     };
-    Err(errors::refusal_report(
-        &refusal,
-        Order::Move,
-        names_of(settings, resource),
-    ))
+    Err(errors::refusal_report(&refusal, Order::Move, local.names()))
 }
 
 /// Refuses to move a guest if the other host lacks data that it wrote last.
-fn check_all_mirrored(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    let (runs, left_out) = board.read(|board| {
-        let known = board.resources.get(&resource.id());
+fn check_all_mirrored(local: Local<'_>) -> Result<(), ErrorReport> {
+    let (runs, left_out) = local.board.read(|board| {
+        let known = board.resources.get(&local.id());
         let left_out = known.and_then(|it| it.guest.left_out());
-        (had_guest(board, resource.id()), left_out.map(str::to_owned))
+        (had_guest(board, local.id()), left_out.map(str::to_owned))
     });
-    let Some(guest) = resource.guest.as_ref() else {
+    let Some(guest) = local.guest() else {
         return Ok(());
     };
-    let (name, domain) = (&resource.name, &guest.domain);
-    let (here, there) = (settings.name(), settings.peer_name());
+    let (name, domain) = (local.name(), &guest.domain);
+    let (here, there) = (local.node_name(), local.peer_name());
     if let Some(why) = left_out {
         let what =
             format!("{name} stays on {here}: {there} does not have everything that {domain} wrote");
@@ -540,86 +512,71 @@ pub(crate) fn recheck_guest(settings: &Settings, board: &Board, name: &str) {
 
 /// The guest that runs here and is stopped for a move, if nothing starts it on the other node (`on-failover =
 /// "leave"`).
-pub(crate) fn guest_left_off(
-    board: &Board,
-    stop: Stop,
-    resource: &ResourceConfig,
-) -> Option<GuestConfig> {
-    let guest = resource.guest.as_ref();
+pub(crate) fn guest_left_off(local: Local<'_>, stop: Stop) -> Option<GuestConfig> {
+    let guest = local.guest();
     let guest = guest.filter(|it| !it.start_on_failover && stop != Stop::Migrates)?;
-    let runs = board.read(|board| has_guest(board, resource.id()));
+    let runs = local.has_guest();
     runs.then(|| guest.clone())
 }
 
 /// Names the NBD clients that lose the volume by a move, connected or not. Not among them are clients that the
 /// peer forwards, and the guest of `[guest]`, which is started on the other node.
-pub(crate) fn clients_left_behind(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Option<String> {
-    let (mut clients, guest) = board.read(|board| {
-        let known = board.resources.get(&resource.id())?;
+pub(crate) fn clients_left_behind(local: Local<'_>) -> Option<String> {
+    let (mut clients, guest) = local.board.read(|board| {
+        let known = board.resources.get(&local.id())?;
         let guest = known.guest.shown.as_ref().and_then(|it| it.pid);
         Some((known.shard.as_ref()?.nbd_clients.to_vec(), guest))
     })?;
-    clients.extend(idle_clients(settings, board, resource));
+    clients.extend(idle_clients(local));
     clients.retain(|it| !it.forwarded && (guest.is_none() || it.pid != guest));
-    clients.retain(|it| !(guest.is_some() && service_of(resource).is_some() && it.is_device));
+    clients.retain(|it| !(guest.is_some() && service_of(local.resource).is_some() && it.is_device));
     (!clients.is_empty()).then(|| client_names(&clients))
 }
 
 /// Has the other node take the resource, whose guest does not run here.
 pub(crate) fn hand_over(
-    settings: &Settings,
-    board: &Board,
-    quorum: &QuorumHandle,
-    moves: &GuestMoves,
-    resource: &ResourceConfig,
+    mover: &Mover,
+    local: Local<'_>,
     timeout: Duration,
     voice: &mut Voice<'_>,
 ) -> Result<HandedOver, ErrorReport> {
-    let (name, to) = (&resource.name, settings.peer_name());
-    let (differs, ran) = board.read(|board| {
-        let known = board.resources.get(&resource.id());
+    let (name, to) = (local.name(), local.peer_name());
+    let (differs, ran) = local.board.read(|board| {
+        let known = board.resources.get(&local.id());
         known.map_or((false, false), |it| (replicas::differs(it), it.guest.ran))
     });
     // Once the Primary has stepped down, it waits for its successor or for its own return. That time is added
     // to the order's.
-    let after = timing(settings.config().quorum.timing).grant * 3;
+    let after = timing(local.settings.config().quorum.timing).grant * 3;
     let before = timeout.saturating_sub(after).max(timeout / LEAVE_SHARE);
-    let mut order = quorum.begin_order(resource, Order::Move, before);
+    let mut order = mover
+        .quorum
+        .begin_order(local.resource, Order::Move, before);
     order.prolong(after);
     // The wait is bounded, and goes on even if the client is gone: the order is still being carried out, and
     // until it ends the guest must stay stopped.
-    let outcome = quorum.end_order(order, || {
+    let outcome = mover.quorum.end_order(order, || {
         voice.remind(|| format!("{name}: waiting until {to} serves it"));
         true
     });
-    let ended = order_result(settings, board, resource, Order::Move, timeout, outcome)?;
-    moves.note_left(resource, ran);
+    let ended = order_result(local, Order::Move, timeout, outcome)?;
+    mover.moves.note_left(local.resource, ran);
     Ok(HandedOver { ended, differs })
 }
 
 /// Waits until the other node serves what it was handed.
-pub(crate) fn see_successor_serve(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    handed: &HandedOver,
-) -> Outcome {
-    let (name, to) = (&resource.name, settings.peer_name());
+pub(crate) fn see_successor_serve(local: Local<'_>, handed: &HandedOver) -> Outcome {
+    let (name, to) = (local.name(), local.peer_name());
     let HandedOver { ended, differs } = handed;
-    let (from, view) = (settings.name(), ended.view);
+    let (from, view) = (local.node_name(), ended.view);
     if ended.already {
         return done(false, format!("{name} is Primary on {to} already"));
     }
-    let serves = board.wait_engine(resource, Timeout::Brief, |engine| {
-        engine.peer_role == Role::Primary
-    }) || peer_claim(board, resource).is_some_and(|claim| claim.active);
+    let serves = local.wait_engine(Timeout::Brief, |engine| engine.peer_role == Role::Primary)
+        || peer_claim(local.board, local.resource).is_some_and(|claim| claim.active);
     // Operators move a resource to choose the other copy. One who did not intend that should know.
     let other = match differs {
-        true if replicas::is_result_lost(board, resource.id()) => {
+        true if replicas::is_result_lost(local.board, local.id()) => {
             format!("; the two copies may differ, and guests now use that of {to}")
         }
         true => format!("; the two copies differ, and guests now use that of {to}"),

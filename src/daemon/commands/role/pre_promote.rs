@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use replicator::admin::{ErrorId, ErrorReport, Status, Verb};
-use replicator::types::{ResourceId, Role};
+use replicator::types::ResourceId;
 
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::query::status::Reporter;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::hooks::ask::{Said, Subject, ask_hook};
@@ -118,93 +119,102 @@ impl PrePromoteRunner {
             };
             let (node, status) = (Arc::clone(self), Arc::clone(status));
             let run = move || {
-                answer(
-                    &node,
-                    refusal(
-                        &node.settings,
-                        &node.board,
-                        &node.calls,
-                        &node.history,
-                        id,
-                        question.occasion,
-                        &status,
-                    )
-                    .is_none(),
-                )
+                let refusal = node.refusal(id, question.occasion, &status);
+                answer(&node, refusal.is_none());
             };
             if let Err(error) = spawn_named("hooks-ask", STACK_LEN, run) {
-                note_no_answer(
-                    &self.settings,
-                    &self.history,
-                    id,
-                    &format!("no thread can be started for it: {error}"),
-                );
+                self.note_no_answer(id, &format!("no thread can be started for it: {error}"));
                 answer(self, true);
             }
         }
     }
-}
 
-/// Answers a Primary that is about to move the resource here.
-pub(crate) fn pre_promote(
-    settings: &Settings,
-    board: &Board,
-    calls: &PrePromoteCalls,
-    quorum: &QuorumHandle,
-    reporter: &Reporter,
-    history: &History,
-    resource: &ResourceConfig,
-) -> Outcome {
-    let (id, name, node) = (resource.id(), &resource.name, settings.name());
-    if !board.read(|board| board.hooks.installed.pre_promote) {
-        return done(false, format!("{node} has no hook {NAME}"));
-    }
-    let refusal = refusal(
-        settings,
-        board,
-        calls,
-        history,
-        id,
-        Occasion::Move,
-        &reporter.status(Some(name)),
-    );
-    let agrees = refusal.is_none();
-    reply(quorum, id, Reply::BeforeMove { agrees });
-    let Some(words) = refusal else {
-        return done(false, format!("{name} may come to {node}"));
-    };
-    let what = format!("{name} was not moved to {node}");
-    let why = format!(
-        "{}: {words}",
-        names_of(settings, resource).why(Blocker::HookRefused)
-    );
-    let peer = settings.peer_name();
-    Err(ErrorReport::new(ErrorId::HookRefused, what, why)
-        .next(format!("fix what it names, then: twinadm move {name} {node}"))
-        .next(format!(
+    /// Answers a Primary that is about to move the resource here.
+    pub(crate) fn pre_promote(&self, reporter: &Reporter, resource: &ResourceConfig) -> Outcome {
+        let (id, name, node) = (resource.id(), &resource.name, self.settings.name());
+        if !self.board.read(|board| board.hooks.installed.pre_promote) {
+            return done(false, format!("{node} has no hook {NAME}"));
+        }
+        let refusal = self.refusal(id, Occasion::Move, &reporter.status(Some(name)));
+        let agrees = refusal.is_none();
+        reply(&self.quorum, id, Reply::BeforeMove { agrees });
+        let Some(words) = refusal else {
+            return done(false, format!("{name} may come to {node}"));
+        };
+        let what = format!("{name} was not moved to {node}");
+        let why = format!(
+            "{}: {words}",
+            names_of(&self.settings, resource).why(Blocker::HookRefused)
+        );
+        let peer = self.settings.peer_name();
+        let fix = format!("fix what it names, then: twinadm move {name} {node}");
+        let bypass = format!(
             "or go on without asking it: twinadm secondary {name} --node {peer} && twinadm primary {name} --force \
              --node {node}"
-        )))
+        );
+        Err(ErrorReport::new(ErrorId::HookRefused, what, why).steps([fix, bypass]))
+    }
+
+    /// Runs the hook. Returns its words if it refuses.
+    fn refusal(&self, id: ResourceId, occasion: Occasion, status: &Status) -> Option<String> {
+        let (resource, reason) = (self.settings.resource_name(id), occasion.word());
+        if is_scratch(&self.board, &resource) {
+            return None;
+        }
+        let subject = Subject {
+            hook: NAME,
+            resource: Some(&resource),
+            reason,
+        };
+        let words = match ask_hook(
+            &self.settings,
+            subject,
+            status,
+            wait::fixed::PRE_PROMOTE_HOOK,
+        ) {
+            Said::No(words) => words,
+            Said::Yes => {
+                tracing::info!(resource, "the hook {NAME} agrees ({reason})");
+                return None;
+            }
+            Said::Nothing(why) => {
+                self.note_no_answer(id, &why);
+                return None;
+            }
+        };
+        if self.calls.note_refusal(id, &words) {
+            let text = format!("the hook {NAME} refuses ({reason}): {words}");
+            tracing::warn!(resource, "{text}");
+            note_hook(&self.settings, &self.history, id, text);
+        }
+        Some(words)
+    }
+
+    fn note_no_answer(&self, id: ResourceId, why: &str) {
+        let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
+        tracing::warn!(resource = self.settings.resource_name(id), "{text}");
+        note_hook(&self.settings, &self.history, id, text);
+    }
 }
 
 /// Asks the peer's hook about a move. If that was not asked or has not answered, its controller asks at the handover,
 /// and after a refusal this node serves again.
 pub(super) fn ask_peer_hook(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     peers: &PeerClient,
-    resource: &ResourceConfig,
     voice: &mut Voice<'_>,
 ) -> Result<(), RpcError> {
     // Sites without the hook send no message for this.
     let may_ask = |board: &BoardState| board.hooks.may_ask();
-    if !board.read(may_ask) || !board.engine(resource, |engine| engine.role == Role::Primary) {
+    if !local.board.read(may_ask) || !local.is_primary() {
         return Ok(());
     }
-    let (name, to) = (&resource.name, settings.peer_name());
+    let (name, to) = (local.name(), local.peer_name());
     voice.tell(format!("{name}: asking the hook {NAME} on {to}"));
-    let resource = name.clone();
-    let (result, answer) = match peers.ask(rpc::verb(Verb::PrePromote { resource })) {
+    let verb = Verb::PrePromote {
+        resource: name.to_owned(),
+    };
+    let (result, answer) = match peers.ask(rpc::verb(verb)) {
         Ok(_) | Err(RpcError::Older(_)) => ("does not refuse", Ok(())),
         Err(error) if error.is(ErrorId::HookRefused) => return Err(error),
         Err(error) => ("has not said whether its hook agrees", Err(error)),
@@ -215,70 +225,21 @@ pub(super) fn ask_peer_hook(
 }
 
 /// Has the controller carry out the next order for the resource without asking.
-pub(crate) fn waive_hook(board: &Board, quorum: &QuorumHandle, resource: &ResourceConfig) {
-    if board.read(|board| board.hooks.installed.pre_promote) {
-        reply(quorum, resource.id(), Reply::Waived);
+pub(crate) fn waive_hook(local: Local<'_>, quorum: &QuorumHandle) {
+    if local.board.read(|board| board.hooks.installed.pre_promote) {
+        reply(quorum, local.id(), Reply::Waived);
     }
 }
 
 /// Adds the hook's own words to a text which says that it refuses: the controller does not know them.
-pub(crate) fn quote_hook(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    text: &str,
-) -> String {
-    let plain = names_of(settings, resource).why(Blocker::HookRefused);
-    let said = board.read(|board| board.known(resource.id()).hook_said.clone());
+pub(crate) fn quote_hook(local: Local<'_>, text: &str) -> String {
+    let plain = local.names().why(Blocker::HookRefused);
+    let said = local.read(|known| known.hook_said.clone());
     text.replacen(&plain, &format!("{plain}: {said}"), 1)
 }
 
 fn reply(quorum: &QuorumHandle, resource: ResourceId, reply: Reply) {
     quorum.tell(Input::Consent { resource, reply });
-}
-
-/// Runs the hook. Returns its words if it refuses.
-fn refusal(
-    settings: &Settings,
-    board: &Board,
-    calls: &PrePromoteCalls,
-    history: &History,
-    id: ResourceId,
-    occasion: Occasion,
-    status: &Status,
-) -> Option<String> {
-    let (resource, reason) = (settings.resource_name(id), occasion.word());
-    if is_scratch(board, &resource) {
-        return None;
-    }
-    let subject = Subject {
-        hook: NAME,
-        resource: Some(&resource),
-        reason,
-    };
-    let words = match ask_hook(settings, subject, status, wait::fixed::PRE_PROMOTE_HOOK) {
-        Said::No(words) => words,
-        Said::Yes => {
-            tracing::info!(resource, "the hook {NAME} agrees ({reason})");
-            return None;
-        }
-        Said::Nothing(why) => {
-            note_no_answer(settings, history, id, &why);
-            return None;
-        }
-    };
-    if calls.note_refusal(id, &words) {
-        let text = format!("the hook {NAME} refuses ({reason}): {words}");
-        tracing::warn!(resource, "{text}");
-        note_hook(settings, history, id, text);
-    }
-    Some(words)
-}
-
-fn note_no_answer(settings: &Settings, history: &History, id: ResourceId, why: &str) {
-    let text = format!("the hook {NAME} gave no answer, which counts as yes: {why}");
-    tracing::warn!(resource = settings.resource_name(id), "{text}");
-    note_hook(settings, history, id, text);
 }
 
 #[cfg(test)]

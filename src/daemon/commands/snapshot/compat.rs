@@ -4,16 +4,14 @@
 use replicator::admin::{
     ContentOrigin, ErrorId, ErrorReport, Operation, OperationKind, Replacement, SnapshotStep,
 };
-use replicator::types::Role;
 
 use super::records::{self, Records};
 use super::reserve::{check_unused, refusal};
 use super::{Subject, step_done};
 use crate::daemon::commands::Outcome;
+use crate::daemon::commands::local::Local;
 use crate::daemon::operations;
 use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::Board;
-use crate::daemon::state::settings::Settings;
 use twinblk_host::config::ResourceConfig;
 use twinblk_host::rpc;
 use twinblk_host::wait::{self, Timeout};
@@ -67,29 +65,24 @@ fn arguments(command: &str) -> Vec<String> {
 }
 
 /// Takes over the file `replacement` of a resource that the shard has just been given.
-pub(crate) fn import_file(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-) {
-    let records = Records::new(settings, &resource.name);
+pub(crate) fn import_file(local: Local<'_>, shards: &Shards) {
+    let records = Records::new(local.settings, local.name());
     let Some(found) = records.released_replacement().transpose() else {
         return;
     };
-    let operation = operation(resource, found.as_ref().ok().map(|it| &it.origin));
-    match operations::import(settings, board, shards, operation) {
+    let operation = operation(local.resource, found.as_ref().ok().map(|it| &it.origin));
+    match operations::import(local.settings, local.board, shards, operation) {
         // If it stays, the next start finds no marker, and unlocks the resource.
         Ok(()) => drop(records.remove_released_replacement()),
         Err(report) => {
             tracing::error!(
-                resource = resource.name,
+                resource = local.name(),
                 why = report.why,
                 "it stays locked: {}",
                 report.what
             );
             shards.send(ShardCommand::Lock {
-                resource: resource.id(),
+                resource: local.id(),
                 locked: true,
             });
         }
@@ -108,7 +101,7 @@ pub(super) fn import(it: Subject<'_>, origin: &ContentOrigin) -> Result<(), Erro
 
 pub(super) fn record_for_primary(it: Subject<'_>, replacement: &Replacement) -> Outcome {
     // The request may be older than a failover.
-    if it.board.engine(it.resource, |it| it.role == Role::Primary) {
+    if it.local().is_primary() {
         return Err(refusal(it, ErrorId::NotReplaced, "it has changed hosts"));
     }
     check_unused(it)?;

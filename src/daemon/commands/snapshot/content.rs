@@ -45,8 +45,7 @@ pub(crate) fn answer(it: Subject<'_>, query: ContentQuery) -> Result<ContentRepo
         ContentQuery::UnixMillis => report.unix_millis = clock::unix_millis(),
         ContentQuery::SnapshotNumber => report.snapshot_number = it.records().last_number()?,
         ContentQuery::Identity => {
-            let id = it.resource.id();
-            let view = it.board.read(|board| board.controller_state(id)?.view);
+            let view = it.local().view();
             report.identity = view
                 .filter(|view| !view.is_end())
                 .map(|view| ResourceIdentity::from(&view));

@@ -24,7 +24,6 @@ use crate::daemon::commands::guest::stop::has_guest;
 use crate::daemon::commands::resource::suspend_io::{
     pass, resume_io, suspend_io, withdraw_suspension,
 };
-use crate::daemon::commands::resync::verify::newest;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations;
@@ -44,8 +43,8 @@ pub(super) fn create(
     answers: &mut dyn Answers,
 ) -> Outcome {
     let voice = &mut Voice::new(answers);
-    probe(it.settings, it.board, it.resource, voice);
-    settle(it.board, it.resource, Action::Snapshot, voice);
+    probe(it.local(), voice);
+    settle(it.local(), Action::Snapshot, voice);
     if !it.snapshots.begin_taking(it.resource.id()) {
         let why = "another one is being taken";
         return Err(refusal(it, ErrorId::OrderUnderWay, why));
@@ -134,7 +133,7 @@ impl Creation<'_> {
     /// The state of the engine, if it allows a snapshot.
     fn check(&self) -> Result<Snapshot, ErrorReport> {
         let (it, name) = (self.it, &self.it.resource.name);
-        let engine = newest(it.board, it.resource).filter(|it| it.role == Role::Primary);
+        let engine = it.local().snapshot().filter(|it| it.role == Role::Primary);
         let Some(engine) = engine else {
             let why = format!("{} is not Primary", it.settings.name());
             let next = format!("if no node is: twinadm primary {name}");
@@ -235,23 +234,16 @@ impl Creation<'_> {
     fn take(&self, info: &SnapshotInfo, before: &Snapshot) -> Result<(), ErrorReport> {
         let (it, timeout) = (self.it, Some(self.timeout));
         // `suspend_io` takes this command's `Passing` for another one that still waits, and withdraws nothing itself.
-        let suspended = suspend_io(
-            it.settings,
-            it.board,
-            it.claims,
-            it.shards,
-            it.resource,
-            timeout,
-        )
-        .map_err(|report| {
-            withdraw_suspension(it.board, it.shards, it.resource);
-            let what = format!("no snapshot of {} is taken", it.resource.name);
-            ErrorReport { what, ..report }
-        })?;
+        let suspended =
+            suspend_io(it.local(), it.claims, it.shards, timeout).map_err(|report| {
+                withdraw_suspension(it.local(), it.shards);
+                let what = format!("no snapshot of {} is taken", it.resource.name);
+                ErrorReport { what, ..report }
+            })?;
         if matches!(suspended, Response::Done { changed: false, .. }) {
             return Err(suspended_by_other(it));
         }
-        let settled = newest(it.board, it.resource);
+        let settled = it.local().snapshot();
         let (step, patience) = (
             SnapshotStep::Take(info.clone(), self.new.room),
             self.timeout,
@@ -271,17 +263,9 @@ impl Creation<'_> {
             })
         });
         let asker = Asker::DAEMON;
-        let resumed = resume_io(
-            it.settings,
-            it.board,
-            it.claims,
-            it.shards,
-            it.resource,
-            None,
-            asker,
-        );
+        let resumed = resume_io(it.local(), it.claims, it.shards, None, asker);
         taken?;
-        let after = newest(it.board, it.resource);
+        let after = it.local().snapshot();
         let is_proven = settled.zip(after).is_some_and(|(settled, after)| {
             up_to_date(&settled) == up_to_date(before)
                 && (after.view, after.resumes) == (before.view, before.resumes + 1)

@@ -33,7 +33,7 @@ use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationState, Ro
 
 use self::records::Records;
 use super::{Outcome, done};
-use crate::daemon::commands::guest::stop::guest_shown;
+use crate::daemon::commands::local::Local;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::claims::Claims;
 use crate::daemon::peer::relay::PeerClient;
@@ -133,6 +133,10 @@ fn refuse(it: Subject<'_>, id: ErrorId, why: &str) -> Result<(), ErrorReport> {
 }
 
 impl<'a> Subject<'a> {
+    fn local(self) -> Local<'a> {
+        Local::new(self.settings, self.board, self.resource)
+    }
+
     pub(crate) fn records(self) -> Records {
         Records::new(self.settings, &self.resource.name)
     }
@@ -158,7 +162,7 @@ impl<'a> Subject<'a> {
     /// Refuses if an external snapshot of libvirt lies on top of the volume. The volume then lacks the newest data, and
     /// other content would not fit that file.
     fn check_no_overlay(self, what: String) -> Result<(), ErrorReport> {
-        let shown = guest_shown(self.board, self.resource).filter(|shown| shown.past_mirror);
+        let shown = self.local().guest_shown().filter(|shown| shown.past_mirror);
         let overlay = shown.and_then(|shown| shown.astray);
         overlay.map_or(Ok(()), |why| {
             Err(ErrorReport::new(ErrorId::GuestStays, what, why)

@@ -75,26 +75,11 @@ fn prepare_peer(it: Subject<'_>, needs_lock: bool) -> Outcome {
 pub(super) fn sync(it: Subject<'_>) -> Outcome {
     let timeout = Some(Timeout::Change.get());
     let is_operators = it.board.engine(it.resource, |it| it.suspension.is_some());
-    suspend_io(
-        it.settings,
-        it.board,
-        it.claims,
-        it.shards,
-        it.resource,
-        timeout,
-    )?;
+    suspend_io(it.local(), it.claims, it.shards, timeout)?;
     if is_operators {
         return step_done();
     }
-    resume_io(
-        it.settings,
-        it.board,
-        it.claims,
-        it.shards,
-        it.resource,
-        None,
-        Asker::DAEMON,
-    )
+    resume_io(it.local(), it.claims, it.shards, None, Asker::DAEMON)
 }
 
 pub(super) fn restore_guest(it: Subject<'_>, file: Option<&str>) -> Outcome {

@@ -9,7 +9,7 @@ use replicator::types::Role;
 use super::{Subject, step_done};
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::stop::{ask_guest, has_guest, stop_guest};
-use crate::daemon::commands::resource::idle_clients::{check_none_idle, connected_clients};
+use crate::daemon::commands::resource::idle_clients::check_none_idle;
 use crate::daemon::net::request::{Answers, Asker};
 use crate::daemon::operations::{incomplete, store};
 use crate::daemon::os::process_activity::MainThread;
@@ -53,15 +53,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
     }
     // Unlike a guest, a service cannot be left off by its operator.
     let service = (service_of(it.resource).is_some() && is_replacing(it, asker))
-        .then(|| {
-            stop_guest(
-                it.settings,
-                board,
-                it.resource,
-                Stop::Asked,
-                &mut Voice::new(&mut Nobody),
-            )
-        })
+        .then(|| stop_guest(it.local(), Stop::Asked, &mut Voice::new(&mut Nobody)))
         .transpose()
         .map_err(|report| {
             refusal(
@@ -78,7 +70,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
         return Err(refusal(it, ErrorId::NotReplaced, "its guest is starting")
             .next("run the command again"));
     }
-    let guest = ask_guest(it.settings, board, it.resource, Stop::KeptOff);
+    let guest = ask_guest(it.local(), Stop::KeptOff);
     if !guest.is_off_within(Timeout::Commit.get()) {
         let why = "its guest is starting, or the hypervisor does not answer";
         return Err(refusal(it, ErrorId::NotReplaced, why));
@@ -113,7 +105,7 @@ pub(super) fn reserve(it: Subject<'_>, asker: Asker, answers: &mut dyn Answers) 
 
 fn disconnect(it: Subject<'_>, pid: i32) {
     let resource = it.resource.id();
-    let clients = connected_clients(it.board, it.resource);
+    let clients = it.local().clients();
     for place in BTreeSet::from_iter(clients.iter().map(|client| client.place)) {
         it.shards.send(ShardCommand::Reconnect {
             resource,
@@ -158,7 +150,7 @@ pub(super) fn check_unused(it: Subject<'_>) -> Result<(), ErrorReport> {
     }
     it.check_no_overlay(format!("{} is not available on {node}", it.resource.name))?;
     let what = format!("{} is not available for this command", it.resource.name);
-    check_none_idle(it.settings, it.board, it.resource, what)
+    check_none_idle(it.local(), what)
 }
 
 /// Whether the asker runs a recorded rollback or restore of the resource.

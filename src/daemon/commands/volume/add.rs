@@ -18,17 +18,13 @@ use replicator::types::{BlockCount, ByteLen, NodeId, Segment, VolumeId};
 use twinblk_control::policy::evidence::Fact;
 
 use super::resize::{
-    Growing, Resize, await_growth, check_may_resize, growing, grown_outcome, room_here, room_there,
-    snapshot_of,
+    Growing, Replicas, await_growth, check_may_resize, growing, grown_outcome, snapshot_of,
 };
 use crate::daemon::commands::checks::{check_running, find_resource};
-use crate::daemon::commands::node::adjust::adjust;
-use crate::daemon::commands::resync::verify::newest;
+use crate::daemon::commands::local::Local;
+use crate::daemon::commands::node::adjust::{Adjuster, adjust};
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::quorum::handle::QuorumHandle;
+use crate::daemon::net::request::Answers;
 use crate::daemon::report::errors;
 use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::Board;
@@ -43,125 +39,85 @@ use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::wait::{Timeout, Unknown, Wait};
 use twinblk_host::{disk_identity, rpc};
 
-/// The command `volume add`.
-pub(crate) struct AddVolume<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) claims: &'a Claims,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) shards: &'a Shards,
-    pub(crate) peers: &'a PeerClient,
-}
-
-impl AddVolume<'_> {
-    // --- The Primary lets it join --------------------------------------------------------------
-
-    pub(crate) fn run(
-        &self,
-        name: &str,
-        (volume, force): (u16, bool),
-        timeout: Option<Duration>,
-        asker: Asker,
-        answers: &mut dyn Answers,
-    ) -> Outcome {
-        let label = format!("{name}/{volume}");
-        let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
-        // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
-        // do not matter.
-        let adjusted = adjust(
-            self.settings,
-            self.board,
-            self.claims,
-            self.quorum,
-            self.shards,
-            Some(name),
-            false,
-        );
-        if !has(&*find_resource(self.settings, name)?) {
-            adjusted?;
-        }
-        let resource = &*find_resource(self.settings, name)?;
-        if !has(resource) {
-            return Err(not_known(self.settings, resource, volume));
-        }
-        check_running(self.settings, self.board, resource)?;
-        let engine = snapshot_of(self.board, resource)?;
-        let size = engine.size_blocks.unwrap_or(0);
-        let (row, total) = (resource.row(), BlockCount(size));
-        let place = row.place(VolumeId(volume)).unwrap_or(0);
-        if row.size_of(place, total).0 > 0 {
-            return done(false, format!("{label} already belongs to {name}"));
-        }
-        let is_change = |it: Segment| !row.starts().contains(&(it.volume, it.start));
-        if row.tombstone(place).is_some() || row.waiting(total).any(is_change) {
-            let why = "a volume is being enlarged or removed, and that command has not finished";
-            let report = ErrorReport::new(
-                ErrorId::OrderUnderWay,
-                format!("{label} cannot be added"),
-                why,
-            );
-            return Err(report.next("run that command again"));
-        }
-        // If the daemon was started since, its volumes are those of the files, and were never compared with the
-        // view.
-        check_ends(self.board, resource, resource)?;
-        check_may_resize(
-            self.settings,
-            resource,
-            &engine,
-            &format!("{label} cannot be added"),
-        )?;
-        // All waiting volumes join together, since there are no gaps between volumes.
-        let growing = growing(resource, resource.volumes.last().map(|it| it.id.0))?;
-        let before = engine.grow.map_or(0, |report| report.number);
-        let since = if engine.grow.is_some_and(|report| report.end.is_none()) {
-            // An earlier order is under way, with disks half zeroed: wait for its end. A waiting volume grows only
-            // by joining.
-            before - 1
-        } else {
-            check_both_know(
-                self.settings,
-                self.board,
-                self.shards,
-                self.peers,
-                &growing,
-                force.then_some(volume),
-                asker,
-            )?;
-            let listed = growing.volume.size.map(|it| it.0);
-            let Ok(wanted) = Resize {
-                settings: self.settings,
-                board: self.board,
-                shards: self.shards,
-                peers: self.peers,
-            }
-            .size_to_be(&growing, listed, 0, asker)?
-            else {
-                return done(false, format!("{label} already belongs to {name}"));
-            };
-            let to = growing.total(wanted);
-            let joins = resource.row().check(resource.id());
-            self.shards
-                .admin(resource, AdminRequest::Grow { to, joins });
-            before
-        };
-        let report = await_growth(self.board, &growing, since, timeout, answers)?;
-        if report
-            .end
-            .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
-        {
-            return grown_outcome(self.settings, &growing, &report, 0);
-        }
-        let joined: Vec<_> = row
-            .waiting(total)
-            .map(|it| format!("{name}/{}", it.volume.0))
-            .collect();
-        let joined = joined.join(" and ");
-        done(
-            true,
-            format!("{joined} was added: empty, in sync, and exported under this name"),
-        )
+/// Lets the volume join, on the Primary.
+pub(crate) fn add_volume(
+    adjuster: Adjuster<'_>,
+    replicas: Replicas<'_>,
+    volume: u16,
+    force: bool,
+    timeout: Option<Duration>,
+    answers: &mut dyn Answers,
+) -> Outcome {
+    let (settings, board, name) = (adjuster.settings, adjuster.board, replicas.local.name());
+    let label = format!("{name}/{volume}");
+    let has = |it: &ResourceConfig| it.volumes.iter().any(|it| it.id == VolumeId(volume));
+    // The files may have other disks or fewer volumes than are in force. Other differences that cannot be applied
+    // do not matter.
+    let adjusted = adjust(adjuster, Some(name), false);
+    if !has(&*find_resource(settings, name)?) {
+        adjusted?;
     }
+    let resource = &*find_resource(settings, name)?;
+    if !has(resource) {
+        return Err(not_known(settings, resource, volume));
+    }
+    let local = Local::new(settings, board, resource);
+    let replicas = Replicas { local, ..replicas };
+    check_running(local)?;
+    let engine = snapshot_of(local)?;
+    let size = engine.size_blocks.unwrap_or(0);
+    let (row, total) = (resource.row(), BlockCount(size));
+    let place = row.place(VolumeId(volume)).unwrap_or(0);
+    if row.size_of(place, total).0 > 0 {
+        return done(false, format!("{label} already belongs to {name}"));
+    }
+    let what = format!("{label} cannot be added");
+    let is_change = |it: Segment| !row.starts().contains(&(it.volume, it.start));
+    if row.tombstone(place).is_some() || row.waiting(total).any(is_change) {
+        let why = "a volume is being enlarged or removed, and that command has not finished";
+        let report = ErrorReport::new(ErrorId::OrderUnderWay, what, why);
+        return Err(report.next("run that command again"));
+    }
+    // If the daemon was started since, its volumes are those of the files, and were never compared with the
+    // view.
+    check_ends(board, resource, resource)?;
+    check_may_resize(local, &engine, &what)?;
+    // All waiting volumes join together, since there are no gaps between volumes.
+    let growing = growing(resource, resource.volumes.last().map(|it| it.id.0))?;
+    let before = engine.grow.map_or(0, |report| report.number);
+    let since = if engine.grow.is_some_and(|report| report.end.is_none()) {
+        // An earlier order is under way, with disks half zeroed: wait for its end. A waiting volume grows only
+        // by joining.
+        before - 1
+    } else {
+        check_both_know(replicas, &growing, force.then_some(volume))?;
+        let listed = growing.volume.size.map(|it| it.0);
+        let Ok(wanted) = replicas.size_to_be(&growing, listed, 0)? else {
+            return done(false, format!("{label} already belongs to {name}"));
+        };
+        let to = growing.total(wanted);
+        let joins = resource.row().check(resource.id());
+        replicas
+            .shards
+            .admin(resource, AdminRequest::Grow { to, joins });
+        before
+    };
+    let report = await_growth(board, &growing, since, timeout, answers)?;
+    if report
+        .end
+        .is_some_and(|end| end != replicator::engine::GrowEnd::Done)
+    {
+        return grown_outcome(settings, &growing, &report, 0);
+    }
+    let joined: Vec<_> = row
+        .waiting(total)
+        .map(|it| format!("{name}/{}", it.volume.0))
+        .collect();
+    let joined = joined.join(" and ");
+    done(
+        true,
+        format!("{joined} was added: empty, in sync, and exported under this name"),
+    )
 }
 
 // --- Each node knows the volume ------------------------------------------------------------
@@ -225,8 +181,8 @@ pub(crate) fn effect_on_volumes(
 
 /// Size of the view, if one is known.
 pub(crate) fn size_in_force(board: &Board, resource: &ResourceConfig) -> Option<BlockCount> {
-    let total = newest(board, resource)?.size_blocks.map(BlockCount);
-    total.filter(|total| total.0 > 0)
+    let total = board.read(|board| board.shard_state(resource.id())?.engine.size_blocks);
+    total.filter(|total| *total > 0).map(BlockCount)
 }
 
 /// Refuses a further volume that would not begin where the last one ends, which only the view knows.
@@ -333,20 +289,13 @@ fn not_known(settings: &Settings, resource: &ResourceConfig, volume: u16) -> Err
 /// Refuses unless both nodes have the same volumes, and the disks of the waiting ones are empty. Only those of
 /// the volume `forced` need not be empty: the others join with it, but the operator has not named them.
 fn check_both_know(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    peers: &PeerClient,
+    replicas: Replicas<'_>,
     growing: &Growing<'_>,
     forced: Option<u16>,
-    asker: Asker,
 ) -> Result<(), ErrorReport> {
-    let target = settings.peer();
-    adjust_there(settings, peers, &growing.resource.name, asker)?;
-    let (here, there) = (
-        room_here(settings, board, shards, growing.resource, None)?,
-        room_there(settings, peers, growing.resource, None, asker)?,
-    );
+    let settings = replicas.local.settings;
+    replicas.ask_peer(rpc::adjust(Some(&growing.resource.name), false))?;
+    let [here, there] = replicas.rooms(None)?;
     check_same_volumes(settings, growing, &here, &there)?;
     let mut volumes = growing.resource.volumes.iter();
     let forced = volumes.find(|it| forced == Some(it.id.0));
@@ -357,7 +306,7 @@ fn check_both_know(
     };
     let mut occupied = vec![
         in_the_way(settings.node(), here.occupied),
-        in_the_way(target, there.occupied),
+        in_the_way(settings.peer(), there.occupied),
     ];
     occupied.retain(|(_, disks)| !disks.is_empty());
     match occupied.is_empty() {
@@ -447,37 +396,20 @@ fn not_empty(
     report.next(leave).next(join)
 }
 
-/// Runs `adjust` for the resource on the other node. Differences that this cannot apply do not matter here.
-///
-/// # Errors
-/// If the other node cannot take or release a volume.
-pub(crate) fn adjust_there(
-    settings: &Settings,
-    peers: &PeerClient,
-    name: &str,
-    asker: Asker,
-) -> Result<(), ErrorReport> {
-    peers.ask_as(asker, settings.peer(), rpc::adjust(Some(name), false))?;
-    Ok(())
-}
-
 /// The disks of waiting volumes that are not empty.
 ///
 /// # Errors
 /// If one of them belongs to something else: `--force` only overwrites what nobody needs.
-pub(crate) fn occupied(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<Vec<String>, ErrorReport> {
-    let size = newest(board, resource).and_then(|it| it.size_blocks);
-    let row = resource.row();
-    let volumes = row.disk_places().zip(&resource.volumes);
+pub(crate) fn occupied(local: Local<'_>) -> Result<Vec<String>, ErrorReport> {
+    let settings = local.settings;
+    let size = local.snapshot().and_then(|it| it.size_blocks);
+    let row = local.resource.row();
+    let volumes = row.disk_places().zip(&local.resource.volumes);
     let waiting = volumes.filter(|(nr, _)| size.is_some_and(|size| row.start(*nr).0 >= size));
     let disks = waiting.map(|(_, volume)| &volume.replica(settings.node()).disk);
     let mut occupied = Vec::new();
     for disk in disks {
-        check_nobodys(settings, resource, disk)?;
+        check_nobodys(settings, local.resource, disk)?;
         let guest = || defined_with(settings.config().node(settings.node()), disk, None);
         if needs_force(disk, is_blank(disk, ByteLen::ALL).ok().into(), guest)? {
             occupied.push(disk.display().to_string());

@@ -10,32 +10,27 @@
 
 use std::time::Duration;
 
-use replicator::admin::{Code, ErrorId, ErrorReport, Response, VolumeUse};
+use replicator::admin::{Code, ErrorId, ErrorReport, VolumeUse};
 use replicator::engine::{AdminRequest, Snapshot};
 use replicator::types::{
     BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Role, View, VolumeId, VolumeRow,
 };
 
-use super::add::adjust_there;
-use super::resize::{check_may_resize, room_here, room_there, snapshot_of};
+use super::resize::{Replicas, check_may_resize, snapshot_of};
 use crate::daemon::commands::checks::{check_running, find_resource, is_attached};
 use crate::daemon::commands::guest::libvirt_hook::libvirt_domain;
-use crate::daemon::commands::node::adjust::{adjust, read_files};
-use crate::daemon::commands::resource::idle_clients::connected_clients;
+use crate::daemon::commands::local::Local;
+use crate::daemon::commands::node::adjust::{Adjuster, adjust, read_files};
 use crate::daemon::commands::resource::up_down::Claim;
 use crate::daemon::commands::resync::verify::until_in_sync;
 use crate::daemon::commands::snapshot::{Subject, generations};
 use crate::daemon::commands::{Outcome, done};
-use crate::daemon::net::request::{Answers, Asker};
-use crate::daemon::operations::claims::Claims;
-use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::net::request::Answers;
 use crate::daemon::quorum::handle::QuorumHandle;
 use crate::daemon::report::errors::{self, names_of};
 use crate::daemon::shard;
-use crate::daemon::shard::api::Shards;
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
-use crate::daemon::state::snapshot_board::SnapshotWork;
 use twinblk_control::controller::Order;
 use twinblk_control::guests::definition::names_export;
 use twinblk_host::config::ResourceConfig;
@@ -80,147 +75,92 @@ impl Leaving<'_> {
     }
 }
 
-/// The command `volume del`.
-pub(crate) struct DeleteVolume<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
-    pub(crate) claims: &'a Claims,
-    pub(crate) snapshots: &'a SnapshotWork,
-    pub(crate) quorum: &'a QuorumHandle,
-    pub(crate) shards: &'a Shards,
-    pub(crate) peers: &'a PeerClient,
-}
-
-impl DeleteVolume<'_> {
-    pub(crate) fn run(
-        &self,
-        name: &str,
-        volume: u16,
-        timeout: Option<Duration>,
-        asker: Asker,
-        answers: &dyn Answers,
-    ) -> Outcome {
-        let resource = &*find_resource(self.settings, name)?;
-        let leaving = leaving(self.settings, resource, volume)?;
-        let timeout = timeout.unwrap_or(Timeout::Cluster.get());
-        let claim = Claim::take(self.settings, self.claims, resource, timeout)?;
-        check_attached(self.settings, self.board, resource)?;
-        // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
-        // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
-        let view = view_known(self.board, resource)?;
-        let is_in = leaving.is_in(Some(view.size_blocks));
-        if is_in {
-            check_may_leave(
-                self.settings,
-                self.board,
-                self.peers,
-                &leaving,
-                &view,
-                asker,
-            )?;
-            match leaving.way {
-                Way::Shorter(end) if view.held => {
-                    shorten(
-                        self.settings,
-                        self.quorum,
-                        &leaving,
-                        (end, &view),
-                        timeout,
-                        answers,
-                    )?;
-                }
-                Way::Shorter(to) => {
-                    let request = AdminRequest::Shorten {
-                        to,
-                        view: view.number,
-                    };
-                    change_served(self.board, self.shards, &leaving, request, timeout)?;
-                }
-                Way::Tombstone(block) => {
-                    let request = self.tombstone_request(&leaving, block, asker)?;
-                    change_served(self.board, self.shards, &leaving, request, timeout)?;
-                }
+pub(crate) fn delete_volume(
+    adjuster: Adjuster<'_>,
+    replicas: Replicas<'_>,
+    snapshots: Subject<'_>,
+    volume: u16,
+    timeout: Option<Duration>,
+    answers: &dyn Answers,
+) -> Outcome {
+    let (local, claims, quorum) = (replicas.local, adjuster.claims, adjuster.quorum);
+    let (settings, resource, name) = (local.settings, local.resource, local.name());
+    let leaving = leaving(settings, resource, volume)?;
+    let timeout = timeout.unwrap_or(Timeout::Cluster.get());
+    let claim = Claim::take(settings, claims, resource, timeout)?;
+    check_attached(local)?;
+    // Read before the nodes are asked which guests have the volume: if a node begins to serve meanwhile, there is
+    // a newer view, and the order fails. A client that comes to this Primary meanwhile is seen by its shard.
+    let view = view_known(local)?;
+    let is_in = leaving.is_in(Some(view.size_blocks));
+    if is_in {
+        check_may_leave(replicas, &leaving, &view)?;
+        match leaving.way {
+            Way::Shorter(end) if view.held => {
+                shorten(settings, quorum, &leaving, (end, &view), timeout, answers)?;
+            }
+            Way::Shorter(to) => {
+                let request = AdminRequest::Shorten {
+                    to,
+                    view: view.number,
+                };
+                change_served(replicas, &leaving, request, timeout)?;
+            }
+            Way::Tombstone(block) => {
+                let request = tombstone_request(replicas, &leaving, block)?;
+                change_served(replicas, &leaving, request, timeout)?;
             }
         }
-        let subject = Subject {
-            settings: self.settings,
-            board: self.board,
-            claims: self.claims,
-            snapshots: self.snapshots,
-            shards: self.shards,
-            peers: self.peers,
-            resource,
-        };
-        generations::note_removal(subject, volume)?;
-        let was_named = await_records(self.settings, self.board, self.peers, &leaving, asker)?;
-        // `adjust` takes it again.
-        drop(claim);
-        let adjusted = adjust(
-            self.settings,
-            self.board,
-            self.claims,
-            self.quorum,
-            self.shards,
-            Some(name),
-            false,
-        )
-        .and_then(|_| adjust_there(self.settings, self.peers, name, asker));
-        let named = naming(
-            self.settings,
-            &uses(
-                self.settings,
-                self.board,
-                self.peers,
-                &leaving,
-                false,
-                asker,
-            )?,
-        );
-        let label = &leaving.label;
-        if named.is_empty() {
-            let message = format!("{label} is gone: both nodes have released its disks");
-            return done(true, message);
-        }
-        if !is_in {
-            adjusted?;
-        }
-        let changed = is_in || named.len() < was_named.len();
-        done(
-            changed,
-            format!(
-                "{label} was removed: no client can open it, and its disks keep their data; now delete it from the \
-                 files of {}, then run again: twinadm volume del {label}",
-                named.join(" and ")
-            ),
-        )
     }
+    generations::note_removal(snapshots, volume)?;
+    let was_named = await_records(replicas, &leaving)?;
+    // `adjust` takes it again.
+    drop(claim);
+    let adjusted = adjust(adjuster, Some(name), false)
+        .and_then(|_| Ok(replicas.ask_peer(rpc::adjust(Some(name), false))?));
+    let named = naming(settings, &uses(replicas, &leaving, false)?);
+    let label = &leaving.label;
+    if named.is_empty() {
+        let message = format!("{label} is gone: both nodes have released its disks");
+        return done(true, message);
+    }
+    if !is_in {
+        adjusted?;
+    }
+    let changed = is_in || named.len() < was_named.len();
+    done(
+        changed,
+        format!(
+            "{label} was removed: no client can open it, and its disks keep their data; now delete it from the \
+             files of {}, then run again: twinadm volume del {label}",
+            named.join(" and ")
+        ),
+    )
+}
 
-    /// The growth by the volume's tombstone, once both nodes have made room for it in their metadata.
-    fn tombstone_request(
-        &self,
-        leaving: &Leaving<'_>,
-        block: BlockIndex,
-        asker: Asker,
-    ) -> Result<AdminRequest, ErrorReport> {
-        let (resource, row) = (leaving.resource, leaving.resource.row());
-        let engine = snapshot_of(self.board, resource)?;
-        check_may_resize(self.settings, resource, &engine, &leaving.stays())?;
-        if engine.size_blocks != Some(block.0) || row.last_start() != block {
-            let why = "its files have other changes of its volumes that are not finished";
-            return Err(ErrorReport::new(
-                ErrorId::VolumesDiffer,
-                leaving.stays(),
-                why,
-            ));
-        }
-        let size = Some(VolumeRow::TOMBSTONE.bytes().0);
-        room_here(self.settings, self.board, self.shards, resource, size)?;
-        room_there(self.settings, self.peers, resource, size, asker)?;
-        Ok(AdminRequest::Grow {
-            to: BlockCount(block.0 + VolumeRow::TOMBSTONE.0),
-            joins: row.check(resource.id()),
-        })
+/// The growth by the volume's tombstone, once both nodes have made room for it in their metadata.
+fn tombstone_request(
+    replicas: Replicas<'_>,
+    leaving: &Leaving<'_>,
+    block: BlockIndex,
+) -> Result<AdminRequest, ErrorReport> {
+    let (resource, row) = (leaving.resource, leaving.resource.row());
+    let engine = snapshot_of(replicas.local)?;
+    check_may_resize(replicas.local, &engine, &leaving.stays())?;
+    if engine.size_blocks != Some(block.0) || row.last_start() != block {
+        let why = "its files have other changes of its volumes that are not finished";
+        return Err(ErrorReport::new(
+            ErrorId::VolumesDiffer,
+            leaving.stays(),
+            why,
+        ));
     }
+    let size = Some(VolumeRow::TOMBSTONE.bytes().0);
+    replicas.rooms(size)?;
+    Ok(AdminRequest::Grow {
+        to: BlockCount(block.0 + VolumeRow::TOMBSTONE.0),
+        joins: row.check(resource.id()),
+    })
 }
 
 /// Whether the volume is in the files here, but in no view any more. What remains to be done needs no Primary, whose
@@ -287,17 +227,13 @@ fn leaving<'a>(
 
 /// The engine's state, if the replica here is attached. Only then do the sizes in the files, which say where each
 /// volume begins, agree with the metadata.
-fn check_attached(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<Snapshot, ErrorReport> {
-    check_running(settings, board, resource)?;
-    let engine = snapshot_of(board, resource)?;
+fn check_attached(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
+    check_running(local)?;
+    let engine = snapshot_of(local)?;
     if is_attached(&engine) {
         return Ok(engine);
     }
-    let (name, node) = (&resource.name, settings.name());
+    let (name, node) = (local.name(), local.node_name());
     let what = format!("no volume of {name} can be removed now");
     let why = format!("no disk is attached on {node}");
     let report = ErrorReport::new(ErrorId::NotAttached, what, why);
@@ -310,11 +246,9 @@ fn check_attached(
 }
 
 /// The newest view that this node knows to be committed.
-fn view_known(board: &Board, resource: &ResourceConfig) -> Result<View, ErrorReport> {
-    let id = resource.id();
-    let view = board.read(|board| board.controller_state(id)?.view);
-    view.ok_or_else(|| {
-        let what = format!("no volume of {} can be removed", resource.name);
+fn view_known(local: Local<'_>) -> Result<View, ErrorReport> {
+    local.view().ok_or_else(|| {
+        let what = format!("no volume of {} can be removed", local.name());
         ErrorReport::new(ErrorId::NoPrimary, what, "it has never had a Primary")
     })
 }
@@ -323,17 +257,15 @@ fn view_known(board: &Board, resource: &ResourceConfig) -> Result<View, ErrorRep
 
 /// Refuses unless this node serves the resource or none may, both replicas are up to date, and no known guest has the volume.
 fn check_may_leave(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
+    replicas: Replicas<'_>,
     leaving: &Leaving<'_>,
     view: &View,
-    asker: Asker,
 ) -> Result<(), ErrorReport> {
+    let local = replicas.local;
     let (resource, name) = (leaving.resource, &leaving.resource.name);
-    let node = settings.node_name(view.primary);
-    let peer = settings.peer_name();
-    if !view.held && snapshot_of(board, resource)?.role != Role::Primary {
+    let node = local.settings.node_name(view.primary);
+    let peer = local.peer_name();
+    if !view.held && snapshot_of(local)?.role != Role::Primary {
         let why = format!("{node} may serve {name}, and does not answer for it now");
         let report = ErrorReport::new(ErrorId::StillServed, leaving.stays(), why);
         return Err(report
@@ -343,14 +275,14 @@ fn check_may_leave(
     let is_connected = |it: &Snapshot| {
         it.connection == ConnectionState::Connected && it.peer_disk != DiskState::DUnknown
     };
-    if !board.wait_engine(resource, Timeout::Thread, is_connected) {
+    if !local.wait_engine(Timeout::Thread, is_connected) {
         let why = format!("{peer} is not connected, and both nodes must agree");
         let report = ErrorReport::new(ErrorId::NodeUnreachable, leaving.stays(), why);
         return Err(report
             .next(format!("twinadm wait-connect {name}"))
             .next(leaving.again()));
     }
-    let engine = snapshot_of(board, resource)?;
+    let engine = snapshot_of(local)?;
     if [engine.disk, engine.peer_disk] != [DiskState::UpToDate; 2] {
         let why = format!(
             "both replicas must be up to date: here {}, on {peer} {}",
@@ -358,16 +290,16 @@ fn check_may_leave(
         );
         let report = ErrorReport::new(ErrorId::NotUpToDate, leaving.stays(), why);
         if !view.held {
-            return Err(until_in_sync(settings, report, resource, &engine));
+            return Err(until_in_sync(local.settings, report, resource, &engine));
         }
-        let node = settings.node_name(source_of(view));
+        let node = local.settings.node_name(source_of(view));
         return Err(report
             .next(format!(
                 "twinadm primary {name} --node {node}, twinadm wait-sync {name}, twinadm secondary {name} --node {node}"
             ))
             .next(leaving.again()));
     }
-    let [here, there] = uses(settings, board, peers, leaving, true, asker)?;
+    let [here, there] = uses(replicas, leaving, true)?;
     if here.volumes != there.volumes {
         let why = format!("{peer} does not have the same volumes in its files");
         let report = ErrorReport::new(ErrorId::VolumesDiffer, leaving.stays(), why);
@@ -378,7 +310,7 @@ fn check_may_leave(
     let of = |node: &str, users: &[String]| -> Vec<String> {
         users.iter().map(|it| format!("{node}: {it}")).collect()
     };
-    let users = [of(settings.name(), &here.users), of(peer, &there.users)].concat();
+    let users = [of(local.node_name(), &here.users), of(peer, &there.users)].concat();
     if users.is_empty() {
         return Ok(());
     }
@@ -397,44 +329,30 @@ fn check_may_leave(
 
 /// What this node and its peer know about the volume.
 fn uses(
-    settings: &Settings,
-    board: &Board,
-    peers: &PeerClient,
+    replicas: Replicas<'_>,
     leaving: &Leaving<'_>,
     may_leave: bool,
-    asker: Asker,
 ) -> Result<[VolumeUse; 2], ErrorReport> {
+    let (settings, board) = (replicas.local.settings, replicas.local.board);
     let (name, volume) = (&leaving.resource.name, leaving.volume);
-    let target = settings.peer();
-    let peer = settings.node_name(target);
+    let peer = replicas.local.peer_name();
     let explain = |report: ErrorReport| {
         let what = format!("{peer} does not say which guests have {}", leaving.label);
         let why = format!("its daemon does not support this: {}", report.why);
         ErrorReport::new(ErrorId::BadRequest, what, why)
             .next(format!("install this version of twinblk on {peer}, too"))
     };
-    let there = peers
-        .ask_as(asker, target, rpc::volume_use(name, volume, may_leave))
+    let there = replicas
+        .ask_peer(rpc::volume_use(name, volume, may_leave))
         .map_err(|error| error.explain_older(explain))?;
     Ok([volume_use(settings, board, name, volume, may_leave)?, there])
-}
-
-pub(crate) fn report_volume_use(
-    settings: &Settings,
-    board: &Board,
-    name: &str,
-    volume: u16,
-    may_leave: bool,
-) -> Outcome {
-    let known = volume_use(settings, board, name, volume, may_leave);
-    known.map(Response::VolumeUse)
 }
 
 /// What this node knows about the volume; `may_leave`: also which guests have it, which takes longer.
 ///
 /// # Errors
 /// If its replica is not attached, or with `may_leave` if its files lack the volume.
-fn volume_use(
+pub(crate) fn volume_use(
     settings: &Settings,
     board: &Board,
     name: &str,
@@ -442,7 +360,8 @@ fn volume_use(
     may_leave: bool,
 ) -> Result<VolumeUse, ErrorReport> {
     let resource = &*find_resource(settings, name)?;
-    let engine = check_attached(settings, board, resource)?;
+    let local = Local::new(settings, board, resource);
+    let engine = check_attached(local)?;
     if may_leave {
         check_in_files(settings, name, volume)?;
     }
@@ -458,7 +377,7 @@ fn volume_use(
         volumes: resource.row().check(resource.id()),
         is_named: place.is_some(),
         is_resizing: engine.grow.is_some_and(|it| it.end.is_none()),
-        users: asked.map_or_else(Vec::new, |place| users_of(settings, board, resource, place)),
+        users: asked.map_or_else(Vec::new, |place| users_of(local, place)),
     })
 }
 
@@ -483,29 +402,23 @@ fn check_in_files(settings: &Settings, name: &str, volume: u16) -> Result<(), Er
 
 /// Guests of this host that have the volume with the index `place`, or get it when they are started. Connections alone
 /// would not show them: a guest reconnects only with its next request.
-fn users_of(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-    place: usize,
-) -> Vec<String> {
-    let name = &resource.name;
-    let socket = settings
-        .config()
-        .nbd_socket(settings.node(), settings.run_dir(), name);
+fn users_of(local: Local<'_>, place: usize) -> Vec<String> {
+    let resource = local.resource;
+    let name = local.name();
+    let socket = local.nbd_socket();
     let in_row = resource.row().disk_places().nth(place).unwrap_or(place);
     let processes = shard::guests_on_record(&socket, in_row).into_iter();
     let processes = processes.map(|it| format!("{it} has it"));
     let export = format!("{name}/{}", resource.volumes[place].id.0);
     // A guest's definition may have changed since it was started or saved.
-    let (libvirt, kinds) = (settings.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
+    let (libvirt, kinds) = (local.settings.libvirt(), [Xml::Next, Xml::Live, Xml::Saved]);
     let defined = match libvirt_domain(resource) {
         Some(_) => reported(&libvirt, &kinds),
         // The host may run no libvirt.
         None => definitions(&libvirt, &kinds),
     };
     let guests = guests_with(defined, &export);
-    let clients = connected_clients(board, resource).into_iter();
+    let clients = local.clients().into_iter();
     let clients = clients.filter(|client| client.place == place).count();
     let clients = (clients > 0).then(|| format!("it has connections of clients ({clients})"));
     processes.chain(guests).chain(clients).collect()
@@ -561,12 +474,12 @@ fn shorten(
 
 /// Has the engine close the volume, and propose the view without it.
 fn change_served(
-    board: &Board,
-    shards: &Shards,
+    replicas: Replicas<'_>,
     leaving: &Leaving<'_>,
     request: AdminRequest,
     timeout: Duration,
 ) -> Result<(), ErrorReport> {
+    let local = replicas.local;
     let resource = leaving.resource;
     let ended = |it: &Snapshot| {
         let growths = it
@@ -574,10 +487,10 @@ fn change_served(
             .map_or(0, |it| it.number - u64::from(it.end.is_none()));
         it.shortenings + growths
     };
-    let before = ended(&snapshot_of(board, resource)?);
-    shards.admin(resource, request);
-    let has_ended = board.wait_engine(resource, timeout, |it| ended(it) > before);
-    let engine = snapshot_of(board, resource)?;
+    let before = ended(&snapshot_of(local)?);
+    replicas.shards.admin(resource, request);
+    let has_ended = local.wait_engine(timeout, |it| ended(it) > before);
+    let engine = snapshot_of(local)?;
     if !leaving.is_in(engine.size_blocks) {
         return Ok(());
     }
@@ -601,17 +514,16 @@ fn change_served(
 /// Waits until both nodes have recorded a view without the volume. Returns the names of the nodes whose
 /// configuration in force still defines it.
 fn await_records<'a>(
-    settings: &'a Settings,
-    board: &'a Board,
-    peers: &'a PeerClient,
+    replicas: Replicas<'a>,
     leaving: &Leaving<'_>,
-    asker: Asker,
 ) -> Result<Vec<&'a str>, ErrorReport> {
     let mut wait = Wait::new(Timeout::Disk).slow();
     loop {
         let has_it = |it: &VolumeUse| leaving.is_in(it.recorded_blocks);
-        let why = match uses(settings, board, peers, leaving, false, asker) {
-            Ok(uses) if !uses.iter().any(has_it) => return Ok(naming(settings, &uses)),
+        let why = match uses(replicas, leaving, false) {
+            Ok(uses) if !uses.iter().any(has_it) => {
+                return Ok(naming(replicas.local.settings, &uses));
+            }
             Ok(_) => "one of the nodes has not recorded the removal".to_owned(),
             Err(report) => report.why,
         };

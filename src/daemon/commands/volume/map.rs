@@ -4,12 +4,12 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::VolumeId;
 
 use crate::daemon::commands::guest::stop::has_guest;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::mapping::{MapError, Mapper};
 use crate::daemon::os::nbd_device::{find, stable_path};
 use crate::daemon::peer::relay::PeerClient;
 use crate::daemon::shard::api::DeviceRefusal;
-use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::service;
 use twinblk_host::config::ResourceConfig;
@@ -90,23 +90,19 @@ fn check_no_service(settings: &Settings, name: &str, volume: VolumeId) -> Result
 }
 
 /// Refuses an order that would take the resource from under a mapped device.
-pub(crate) fn check_not_mapped(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<(), ErrorReport> {
-    let claimed = board.read(|board| {
+pub(crate) fn check_not_mapped(local: Local<'_>) -> Result<(), ErrorReport> {
+    let claimed = local.board.read(|board| {
         // The order stops a service, which unmaps its own volumes.
-        let service = service_of(resource).filter(|_| has_guest(board, resource.id()));
+        let service = service_of(local.resource).filter(|_| has_guest(board, local.id()));
         let mounts = service.map_or(&[][..], |it| &it.mounts);
-        let claims = board.shard_state(resource.id())?.device_claims.iter();
+        let claims = board.shard_state(local.id())?.device_claims.iter();
         let mut volumes = claims.map(|it| it.volume);
         volumes.find(|volume| !mounts.iter().any(|it| it.volume == volume.0))
     });
     let Some(volume) = claimed else {
         return Ok(());
     };
-    let (name, node) = (&resource.name, settings.name());
+    let (name, node) = (local.name(), local.node_name());
     let what = format!("{name} stays as it is on {node}");
     let why = format!(
         "it is mapped there as {}",

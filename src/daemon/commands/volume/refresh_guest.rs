@@ -9,61 +9,57 @@ use replicator::types::{BlockCount, VolumeId};
 use super::resize::snapshot_of;
 use crate::daemon::commands::guest::probe::probe;
 use crate::daemon::commands::guest::settle::settle;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::Answers;
 use crate::daemon::operations::owe;
 use crate::daemon::report::errors::guest_fault;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{ShardCommand, Shards};
-use crate::daemon::state::board::Board;
 use crate::daemon::state::guest_disks::is_disconnected;
-use crate::daemon::state::settings::Settings;
 use crate::daemon::workloads::hypervisor::block_resize::{resize_node, smaller_nodes};
 use crate::daemon::workloads::hypervisor::running_guest::Control;
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition};
-use twinblk_host::config::ResourceConfig;
 use twinblk_host::qemu_disks::QemuMonitor;
 use twinblk_host::wait::{Timeout, Wait};
 
 /// Does nothing unless the resource's guest runs here and sees less of the volume. A vhost-user disk follows by itself.
 pub(crate) fn refresh_guest(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     volume: u16,
     answers: &mut dyn Answers,
 ) -> Outcome {
-    let (name, row) = (&resource.name, resource.row());
-    probe(settings, board, resource, &mut Voice::new(answers));
-    settle(board, resource, Action::Resize, &mut Voice::new(answers));
+    let (name, row) = (local.name(), local.resource.row());
+    probe(local, &mut Voice::new(answers));
+    settle(local, Action::Resize, &mut Voice::new(answers));
     let process = || {
-        board.read(|board| {
-            let guest = &board.known(resource.id()).guest;
+        local.read(|known| {
+            let guest = &known.guest;
             let has_ended = matches!(guest.condition, Some(Condition::Exiting | Condition::Off));
             guest.shown.as_ref()?.pid.filter(|_| !has_ended)
         })
     };
     let pid = process();
     // The block device of a service follows by itself.
-    let guest = resource.guest.as_ref().filter(|it| it.service.is_none());
+    let guest = local.guest().filter(|it| it.service.is_none());
     let (Some(guest), Some(pid), Some(place)) = (guest, pid, row.place(VolumeId(volume))) else {
         return done(false, format!("no guest with {name}/{volume} runs here"));
     };
-    let total = BlockCount(snapshot_of(board, resource)?.size_blocks.unwrap_or(0));
+    let total = BlockCount(snapshot_of(local)?.size_blocks.unwrap_or(0));
     let size = row.size_of(place, total).bytes().0;
     let mut exports = vec![format!("{name}/{volume}")];
-    exports.extend((place == 0).then(|| name.clone()));
+    exports.extend((place == 0).then(|| name.to_owned()));
     let domain = &guest.domain;
     let failed = |fault: Fault| {
         let what = format!("{name}/{volume} has its new size, but {domain} does not see that yet");
         ErrorReport::new(ErrorId::LibvirtFailed, what, guest_fault(&fault)).next(format!(
             "run the command again, or: twinadm restart {}",
-            resource.name
+            local.name()
         ))
     };
-    let monitor = Control::of(guest, &settings.libvirt());
+    let monitor = Control::of(guest, &local.settings.libvirt());
     // A guest that shuts down by itself meanwhile has the new size at its next start.
     let has_ended = || process() != Some(pid);
     let nodes = smaller_nodes(&monitor, &exports, size).map_err(failed)?;
@@ -76,8 +72,8 @@ pub(crate) fn refresh_guest(
     // A pause that an operator has made stays.
     let debt = match monitor.is_executing().map_err(failed)? {
         true => Some(owe(
-            settings,
-            board,
+            local.settings,
+            local.board,
             name,
             Undo::new(UndoAction::Resume, &pid.to_string()),
         )?),
@@ -91,7 +87,7 @@ pub(crate) fn refresh_guest(
     let show_size = || {
         paused?;
         shards.send(ShardCommand::Reconnect {
-            resource: resource.id(),
+            resource: local.id(),
             place,
             pid,
         });
@@ -100,8 +96,8 @@ pub(crate) fn refresh_guest(
     };
     let shown = show_size();
     // A guest without its connection stays paused, and a monitor takes the debt over.
-    if let Some(debt) =
-        debt.filter(|_| shown.is_ok() || !board.read(|board| is_disconnected(board, resource.id())))
+    if let Some(debt) = debt
+        .filter(|_| shown.is_ok() || !local.board.read(|board| is_disconnected(board, local.id())))
     {
         retry(has_ended, || monitor.command("cont").map(drop)).map_err(|fault| {
             let what = format!("{domain} was paused to see its larger disk, and is not resumed");

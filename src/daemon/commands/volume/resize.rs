@@ -13,7 +13,8 @@ use replicator::meta::Layout;
 use replicator::types::{BLOCK_LEN, BlockCount, ByteLen, DiskState};
 
 use super::add;
-use crate::daemon::commands::checks::{check_mirrored, check_running, find_resource};
+use crate::daemon::commands::checks::{check_mirrored, check_running};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::first_primary::{self, give_way};
 use crate::daemon::commands::{Outcome, done};
 use crate::daemon::net::request::{Answers, Asker};
@@ -22,19 +23,11 @@ use crate::daemon::shard::api::{ShardCommand, Shards};
 use crate::daemon::state::board::{Board, Presence};
 use crate::daemon::state::settings::Settings;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
-use twinblk_host::rpc;
+use twinblk_host::rpc::{self, Rpc, RpcError};
 use twinblk_host::wait::{Deadline, Timeout, Wait};
 
 /// How often the client gets a progress line.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-
-/// What a `resize` asks for.
-pub(crate) struct ResizeOrder {
-    /// Number of the volume; `None` if the resource has only one.
-    pub(crate) volume: Option<u16>,
-    /// New size in bytes; `None`: as large as both disks allow.
-    pub(crate) size: Option<u64>,
-}
 
 /// The volume that can grow: that of the last segment of its resource.
 pub(crate) struct Growing<'a> {
@@ -109,34 +102,31 @@ pub(crate) fn growing(
     })
 }
 
-/// The command `resize`.
-pub(crate) struct Resize<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) board: &'a Board,
+/// Both replicas of a resource, for a command that changes its volumes.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicas<'a> {
+    pub(crate) local: Local<'a>,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a PeerClient,
+    pub(crate) asker: Asker,
 }
 
-impl Resize<'_> {
-    pub(crate) fn run(
+impl Replicas<'_> {
+    /// `volume` may be left out if the resource has only one. Without a `size` it grows as far as both disks allow.
+    pub(crate) fn resize(
         &self,
-        name: &str,
-        order: &ResizeOrder,
+        volume: Option<u16>,
+        size: Option<u64>,
         timeout: Option<Duration>,
-        asker: Asker,
         answers: &mut dyn Answers,
     ) -> Outcome {
-        let resource = &*find_resource(self.settings, name)?;
-        let growing = growing(resource, order.volume)?;
-        let (name, size) = (growing.name.as_str(), order.size);
-        check_running(self.settings, self.board, resource)?;
-        let engine = snapshot_of(self.board, resource)?;
-        check_may_resize(
-            self.settings,
-            resource,
-            &engine,
-            &format!("{} is not resized", resource.name),
-        )?;
+        let resource = self.local.resource;
+        let growing = growing(resource, volume)?;
+        let name = growing.name.as_str();
+        check_running(self.local)?;
+        let engine = snapshot_of(self.local)?;
+        let what = format!("{} is not resized", resource.name);
+        check_may_resize(self.local, &engine, &what)?;
         let (row, total) = (resource.row(), BlockCount(engine.size_blocks.unwrap_or(0)));
         let now = row
             .growing()
@@ -147,12 +137,12 @@ impl Resize<'_> {
             let report = ErrorReport::new(ErrorId::VolumeWaits, what, why);
             return Err(report.next(format!("twinadm volume add {name}")));
         }
-        let joins = self.joining(&growing, total, asker)?;
+        let joins = self.joining(&growing, total)?;
         let running = engine.grow.filter(|report| report.end.is_none());
         let before = engine.grow.map_or(0, |report| report.number);
         let wanted = match running {
             Some(report) => growing.own(report.to_blocks),
-            None => match self.size_to_be(&growing, size, now, asker)? {
+            None => match self.size_to_be(&growing, size, now)? {
                 Ok(wanted) => wanted,
                 Err(already) => return done(false, already),
             },
@@ -170,7 +160,7 @@ impl Resize<'_> {
                 .admin(resource, AdminRequest::Grow { to, joins });
             before
         };
-        let report = await_growth(self.board, &growing, since, timeout, answers)?;
+        let report = await_growth(self.local.board, &growing, since, timeout, answers)?;
         let to = growing.own(report.to_blocks);
         if to != wanted {
             // Of two orders at the same time the engine takes one.
@@ -182,29 +172,41 @@ impl Resize<'_> {
             let report = ErrorReport::new(ErrorId::OrderUnderWay, what, why);
             return Err(report.next("run the command again if it should be larger still"));
         }
-        grown_outcome(self.settings, &growing, &report, now)
+        grown_outcome(self.local.settings, &growing, &report, now)
+    }
+
+    /// Measures the devices of this node, then those of its peer. See [`room_here`] for `size`.
+    pub(super) fn rooms(&self, size: Option<u64>) -> Result<[RoomReport; 2], ErrorReport> {
+        let (name, peer) = (self.local.name(), self.local.peer_name());
+        let here = room_here(self.local, self.shards, size)?;
+        let explain = |report: ErrorReport| {
+            let why = format!("the daemon of {peer} does not support this: {}", report.why);
+            ErrorReport::new(ErrorId::BadRequest, format!("{name} is not resized"), why)
+                .next(format!("install this version of twinblk on {peer}, too"))
+        };
+        let there = self.ask_peer(rpc::room(name, size, false));
+        Ok([here, there.map_err(|error| error.explain_older(explain))?])
+    }
+
+    pub(super) fn ask_peer<R>(&self, request: Rpc<R>) -> Result<R, RpcError> {
+        let peer = self.local.settings.peer();
+        self.peers.ask_as(self.asker, peer, request)
     }
 
     /// The value of `joins` for the growth: an inner volume goes on in a segment that waits on both nodes.
-    fn joining(
-        &self,
-        growing: &Growing<'_>,
-        total: BlockCount,
-        asker: Asker,
-    ) -> Result<u32, ErrorReport> {
+    fn joining(&self, growing: &Growing<'_>, total: BlockCount) -> Result<u32, ErrorReport> {
         let (resource, row) = (growing.resource, growing.resource.row());
         match row.waiting(total).count() {
             0 => return Ok(0),
-            1 => add::check_ends(self.board, resource, resource)?,
+            1 => add::check_ends(self.local.board, resource, resource)?,
             _ => {
                 let what = format!("{} stays as large as it is", growing.name);
                 let why = "its files have other changes of its volumes that are not finished";
                 return Err(ErrorReport::new(ErrorId::VolumesDiffer, what, why));
             }
         }
-        let here = room_here(self.settings, self.board, self.shards, resource, None)?;
-        let there = room_there(self.settings, self.peers, resource, None, asker)?;
-        add::check_same_volumes(self.settings, growing, &here, &there)?;
+        let [here, there] = self.rooms(None)?;
+        add::check_same_volumes(self.local.settings, growing, &here, &there)?;
         Ok(here.volumes)
     }
 
@@ -215,12 +217,10 @@ impl Resize<'_> {
         growing: &Growing<'_>,
         size: Option<u64>,
         now: u64,
-        asker: Asker,
     ) -> Result<Result<u64, String>, ErrorReport> {
-        let Growing { resource, name, .. } = growing;
-        let peer = self.settings.peer_name();
-        let here = room_here(self.settings, self.board, self.shards, resource, None)?;
-        let there = room_there(self.settings, self.peers, resource, None, asker)?;
+        let name = &growing.name;
+        let peer = self.local.peer_name();
+        let [here, there] = self.rooms(None)?;
         let both = here.disk_bytes.min(there.disk_bytes);
         let listed = growing.volume.size;
         if let Some(listed) = listed.filter(|listed| size.is_none() && both > listed.0) {
@@ -240,7 +240,7 @@ impl Resize<'_> {
             return Err(report.next("round it up"));
         }
         if wanted == now {
-            let disks = [(self.settings.name(), &here), (peer, &there)];
+            let disks = [(self.local.node_name(), &here), (peer, &there)];
             let disks = disks.map(|(node, room)| (node, room.disk.as_str(), room.disk_bytes));
             let hint = smaller_disk(disks, now).filter(|_| size.is_none());
             let hint = hint.unwrap_or_default();
@@ -260,21 +260,14 @@ impl Resize<'_> {
                 why,
             ));
         }
-        for (node, room) in [(self.settings.name(), &here), (peer, &there)] {
+        for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             if room.disk_bytes < wanted {
                 let device = (room.disk.as_str(), room.disk_bytes);
                 return Err(no_room(stays(name, now), node, device, wanted, false));
             }
         }
-        let here = room_here(
-            self.settings,
-            self.board,
-            self.shards,
-            resource,
-            Some(wanted),
-        )?;
-        let there = room_there(self.settings, self.peers, resource, Some(wanted), asker)?;
-        for (node, room) in [(self.settings.name(), &here), (peer, &there)] {
+        let [here, there] = self.rooms(Some(wanted))?;
+        for (node, room) in [(self.local.node_name(), &here), (peer, &there)] {
             let needed = room.meta_needed_bytes.unwrap_or(u64::MAX);
             if room.meta_bytes < needed {
                 let device = (room.meta.as_str(), room.meta_bytes);
@@ -286,22 +279,20 @@ impl Resize<'_> {
 }
 
 pub(crate) fn check_may_resize(
-    settings: &Settings,
-    resource: &ResourceConfig,
+    local: Local<'_>,
     engine: &Snapshot,
     what: &str,
 ) -> Result<(), ErrorReport> {
-    check_mirrored(settings, resource, engine, PairWork::Resize).map_err(|report| ErrorReport {
+    check_mirrored(local, engine, PairWork::Resize).map_err(|report| ErrorReport {
         what: what.to_owned(),
         ..report
     })
 }
 
-pub(crate) fn snapshot_of(
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<Snapshot, ErrorReport> {
-    newest(board, resource).ok_or_else(|| engine_silent(resource))
+pub(crate) fn snapshot_of(local: Local<'_>) -> Result<Snapshot, ErrorReport> {
+    local
+        .snapshot()
+        .ok_or_else(|| engine_silent(local.resource))
 }
 
 pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
@@ -315,38 +306,32 @@ pub(crate) fn engine_silent(resource: &ResourceConfig) -> ErrorReport {
 /// Reports how much room the disks here have. With `gives_way` they may be overwritten instead: the asking node
 /// becomes the first Primary, and an operator has agreed.
 pub(crate) fn report_room(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     size: Option<u64>,
     gives_way: bool,
 ) -> Outcome {
     if gives_way {
-        return give_way(settings, board, shards, resource);
+        return give_way(local, shards);
     }
-    if size.is_none() && board.presence(resource) == Presence::Away {
-        return Ok(Response::Room(room_away(settings, board, resource)?));
+    if size.is_none() && local.presence() == Presence::Away {
+        return Ok(Response::Room(room_away(local)?));
     }
-    room_here(settings, board, shards, resource, size).map(Response::Room)
+    room_here(local, shards, size).map(Response::Room)
 }
 
 /// The report for a resource that is not up: it has no room. The other node asks for it before it becomes the
 /// first Primary, to learn what is on the new disks here.
-fn room_away(
-    settings: &Settings,
-    board: &Board,
-    resource: &ResourceConfig,
-) -> Result<RoomReport, ErrorReport> {
-    let new_disks = first_primary::new_disks(settings, resource);
+fn room_away(local: Local<'_>) -> Result<RoomReport, ErrorReport> {
+    let new_disks = first_primary::new_disks(local.settings, local.resource);
     Ok(RoomReport {
         disk: String::new(),
         disk_bytes: 0,
         meta: String::new(),
         meta_bytes: 0,
         meta_needed_bytes: None,
-        volumes: resource.row().check(resource.id()),
-        occupied: add::occupied(settings, board, resource)?,
+        volumes: local.resource.row().check(local.id()),
+        occupied: add::occupied(local)?,
         disks_silent: new_disks.is_none(),
         new_disks: new_disks.unwrap_or_default(),
     })
@@ -354,15 +339,13 @@ fn room_away(
 
 /// Measures the devices here. With a `size`, a metadata file is first made long enough for it.
 pub(crate) fn room_here(
-    settings: &Settings,
-    board: &Board,
+    local: Local<'_>,
     shards: &Shards,
-    resource: &ResourceConfig,
     size: Option<u64>,
 ) -> Result<RoomReport, ErrorReport> {
-    check_running(settings, board, resource)?;
-    let mut room = measure(settings, board, shards, resource)?;
-    let row = resource.row();
+    check_running(local)?;
+    let mut room = measure(local, shards)?;
+    let row = local.resource.row();
     let before = row.beside_growing().bytes().0;
     let needed = size.map(|size| {
         let blocks = BlockCount::whole_blocks_in(ByteLen(before.saturating_add(size)));
@@ -370,8 +353,8 @@ pub(crate) fn room_here(
     });
     // A sparse file may be long enough and still have no space allocated.
     if let Some(needed) = needed.filter(|needed| *needed < u64::MAX) {
-        let is_reserved = lengthen_meta(shards, resource, ByteLen(needed));
-        room = measure(settings, board, shards, resource)?;
+        let is_reserved = lengthen_meta(shards, local.resource, ByteLen(needed));
+        room = measure(local, shards)?;
         if !is_reserved {
             // Reported as too short, whatever its length, so that nothing begins that would make this replica fail.
             room.meta = room.meta.min(ByteLen(needed.saturating_sub(BLOCK_LEN)));
@@ -380,17 +363,17 @@ pub(crate) fn room_here(
     let path = |path: &Path| path.display().to_string();
     let paths = (row
         .growing()
-        .and_then(|place| resource.volumes.get(row.disk_index(place)?)))
-    .map(|it| it.replica(settings.node()));
-    let new_disks = first_primary::new_disks(settings, resource);
+        .and_then(|place| local.resource.volumes.get(row.disk_index(place)?)))
+    .map(|it| it.replica(local.settings.node()));
+    let new_disks = first_primary::new_disks(local.settings, local.resource);
     Ok(RoomReport {
         disk: paths.map_or_else(String::new, |it| path(&it.disk)),
         disk_bytes: room.device.0.saturating_sub(before),
-        meta: resource.meta(settings.node()).to_string(),
+        meta: local.resource.meta(local.settings.node()).to_string(),
         meta_bytes: room.meta.0,
         meta_needed_bytes: needed,
-        volumes: row.check(resource.id()),
-        occupied: add::occupied(settings, board, resource)?,
+        volumes: row.check(local.id()),
+        occupied: add::occupied(local)?,
         disks_silent: new_disks.is_none(),
         new_disks: new_disks.unwrap_or_default(),
     })
@@ -411,49 +394,24 @@ fn lengthen_meta(shards: &Shards, resource: &ResourceConfig, len: ByteLen) -> bo
         .is_ok()
 }
 
-fn measure(
-    settings: &Settings,
-    board: &Board,
-    shards: &Shards,
-    resource: &ResourceConfig,
-) -> Result<Room, ErrorReport> {
-    let id = resource.id();
-    let before = snapshot_of(board, resource)?.room.map_or(0, |it| it.number);
+fn measure(local: Local<'_>, shards: &Shards) -> Result<Room, ErrorReport> {
+    let id = local.id();
+    let before = snapshot_of(local)?.room.map_or(0, |it| it.number);
     shards.send(ShardCommand::Measure {
         resource: id,
         meta: None,
     });
-    let measured = board.wait(Timeout::Commit, |board| {
+    let measured = local.board.wait(Timeout::Commit, |board| {
         let engine = board.shard_state(id).map(|it| &it.engine);
         let room = engine.and_then(|it| it.room.filter(|it| it.number > before));
         let is_attached = engine.is_some_and(|it| it.disk != DiskState::Diskless);
         (room.is_some() || !is_attached).then_some(room)
     });
     measured.flatten().ok_or_else(|| {
-        let what = format!("the devices of {} could not be measured", resource.name);
-        let why = format!("no backing device is attached on {}", settings.name());
+        let what = format!("the devices of {} could not be measured", local.name());
+        let why = format!("no backing device is attached on {}", local.node_name());
         ErrorReport::new(ErrorId::NotAttached, what, why)
     })
-}
-
-pub(crate) fn room_there(
-    settings: &Settings,
-    peers: &PeerClient,
-    resource: &ResourceConfig,
-    size: Option<u64>,
-    asker: Asker,
-) -> Result<RoomReport, ErrorReport> {
-    let peer = settings.peer_name();
-    let explain = |report: ErrorReport| {
-        let what = format!("{} is not resized", resource.name);
-        let why = format!("the daemon of {peer} does not support this: {}", report.why);
-        ErrorReport::new(ErrorId::BadRequest, what, why)
-            .next(format!("install this version of twinblk on {peer}, too"))
-    };
-    let request = rpc::room(&resource.name, size, false);
-    peers
-        .ask_as(asker, settings.peer(), request)
-        .map_err(|error| error.explain_older(explain))
 }
 
 // --- The end -----------------------------------------------------------------------------

@@ -18,6 +18,7 @@ use replicator::io::clock;
 use super::scheduler::Monitor;
 use crate::daemon::commands::Outcome;
 use crate::daemon::commands::guest::migrate::migrate_or;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
 use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::wish_of;
@@ -182,7 +183,10 @@ impl Placer<'_> {
             "going back to {peer}, the preferred node"
         );
         // No operator ordered this, so a guest that cannot migrate is asked to shut down, and never killed.
-        let stop = migrate_or(self.settings, self.board, Stop::Wished, resource);
+        let stop = migrate_or(
+            Local::new(self.settings, self.board, resource),
+            Stop::Wished,
+        );
         let outcome = self.move_over(Reason::Failback, stop, resource, placement, |placement| {
             check_still_due(
                 self.settings,
@@ -340,7 +344,10 @@ fn count_idle_clients(
     facts: &mut Facts,
 ) {
     let is_free = facts.serves && facts.busy.is_none_or(Busy::may_be_interrupted);
-    if is_free && resource.guest.is_none() && !idle_clients(settings, board, resource).is_empty() {
+    if is_free
+        && resource.guest.is_none()
+        && !idle_clients(Local::new(settings, board, resource)).is_empty()
+    {
         facts.busy = Some(Busy::Clients);
     }
 }

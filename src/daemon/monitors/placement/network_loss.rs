@@ -16,6 +16,7 @@ use replicator::types::{Instant, ResourceId};
 
 use super::{Placer, clocks, count_idle_clients, facts_of};
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_stop};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::{lost_addresses, reached, wish_of};
 use crate::daemon::os::log::message_ids;
@@ -169,7 +170,7 @@ impl Placer<'_> {
         );
         // Nobody reaches the guest here, so it has nothing to lose: it is stopped as by an operator's order.
         let going = Going {
-            stopped: ask_guest(self.settings, self.board, resource, Stop::Asked),
+            stopped: ask_guest(Local::new(self.settings, self.board, resource), Stop::Asked),
             until: clock::now().plus(time_to_stop(resource)),
         };
         loss.going.insert(id, going);

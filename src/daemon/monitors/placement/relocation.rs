@@ -14,6 +14,7 @@ use replicator::types::{Failback, Instant, ResourceId, Role};
 use super::{Placer, clocks, facts};
 use crate::daemon::commands::guest::migrate::migrate_or;
 use crate::daemon::commands::guest::stop::has_guest;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::destination::Destination;
 use crate::daemon::commands::role::manual_placement::wish_of;
 use crate::daemon::peer::view::PeerView;
@@ -202,7 +203,10 @@ impl Placer<'_> {
 
     fn send_over(&self, resource: &ResourceConfig, placement: &mut Placement, reason: Reason) {
         let (name, peer) = (&resource.name, self.settings.peer_name());
-        let stop = migrate_or(self.settings, self.board, Stop::Wished, resource);
+        let stop = migrate_or(
+            Local::new(self.settings, self.board, resource),
+            Stop::Wished,
+        );
         let outcome = self.move_over(reason, stop, resource, placement, |_| {
             match !self.board.read(|it| it.automation.keeps_places()) {
                 true => Ok(()),

@@ -13,6 +13,7 @@ use replicator::types::{ConnectionState, DiskState, InSync, Instant, Role};
 
 use super::workloads::Shutdowns;
 use crate::daemon::commands::guest::state::Transfer;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::power::cluster::is_on_here;
 use crate::daemon::commands::resource::idle_clients::idle_clients;
 use crate::daemon::monitors::scheduler::{IDLE, Monitor};
@@ -151,7 +152,7 @@ impl ClusterStopMonitor {
     }
 
     fn obstacle(&self, resource: &ResourceConfig, stop: &ClusterStop) -> Option<Obstacle> {
-        let has_idle = !idle_clients(&self.settings, &self.board, resource).is_empty();
+        let has_idle = !idle_clients(Local::new(&self.settings, &self.board, resource)).is_empty();
         self.board.read(|board| {
             let shard = board.shard_state(resource.id())?;
             let view = board.controller_state(resource.id())?.view?;

@@ -8,6 +8,7 @@ use replicator::io::clock;
 use replicator::types::ResourceId;
 
 use crate::daemon::commands::guest::stop::{GuestStopped, ask_guest, time_to_shut_down};
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::power::cluster::{is_on, is_on_here};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -66,7 +67,7 @@ impl Shutdowns {
             }
             are_off = false;
             if due.is_some_and(|due| rank >= due) {
-                let ask = |how| ask_guest(settings, board, resource, how);
+                let ask = |how| ask_guest(Local::new(settings, board, resource), how);
                 let new = || Request {
                     asked: ask(request_for(guest)),
                     forced: None,

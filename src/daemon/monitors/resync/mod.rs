@@ -23,6 +23,7 @@ use self::first_verify::Proofs;
 use self::queue::{Resync, Turns};
 use self::verify_schedule::{Looked, Rounds};
 use super::scheduler::Monitor;
+use crate::daemon::commands::local::Local;
 use crate::daemon::commands::resync::control::{ResyncPriorities, resyncs_take_turns};
 use crate::daemon::commands::resync::verify::{Compare, found_by_peer, verify};
 use crate::daemon::operations::report::is_scratch;
@@ -365,7 +366,13 @@ fn look_at_rounds(
         true => Compare::Repair(Some(settings.name().to_owned())),
         false => Compare::Only,
     };
-    match verify(settings, board, shards, peers, resource, work, None) {
+    match verify(
+        Local::new(settings, board, resource),
+        shards,
+        peers,
+        work,
+        None,
+    ) {
         Ok(Response::Done { message, .. }) => tracing::info!("{why}: {message}"),
         Ok(_) => {}
         Err(report) => {

@@ -14,6 +14,7 @@ use super::{Cause, NotPaused, Scope, VolumeUse, pause_all};
 use crate::daemon::net::request::Answers;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
+use crate::daemon::report::outcome::{Outcome, done};
 use crate::daemon::report::progress::{Voice, WORTH_TELLING};
 use crate::daemon::state::board::Board;
 use crate::daemon::state::settings::Settings;
@@ -152,7 +153,7 @@ fn is_unused_on_peer(peers: &PeerClient, resource: &str) -> bool {
 }
 
 /// Answers [`Command::CheckForwarded`]. Local clients, such as a backup, do not count.
-pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> Response {
+pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> Outcome {
     let attached = board.read(|board| {
         let shard = board.shard_state(ResourceId::of_name(resource));
         shard.map_or(0, |shard| {
@@ -164,16 +165,10 @@ pub(crate) fn confirm_forwarded(board: &Board, resource: &str, count: usize) -> 
         })
     });
     let message = format!("{attached} of {count} forwarded clients are attached");
+    let what = "a guest stays paused";
     match attached >= count {
-        true => Response::Done {
-            changed: false,
-            message,
-        },
-        false => Response::Error(ErrorReport::new(
-            Code::GuestAwaitsDisks,
-            "a guest stays paused",
-            message,
-        )),
+        true => done(false, message),
+        false => Err(ErrorReport::new(Code::GuestAwaitsDisks, what, message)),
     }
 }
 

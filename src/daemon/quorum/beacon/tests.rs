@@ -11,9 +11,10 @@ use replicator::engine::{AdminRequest, Suspension};
 use replicator::types::{NodeId, ReplicaId, Role, ViewNumber, VoterId};
 
 use super::*;
+use crate::daemon::commands::Outcome;
 use crate::daemon::commands::disk::attach::detach;
 use crate::daemon::commands::resource::suspend_io::suspend_io;
-use crate::daemon::commands::resource::up_down::{Claim, Up, claim_what_was_up, leave_down};
+use crate::daemon::commands::resource::up_down::{self, Claim, claim_what_was_up, leave_down};
 use crate::daemon::os::listeners::KeptListeners;
 use crate::daemon::quorum::store;
 use crate::daemon::report::current::board_status;
@@ -59,14 +60,9 @@ impl ShardHandle for Told {
     }
 }
 
-fn up(node: &Handles) -> Up<'_> {
-    Up {
-        settings: &node.settings,
-        board: &node.board,
-        claims: &node.claims,
-        quorum: &node.quorum,
-        shards: &node.shards,
-    }
+fn up(node: &Handles, resource: &ResourceConfig, timeout: Option<Duration>) -> Outcome {
+    let (local, quorum) = (node.mover.local(resource), &node.quorum);
+    up_down::up(local, &node.claims, quorum, &node.shards, timeout, &Nobody)
 }
 
 struct Lab {
@@ -421,22 +417,18 @@ fn a_suspension_that_one_order_gives_up_is_kept_for_another() {
     thread::scope(|scope| {
         let patient = scope.spawn(|| {
             suspend_io(
-                &node.settings,
-                &node.board,
+                node.mover.local(&resource),
                 &node.claims,
                 &node.shards,
-                &resource,
                 Some(PATIENCE),
             )
         });
         poll_until(|| has_told(|it| matches!(it, AdminRequest::SuspendIo)).then_some(()));
         show(Some(Suspension::Settling));
         suspend_io(
-            &node.settings,
-            &node.board,
+            node.mover.local(&resource),
             &node.claims,
             &node.shards,
-            &resource,
             Some(Duration::ZERO),
         )
         .unwrap_err();
@@ -509,9 +501,7 @@ fn an_up_that_comes_too_early_does_not_end_the_retries() {
         // The event loop adds it at once, and opens no disk.
         (known.retried, known.shard) = (true, Some(serving()));
     });
-    up(node)
-        .run(&resource, Some(Duration::ZERO), &Nobody)
-        .unwrap_err();
+    up(node, &resource, Some(Duration::ZERO)).unwrap_err();
     assert_eq!(node.board.presence(&resource), Presence::Running);
     let is_retried = |board: &BoardState| board.resources[&resource.id()].retried;
     assert!(node.board.read(is_retried));
@@ -546,7 +536,7 @@ fn a_down_that_waited_for_an_up_does_not_overtake_it() {
             begun.get_or_init(|| node.quorum.begin_order(&about, Order::Down, PATIENCE));
         }
     }));
-    up(node).run(&resource, Some(PATIENCE), &Nobody).unwrap();
+    up(node, &resource, Some(PATIENCE)).unwrap();
     let down = *down.get().expect("the claim was released");
     let ended = node.quorum.end_order(down, || true).expect("an answer");
     let done = ended.expect("`up` has ended");
@@ -566,12 +556,10 @@ fn guests_that_run_are_not_left_to_a_copy_that_differs() {
         known.found = Some(LastVerify::default());
     });
     let refused = detach(
-        &node.settings,
-        &node.board,
+        node.mover.local(&resource),
         &node.claims,
         &node.quorum,
         &node.shards,
-        &resource,
         Some(PATIENCE),
     )
     .unwrap_err();

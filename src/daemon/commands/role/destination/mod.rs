@@ -119,13 +119,8 @@ impl<'a> Destination<'a> {
         voice: &mut Voice<'_>,
         send_state: impl FnOnce(&mut Voice<'_>) -> Result<(), ErrorReport>,
     ) -> Result<(), ErrorReport> {
-        let Mover {
-            settings,
-            board,
-            peers,
-            ..
-        } = self.mover;
-        let hook = ask_peer_hook(settings, board, peers, self.resource, voice);
+        let (local, peers) = (self.mover.local(self.resource), &self.mover.peers);
+        let hook = ask_peer_hook(local, peers, voice);
         if self.hook.insert(hook).is_err() {
             self.check(load)?;
         }
@@ -141,7 +136,7 @@ impl<'a> Destination<'a> {
         voice.remind_after(WORTH_TELLING, || {
             format!(
                 "checking that {} can run {}",
-                settings.peer_name(),
+                local.peer_name(),
                 guest.domain
             )
         });

@@ -1,0 +1,126 @@
+//! One resource as this node sees it: its configuration, and what the board says about it.
+//!
+//! Nearly every step of a command asks such questions, as in whether this node is Primary. A step that commands the
+//! data path, the controller or the peer takes that handle beside it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use replicator::engine::Snapshot;
+use replicator::types::{ResourceId, Role, View};
+
+use crate::daemon::report::errors::names_of;
+use crate::daemon::report::refusals::Names;
+use crate::daemon::state::board::{Board, GuestShown, Presence, ResourceBoard};
+use crate::daemon::state::settings::Settings;
+use crate::daemon::state::shard_snapshot::NbdClient;
+use crate::daemon::state::workload_handle::WorkloadHandle;
+use twinblk_host::config::{GuestConfig, ResourceConfig};
+
+/// Each method reads the board anew, so none may be called while that is locked, except those for names and ids.
+#[derive(Clone, Copy)]
+pub(crate) struct Local<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) board: &'a Board,
+    pub(crate) resource: &'a ResourceConfig,
+}
+
+impl<'a> Local<'a> {
+    pub(crate) fn new(
+        settings: &'a Settings,
+        board: &'a Board,
+        resource: &'a ResourceConfig,
+    ) -> Self {
+        Self {
+            settings,
+            board,
+            resource,
+        }
+    }
+
+    pub(crate) fn id(self) -> ResourceId {
+        self.resource.id()
+    }
+
+    pub(crate) fn name(self) -> &'a str {
+        &self.resource.name
+    }
+
+    pub(crate) fn node_name(self) -> &'a str {
+        self.settings.name()
+    }
+
+    pub(crate) fn peer_name(self) -> &'a str {
+        self.settings.peer_name()
+    }
+
+    pub(crate) fn names(self) -> Names<'a> {
+        names_of(self.settings, self.resource)
+    }
+
+    pub(crate) fn guest(self) -> Option<&'a GuestConfig> {
+        self.resource.guest.as_ref()
+    }
+
+    pub(crate) fn workloads(self) -> &'a Arc<WorkloadHandle> {
+        self.settings.workloads()
+    }
+
+    pub(crate) fn nbd_socket(self) -> PathBuf {
+        let (config, node) = (self.settings.config(), self.settings.node());
+        config.nbd_socket(node, self.settings.run_dir(), self.name())
+    }
+
+    /// Reads the resource's entry on the board.
+    pub(crate) fn read<T>(self, look: impl FnOnce(&ResourceBoard) -> T) -> T {
+        self.board.read(|board| look(board.known(self.id())))
+    }
+
+    pub(crate) fn presence(self) -> Presence {
+        self.board.presence(self.resource)
+    }
+
+    /// The newest view that is known here.
+    pub(crate) fn view(self) -> Option<View> {
+        self.read(|known| known.controller.as_ref()?.view)
+    }
+
+    /// The newest snapshot of the engine.
+    pub(crate) fn snapshot(self) -> Option<Snapshot> {
+        self.read(|known| Some(known.shard.as_ref()?.engine.clone()))
+    }
+
+    /// Whether there is an engine, and it satisfies `is_so`.
+    pub(crate) fn engine(self, is_so: impl Fn(&Snapshot) -> bool) -> bool {
+        self.board.engine(self.resource, is_so)
+    }
+
+    /// Waits until the engine satisfies `is_so`, and returns whether it does.
+    pub(crate) fn wait_engine(
+        self,
+        timeout: impl Into<Duration>,
+        is_so: impl Fn(&Snapshot) -> bool,
+    ) -> bool {
+        self.board.wait_engine(self.resource, timeout, is_so)
+    }
+
+    pub(crate) fn is_primary(self) -> bool {
+        self.engine(|engine| engine.role == Role::Primary)
+    }
+
+    /// The clients that are connected now.
+    pub(crate) fn clients(self) -> Vec<NbdClient> {
+        let clients = self.read(|known| Some(known.shard.as_ref()?.nbd_clients.to_vec()));
+        clients.unwrap_or_default()
+    }
+
+    pub(crate) fn guest_shown(self) -> Option<GuestShown> {
+        self.read(|known| known.guest.shown.clone())
+    }
+
+    /// Whether a process of the resource's guest is on this node.
+    pub(crate) fn has_guest(self) -> bool {
+        self.read(|known| known.guest.shown.as_ref().is_some_and(|shown| shown.here))
+    }
+}
