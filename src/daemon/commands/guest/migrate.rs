@@ -22,6 +22,7 @@ use replicator::types::ViewNumber;
 use super::release::{Target, Unreleased};
 use super::stop::{GuestStopped, ask_guest, has_guest};
 use super::vhost_disks::VhostDisks;
+use crate::daemon::commands::guest::migration_error::MigrationError;
 use crate::daemon::commands::local::Local;
 use crate::daemon::commands::role::catch_up::{Hurried, hurry_if_behind};
 use crate::daemon::commands::role::manual_placement::lost_addresses;
@@ -32,7 +33,6 @@ use crate::daemon::commands::{Outcome, done};
 use crate::daemon::migration::source::{Tunnel, TunnelError};
 use crate::daemon::os::process_stat::ProcessStat;
 use crate::daemon::peer::relay::PeerClient;
-use crate::daemon::report::errors;
 use crate::daemon::report::progress::Voice;
 use crate::daemon::shard::api::{MigrationSide, ShardCommand, Shards};
 use crate::daemon::state::board::{Board, BoardState};
@@ -96,13 +96,13 @@ struct Circumstances {
 /// Why the other host does not have the guest.
 enum Unsent {
     /// The migration was cancelled, which says nothing about the next attempt.
-    GivenUp(String),
-    Failed(String),
+    GivenUp(MigrationError),
+    Failed(MigrationError),
 }
 
 impl From<Fault> for Unsent {
     fn from(fault: Fault) -> Self {
-        Self::Failed(errors::guest_fault(&fault))
+        Self::Failed(MigrationError::Libvirt(fault))
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn migrate(
     let (guest, how) = guest
         .and_then(|it| Some((it, it.migration.as_ref()?)))
         .expect("only a guest with `migrate-to` migrates");
-    let stays = |why: String| not_migrated(local, guest, why);
+    let stays = |why: MigrationError| not_migrated(local, guest, &why);
     let (pid, condition) = match wait_until_ready(local, guest, timeout) {
         Ok(ready) => ready,
         // Another order has moved it meanwhile.
@@ -147,15 +147,15 @@ pub(crate) fn migrate(
     let sent = departure.send(how, voice);
     let confirmed = sent.map_err(|why| match departure.is_here() {
         true => stays(why),
-        false => departure.lost(why),
+        false => departure.lost(&why),
     })?;
     departure.await_exit().map_err(stays)?;
     let handed = departure.hand_over(timeout, voice);
-    let handed = handed.map_err(|why| departure.lost(why))?;
+    let handed = handed.map_err(|why| departure.lost(&why))?;
     let released = departure.release(handed.ended.view, confirmed.is_paused, voice);
     released.map_err(|failure| match failure {
-        Unreleased::Lost(why) => departure.lost(why),
-        Unreleased::Unknown(why) => departure.unknown(why),
+        Unreleased::Lost(why) => departure.lost(&why),
+        Unreleased::Unknown(why) => departure.unknown(&why),
     })?;
     let there = match (departure.target.leaves_paused(), confirmed.is_paused) {
         (true, _) => "stays paused there",
@@ -177,11 +177,11 @@ fn begin_departure<'a>(
     pid: i32,
     is_paused: bool,
     before: Circumstances,
-) -> Result<Departure<'a>, String> {
+) -> Result<Departure<'a>, MigrationError> {
     let local = mover.local(resource);
     // QEMU flushes the disks before it sends the last pages.
     if !await_connections(local.board, resource.id()) {
-        return Err("one of its disks has not connected since the daemon restarted".to_owned());
+        return Err(MigrationError::DiskDisconnected);
     }
     let vhost_disks = VhostDisks::of(local, pid)?;
     let target = Target::have_await(local.settings, &mover.peers, &resource.name, is_paused)?;
@@ -295,21 +295,21 @@ fn wait_until_ready(
     local: Local<'_>,
     guest: &GuestConfig,
     timeout: Duration,
-) -> Result<(i32, Condition), String> {
+) -> Result<(i32, Condition), MigrationError> {
     let process = |board: &BoardState| {
         check_peer_could_serve(local, board)?;
         let known = board.resources.get(&local.id()).map(|it| &it.guest);
         if known.is_some_and(|it| it.incoming.is_some() || it.stop != Stop::No) {
-            return Err("another command for it is under way".to_owned());
+            return Err(MigrationError::OtherCommand);
         }
         let shown = known.and_then(|it| it.shown.as_ref());
-        let shown = shown.ok_or("it is not known whether it runs")?;
-        shown.pid.ok_or_else(|| format!("it is {}", shown.word))
+        let shown = shown.ok_or(MigrationError::NotProbed)?;
+        shown.pid.ok_or(MigrationError::NoProcess(shown.word))
     };
-    let ready = |timeout: &mut Duration| -> Result<_, String> {
+    let ready = |timeout: &mut Duration| -> Result<_, MigrationError> {
         let pid = local.board.read(process)?;
         let condition = condition_now(local, guest);
-        let condition = condition.ok_or("it is being started, or migrated by somebody else")?;
+        let condition = condition.ok_or(MigrationError::InTransition)?;
         match treatment(condition, Action::Move(Transfer::Live)) {
             Treatment::Proceed | Treatment::Reconnect | Treatment::AsIs => {
                 return Ok((pid, condition));
@@ -320,7 +320,7 @@ fn wait_until_ready(
             }
             _ => {}
         }
-        Err(format!("its condition is still {}", condition.word()))
+        Err(MigrationError::Condition(condition))
     };
     // A pause for a restart of the daemon must not travel with the guest.
     if local.board.read(|board| is_resuming(board, local.id())) {
@@ -336,15 +336,13 @@ fn wait_until_ready(
     }
 }
 
-fn check_peer_could_serve(local: Local<'_>, board: &BoardState) -> Result<(), String> {
+fn check_peer_could_serve(local: Local<'_>, board: &BoardState) -> Result<(), MigrationError> {
     let (name, peer) = (local.name(), local.peer_name());
     let controller = board.controller_state(local.id());
     match controller.and_then(|it| it.move_blocker) {
         None => Ok(()),
-        Some(Blocker::PeerSilent) => Err(format!("{peer} does not answer")),
-        Some(_) => Err(format!(
-            "{peer} could not serve {name} now; see: twinadm why {name} {peer}"
-        )),
+        Some(Blocker::PeerSilent) => Err(MigrationError::PeerSilent(peer.to_owned())),
+        Some(_) => Err(MigrationError::PeerCannotServe(peer.into(), name.into())),
     }
 }
 
@@ -369,12 +367,12 @@ fn would_be_resumed(local: Local<'_>, guest: &GuestConfig) -> ErrorReport {
         .next(format!("or upgrade twinblk on {there} first"))
 }
 
-fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: String) -> ErrorReport {
+fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: &MigrationError) -> ErrorReport {
     let (name, domain) = (local.name(), &guest.domain);
     let (here, there) = (local.node_name(), local.peer_name());
     let what =
         format!("{name} stays on {here}: its guest {domain} could not be migrated to {there}");
-    ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
+    ErrorReport::new(ErrorId::GuestNotMigrated, what, why.to_string())
         .next(format!("fix that, then: twinadm move {name} {there}"))
         .next(format!(
             "or shut {domain} down, and start it there: twinadm move {name} {there} --restart"
@@ -383,7 +381,11 @@ fn not_migrated(local: Local<'_>, guest: &GuestConfig, why: String) -> ErrorRepo
 
 impl Departure<'_> {
     /// Migrates the guest. Success means that the other host has all of it, and that libvirt ends it here.
-    fn send(&mut self, how: &MigrationConfig, voice: &mut Voice<'_>) -> Result<Confirmed, String> {
+    fn send(
+        &mut self,
+        how: &MigrationConfig,
+        voice: &mut Voice<'_>,
+    ) -> Result<Confirmed, MigrationError> {
         let settings = self.local.settings;
         let peer = settings.config().node(settings.peer());
         let peer = peer.expect("both data nodes are configured");
@@ -403,7 +405,7 @@ impl Departure<'_> {
                 // The loss of the peer says nothing about the next attempt.
                 if self.is_here() {
                     self.check()?;
-                    record.record(&why);
+                    record.record(&why.to_string());
                 }
                 Err(why)
             }
@@ -424,11 +426,11 @@ impl Departure<'_> {
         };
         match tunnel.carry(options, |target| self.send_to(target, voice)) {
             // Either may have caused the other.
-            Ok((Err(Unsent::Failed(why)), Some(error @ TunnelError::Broken(_)))) => {
-                Err(Unsent::Failed(format!("{why}; {error}")))
-            }
+            Ok((Err(Unsent::Failed(why)), Some(error @ TunnelError::Broken(_)))) => Err(
+                Unsent::Failed(MigrationError::WithTunnel(why.into(), error)),
+            ),
             Ok((Err(Unsent::Failed(_)), Some(error))) | Err(error) => {
-                Err(Unsent::Failed(error.to_string()))
+                Err(Unsent::Failed(MigrationError::Tunnel(error)))
             }
             Ok((ended, _)) => ended,
         }
@@ -450,7 +452,7 @@ impl Departure<'_> {
             // Once libvirt ends the guest's process, giving up could only cost the guest its memory.
             if self.is_here() {
                 here_at = clock::now();
-                let progress = migration.check().map_err(|stuck| stuck.to_string());
+                let progress = migration.check().map_err(MigrationError::Stuck);
                 if let Err(why) = progress.and_then(|()| self.check()) {
                     return migration.abort().ok_or(Unsent::GivenUp(why));
                 }
@@ -468,18 +470,17 @@ impl Departure<'_> {
         migration
             .end()
             .map_err(|failure| match failure.was_cancelled {
-                true => Unsent::GivenUp(errors::guest_fault(&failure.fault)),
+                true => Unsent::GivenUp(MigrationError::Libvirt(failure.fault)),
                 false => failure.fault.into(),
             })
     }
 
     /// Waits until the process of the guest, which the other host has, can neither run nor write any more. libvirt
     /// kills one that ignores SIGTERM for 10 s.
-    fn await_exit(&self) -> Result<(), String> {
+    fn await_exit(&self) -> Result<(), MigrationError> {
         let mut wait = Wait::new(paused_step_timeout()).fast();
         while self.is_here() {
-            wait.pause()
-                .map_err(|_| "libvirt does not end its process")?;
+            wait.pause().map_err(|_| MigrationError::ProcessStays)?;
         }
         let workloads = self.local.workloads();
         workloads.send(self.local.id(), WorkloadRequest::Departed);
@@ -492,23 +493,21 @@ impl Departure<'_> {
     }
 
     /// Why the migration must be given up, while the guest can still go on here.
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), MigrationError> {
         self.check_failback()?;
         self.local.board.read(|board| {
             self.check_still_wanted(board)?;
             self.vhost_disks.check(board, self.local.resource)?;
             let (before, now) = (self.before.automation, board.automation);
             if before.standby && !now.standby || now.keeps_places() && !before.keeps_places() {
-                return Err(
-                    "an operator has ended the drain, or stopped automatic moves".to_owned(),
-                );
+                return Err(MigrationError::AutomationChanged);
             }
             check_peer_could_serve(self.local, board)
         })?;
         self.target.check_awaits()
     }
 
-    fn check_failback(&self) -> Result<(), String> {
+    fn check_failback(&self) -> Result<(), MigrationError> {
         let Some(lost) = &self.before.failback else {
             return Ok(());
         };
@@ -517,27 +516,29 @@ impl Departure<'_> {
             .iter()
             .any(|it| !lost.contains(it))
         {
-            return Err("this host has lost its network".to_owned());
+            return Err(MigrationError::NetworkLost);
         }
         match self.mover.placement_file.mark(self.local.name()) {
-            Some(mark) if mark.chosen == Chosen::Here => {
-                Err("an operator has chosen this host".to_owned())
-            }
+            Some(mark) if mark.chosen == Chosen::Here => Err(MigrationError::HostChosen),
             _ => Ok(()),
         }
     }
 
-    fn check_still_wanted(&self, board: &BoardState) -> Result<(), String> {
+    fn check_still_wanted(&self, board: &BoardState) -> Result<(), MigrationError> {
         let known = board.resources.get(&self.local.id());
         match known.map(|it| it.guest.stop) {
-            _ if board.stopping => Err("the daemon is stopping".to_owned()),
+            _ if board.stopping => Err(MigrationError::Stopping),
             Some(Stop::Migrates) => Ok(()),
-            _ => Err("another command stops it".to_owned()),
+            _ => Err(MigrationError::GuestStopped),
         }
     }
 
     /// Moves the volume of the guest, which has left. What is in the way may pass, so this is repeated.
-    fn hand_over(&self, timeout: Duration, voice: &mut Voice<'_>) -> Result<HandedOver, String> {
+    fn hand_over(
+        &self,
+        timeout: Duration,
+        voice: &mut Voice<'_>,
+    ) -> Result<HandedOver, MigrationError> {
         let board = self.local.board;
         let mut wait = Wait::new(paused_step_timeout());
         loop {
@@ -551,7 +552,7 @@ impl Departure<'_> {
             let blocker = board.read(|board| board.controller_state(id)?.move_blocker);
             let may_pass = blocker.is_none_or(|blocker| blocker.may_pass());
             if !(self.local.is_primary() && may_pass) || wait.pause().is_err() {
-                return Err(format!("{}: {}", report.what, report.why));
+                return Err(MigrationError::Refused(report.into()));
             }
             voice.remind_after(SPEAKS_AFTER, || {
                 format!("{} is paused until its volume has moved", self.guest.domain)
@@ -570,8 +571,7 @@ impl Departure<'_> {
         let is_taken = || board.read(|board| taken(board, resource)) != before;
         if is_taken() {
             // The guest would take them for durable (R17).
-            let why = "acknowledged writes may have been lost meanwhile";
-            return Err(Unreleased::Lost(why.to_owned()));
+            return Err(Unreleased::Lost(MigrationError::WritesLost));
         }
         let disks = board.read(|board| self.vhost_disks.check(board, resource));
         disks.map_err(Unreleased::Lost)?;
@@ -582,30 +582,28 @@ impl Departure<'_> {
                 format!("waiting until {domain} continues on {peer}")
             });
             if wait.pause().is_err() {
-                return Err(Unreleased::Unknown("the daemon is stopping".to_owned()));
+                return Err(Unreleased::Unknown(MigrationError::Stopping));
             }
             match is_taken() {
-                true => Err(Unreleased::Lost(format!(
-                    "{peer} has lost the volume meanwhile"
-                ))),
+                true => Err(Unreleased::Lost(MigrationError::VolumeLost(peer.into()))),
                 false => Ok(()),
             }
         })
     }
 
     /// The error for a guest whose volume has moved, and which may still continue with its memory.
-    fn unknown(&self, why: String) -> ErrorReport {
+    fn unknown(&self, why: &MigrationError) -> ErrorReport {
         let (name, domain) = (self.local.name(), &self.guest.domain);
         let there = self.local.peer_name();
         let what = format!(
             "{name} has moved to {there}, but it is not known yet whether {domain} continues there"
         );
-        ErrorReport::new(ErrorId::TimedOut, what, why)
+        ErrorReport::new(ErrorId::TimedOut, what, why.to_string())
             .next(format!("twinadm status {name} --node {there}"))
     }
 
     /// The error for a guest that has ended on this host, and was not seen to continue on the other one.
-    fn lost(&self, why: String) -> ErrorReport {
+    fn lost(&self, why: &MigrationError) -> ErrorReport {
         let (name, domain) = (self.local.name(), &self.guest.domain);
         let here = self.local.node_name();
         let what =
@@ -617,7 +615,7 @@ impl Departure<'_> {
                 self.guest.start_command()
             ),
         };
-        ErrorReport::new(ErrorId::GuestRestarted, what, why)
+        ErrorReport::new(ErrorId::GuestRestarted, what, why.to_string())
             .next(next)
             .next(format!("twinadm status {name}"))
     }

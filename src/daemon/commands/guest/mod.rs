@@ -8,6 +8,7 @@ pub(crate) mod libvirt_hook;
 pub(crate) mod libvirt_setup;
 pub(crate) mod lost_domains;
 pub(crate) mod migrate;
+mod migration_error;
 pub(crate) mod probe;
 pub(crate) mod readiness;
 pub(crate) mod receive;

@@ -7,6 +7,7 @@
 //!
 //! Invariant: a guest is released only if this node is the first to serve its volume after the source.
 
+use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
@@ -34,6 +35,25 @@ use twinblk_host::wait::{Deadline, Timeout};
 const SOURCE_LOOK: Duration = Duration::from_millis(100);
 
 const NOT_AWAITED: &str = "it no longer awaits the guest";
+
+/// Why this node cannot await a guest.
+#[derive(Debug, thiserror::Error)]
+enum NotReady {
+    #[error("it is no Secondary with an up-to-date disk")]
+    NotSecondary,
+    #[error("its files have no [guest] table for it")]
+    NoGuestTable,
+    #[error("its libvirt has not answered yet")]
+    NotProbed,
+    #[error("a process of the guest is there already")]
+    HasProcess,
+    #[error("another migration is under way")]
+    OtherMigration,
+    #[error("another command for it is under way")]
+    OtherCommand,
+    #[error("its thread for guests does not answer")]
+    SupervisorSilent,
+}
 
 /// While this value lives, a guest is awaited.
 struct Reception<'a> {
@@ -74,7 +94,7 @@ pub(crate) fn receive_guest(
     // QEMU must not open a file that is about to be replaced. No further installation begins now.
     let guest = resource.guest.as_ref();
     if let Some(Err(error)) = guest.map(|it| GuestState::new(settings, name, &it.domain).settle()) {
-        let report = not_received(settings, name, error.to_string());
+        let report = not_received(settings, name, error);
         return answers.send(&Response::Error(report));
     }
     let message = format!("{} awaits the guest of {name}", settings.name());
@@ -115,7 +135,7 @@ pub(crate) fn set_paused(settings: &Settings, name: &str, ticket: u64, paused: b
     let (id, workloads) = (find_resource(settings, name)?.id(), settings.workloads());
     match workloads.update_received(id, ticket, |received| received.stays_paused = paused) {
         true => done(true, "noted"),
-        false => Err(not_received(settings, name, NOT_AWAITED.to_owned())),
+        false => Err(not_received(settings, name, NOT_AWAITED)),
     }
 }
 
@@ -125,12 +145,12 @@ fn begin_reception<'a>(
     shards: &'a Shards,
     resource: &'a ResourceConfig,
     ticket: u64,
-) -> Result<Reception<'a>, String> {
+) -> Result<Reception<'a>, NotReady> {
     let id = resource.id();
     if !board.engine(resource, |it| {
         it.role != Role::Primary && it.disk == DiskState::UpToDate
     }) {
-        return Err("it is no Secondary with an up-to-date disk".to_owned());
+        return Err(NotReady::NotSecondary);
     }
     // What is left of a migration that has just failed may take a moment to end.
     let is_free = |board: &BoardState| check_free(&board.known(id).guest).ok();
@@ -145,7 +165,7 @@ fn begin_reception<'a>(
         let shown = board.known(id).guest.shown.as_ref()?;
         shown.awaits_incoming.then_some(())
     });
-    noted.ok_or("its thread for guests does not answer")?;
+    noted.ok_or(NotReady::SupervisorSilent)?;
     tell_of_migration(shards, resource, Some(MigrationSide::Target));
     Ok(reception)
 }
@@ -156,7 +176,7 @@ fn begin_reception<'a>(
 pub(crate) fn release_guest(local: Local<'_>, ticket: u64, view: ViewNumber) -> Outcome {
     let (settings, board) = (local.settings, local.board);
     let id = local.id();
-    let refused = |why: &str| not_received(settings, local.name(), why.to_owned());
+    let refused = |why: &str| not_received(settings, local.name(), why);
     let deadline = Deadline::after(Timeout::Query);
     let pending = |why: &str| {
         let what = format!(
@@ -246,24 +266,24 @@ fn received_process(guest: &GuestBoard, ticket: u64) -> Option<i32> {
     guest.received.filter(|it| it.ticket == ticket)?.pid
 }
 
-fn not_received(settings: &Settings, name: &str, why: String) -> ErrorReport {
+fn not_received(settings: &Settings, name: &str, why: impl Display) -> ErrorReport {
     let what = format!("{} does not take the guest of {name}", settings.name());
-    ErrorReport::new(ErrorId::GuestNotMigrated, what, why)
+    ErrorReport::new(ErrorId::GuestNotMigrated, what, why.to_string())
 }
 
 /// Why no guest can be migrated here now.
-fn check_free(guest: &GuestBoard) -> Result<(), String> {
+fn check_free(guest: &GuestBoard) -> Result<(), NotReady> {
     let why = match guest.shown.as_ref() {
-        None => "its files have no [guest] table for it",
-        Some(shown) if !shown.looked => "its libvirt has not answered yet",
-        Some(shown) if shown.here => "a process of the guest is there already",
+        None => NotReady::NoGuestTable,
+        Some(shown) if !shown.looked => NotReady::NotProbed,
+        Some(shown) if shown.here => NotReady::HasProcess,
         Some(shown) if shown.awaits_incoming || guest.incoming.is_some() => {
-            "another migration is under way"
+            NotReady::OtherMigration
         }
-        Some(_) if guest.stop != Stop::No => "another command for it is under way",
+        Some(_) if guest.stop != Stop::No => NotReady::OtherCommand,
         Some(_) => return Ok(()),
     };
-    Err(why.to_owned())
+    Err(why)
 }
 
 /// Number of the activation in which the guest of `ticket` may run, or why there will be none. `None` while this node

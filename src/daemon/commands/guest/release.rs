@@ -8,6 +8,7 @@ use replicator::admin::{Command, ErrorId, Verb};
 use replicator::io::clock;
 use replicator::types::ViewNumber;
 
+use crate::daemon::commands::guest::migration_error::MigrationError;
 use crate::daemon::net::request::ClientStream;
 use crate::daemon::net::wire::Wire;
 use crate::daemon::peer::relay::PeerClient;
@@ -30,16 +31,16 @@ pub(super) struct Target<'a> {
 /// Why the guest is not known to continue.
 pub(super) enum Unreleased {
     /// Its process on the other node has ended, or is killed.
-    Lost(String),
+    Lost(MigrationError),
     /// It may still continue.
-    Unknown(String),
+    Unknown(MigrationError),
 }
 
 /// What one answer to a release says.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
     Continues,
-    Lost(String),
+    Lost(RpcError),
     Pending,
     Silent,
 }
@@ -51,17 +52,15 @@ impl<'a> Target<'a> {
         peers: &'a PeerClient,
         resource: &'a str,
         is_paused: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, MigrationError> {
         let (peer, ticket) = (settings.peer_name(), clock::now().0);
         let verb = Verb::AwaitGuest {
             resource: resource.to_owned(),
             ticket,
         };
         let awaited = match peers.open(&rpc::stream(Command::Verb(verb))) {
-            Err(RpcError::Older(_)) => Err(format!(
-                "the daemon of {peer} is older, and cannot receive it"
-            )),
-            opened => opened.map_err(|error| error.to_string()),
+            Err(RpcError::Older(_)) => Err(MigrationError::PeerOlder(peer.to_owned())),
+            opened => opened.map_err(MigrationError::from),
         }?;
         let mut target = Self {
             settings,
@@ -73,7 +72,7 @@ impl<'a> Target<'a> {
         };
         match target.set_paused(is_paused) {
             Ok(()) | Err(RpcError::Older(_)) => Ok(target),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -87,12 +86,10 @@ impl<'a> Target<'a> {
     }
 
     /// Fails if it has killed what it had of the guest. It may be about to be switched off.
-    pub(super) fn check_awaits(&self) -> Result<(), String> {
+    pub(super) fn check_awaits(&self) -> Result<(), MigrationError> {
         let peer = self.settings.peer_name();
         match self.awaited.is_gone() {
-            true => Err(format!(
-                "{peer} awaits it no longer: it was drained or stopped, or a link has failed"
-            )),
+            true => Err(MigrationError::NotAwaited(peer.to_owned())),
             false => Ok(()),
         }
     }
@@ -110,15 +107,15 @@ impl<'a> Target<'a> {
         loop {
             match self.release_once(view, is_paused) {
                 Answer::Continues => return Ok(()),
-                Answer::Lost(why) => return Err(Unreleased::Lost(why)),
+                Answer::Lost(why) => return Err(Unreleased::Lost(why.into())),
                 Answer::Pending => heard_at = clock::now(),
                 Answer::Silent => {}
             }
             if clock::now().since(heard_at) >= Timeout::Cluster.get() {
-                return Err(Unreleased::Unknown(format!("{peer} does not answer")));
+                return Err(Unreleased::Unknown(MigrationError::PeerSilent(peer.into())));
             }
             if clock::now().since(began) >= Timeout::Guest.get() {
-                let why = format!("libvirt on {peer} has not resumed it yet");
+                let why = MigrationError::NotResumed(peer.to_owned());
                 return Err(Unreleased::Unknown(why));
             }
             wait()?;
@@ -160,7 +157,7 @@ fn judge(response: Result<Done, RpcError>, is_refusal_final: bool) -> Answer {
     match response {
         Ok(_) => Answer::Continues,
         Err(error) if error.is(ErrorId::GuestNotMigrated) => match is_refusal_final {
-            true => Answer::Lost(error.to_string()),
+            true => Answer::Lost(error),
             false => Answer::Pending,
         },
         Err(error) if error.is(ErrorId::TimedOut) => Answer::Pending,
@@ -176,7 +173,7 @@ mod tests {
     fn only_a_final_refusal_says_that_the_guest_is_lost() {
         let error = |id| Err(replicator::admin::ErrorReport::new(id, "what", "why").into());
         let refusal = || error(ErrorId::GuestNotMigrated);
-        assert_eq!(judge(refusal(), true), Answer::Lost("what: why".to_owned()));
+        assert_eq!(judge(refusal(), true), Answer::Lost(refusal().unwrap_err()));
         assert_eq!(judge(refusal(), false), Answer::Pending);
         assert_eq!(judge(error(ErrorId::TimedOut), true), Answer::Pending);
         assert_eq!(judge(error(ErrorId::NodeUnreachable), true), Answer::Silent);

@@ -6,6 +6,7 @@
 
 use std::fs;
 
+use crate::daemon::commands::guest::migration_error::MigrationError;
 use crate::daemon::commands::local::Local;
 use crate::daemon::state::board::BoardState;
 use twinblk_host::config::ResourceConfig;
@@ -19,12 +20,11 @@ pub(super) struct VhostDisks {
 
 impl VhostDisks {
     /// Fails unless each vhost-user disk of the process `pid` is connected.
-    pub(super) fn of(local: Local<'_>, pid: i32) -> Result<Self, String> {
+    pub(super) fn of(local: Local<'_>, pid: i32) -> Result<Self, MigrationError> {
         let sockets = local.resource.vhost_sockets(local.settings.run_dir());
         let mut places = Vec::new();
         if !sockets.is_empty() {
-            let line = fs::read(format!("/proc/{pid}/cmdline"))
-                .map_err(|it| format!("its process: {it}"))?;
+            let line = fs::read(format!("/proc/{pid}/cmdline")).map_err(MigrationError::Process)?;
             let line = String::from_utf8_lossy(&line);
             let sockets = sockets
                 .into_iter()
@@ -56,7 +56,7 @@ impl VhostDisks {
         });
         match interruptions {
             Some(_) => Ok(Self { interruptions }),
-            None => Err("one of its vhost-user disks is not connected".to_owned()),
+            None => Err(MigrationError::VhostDisconnected),
         }
     }
 
@@ -65,13 +65,13 @@ impl VhostDisks {
         &self,
         board: &BoardState,
         resource: &ResourceConfig,
-    ) -> Result<(), String> {
+    ) -> Result<(), MigrationError> {
         let now = board
             .shard_state(resource.id())
             .map(|it| it.vhost_interruptions);
         match self.interruptions.is_none() || self.interruptions == now {
             true => Ok(()),
-            false => Err("a vhost-user connection was interrupted meanwhile".to_owned()),
+            false => Err(MigrationError::VhostInterrupted),
         }
     }
 }

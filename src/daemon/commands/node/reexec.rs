@@ -7,7 +7,8 @@
 
 use std::io;
 use std::mem::ManuallyDrop;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
@@ -49,7 +50,7 @@ use crate::daemon::state::shutdown::Shutdown;
 use twinblk_control::guests::Stop;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::program::{Program, ProgramError};
-use twinblk_host::wait::{Deadline, Timeout, Wait, within};
+use twinblk_host::wait::{Timeout, Wait, within};
 
 /// First argument of a program that should only report whether it would start.
 pub(crate) const REHEARSAL: &str = "--rehearse";
@@ -64,10 +65,31 @@ pub(crate) const WOULD_RESUME: &str = "would start, and resume guests\n";
 /// The longest silence before the rehearsal.
 const SPEAKS_AFTER: Duration = Duration::from_secs(3);
 
-const STORE_HANGS: &str = "the disk of the state directory does not answer";
-
 /// How much of the rehearsal's output is read, in bytes.
 const REHEARSAL_WORDS_MAX: usize = 4096;
+
+/// Why the next run of the daemon would not start.
+#[derive(Debug, thiserror::Error)]
+enum RehearsalError {
+    #[error("the disk of the state directory does not answer")]
+    StoreHangs,
+    #[error("the voter store could not be written: {0}")]
+    Store(io::Error),
+    #[error("the path of the program could not be determined when the daemon started")]
+    NoPath,
+    #[error("{0}: No such file or directory")]
+    Missing(PathBuf),
+    #[error("{0} does not say whether it would start")]
+    Silent(PathBuf),
+    #[error("{0}: {1}")]
+    NotRun(PathBuf, ProgramError),
+    #[error("{0} would not start ({1})")]
+    Failed(PathBuf, ExitStatus),
+    #[error("{0} would not start:\n{1}")]
+    Refused(PathBuf, String),
+    #[error("{0} would start, but not in full:\n{1}")]
+    Degraded(PathBuf, String),
+}
 
 /// Answers the client, then has the main thread restart the program: this thread ends with it, and the answer
 /// would be lost.
@@ -120,6 +142,10 @@ pub(crate) fn reexec(
     told
 }
 
+fn refusal(settings: &Settings, why: String) -> ErrorReport {
+    ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why)
+}
+
 fn not_again(settings: &Settings) -> String {
     format!(
         "{} is not restarted on {}",
@@ -144,15 +170,16 @@ fn check_reexec<'a>(
     check_no_migration(settings, board)?;
     check_disks(settings, board)?;
     check_served_again(settings, board)?;
-    let refused = |why| ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
     // The client that gave the command waits a little longer.
-    let deadline = Deadline::after(Timeout::Brief + Timeout::Brief);
-    let written = begin_writing_votes(quorum).map_err(refused)?;
-    let scope = within(deadline, || {
-        rehearse(settings.program_path(), &Predecessor::of(settings, board))
-    })
-    .map_err(refused)?;
-    await_votes(&written, deadline.left()).map_err(refused)?;
+    let rehearsed = within(Timeout::Brief + Timeout::Brief, || {
+        // A start writes the voter store first.
+        let (answer, written) = sync_channel(1);
+        let begun = quorum.store().push(StoreRequest::Rehearse(answer));
+        begun.map_err(|_| RehearsalError::StoreHangs)?;
+        let scope = rehearse(settings.program_path(), &Predecessor::of(settings, board))?;
+        await_votes(&written, Timeout::Disk.get()).map(|()| scope)
+    });
+    let scope = rehearsed.map_err(|error| refusal(settings, error.to_string()))?;
     check_changes(settings, board)?;
     check_no_stop(settings, board)?;
     Ok((passings, scope))
@@ -192,7 +219,7 @@ fn check_no_migration(settings: &Settings, board: &Board) -> Result<(), ErrorRep
         return Ok(());
     };
     let why = format!("the guest of {} is being migrated", resource.name);
-    let report = ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
+    let report = refusal(settings, why);
     Err(report.next("run the command again when that has ended"))
 }
 
@@ -205,21 +232,7 @@ fn check_disks(settings: &Settings, board: &Board) -> Result<(), ErrorReport> {
     let why = format!(
         "operations on {disk} have not ended: everything that is served here would wait for that disk"
     );
-    Err(ErrorReport::new(
-        ErrorId::RestartRefused,
-        not_again(settings),
-        why,
-    ))
-}
-
-/// Begins to write the voter store, which is the first thing that a start does. If its disk hangs or takes no
-/// writes, the next run could not start.
-fn begin_writing_votes(quorum: &QuorumHandle) -> Result<Receiver<io::Result<()>>, String> {
-    let (answer, written) = sync_channel(1);
-    match quorum.store().push(StoreRequest::Rehearse(answer)) {
-        Ok(()) => Ok(written),
-        Err(_) => Err(STORE_HANGS.to_owned()),
-    }
+    Err(refusal(settings, why))
 }
 
 /// Refuses if a start would apply changes that `adjust` holds back while a resource is up: they would take
@@ -244,7 +257,7 @@ fn check_changes(settings: &Settings, board: &Board) -> Result<(), ErrorReport> 
         "a restart applies the files as they are: {}",
         why.join("; ")
     );
-    let report = ErrorReport::new(ErrorId::RestartRefused, not_again(settings), why);
+    let report = refusal(settings, why);
     let report = report.steps(harms.into_iter().map(|harm| harm.next));
     Err(report.next("then: twinadm reexec"))
 }
@@ -359,11 +372,10 @@ fn check_own_disk_serves(local: Local<'_>) -> Result<(), ErrorReport> {
     })
 }
 
-fn await_votes(written: &Receiver<io::Result<()>>, patience: Duration) -> Result<(), String> {
-    match Wait::new(patience).recv(written).result() {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) => Err(format!("the voter store could not be written: {error}")),
-        Err(_) => Err(STORE_HANGS.to_owned()),
+fn await_votes(written: &Receiver<io::Result<()>>, limit: Duration) -> Result<(), RehearsalError> {
+    match Wait::new(limit).recv(written).result() {
+        Ok(result) => result.map_err(RehearsalError::Store),
+        Err(_) => Err(RehearsalError::StoreHangs),
     }
 }
 
@@ -383,13 +395,10 @@ pub(crate) fn collect_children() {
 
 /// Runs the program that would be started, and has it report whether it would start. Returns the guests that it
 /// would resume.
-fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, String> {
+fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, RehearsalError> {
     if program.as_os_str().is_empty() {
-        return Err(
-            "the path of the program could not be determined when the daemon started".to_owned(),
-        );
+        return Err(RehearsalError::NoPath);
     }
-    let shown = program.display();
     let variables = predecessor.variables().into_iter();
     let output = variables
         .fold(Program::new(program), |it, (name, value)| {
@@ -400,9 +409,9 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, String> 
         .output_limit(REHEARSAL_WORDS_MAX)
         .run(Timeout::Thread);
     let mut output = output.map_err(|error| match error {
-        ProgramError::TimedOut { .. } => format!("{shown} does not say whether it would start"),
-        ProgramError::NotInstalled => format!("{shown}: No such file or directory"),
-        error => format!("{shown}: {error}"),
+        ProgramError::TimedOut { .. } => RehearsalError::Silent(program.into()),
+        ProgramError::NotInstalled => RehearsalError::Missing(program.into()),
+        error => RehearsalError::NotRun(program.into(), error),
     })?;
     let status = output.status;
     if status.success() && output.stdout == WOULD_START.as_bytes() {
@@ -413,13 +422,13 @@ fn rehearse(program: &Path, predecessor: &Predecessor) -> Result<Scope, String> 
     }
     output.stderr.truncate(REHEARSAL_WORDS_MAX);
     let words = String::from_utf8_lossy(&output.stderr);
-    let words = words.trim();
+    let words = words.trim().to_owned();
     Err(match words.is_empty() {
-        true => format!("{shown} would not start ({status})"),
+        true => RehearsalError::Failed(program.into(), status),
         false if status.code() == Some(exit::DEGRADED.into()) => {
-            format!("{shown} would start, but not in full:\n{words}")
+            RehearsalError::Degraded(program.into(), words)
         }
-        false => format!("{shown} would not start:\n{words}"),
+        false => RehearsalError::Refused(program.into(), words),
     })
 }
 
@@ -431,22 +440,25 @@ mod tests {
     fn a_disk_that_hangs_is_not_waited_for_and_one_that_takes_nothing_is_told() {
         let (answer, written) = sync_channel(1);
         let hangs = await_votes(&written, Duration::from_millis(1));
-        assert_eq!(hangs, Err(STORE_HANGS.to_owned()));
+        assert!(matches!(hangs, Err(RehearsalError::StoreHangs)));
         answer.send(Err(io::ErrorKind::StorageFull.into())).unwrap();
         let full = await_votes(&written, Duration::ZERO).unwrap_err();
-        assert!(full.contains("no storage space"), "{full}");
+        assert!(full.to_string().contains("no storage space"), "{full}");
         answer.send(Ok(())).unwrap();
-        assert_eq!(await_votes(&written, Duration::ZERO), Ok(()));
+        await_votes(&written, Duration::ZERO).unwrap();
     }
 
     #[test]
     fn a_program_that_is_not_there_or_says_no_is_not_started() {
         let missing =
             rehearse(Path::new("/nonexistent/twinblkd"), &Predecessor::default()).unwrap_err();
-        assert!(missing.contains("/nonexistent/twinblkd"), "{missing}");
+        assert!(
+            missing.to_string().contains("/nonexistent/twinblkd"),
+            "{missing}"
+        );
         let refused = rehearse(Path::new("/bin/false"), &Predecessor::default()).unwrap_err();
-        assert!(refused.contains("would not start"), "{refused}");
+        assert!(refused.to_string().contains("would not start"), "{refused}");
         let other = rehearse(Path::new("/bin/true"), &Predecessor::default()).unwrap_err();
-        assert!(other.contains("would not start"), "{other}");
+        assert!(other.to_string().contains("would not start"), "{other}");
     }
 }

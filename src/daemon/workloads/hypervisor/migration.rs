@@ -14,8 +14,8 @@ use replicator::admin::text::resync_line;
 use replicator::io::clock;
 
 pub(crate) use self::record::JobRecord;
-pub(crate) use self::watch::memory_timeout;
-use self::watch::{Job, Report, Stuck, Watch};
+use self::watch::{Job, Report, Watch};
+pub(crate) use self::watch::{Stuck, memory_timeout};
 use crate::daemon::os::subprocess::tied_command;
 use crate::daemon::os::threads::{STACK_LEN, spawn_named};
 use twinblk_control::guests::{DomainState, Fault, PauseReason};

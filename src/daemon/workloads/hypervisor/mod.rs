@@ -15,5 +15,5 @@ pub(crate) mod running_guest;
 pub(super) mod virsh;
 
 pub(crate) use migration::{
-    Confirmed, JobRecord, LiveMigration, SourceGuest, memory_timeout, sockets,
+    Confirmed, JobRecord, LiveMigration, SourceGuest, Stuck, memory_timeout, sockets,
 };
