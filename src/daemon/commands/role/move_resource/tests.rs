@@ -539,3 +539,16 @@ fn a_resource_with_forwarding_moves_only_after_the_peer_has_confirmed_the_pause(
     b.set(Peer::Healthy);
     a.run("move data kvm-b").assert_changed();
 }
+
+#[test]
+fn a_host_that_is_in_standby_already_is_drained_once_its_peer_answers() {
+    let (a, b) = pair();
+    a.run("stop web").assert_changed();
+    b.set(Peer::Silent);
+    a.run("node drain").assert_refused(Code::NotDrained);
+
+    b.set(Peer::Healthy);
+    a.run("node drain").assert_changed();
+
+    assert!(b.serves("data") && b.serves("web"));
+}
