@@ -1,5 +1,6 @@
 //! The verbs that change disks, files or guests in several steps.
 
+mod advice;
 pub(crate) mod backup;
 pub(crate) mod config;
 pub(crate) mod guest;
@@ -11,6 +12,7 @@ pub(crate) mod remove;
 pub(crate) mod replace;
 pub(crate) mod replica;
 pub(crate) mod resize;
+mod resource;
 pub(crate) mod resync_snapshot;
 pub(crate) mod snapshot;
 pub(crate) mod task;

@@ -13,6 +13,7 @@ use super::disk::{Found, unfit};
 use super::driver;
 use crate::client::orders::snapshot;
 use crate::context::Context;
+use crate::operations::resource::status_of;
 
 /// The element of a domain that lets the daemon reach the guest's buffers.
 pub(crate) const SHARED_MEMORY: &str =
@@ -141,25 +142,14 @@ pub(crate) fn check_unused(
             );
         }
     }
-    let node = here
-        .resources
-        .iter()
-        .find(|it| it.name == *name)
-        .and_then(|it| it.view_primary.clone());
-    let there = snapshot(
-        &Context {
-            node,
-            ..context.clone()
-        },
-        Some(name),
-    )?;
-    let is_used = there.resources.iter().any(|it| {
-        let runs = it.guest.iter().any(|it| it.pid.is_some());
-        it.volumes
-            .iter()
-            .any(|it| it.export_vhost_user.is_some() && (runs || it.nbd_clients > 0))
-    });
-    match is_used {
+    let own = here.resources.iter().find(|own| own.name == *name);
+    let primary = own.and_then(|own| own.view_primary.as_ref());
+    let there = status_of(&context.at(primary.unwrap_or(&here.node)), name)?;
+    let runs = there.guest.is_some_and(|guest| guest.pid.is_some());
+    let mut volumes = there.volumes.iter();
+    match volumes
+        .any(|volume| volume.export_vhost_user.is_some() && (runs || volume.nbd_clients > 0))
+    {
         true => Err(unfit(
             &what,
             "a guest runs on it, and may have been started with them",

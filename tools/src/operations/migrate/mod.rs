@@ -149,7 +149,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     check_encryption(context, &found)?;
     let backing = backing("raw");
     let steps = steps(Destination::Unused, &found, &format!("into {export}"));
-    let executed = task.execute(&steps, |(step, _)| {
+    task.perform(&steps, |step| {
         if *step == Step::Define {
             return Ok(found.define_copy(&backing)?);
         }
@@ -160,9 +160,6 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
         );
         Ok(found.copy_to(&backing, next)?)
     })?;
-    if let Executed::DryRun(code) = executed {
-        return Ok(code);
-    }
     context.tell_result(&format!(
         "{} is {export} now; the old disk is kept as it was at this moment, and is not used any more\n\
          next: when it suits, shut the guest down and start it (a reboot from within is not enough): only then it \

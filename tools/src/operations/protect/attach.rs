@@ -16,12 +16,12 @@ use super::domain::Domain;
 use super::refusal::Refusal;
 use super::survey::Hosts;
 use crate::cli::VolumeAddArgs;
-use crate::client::local::no_such_resource;
+use crate::client::local;
 use crate::client::orders::missing;
 use crate::context::{Context, Failure, Output};
 use crate::operations::guest::{disk, reconnects, settle, target_after};
 use crate::operations::provision::{add_volume, check_addition, number_for, put_done};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// How many names are tried for the disk: `vda` to `vdaz`.
 const TARGETS_MAX: usize = 52;
@@ -116,7 +116,7 @@ fn run(
         output: Output::Plain,
         ..context.clone()
     };
-    let executed = task.execute(&steps, |(step, _)| {
+    task.perform(&steps, |step| {
         let done = match step {
             Step::AddVolume => return add_volume(&inner, &addition).map(drop),
             Step::Define => {
@@ -133,9 +133,6 @@ fn run(
         let next = format!("{volume} exists; to continue: twinadm volume add {volume} --attach");
         Ok(done.map_err(|it| it.next(next))?)
     })?;
-    if let Executed::DryRun(code) = executed {
-        return Ok(code);
-    }
     put_done(
         context,
         name,
@@ -145,10 +142,7 @@ fn run(
 }
 
 fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig, ErrorReport> {
-    let resource = hosts
-        .config
-        .resource(name)
-        .ok_or_else(|| no_such_resource(name))?;
+    let resource = local::resource(&hosts.config, name)?;
     let guest = resource
         .guest
         .as_ref()

@@ -26,7 +26,7 @@ mod switchover;
 mod tests;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{OperationKind, exit};
+use replicator::admin::{ErrorReport, OperationKind, exit};
 use replicator::types::{Failover, HostRequirement};
 use twinblk_control::guests::condition::Condition;
 use twinblk_host::config::Config;
@@ -43,6 +43,7 @@ use self::survey::{Hosts, NoMigration};
 use crate::cli::{Protect, Release};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
+use crate::operations::advice::amend;
 use crate::operations::guest::reconnects;
 use crate::operations::provision::lines_of;
 use crate::operations::task::Task;
@@ -108,7 +109,7 @@ fn run_protect(
         ));
         executor
             .run(&preview)
-            .map_err(|it| with_next(it, ways_on))?;
+            .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
         tell_protected(hosts, &facts, &plan);
     }
     let table = hosts
@@ -157,8 +158,10 @@ fn run_release(
     if context.dry_run {
         return put_plan(context, &lines_of(&preview));
     }
-    let way_on = "run the command again to continue".to_owned();
-    executor.run(&preview).map_err(|it| with_next(it, way_on))?;
+    let repeat = |report: ErrorReport| report.next("run the command again to continue");
+    executor
+        .run(&preview)
+        .map_err(|failure| amend(failure, repeat))?;
     context.tell_result(&format!(
         "{name} is a plain guest of {} now; to start it at boot: virsh autostart {}",
         hosts.here,
@@ -196,13 +199,6 @@ fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
         Some("its table has on-failover = \"leave\"")
     } else {
         None
-    }
-}
-
-fn with_next(failure: Failure, step: String) -> Failure {
-    match failure {
-        Failure::Report(report) => report.next(step).into(),
-        other => other,
     }
 }
 

@@ -19,16 +19,17 @@ use super::plan::{Facts, Plan, Step, check_guest};
 use super::refusal::Refusal;
 use super::survey::Hosts;
 use super::switchover::Transfer;
+use crate::cli::Pool;
 use crate::cli::selector::Selector;
-use crate::cli::{Pool, Selected};
 use crate::client::nbd::Nbd;
-use crate::client::orders::snapshot;
-use crate::client::wait::{Goal, wait};
+use crate::client::wait::Goal;
 use crate::context::Failure;
+use crate::operations::advice::amend;
 use crate::operations::config::apply::{self, apply_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::{self, NewResource, NewVolume};
 use crate::operations::replica::create_md::failed;
+use crate::operations::resource::{await_goal, status_of};
 use crate::operations::task::Task;
 
 /// A flag, and the refusals that it can avoid.
@@ -162,8 +163,7 @@ impl<'a> Executor<'a> {
     pub(super) fn run(&mut self, steps: &[(Step, String)]) -> Result<(), Failure> {
         let task = self.task;
         self.checkpoint.save(task)?;
-        task.execute(steps, |(step, _)| self.carry_out(step))
-            .map(drop)
+        task.perform(steps, |step| self.carry_out(step))
     }
 
     fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
@@ -200,14 +200,7 @@ impl<'a> Executor<'a> {
                 Mover::new(self.hosts, self.task, self.facts, &mut self.checkpoint)
                     .run(transfers)?;
             }
-            Step::WaitForSync => {
-                let selector = Selector {
-                    resource: Some(resource),
-                    volume: None,
-                    peer: None,
-                };
-                wait(context, &Selected { selector }, Goal::InSync)?;
-            }
+            Step::WaitForSync => await_goal(context, Selector::of(&resource), Goal::InSync)?,
             Step::DisableAutostart => libvirt.domain(uuid).disable_autostart()?,
             Step::SendState => {
                 context.tell(&format!("{domain}: defining it on {peer}"));
@@ -275,8 +268,7 @@ impl<'a> Executor<'a> {
         if found == Some(false) {
             self.check_blank()?;
         }
-        let mut status = snapshot(context, Some(&self.checkpoint.resource))?;
-        let made = status.resources.pop().and_then(|it| it.data_generation);
+        let made = status_of(context, &new.name)?.data_generation;
         if let Direction::Protect { generation, .. } = &mut self.checkpoint.direction {
             *generation = Some(made.unwrap_or_default());
         }
@@ -288,8 +280,7 @@ impl<'a> Executor<'a> {
     fn check_blank(&self) -> Result<(), ErrorReport> {
         let name = &self.checkpoint.resource;
         let socket = PathBuf::from(self.facts.socket(name));
-        let status = snapshot(self.hosts.context, Some(name))?;
-        let volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let volumes = status_of(self.hosts.context, name)?.volumes.into_iter();
         // On a Primary, only a volume that has not joined yet has no size.
         let joined = volumes.filter_map(|volume| volume.size_bytes.map(|_| volume.volume));
         let is_blank = |volume| {
@@ -373,10 +364,7 @@ impl<'a> Executor<'a> {
         let resource = &self.checkpoint.resource;
         let mut wait = Wait::new(there.timeout.unwrap_or(Timeout::Change.get()));
         loop {
-            let guest = snapshot(&there, Some(resource))?
-                .resources
-                .pop()
-                .and_then(|it| it.guest);
+            let guest = status_of(&there, resource)?.guest;
             if is_wanted(guest.as_ref())? {
                 return Ok(());
             }
@@ -403,17 +391,14 @@ pub(super) fn place(source: &Source) -> &str {
 }
 
 fn with_advice(failure: Failure, advice: &[Advice]) -> Failure {
-    match failure {
-        Failure::Report(mut report) => {
-            for (text, ids) in advice {
-                if ids.iter().any(|it| report.id == it.code()) {
-                    report.next.push((*text).to_owned());
-                }
+    amend(failure, |mut report| {
+        for (text, ids) in advice {
+            if ids.iter().any(|it| report.id == it.code()) {
+                report.next.push((*text).to_owned());
             }
-            Failure::Report(report)
         }
-        other => other,
-    }
+        report
+    })
 }
 
 /// Whether all volumes read as zeroes.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use replicator::admin::{
     ErrorReport, GuestCheckReport, GuestStateStep, Problem, Verb, VolumeStatus,
 };
-use replicator::types::{HostRequirement, NodeId, Role};
+use replicator::types::{HostRequirement, NodeId};
 use twinblk_control::guests::definition::{Source, WritableDisk};
 use twinblk_host::config::{Config, MigrationConfig};
 use twinblk_host::files::free_bytes;
@@ -31,6 +31,7 @@ use crate::operations::guest::defined::defined_with_export;
 use crate::operations::guest::socket_of;
 use crate::operations::provision::next_volume;
 use crate::operations::replica::create_md::failed;
+use crate::operations::resource::{is_primary, status_of};
 
 /// Where disks go if nothing names a better place.
 const IMAGES: &str = "/var/lib/libvirt/images";
@@ -101,7 +102,7 @@ impl<'a> Hosts<'a> {
             Resource {
                 name: configured.name.clone(),
                 guest: configured.guest.clone(),
-                is_primary: known.is_some_and(|it| it.role == Some(Role::Primary)),
+                is_primary: known.is_some_and(is_primary),
                 generation: known
                     .and_then(|it| it.data_generation.clone())
                     .unwrap_or_default(),
@@ -155,8 +156,7 @@ impl<'a> Hosts<'a> {
 
     fn size_of_export(&self, export: &str) -> Result<u64, ErrorReport> {
         let (resource, number) = export.split_once('/').unwrap_or((export, ""));
-        let status = snapshot(self.context, Some(resource))?;
-        let mut volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let mut volumes = status_of(self.context, resource)?.volumes.into_iter();
         let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
         Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
     }
@@ -195,11 +195,10 @@ impl<'a> Hosts<'a> {
         let doubtful =
             added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
         let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
-        let status = snapshot(self.context, Some(name))?;
-        let volumes = status.resources.iter().flat_map(|it| &it.volumes);
+        let status = status_of(self.context, name)?;
         let resource = &mut facts.resources[nr];
         // The volume of an interrupted command may have joined only now.
-        resource.sizes = sizes_of(volumes);
+        resource.sizes = sizes_of(status.volumes.iter());
         (resource.next_volume, resource.blank_volumes) = (next, blank);
         Ok(())
     }

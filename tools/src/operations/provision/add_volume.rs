@@ -18,7 +18,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table, per_node};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// Adds a volume to a resource that is served.
 ///
@@ -55,15 +55,12 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
             .volume
             .or(interrupted_volume(task, &mirrored, size)?);
         let addition = Addition::of(&mirrored, &arguments, size)?;
-        let executed = task.execute(&addition.plan(context)?, |(step, _)| {
+        task.perform(&addition.plan(context)?, |step| {
             if *step == AddStep::WriteFiles {
                 task.set_data(VOLUME_KEY, &addition.volume.0)?;
             }
             Ok(addition.carry_out(context, *step)?)
         })?;
-        if let Executed::DryRun(code) = executed {
-            return Ok(code);
-        }
         let label = format!("{name}/{}", addition.volume.0);
         let message = match addition.has_joined {
             true => format!("{label} already belongs to {name}"),

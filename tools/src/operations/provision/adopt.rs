@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
-    Verb, exit,
+    exit,
 };
 use twinblk_host::config::Config;
 use twinblk_host::lvm;
@@ -17,11 +17,12 @@ use super::plan::{self, AdoptStep, Progress};
 use super::{abandon_rivals, answering, check_apart, check_part, is_soon, known, make, order_part};
 use crate::cli;
 use crate::client::local;
-use crate::client::orders::give_one;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
+use crate::operations::advice::amend;
 use crate::operations::replica::create_md::is_device;
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::resource::promote;
+use crate::operations::task::{self, Intent, Task};
 
 /// The node that has the data, and the one that gets a copy.
 struct Nodes {
@@ -90,11 +91,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         copy,
     };
     let steps = adoption.plan(context, progress)?;
-    if let Executed::DryRun(code) =
-        task.execute(&steps, |(step, _)| adoption.carry_out(context, *step))?
-    {
-        return Ok(code);
-    }
+    task.perform(&steps, |step| adoption.carry_out(context, *step))?;
     if let Progress::Both(_) = progress {
         context.tell_result(&format!(
             "{name}: both nodes have it already. Their data was not compared; to do that: twinadm verify {name}"
@@ -149,7 +146,11 @@ impl Adoption<'_> {
             AdoptStep::MakeSource => make(context, source, &self.data)?,
             AdoptStep::Serve => {
                 check_peer_is_not_up(context, name, peer)?;
-                serve(context, source, name)?;
+                let next = format!(
+                    "to start its guest on the old disk for now, first: twinadm down {name}"
+                );
+                promote(&context.at(source), name)
+                    .map_err(|failure| amend(failure, |report| report.next(next)))?;
             }
             AdoptStep::CommitSource => commit(source, &self.data)?,
             AdoptStep::MakeCopy => {
@@ -191,24 +192,6 @@ fn check_peer_is_not_up(context: &Context, name: &str, peer: &str) -> Result<(),
             "on the node whose disk you do not want to serve: twinadm down {name}"
         )),
     )
-}
-
-/// Serves the data. If that fails, the error says how the guest gets its old disk back.
-fn serve(context: &Context, source: &str, name: &str) -> Result<(), Failure> {
-    let primary = Verb::Primary {
-        resource: name.to_owned(),
-        force: false,
-        yes_lose: None,
-    };
-    match give_one(&context.at(source), name, primary) {
-        Ok(exit::OK) => Ok(()),
-        Ok(code) => Err(Failure::Told(code)),
-        Err(Failure::Report(report)) => {
-            let next = "to start its guest on the old disk for now, first:";
-            Err(report.next(format!("{next} twinadm down {name}")).into())
-        }
-        Err(failure) => Err(failure),
-    }
 }
 
 /// How far an earlier order has come, by what both daemons say: the source's daemon counts first.

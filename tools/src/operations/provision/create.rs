@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use replicator::admin::text::quoted;
 use replicator::admin::{
     Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep,
-    ResourceStatus, Verb, exit,
+    ResourceStatus, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk_host::config::{Config, size_text};
@@ -18,9 +18,9 @@ use super::{abandon_rivals, answering, check_part, is_soon, known, make, order_d
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;
-use crate::client::orders::give_one;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
+use crate::operations::resource::promote;
 use crate::operations::task::{self, Executed, Intent};
 
 /// Makes the part of each node, and serves the resource.
@@ -155,27 +155,21 @@ impl Creation {
                 let (node, order) = self.part(index);
                 Ok(make(context, node, &order)?)
             }
-            CreateStep::Serve => self.serve(context),
+            CreateStep::Serve => {
+                // If one node served it alone first, everything would be copied to the other one, even blank disks.
+                is_soon(
+                    context,
+                    &self.serving,
+                    &self.order.resource,
+                    Goal::Connected,
+                );
+                promote(&context.at(&self.serving), &self.order.resource)
+            }
             CreateStep::CommitDisks(index) => {
                 let (node, order) = self.part(index);
                 order_part(context, node, &order, PartStep::Finish)?;
                 Ok(())
             }
-        }
-    }
-
-    fn serve(&self, context: &Context) -> Result<(), Failure> {
-        let name = &self.order.resource;
-        // If one node served it alone first, everything would be copied to the other one, even blank disks.
-        is_soon(context, &self.serving, name, Goal::Connected);
-        let primary = Verb::Primary {
-            resource: name.to_owned(),
-            force: false,
-            yes_lose: None,
-        };
-        match give_one(&context.at(&self.serving), name, primary)? {
-            exit::OK => Ok(()),
-            code => Err(Failure::Told(code)),
         }
     }
 }

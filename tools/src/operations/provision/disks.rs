@@ -9,7 +9,6 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::posix_fallocate;
-use replicator::admin::text::quoted;
 use replicator::admin::{
     Allocation, DiskOrder, ErrorId, ErrorReport, PartReport, PartStep, Response,
 };
@@ -25,6 +24,7 @@ use super::space::{Space, check_room};
 use super::target::{Target, TargetState};
 use crate::client::local;
 use crate::context::{Context, Failure};
+use crate::operations::advice::shell_path;
 use crate::operations::config::edit::first_error;
 use crate::operations::replica::beside::{metadata_len, place};
 use crate::operations::replica::create_md::{failed, is_same};
@@ -241,7 +241,7 @@ impl Change {
             Self::Create(target) => target.command(),
             Self::Extend { path, to, .. } => Some(match Volume::of(path) {
                 Some(volume) => volume.extend_command(*to),
-                None => format!("truncate -s {to} {}", quoted(&path.to_string_lossy())),
+                None => format!("truncate -s {to} {}", shell_path(path)),
             }),
             Self::Reserve(..) => None,
         }

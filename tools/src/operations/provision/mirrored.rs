@@ -8,7 +8,7 @@ use replicator::admin::{
     Allocation, DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse, exit,
 };
 use replicator::types::{
-    BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Role, Segment, VolumeId,
+    BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
     VolumeRow,
 };
 use serde_json::json;
@@ -23,6 +23,7 @@ use crate::client::orders::snapshot;
 use crate::context::{Context, Failure, Output};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
+use crate::operations::resource::{is_primary, status_of};
 
 /// In the record: the number of the volume, from the first change of the files on. A failure then leaves work to resume.
 pub(crate) const VOLUME_KEY: &str = "volume";
@@ -42,13 +43,8 @@ pub(crate) struct Mirrored {
 impl Mirrored {
     /// Refuses with `what` unless both nodes answer, are in sync, and have the volumes that the files here define.
     pub(crate) fn read(context: &Context, name: &str, what: &str) -> Result<Self, Failure> {
-        let selector = Selector {
-            resource: Some(name.to_owned()),
-            volume: None,
-            peer: None,
-        };
         snapshot(context, Some(name))?;
-        let config = context.load_config_for(&[selector])?.config;
+        let config = context.load_config_for(&[Selector::of(name)])?.config;
         let resource = config.resource(name).cloned().ok_or_else(|| {
             let why = format!("no file in {} defines it", context.config_dir.display());
             ErrorReport::new(ErrorId::NoSuchResource, what, why)
@@ -309,12 +305,8 @@ impl Mirrored {
     pub(crate) fn order(&self, context: &Context, verb: Verb) -> Result<bool, ErrorReport> {
         let request = rpc::verb(verb).with_time(context.timeout);
         let timeout = Some(request.time());
-        Ok(client::send(
-            context,
-            Some(&self.primary),
-            request.with_callee_timeout(timeout),
-        )?
-        .changed)
+        let request = request.with_callee_timeout(timeout);
+        Ok(client::send(context, Some(&self.primary), request)?.changed)
     }
 }
 
@@ -325,28 +317,19 @@ fn primary(
     name: &str,
     what: &str,
 ) -> Result<String, ErrorReport> {
-    let mut primary = None;
-    for node in [NodeId::A, NodeId::B].map(|it| config.node_name(it)) {
-        let status = snapshot(&context.at(node), Some(name))?.resources;
-        let serving = status.into_iter().find(|it| it.role == Some(Role::Primary));
-        primary = primary.or(serving.map(|status| (node, status)));
+    let [a, b] = [NodeId::A, NodeId::B].map(|node| config.node_name(node));
+    let ask = |node| status_of(&context.at(node), name).map(|status| (node, status));
+    let then = |verb| format!("twinadm {verb} {name}, then run the command again");
+    let both = [ask(a)?, ask(b)?];
+    let Some((node, status)) = both.into_iter().find(|(_, status)| is_primary(status)) else {
+        let report = ErrorReport::new(ErrorId::NoPrimary, what, "no node serves it");
+        return Err(report.next(then("primary")));
+    };
+    if !is_mirrored(&status) {
+        let why = "both replicas must be connected and up to date";
+        return Err(ErrorReport::new(ErrorId::NotUpToDate, what, why).next(then("wait-sync")));
     }
-    match primary {
-        Some((node, status)) if is_mirrored(&status) => Ok(node.to_owned()),
-        Some(_) => {
-            let why = "both replicas must be connected and up to date";
-            Err(
-                ErrorReport::new(ErrorId::NotUpToDate, what, why).next(format!(
-                    "twinadm wait-sync {name}, then run the command again"
-                )),
-            )
-        }
-        None => Err(
-            ErrorReport::new(ErrorId::NoPrimary, what, "no node serves it").next(format!(
-                "twinadm primary {name}, then run the command again"
-            )),
-        ),
-    }
+    Ok(node.to_owned())
 }
 
 /// The first volume stands for all: a further one may wait to join.

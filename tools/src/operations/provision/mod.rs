@@ -37,13 +37,12 @@ use replicator::meta::MetaOptions;
 use twinblk_host::config::Config;
 use twinblk_host::rpc;
 
-use crate::cli::Selected;
 use crate::cli::selector::Selector;
 use crate::client;
-use crate::client::orders::snapshot;
-use crate::client::wait::{Goal, wait};
+use crate::client::wait::Goal;
 use crate::context::Context;
 use crate::operations::replica::beside::place;
+use crate::operations::resource::{await_goal, status_of};
 use crate::operations::task::{self, Task};
 
 pub(crate) use add_volume::{add_volume, check_addition, number_for};
@@ -187,9 +186,8 @@ pub(crate) fn known(
     resource: &str,
     node: &str,
 ) -> Result<Option<ResourceStatus>, ErrorReport> {
-    let there = context.at(node);
-    match snapshot(&there, Some(resource)) {
-        Ok(status) => Ok(status.resources.into_iter().next()),
+    match status_of(&context.at(node), resource) {
+        Ok(status) => Ok(Some(status)),
         Err(report) if report.id == ErrorId::NoSuchResource.code() => Ok(None),
         Err(report) => Err(report),
     }
@@ -225,12 +223,7 @@ fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
         quiet: true,
         ..context.at(node)
     };
-    let selector = Selector {
-        resource: Some(resource.to_owned()),
-        volume: None,
-        peer: None,
-    };
-    wait(&soon, &Selected { selector }, goal).is_ok()
+    await_goal(&soon, Selector::of(resource), goal).is_ok()
 }
 
 /// The node whose daemon answers here.

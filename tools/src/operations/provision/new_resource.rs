@@ -10,9 +10,10 @@ use super::new_volumes::{NewVolume, look_at_place};
 use super::part::meta_len;
 use super::{known, lines_of, plan};
 use crate::cli::selector::Selector;
-use crate::cli::{self, Pool, Selected};
-use crate::client::wait::{Goal, wait};
+use crate::cli::{self, Pool};
+use crate::client::wait::Goal;
 use crate::context::{Context, Failure, Output};
+use crate::operations::resource::await_goal;
 
 /// A resource to make on both nodes.
 #[derive(Clone, Debug)]
@@ -64,16 +65,12 @@ pub(crate) fn ensure_thin_resource(
         creation.carry_out(context, step)?;
     }
     let name = &new.name;
-    let selector = Selector {
-        resource: Some(name.clone()),
-        volume: Some(0),
-        peer: None,
-    };
-    let first = Selected { selector };
+    let mut first = Selector::of(name);
+    first.volume = Some(0);
     for (number, size) in (0..).zip(&new.sizes).skip(1) {
         // A volume joins only while both replicas are in sync, and each node hears of that by itself.
         for place in &creation.places {
-            wait(&context.at(&place.node), &first, Goal::InSync)?;
+            await_goal(&context.at(&place.node), first.clone(), Goal::InSync)?;
         }
         let mirrored = Mirrored::read(context, name, &format!("{name}/{number} is not added"))?;
         let addition = Addition::new(&mirrored, Some(number), *size, &creation.places)?;

@@ -13,7 +13,6 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use replicator::admin::text::quoted;
 use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, PartOrder, PartReport, PartStep, ResourceStatus, Response,
     Verb, exit,
@@ -31,6 +30,7 @@ use super::{known, metas};
 use crate::cli::selector::Selector;
 use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
+use crate::operations::advice::shell_path;
 use crate::operations::config::adjust::apply_files;
 use crate::operations::guest::{check_no_snapshot, check_not_saved, image_format};
 use crate::operations::replica::create_md::{
@@ -343,16 +343,11 @@ impl Part<'_> {
 
     fn down(&self, force: bool) -> Result<(), ErrorReport> {
         let resource = self.order.resource.clone();
-        self.give(Verb::Down { resource, force })
+        self.give(Verb::Down { resource, force }).map(drop)
     }
 
-    fn give(&self, verb: Verb) -> Result<(), ErrorReport> {
-        match give_one(self.context, &self.order.resource, verb).map_err(failure_report)? {
-            exit::OK => Ok(()),
-            code => Err(not_done(&format!(
-                "a command to the daemon ended with exit code {code}"
-            ))),
-        }
+    fn give(&self, verb: Verb) -> Result<u8, ErrorReport> {
+        give_one(self.context, &self.order.resource, verb).map_err(failure_report)
     }
 
     /// Refuses if another program has the disk open. It may have opened it between the first check and the
@@ -407,10 +402,7 @@ fn size_of_data(path: &Path) -> Result<u64, ErrorReport> {
     let whole = len.next_multiple_of(4096).max(4096);
     let longer = match create_md::is_device(path) {
         true => format!("enlarge it to {whole} bytes or more, in steps of 4096"),
-        false => format!(
-            "enlarge it: truncate -s {whole} {}",
-            quoted(&path.to_string_lossy())
-        ),
+        false => format!("enlarge it: truncate -s {whole} {}", shell_path(path)),
     };
     Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why).next(longer))
 }

@@ -27,6 +27,7 @@ use crate::cli;
 use crate::client::local::{self, no_such_resource};
 use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
+use crate::operations::advice::shell_path;
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::edit::take_out;
 use crate::operations::provision::{answering, ask_part, known};
@@ -102,7 +103,7 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
     let steps = plan(&nodes, arguments.left_over).into_iter();
     let steps: Vec<_> = steps.map(|it| (it, it.text(name))).collect();
     let mut may_be_newest = false;
-    let executed = task.execute(&steps, |(step, _)| match *step {
+    task.perform(&steps, |step| match *step {
         Step::End => end(context, name, &found),
         Step::OnNode(node, step) => {
             let report = remove_part(context, node, name, step)?;
@@ -116,9 +117,6 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
             Ok(())
         }
     })?;
-    if let Executed::DryRun(code) = executed {
-        return Ok(code);
-    }
     tell_removed(context, &config, name, &found, may_be_newest);
     Ok(exit::OK)
 }
@@ -444,7 +442,7 @@ fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
     let command = |paths: &[&Path], word: &str| {
         let paths: Vec<_> = paths
             .iter()
-            .map(|path| quoted(&path.to_string_lossy()).into_owned())
+            .map(|path| shell_path(path).into_owned())
             .collect();
         (!paths.is_empty()).then(|| format!("{word} {}", paths.join(" ")))
     };

@@ -13,7 +13,7 @@ use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use crate::operations::provision::volume_plan::{self, GrowStep};
-use crate::operations::task::{self, Executed, Intent};
+use crate::operations::task::{self, Intent};
 
 /// Enlarges a volume of a resource that is served.
 ///
@@ -39,16 +39,13 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
         let mirrored = Mirrored::read(context, name, &format!("{label} is not enlarged"))?;
         let growth = Growth::new(&mirrored, selector.volume, size)?;
         let mut is_told = false;
-        let executed = task.execute(&growth.plan(context)?, |(step, _)| {
+        task.perform(&growth.plan(context)?, |step| {
             if *step == GrowStep::WriteFiles {
                 task.set_data(VOLUME_KEY, &growth.volume.0)?;
             }
             is_told |= growth.carry_out(context, *step)? && *step == GrowStep::RefreshGuest;
             Ok(())
         })?;
-        if let Executed::DryRun(code) = executed {
-            return Ok(code);
-        }
         let now = if growth.is_left() { "now" } else { "already" };
         let seen = match &mirrored.resource.guest {
             Some(guest) if is_told => format!(", and {} sees that", guest.domain),

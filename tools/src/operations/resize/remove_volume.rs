@@ -13,7 +13,7 @@ use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use crate::operations::provision::volume_plan::{self, DeleteStep};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// `volume del`: asks for confirmation first, since only people know which guests of other hosts have the volume.
 ///
@@ -111,15 +111,12 @@ fn remove_by_tombstone(
         steps.push((step, text));
     }
     apply::check_resource(context, name)?;
-    let executed = task.execute(&steps, |(step, _)| {
+    task.perform(&steps, |step| {
         if *step == DeleteStep::WriteTombstone {
             task.set_data(VOLUME_KEY, &number)?;
         }
         Ok(carry_out(context, &mirrored, volume, *step)?)
     })?;
-    if let Executed::DryRun(code) = executed {
-        return Ok(code);
-    }
     for node in mirrored.nodes() {
         // A node keeps the volumes of a resource while another command is at work on it.
         if mirrored.use_of(context, node, volume, false)?.is_named {

@@ -192,17 +192,18 @@ impl Task {
             Failure::ReaderGone => Some("its output was closed".to_owned()),
         });
         let (state, is_recovery) = (self.state(), intent.recovers.is_some());
-        let is_cut_off = matches!(failure, Some(Failure::Report(it)) if is_outage(it));
+        let report = failure.and_then(moves::StepError::report);
+        let is_cut_off = report.is_some_and(is_outage);
         let can_resume = state.has_taken_over && (is_cut_off || !state.data.is_empty());
         let changes = match error {
             _ if is_recovery && !state.has_taken_over => vec![Discard],
             _ if can_resume && (is_recovery || error.is_some()) => {
                 vec![End(OperationState::Interrupted, error)]
             }
-            Some(_) => match failure {
-                Some(Failure::Report(report)) => vec![End(OperationState::after(report), error)],
-                _ => vec![End(OperationState::Failed, error)],
-            },
+            Some(_) => {
+                let state = report.map_or(OperationState::Failed, OperationState::after);
+                vec![End(state, error)]
+            }
             None => {
                 // An inherited undo may need the data.
                 let inherits = !state.has_taken_over && !state.data.is_empty();
@@ -245,8 +246,9 @@ impl Task {
             return put_plan(&self.context, &lines.collect::<Vec<_>>()).map(Executed::DryRun);
         }
         for step in steps {
-            match self.begin_step(&step.describe()) {
-                Err(report) if report.id == Code::OperationRunning.code() => {
+            let title = step.describe().lines().next().map(shortened);
+            match title.map(|title| self.change(OperationChange::Step(title))) {
+                Some(Err(report)) if report.id == Code::OperationRunning.code() => {
                     return Err(report.into());
                 }
                 // A step that needs the daemon reports its absence itself.
@@ -256,11 +258,16 @@ impl Task {
         Ok(Executed::Done)
     }
 
-    fn begin_step(&self, text: &str) -> Result<(), ErrorReport> {
-        let first = text.lines().next();
-        first.map_or(Ok(()), |it| {
-            self.change(OperationChange::Step(shortened(it)))
-        })
+    /// Like [`Self::execute`], but a dry run ends the verb here, with the exit code of its plan.
+    pub(crate) fn perform<A>(
+        &self,
+        steps: &[(A, String)],
+        mut carry_out: impl FnMut(&A) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match self.execute(steps, |(action, _)| carry_out(action))? {
+            Executed::DryRun(code) => Err(Failure::Told(code)),
+            Executed::Done => Ok(()),
+        }
     }
 
     /// The interrupted operation that this one resumes.

@@ -11,8 +11,8 @@ use replicator::types::{ConnectionState, Role};
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
 use super::record::of_both_hosts;
-use crate::client::orders;
 use crate::context::{Context, Failure, interrupt};
+use crate::operations::resource::status_of;
 
 /// A resource may move, come back because its guest does not start, and move again.
 const ATTEMPTS_MAX: usize = 4;
@@ -135,8 +135,7 @@ fn await_rest(
 /// A move ends a moment before the former Primary follows the new one. If it never does, the step says so.
 fn await_connection(context: &Context, resource: &str) {
     let is_settled = || {
-        let status = orders::snapshot(context, Some(resource)).ok()?;
-        let own = status.resources.first()?;
+        let own = status_of(context, resource).ok()?;
         let peer = own.peers.first()?;
         let has_primary = own.role == Some(Role::Primary) || peer.role == Role::Primary;
         Some(has_primary && peer.connection == ConnectionState::Connected)

@@ -29,11 +29,12 @@ use crate::cli::selector::{Selector, VolumeName};
 use crate::client::local;
 use crate::client::orders::{give_one, snapshot};
 use crate::context::{Context, Failure};
+use crate::operations::advice::shell_path;
 use crate::operations::provision::new_replica::{ReplicaDisks, check_sizes, order_like};
 use crate::operations::replica::create_md;
 use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::{Worth, worth};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// Replaces a disk.
 ///
@@ -140,7 +141,7 @@ fn run(
         old: &old,
     };
     let steps = plan(serves).map(|it| (it, it.text(name, new)));
-    let executed = task.execute(&steps, |(step, _)| {
+    task.perform(&steps, |step| {
         let (resource, volume, force) = (name.clone(), None, false);
         let verb = match step {
             Step::Detach => Verb::Detach { resource, volume },
@@ -154,9 +155,6 @@ fn run(
         };
         give_one(&there, name, verb).map(drop)
     })?;
-    if let Executed::DryRun(code) = executed {
-        return Ok(code);
-    }
     let from = peer.map_or("the peer", String::as_str);
     context.tell_result(&format!(
         "{name}: {from} copies everything to the new disk; to wait for that: twinadm wait-sync {name}"
@@ -197,7 +195,7 @@ fn check_files(
             resource.name,
             number.unwrap_or(0),
             new.node,
-            quoted(&new.path.to_string_lossy())
+            shell_path(&new.path)
         ))
         .next(format!(
             "then: twinadm replace-disk {name} {}",

@@ -1,11 +1,11 @@
 //! Prepares the new host for the guests, and finds what still keeps the cluster from surviving the next failure.
 
 use replicator::admin::{Code, ErrorReport, GuestStateStep, Problem, Status};
-use replicator::types::Role;
 
 use super::nodes::Nodes;
 use super::plan::{Facts, Replica, Stage, find};
 use crate::context::Failure;
+use crate::operations::resource::is_primary;
 use twinblk_host::rpc;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 
@@ -31,8 +31,7 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
     let mut wait = Wait::new(Timeout::Query + Timeout::Disk).slow();
     loop {
         let domain = guest.domain.clone();
-        let serves =
-            find(&nodes.status(nodes.new)?, name).is_some_and(|it| it.role == Some(Role::Primary));
+        let serves = find(&nodes.status(nodes.new)?, name).is_some_and(is_primary);
         let describe = rpc::describe_guest(&domain);
         // Without `replicate-state` a host keeps its own definition.
         if serves || !guest.replicate_state && nodes.ask(nodes.new, describe).is_ok() {

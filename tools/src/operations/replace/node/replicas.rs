@@ -14,7 +14,7 @@ use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 use super::nodes::Nodes;
 use super::plan::{find, is_mirrored};
 use crate::cli;
-use crate::client::local::no_such_resource;
+use crate::client::local;
 use crate::context::Failure;
 use crate::context::liveness::Waiting;
 use crate::context::progress::CopyProgress;
@@ -82,13 +82,11 @@ fn create_in_pool(
 ) -> Result<Vec<String>, Failure> {
     let (context, name) = (nodes.context, &order.resource);
     let config = context.load_config()?.config;
-    let old = config
-        .resource(name)
-        .ok_or_else(|| no_such_resource(name))?;
-    let configured = pool.paths(old, None);
+    let old = local::resource(&config, name)?;
+    let listed = pool.paths(old, None);
     let is_free = |attempt| {
         let mut paths = pool.paths(&pool.gathered(old, attempt), None);
-        paths.retain(|it| !configured.contains(it) && !order.yes_overwrite.contains(it));
+        paths.retain(|it| !listed.contains(it) && !order.yes_overwrite.contains(it));
         match nodes.call(
             nodes.new,
             Command::Replace(ReplaceStep::CheckFree { paths }),

@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
@@ -11,6 +10,7 @@ use twinblk_host::config::{MetaPlace, size_text};
 use twinblk_host::disk_users::is_device;
 
 use crate::drbd::metadata::DataState;
+use crate::operations::advice::shell_path;
 use replicator::admin::text::size;
 
 /// The replica whose metadata is wanted.
@@ -213,14 +213,10 @@ pub(super) fn check_founded(
         );
     }
     Err(match last {
-        Some(disk) if is_device(disk) => report.next(format!(
-            "lvextend -L +{missing}b {}",
-            quoted(&disk.to_string_lossy())
-        )),
-        Some(disk) => report.next(format!(
-            "truncate -s +{missing} {}",
-            quoted(&disk.to_string_lossy())
-        )),
+        Some(disk) if is_device(disk) => {
+            report.next(format!("lvextend -L +{missing}b {}", shell_path(disk)))
+        }
+        Some(disk) => report.next(format!("truncate -s +{missing} {}", shell_path(disk))),
         None => report,
     })
 }
@@ -325,10 +321,7 @@ fn check_drbd(
     whole: BlockCount,
 ) -> Result<(), ErrorReport> {
     let (path, node) = (volume.disk.display(), &wanted.node_name);
-    let wipefs = format!(
-        "wipefs -a -t drbd {}",
-        quoted(&volume.disk.to_string_lossy())
-    );
+    let wipefs = format!("wipefs -a -t drbd {}", shell_path(&volume.disk));
     let wipe = format!("if nothing of DRBD is needed any more: {wipefs}");
     if let Some(why) = drbd.state.fault() {
         let what = format!("the data of {path} on {node} must not be served");
@@ -477,25 +470,22 @@ fn too_large(wanted: &Wanted, size: BlockCount) -> ErrorReport {
 
 fn enlarge(path: &Path, bytes: u64) -> String {
     if is_device(path) {
-        format!("lvextend -L {bytes}b {}", quoted(&path.to_string_lossy()))
+        format!("lvextend -L {bytes}b {}", shell_path(path))
     } else {
-        format!("truncate -s {bytes} {}", quoted(&path.to_string_lossy()))
+        format!("truncate -s {bytes} {}", shell_path(path))
     }
 }
 
 fn wipe(meta: &MetaPlace) -> String {
     let (path, origin) = (&meta.path, meta.origin.0);
     if meta.is_internal() && is_device(path) {
-        format!(
-            "blkdiscard -z -o {origin} {}",
-            quoted(&path.to_string_lossy())
-        )
+        format!("blkdiscard -z -o {origin} {}", shell_path(path))
     } else if meta.is_internal() {
-        format!("truncate -s {origin} {}", quoted(&path.to_string_lossy()))
+        format!("truncate -s {origin} {}", shell_path(path))
     } else if is_device(path) {
-        format!("blkdiscard -z {}", quoted(&path.to_string_lossy()))
+        format!("blkdiscard -z {}", shell_path(path))
     } else {
-        format!("rm {}", quoted(&path.to_string_lossy()))
+        format!("rm {}", shell_path(path))
     }
 }
 

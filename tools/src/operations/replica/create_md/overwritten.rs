@@ -15,6 +15,7 @@ use twinblk_host::disk_owner::{Content, content_of, is_blank, superblock_in};
 use super::decide::Wanted;
 use super::probe::{Disk, failed};
 use super::{To, is_same};
+use crate::operations::advice::shell_path;
 use crate::operations::replica::whose::{Heir, Order, check, check_owner, check_resources};
 
 /// What will become of the data on a disk.
@@ -188,7 +189,7 @@ pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> 
         .next("to keep the data: write the path of another device or file as `meta`")
         .next(format!(
             "if you need nothing on the disk: wipefs -a {}",
-            quoted(&disk.to_string_lossy())
+            shell_path(disk)
         )))
 }
 
