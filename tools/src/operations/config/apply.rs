@@ -1,7 +1,10 @@
 //! `apply`: has the daemon send this node's configuration files to the other nodes, and adjust all.
 
+use std::iter::zip;
+
 use replicator::admin::{
-    ApplyReport, ChangeEffect, Delivery, ErrorId, ErrorReport, FileChange, NodeApplied, exit,
+    ApplyReport, ChangeEffect, ConfigChange, Delivery, ErrorId, ErrorReport, FileChange,
+    NodeApplied, exit,
 };
 use serde::Serialize;
 use twinblk_host::config::{Scope, load};
@@ -11,22 +14,18 @@ use super::reexec::Restarted;
 use super::rolling;
 use crate::cli::ApplyArgs;
 use crate::client;
+use crate::client::orders::put_plan;
 use crate::context::{Context, Failure, Output};
 
 /// Applies the files, and prints what changes on each node.
 pub(crate) fn apply(context: &Context, arguments: &ApplyArgs) -> Result<u8, Failure> {
     let resource = arguments.resource.as_ref();
-    let resource = resource.and_then(|it| it.resource.clone());
+    let resource = resource.and_then(|it| it.resource.as_deref());
     // The daemon refuses them, too, but names only the first mistake.
     if resource.is_none() && context.node.is_none() && context.config_dir.is_dir() {
         load(&context.config_dir, Scope::All).map_err(|found| context.refuse(&found))?;
     }
-    let report = ask(
-        context,
-        resource.as_deref(),
-        context.dry_run,
-        arguments.force,
-    )?;
+    let report = ask(context, resource, context.dry_run, arguments.force)?;
     Outcome::new(report, Vec::new()).finish(context, arguments.restart)
 }
 
@@ -52,14 +51,16 @@ impl Outcome {
         }
     }
 
-    pub(super) fn unapplied(edited: Vec<FileChange>, dry_run: bool) -> Self {
-        Self::new(
-            ApplyReport {
-                nodes: Vec::new(),
-                dry_run,
-            },
-            edited,
-        )
+    /// Prints edits that no daemon has seen.
+    pub(super) fn show_unapplied(
+        context: &Context,
+        edited: Vec<FileChange>,
+    ) -> Result<u8, Failure> {
+        let (nodes, dry_run) = (Vec::new(), context.dry_run);
+        let is_pending = dry_run && !edited.is_empty();
+        let outcome = Self::new(ApplyReport { nodes, dry_run }, edited);
+        outcome.put_text(context)?;
+        outcome.conclude(context, is_pending)
     }
 
     /// Prints it, and with `restart` restarts the nodes on which a change waits for that.
@@ -96,21 +97,10 @@ impl Outcome {
             }
             _ => {}
         }
-        for line in self
-            .would
-            .iter()
-            .filter(|_| context.output == Output::Plain)
-        {
-            context.put(&format!("{line}\n"))?;
-        }
-        self.put_json(context)?;
-        Ok(match dry_run && nodes.iter().any(changes) {
-            true => exit::PENDING,
-            false => exit::OK,
-        })
+        self.conclude(context, dry_run && nodes.iter().any(changes))
     }
 
-    pub(super) fn put_text(&self, context: &Context) -> Result<(), Failure> {
+    fn put_text(&self, context: &Context) -> Result<(), Failure> {
         let dry_run = self.report.dry_run;
         let edited = self.edited.iter().map(|file| match dry_run {
             true => format!("{} would be edited\n{}", file.name, changed_lines(file)),
@@ -123,30 +113,27 @@ impl Outcome {
         }
     }
 
-    pub(super) fn put_json(&self, context: &Context) -> Result<(), Failure> {
+    fn conclude(&self, context: &Context, is_pending: bool) -> Result<u8, Failure> {
         match context.output {
-            Output::Plain => Ok(()),
-            Output::Json => context.put_json(self, true),
+            Output::Plain => _ = put_plan(context, &self.would)?,
+            Output::Json => context.put_json(self, true)?,
         }
+        Ok(if is_pending { exit::PENDING } else { exit::OK })
     }
 }
 
 /// Sends the file that defines `resource` to the other nodes, and adjusts the resource on all. It may be repeated.
-pub(crate) fn apply_resource(
-    context: &Context,
-    resource: &str,
-) -> Result<ApplyReport, ErrorReport> {
-    let report = ask(&context.here(), Some(resource), false, false)?;
-    check_peer(&report, resource).map(|()| report)
+pub(crate) fn apply_resource(context: &Context, resource: &str) -> Result<(), ErrorReport> {
+    send_file(context, resource, false)
 }
 
 /// Refuses, and changes nothing, if an edit of the file that defines `resource` could not reach the peer now.
 pub(crate) fn check_resource(context: &Context, resource: &str) -> Result<(), ErrorReport> {
-    let report = ask(&context.here(), Some(resource), true, false)?;
-    check_peer(&report, resource)
+    send_file(context, resource, true)
 }
 
-fn check_peer(report: &ApplyReport, resource: &str) -> Result<(), ErrorReport> {
+fn send_file(context: &Context, resource: &str, dry_run: bool) -> Result<(), ErrorReport> {
+    let report = ask(&context.here(), Some(resource), dry_run, false)?;
     for peer in report.nodes.iter().filter(|it| !it.arbitrator) {
         let node = &peer.node;
         let what = format!("the file of {resource} cannot be sent to {node}");
@@ -215,24 +202,19 @@ fn text_of(applied: &NodeApplied, dry_run: bool) -> String {
 /// The lines from the first one that differs to the last one: the old ones, then the new ones.
 fn changed_lines(file: &FileChange) -> String {
     let [from, to] = [&file.from, &file.to].map(|it| it.as_deref().unwrap_or_default());
-    let (mut from, mut to) = (from.lines(), to.lines());
-    while from
-        .clone()
-        .next()
-        .is_some_and(|it| Some(it) == to.clone().next())
-    {
-        from.next();
-        to.next();
-    }
-    while from
-        .clone()
-        .next_back()
-        .is_some_and(|it| Some(it) == to.clone().next_back())
-    {
-        from.next_back();
-        to.next_back();
-    }
+    let is_same = |(old, new): &(&str, &str)| old == new;
+    let head = zip(from.lines(), to.lines()).take_while(is_same).count();
+    let [from, to] = [from, to].map(|text| Vec::from_iter(text.lines().skip(head)).into_iter());
+    let from_end = zip(from.clone().rev(), to.clone().rev());
+    let tail = from_end.take_while(is_same).count();
+    let [from, to] = [from, to].map(|lines| lines.rev().skip(tail).rev());
     let removed = from.map(|line| format!("  -{line}\n"));
     let added = to.map(|line| format!("  +{line}\n"));
     removed.chain(added).collect()
+}
+
+/// Whether `apply` puts the change in force at once.
+pub(crate) fn is_immediate(change: &ConfigChange) -> bool {
+    use ChangeEffect::{Added, Live, Removed};
+    matches!(change.effect, Live | Added | Removed)
 }

@@ -38,6 +38,11 @@ pub(super) fn get<'a>(document: &'a DocumentMut, path: &[Segment]) -> Option<&'a
         .try_fold(document.as_item(), |item, it| it.of(item))
 }
 
+pub(super) fn get_mut<'a>(document: &'a mut DocumentMut, path: &[Segment]) -> Option<&'a mut Item> {
+    path.iter()
+        .try_fold(document.as_item_mut(), |item, segment| segment.of_mut(item))
+}
+
 /// Sets a key, and creates the tables that lead to it. `None` if something else has the place of one.
 pub(super) fn set(document: &mut DocumentMut, path: &[Segment], value: Value) -> Option<()> {
     let (last, tables) = path.split_last()?;
@@ -49,48 +54,46 @@ pub(super) fn set(document: &mut DocumentMut, path: &[Segment], value: Value) ->
             .parse()
             .ok()?;
     }
-    keeping_comments(document, |document| {
-        let mut item = document.as_item_mut();
-        for segment in tables {
-            if segment.of(item).is_none() {
-                let mut table = Table::new();
-                table.set_implicit(true);
-                table.set_dotted(item.as_table().is_some_and(Table::is_dotted));
-                item.as_table_like_mut()?
-                    .insert(segment.key()?, Item::Table(table));
-                respace(item);
-            }
-            item = segment.of_mut(item)?;
-        }
-        let is_new = last.of(item).is_none();
-        put(item.as_table_like_mut()?, last.key()?, value);
-        if is_new {
+    let before = document.to_string();
+    let mut item = document.as_item_mut();
+    for segment in tables {
+        if segment.of(item).is_none() {
+            let mut table = Table::new();
+            table.set_implicit(true);
+            table.set_dotted(item.as_table().is_some_and(Table::is_dotted));
+            item.as_table_like_mut()?
+                .insert(segment.key()?, Item::Table(table));
             respace(item);
         }
-        Some(())
-    })
+        item = segment.of_mut(item)?;
+    }
+    let is_new = last.of(item).is_none();
+    put(item.as_table_like_mut()?, last.key()?, value);
+    if is_new {
+        respace(item);
+    }
+    restore_comments(document, &before);
+    Some(())
 }
 
 /// Removes a key or a table. `None` if it is not there.
 pub(super) fn remove(document: &mut DocumentMut, path: &[Segment]) -> Option<()> {
     get(document, path)?;
     let (last, tables) = path.split_last()?;
-    keeping_comments(document, |document| {
-        let item = tables
-            .iter()
-            .try_fold(document.as_item_mut(), |item, it| it.of_mut(item))?;
-        match (last, &mut *item) {
-            (Segment::Key(key), item) => drop(item.as_table_like_mut()?.remove(key)),
-            (Segment::Index(at), Item::ArrayOfTables(tables)) => drop(tables.remove(*at)),
-            (Segment::Index(at), item) => drop(item.as_array_mut()?.remove(*at)),
-        }
-        respace(item);
-        Some(())
-    })
+    let before = document.to_string();
+    let item = get_mut(document, tables)?;
+    match (last, &mut *item) {
+        (Segment::Key(key), item) => drop(item.as_table_like_mut()?.remove(key)),
+        (Segment::Index(at), Item::ArrayOfTables(tables)) => drop(tables.remove(*at)),
+        (Segment::Index(at), item) => drop(item.as_array_mut()?.remove(*at)),
+    }
+    respace(item);
+    restore_comments(document, &before);
+    Some(())
 }
 
 /// Sets a key of `table`. The blanks and the comment around an old value stay.
-pub(super) fn put(table: &mut dyn TableLike, key: &str, mut value: Value) {
+fn put(table: &mut dyn TableLike, key: &str, mut value: Value) {
     let is_dotted = |it: &Value| it.as_inline_table().is_some_and(InlineTable::is_dotted);
     match table
         .get_mut(key)
@@ -115,18 +118,8 @@ fn respace(item: &mut Item) {
     }
 }
 
-fn keeping_comments(
-    document: &mut DocumentMut,
-    edit: impl FnOnce(&mut DocumentMut) -> Option<()>,
-) -> Option<()> {
-    let before = document.to_string();
-    edit(document)?;
-    restore_comments(document, &before);
-    Some(())
-}
-
 /// Puts the comment lines back that only the text `before` has, where the two begin to differ: they may be about anything.
-pub(super) fn restore_comments(document: &mut DocumentMut, before: &str) {
+fn restore_comments(document: &mut DocumentMut, before: &str) {
     let after = document.to_string();
     let [before, after] = [before, &after].map(|it| Vec::from_iter(it.split_inclusive('\n')));
     let same = before.iter().zip(&after).take_while(|(a, b)| a == b);

@@ -5,13 +5,13 @@
 use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
-use toml_edit::{ArrayOfTables, DocumentMut, InlineTable, Item, TableLike, Value};
+use toml_edit::{DocumentMut, InlineTable, Item, Value};
 use twinblk_host::config::{
     Config, Diagnostic, Difference, Earlier, ResourceConfig, SourceFile, load_usable, parse,
 };
 use twinblk_host::config_editor::ConfigEditor;
 
-use super::document::{put, restore_comments};
+use super::document::{self, Segment};
 use crate::client::local::no_such_resource;
 
 /// A table of the resource with this name.
@@ -25,7 +25,7 @@ pub(crate) enum Table<'a> {
     Volume(&'a str, u16),
 }
 
-impl<'a> Table<'a> {
+impl Table<'_> {
     /// The same table of the resource `name`.
     fn of(self, name: &str) -> Table<'_> {
         match self {
@@ -34,18 +34,6 @@ impl<'a> Table<'a> {
             Self::Volume(_, id) => Table::Volume(name, id),
         }
     }
-
-    fn resource(self) -> &'a str {
-        let (Self::Resource(name) | Self::Guest(name) | Self::Volume(name, _)) = self;
-        name
-    }
-}
-
-/// An edit of the resource that the file was opened for.
-#[derive(Debug)]
-enum Edit {
-    Set(Table<'static>, String, Box<Value>),
-    Remove(Table<'static>),
 }
 
 /// A configuration file with edits that are not saved yet.
@@ -54,7 +42,8 @@ pub(crate) struct ConfigFile {
     config_dir: PathBuf,
     /// The resource as it was read.
     original: ResourceConfig,
-    edits: Vec<Edit>,
+    /// Each table with a key and its new value, or with `None` if it is removed.
+    edits: Vec<(Table<'static>, Option<(String, Value)>)>,
     /// All valid files, as they were read.
     sources: Vec<SourceFile>,
     /// Index of this one among them.
@@ -105,36 +94,40 @@ impl ConfigFile {
         key: &str,
         value: impl Into<Value>,
     ) -> Result<(), ErrorReport> {
-        if self.table(table).is_none() {
-            self.create(table);
-        }
-        let (name, value) = (table.resource(), value.into());
-        self.edits.push(Edit::Set(
-            table.of(""),
-            key.to_owned(),
-            Box::new(value.clone()),
-        ));
-        let table = self.table(table).ok_or_else(|| no_such_resource(name))?;
-        put(table, key, value);
-        Ok(())
+        self.edit(table, Some((key.to_owned(), value.into())))
+            .ok_or_else(|| no_such_resource(&self.original.name))
     }
 
     /// Removes a table; returns whether it was there.
     pub(crate) fn remove_table(&mut self, table: Table<'_>) -> bool {
-        self.edits.push(Edit::Remove(table.of("")));
-        self.keeping_comments(|file| match table {
-            Table::Resource(name) => file.resources()?.remove(name).map(drop),
-            Table::Guest(name) => file.resource(name)?.remove("guest").map(drop),
-            Table::Volume(name, id) => {
-                let volumes = file.resource(name)?.get_mut("volume")?;
-                let at = ids(volumes).position(|it| it == i64::from(id))?;
-                match volumes.as_array_of_tables_mut() {
-                    Some(tables) => drop(tables.remove(at)),
-                    None => drop(volumes.as_array_mut()?.remove(at)),
-                }
-                Some(())
+        self.edit(table, None).is_some()
+    }
+
+    fn edit(&mut self, table: Table<'_>, entry: Option<(String, Value)>) -> Option<()> {
+        self.edits.push((table.of(""), entry.clone()));
+        let (Table::Resource(name) | Table::Guest(name) | Table::Volume(name, _)) = table;
+        let key = |key: &str| Segment::Key(key.to_owned());
+        let mut path = vec![key("resource"), key(name)];
+        document::get(&self.document, &path)?;
+        match table {
+            Table::Resource(_) => {}
+            Table::Guest(_) => path.push(key("guest")),
+            Table::Volume(_, id) => {
+                path.push(key("volume"));
+                let volumes = document::get_mut(&mut self.document, &path)?;
+                let found = ids(volumes).position(|other| other == i64::from(id));
+                let at = match (found, &entry) {
+                    (None, Some(_)) => insert_volume(volumes, id.into()),
+                    _ => found,
+                };
+                path.push(Segment::Index(at?));
             }
-        })
+        }
+        let Some((name, value)) = entry else {
+            return document::remove(&mut self.document, &path);
+        };
+        path.push(key(&name));
+        document::set(&mut self.document, &path, value)
     }
 
     /// The configuration as it would be with the edits.
@@ -153,10 +146,10 @@ impl ConfigFile {
         let editor = ConfigEditor::lock(&self.config_dir)?;
         let name = &self.original.name;
         let mut now = Self::of_resource(&self.config_dir, name)?;
-        for edit in self.edits {
-            match edit {
-                Edit::Set(table, key, value) => now.set(table.of(name), &key, *value)?,
-                Edit::Remove(table) => _ = now.remove_table(table.of(name)),
+        for (table, entry) in self.edits {
+            match entry {
+                Some((key, value)) => now.set(table.of(name), &key, value)?,
+                None => _ = now.remove_table(table.of(name)),
             }
         }
         let text = now.document.to_string();
@@ -188,65 +181,17 @@ impl ConfigFile {
         let exact = [cut, self.document.to_string()].into_iter().find(is_exact);
         exact.ok_or_else(|| by_hand(&name, "the rest of its file would not stay as it is"))
     }
-
-    fn resources(&mut self) -> Option<&mut dyn TableLike> {
-        self.document.get_mut("resource")?.as_table_like_mut()
-    }
-
-    fn resource(&mut self, name: &str) -> Option<&mut dyn TableLike> {
-        self.resources()?.get_mut(name)?.as_table_like_mut()
-    }
-
-    fn table(&mut self, table: Table<'_>) -> Option<&mut dyn TableLike> {
-        match table {
-            Table::Resource(name) => self.resource(name),
-            Table::Guest(name) => self.resource(name)?.get_mut("guest")?.as_table_like_mut(),
-            Table::Volume(name, id) => {
-                let volumes = self.resource(name)?.get_mut("volume")?;
-                let at = ids(volumes).position(|it| it == i64::from(id))?;
-                volumes.get_mut(at)?.as_table_like_mut()
-            }
-        }
-    }
-
-    /// Adds a table to its resource, if this file has that.
-    fn create(&mut self, table: Table<'_>) -> Option<()> {
-        match table {
-            Table::Resource(_) => return None,
-            Table::Guest(name) => drop(self.resource(name)?.insert("guest", toml_edit::table())),
-            Table::Volume(name, id) => {
-                let id = i64::from(id);
-                let volumes = self.resource(name)?.entry("volume");
-                let volumes = volumes.or_insert(Item::ArrayOfTables(ArrayOfTables::new()));
-                let at = ids(volumes).take_while(|it| *it < id).count();
-                let new = toml_edit::Table::from_iter([("id", id)]);
-                match volumes.as_array_of_tables_mut() {
-                    Some(tables) => tables.insert(at, new),
-                    None => volumes.as_array_mut()?.insert(at, new.into_inline_table()),
-                }
-            }
-        }
-        Some(())
-    }
-
-    /// Runs `remove`, and puts the comment lines back that went with what it removed: they may be about anything.
-    fn keeping_comments(&mut self, remove: impl FnOnce(&mut Self) -> Option<()>) -> bool {
-        let before = self.document.to_string();
-        if remove(self).is_none() {
-            return false;
-        }
-        restore_comments(&mut self.document, &before);
-        true
-    }
 }
 
-/// Writes a new file. Returns `false` if it exists.
-pub(crate) fn create_file(config_dir: &Path, path: &Path, text: &str) -> Result<bool, ErrorReport> {
-    Ok(ConfigEditor::lock(config_dir)?.create(path, text)?)
-}
-
-pub(crate) fn delete_file(config_dir: &Path, path: &Path) -> Result<(), ErrorReport> {
-    Ok(ConfigEditor::lock(config_dir)?.remove(path)?)
+/// Adds a table for the volume `id`, in the order of the ids, and returns its position.
+fn insert_volume(volumes: &mut Item, id: i64) -> Option<usize> {
+    let at = ids(volumes).take_while(|other| *other < id).count();
+    let new = toml_edit::Table::from_iter([("id", id)]);
+    match volumes.as_array_of_tables_mut() {
+        Some(tables) => tables.insert(at, new),
+        None => volumes.as_array_mut()?.insert(at, new.into_inline_table()),
+    }
+    Some(at)
 }
 
 /// Removes a resource, and its file if no settings are left. Returns the steps that were done; none if no file has it.

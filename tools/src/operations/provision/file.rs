@@ -8,9 +8,9 @@ use twinblk_host::config::canonical::{Value, key_text, toml_text};
 use twinblk_host::config::{
     Config, Earlier, FileKind, SourceFile, load_usable, load_with, size_text,
 };
+use twinblk_host::config_editor::ConfigEditor;
 
 use super::metas;
-use crate::operations::config::edit;
 use crate::operations::config::edit::first_error;
 
 /// `resources.d/RES.toml`.
@@ -77,7 +77,7 @@ impl ResourceFile {
     /// Writes the file, whole or not at all; returns `false` if it has been written by somebody else
     /// meanwhile.
     pub(super) fn write(&self) -> Result<bool, ErrorReport> {
-        match edit::create_file(&self.config_dir, &self.path, &self.text)? {
+        match ConfigEditor::lock(&self.config_dir)?.create(&self.path, &self.text)? {
             true => Ok(true),
             // On a machine with one directory for both nodes, the other node's part has been faster.
             false => self.is_missing().map(|_| false),
@@ -86,7 +86,7 @@ impl ResourceFile {
 
     /// Deletes the file that was written a moment ago.
     pub(super) fn remove(&self) {
-        edit::delete_file(&self.config_dir, &self.path).ok();
+        drop(ConfigEditor::lock(&self.config_dir).and_then(|editor| editor.remove(&self.path)));
     }
 }
 

@@ -168,6 +168,6 @@ pub(crate) fn apply_paths(
             file_with_paths(context, config, new, old)?.save()?;
             Err(report)
         }
-        applied => applied.map(drop),
+        applied => applied,
     }
 }

@@ -153,8 +153,7 @@ fn carry_out(
             let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
             file.remove_table(Table::Volume(name, volume.0));
             file.save()?;
-            apply::apply_resource(context, name)?;
-            Ok(())
+            apply::apply_resource(context, name)
         }
     }
 }

@@ -138,11 +138,7 @@ impl Files {
                     mut known,
                 }) => {
                     known.extend(Schema::root().keys().into_iter().map(str::to_owned));
-                    Err(KeyError::Unknown {
-                        kind: Part::Key,
-                        word,
-                        known,
-                    })
+                    Err(unknown(Part::Key, &word, known))
                 }
                 found => found,
             },
@@ -182,28 +178,21 @@ impl Files {
             ["resource"] => (Part::Resource, self.names("resource")),
             _ => (Part::Node, self.names("node")),
         };
-        let found = (1..=words.len()).rev().find_map(|used| {
-            let (name, file) = names.iter().find(|it| it.0 == words[..used].join("."))?;
-            Some((
-                name.clone(),
-                if kind == Part::Resource {
-                    *file
-                } else {
-                    place.file
-                },
-                used,
-            ))
-        });
-        found.map_or_else(
-            || match (&place.words()[..], words) {
-                // Only these keys begin a new node; with any other, the name is mistyped.
-                (["node"], [name @ .., "address" | "role"]) if !name.is_empty() => {
-                    Ok((name.join("."), 0, name.len()))
-                }
-                _ => Err(unknown(kind, words[0], names.iter().map(|it| &it.0))),
-            },
-            Ok,
-        )
+        for used in (1..=words.len()).rev() {
+            let typed = words[..used].join(".");
+            match names.iter().find(|(name, _)| *name == typed) {
+                Some((_, file)) if kind == Part::Resource => return Ok((typed, *file, used)),
+                Some(_) => return Ok((typed, place.file, used)),
+                None => {}
+            }
+        }
+        match (&place.words()[..], words) {
+            // Only these keys begin a new node; with any other, the name is mistyped.
+            (["node"], [name @ .., "address" | "role"]) if !name.is_empty() => {
+                Ok((name.join("."), 0, name.len()))
+            }
+            _ => Err(unknown(kind, words[0], names.iter().map(|it| &it.0))),
+        }
     }
 
     /// A number is the `id` of a volume, or the position of another entry. `[N]`, as `adjust` prints it, is a position.

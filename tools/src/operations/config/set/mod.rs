@@ -10,7 +10,7 @@ mod schema;
 
 use std::path::Path;
 
-use replicator::admin::{ChangeEffect, ErrorId, ErrorReport, FileChange, OperationKind, exit};
+use replicator::admin::{ErrorId, ErrorReport, FileChange, OperationKind};
 use twinblk_host::config::{
     Config, Diagnostic, Extensions, FileKind, SourceFile, parse, read_source, read_sources,
 };
@@ -76,7 +76,7 @@ fn carry_out(
 ) -> Result<u8, Failure> {
     if arguments.no_apply {
         let edited = write(context, assignments)?;
-        return show_unapplied(context, edited);
+        return Outcome::show_unapplied(context, edited);
     }
     let context = &of_this_node(context)?;
     for old in planned.before.iter().flat_map(|it| &it.resources) {
@@ -107,7 +107,7 @@ fn carry_out(
     })?;
     match report {
         Some(report) => Outcome::new(report, edited).finish(context, arguments.restart),
-        None => show_unapplied(context, edited),
+        None => Outcome::show_unapplied(context, edited),
     }
 }
 
@@ -245,12 +245,7 @@ fn check_no_other_edits(
         }
     }
     let own = report.nodes.iter().take(1).flat_map(|it| &it.changes);
-    let pending = own.filter(|it| {
-        matches!(
-            it.effect,
-            ChangeEffect::Live | ChangeEffect::Added | ChangeEffect::Removed
-        )
-    });
+    let pending = own.filter(|change| apply::is_immediate(change));
     let pending: Vec<_> = pending.map(|it| it.key.as_str()).collect();
     if pending.is_empty() || context.yes {
         return Ok(());
@@ -307,12 +302,4 @@ fn take_back(context: &Context, edits: &[FileChange], refusal: ErrorReport) -> E
 
 fn left_edited(report: ErrorReport) -> ErrorReport {
     report.next("the files here have the new values; to finish: twinadm apply")
-}
-
-fn show_unapplied(context: &Context, edited: Vec<FileChange>) -> Result<u8, Failure> {
-    let is_pending = context.dry_run && !edited.is_empty();
-    let outcome = Outcome::unapplied(edited, context.dry_run);
-    outcome.put_text(context)?;
-    outcome.put_json(context)?;
-    Ok(if is_pending { exit::PENDING } else { exit::OK })
 }

@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use replicator::admin::{
-    ChangeEffect, Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus,
-    ResyncStatus,
+    Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus,
 };
 use replicator::types::DiskState;
 use twinblk_host::lvm::Volume;
@@ -18,6 +17,7 @@ use crate::client::local;
 use crate::context::Failure;
 use crate::context::liveness::Waiting;
 use crate::context::progress::CopyProgress;
+use crate::operations::config::apply::is_immediate;
 use crate::operations::provision::new_replica::order_like;
 use crate::operations::provision::relocation::{NodePool, apply_paths, first_free};
 
@@ -25,22 +25,15 @@ use crate::operations::provision::relocation::{NodePool, apply_paths, first_free
 pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
     let remaining = nodes.remaining;
     let changes = nodes.ask(remaining, rpc::adjust(None, true))?;
-    let immediate = [
-        ChangeEffect::Live,
-        ChangeEffect::Added,
-        ChangeEffect::Removed,
-    ];
-    changes
-        .iter()
-        .find(|it| immediate.contains(&it.effect))
-        .map_or(Ok(()), |change| {
-            let what = format!("the files of {remaining} have edits that are not applied");
-            Err(
-                ErrorReport::new(ErrorId::FilesConflict, what, change.to_string())
-                    .next(format!("undo them, or, on {remaining}: twinadm apply"))
-                    .next("then run the command again"),
-            )
-        })
+    let Some(change) = changes.into_iter().find(is_immediate) else {
+        return Ok(());
+    };
+    let what = format!("the files of {remaining} have edits that are not applied");
+    Err(
+        ErrorReport::new(ErrorId::FilesConflict, what, change.to_string())
+            .next(format!("undo them, or, on {remaining}: twinadm apply"))
+            .next("then run the command again"),
+    )
 }
 
 pub(super) fn send_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
