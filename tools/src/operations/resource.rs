@@ -1,7 +1,7 @@
 //! What most operations need of the one resource that they work on: its status, and a wait for its state.
 
-use replicator::admin::{ErrorReport, ResourceStatus, Verb};
-use replicator::types::Role;
+use replicator::admin::{ErrorReport, ResourceStatus, Status, Verb};
+use replicator::types::{ConnectionState, Role};
 
 use crate::cli::Selected;
 use crate::cli::selector::Selector;
@@ -30,4 +30,18 @@ pub(super) fn promote(context: &Context, name: &str) -> Result<(), Failure> {
         yes_lose: None,
     };
     give_one(context, name, primary).map(drop)
+}
+
+pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
+    status.resources.iter().find(|own| own.name == name)
+}
+
+/// Whether the view counts on both replicas, and they are connected.
+pub(super) fn is_in_sync(status: &ResourceStatus) -> bool {
+    let mut peers = status.peers.iter();
+    status.in_sync.len() == 2 && peers.all(|peer| peer.connection == ConnectionState::Connected)
+}
+
+pub(super) fn served_on(node: &Status) -> impl Iterator<Item = &ResourceStatus> {
+    node.resources.iter().filter(|own| is_primary(own))
 }

@@ -4,7 +4,9 @@
 //! wait, or if the old daemon is of a version that does not announce it.
 
 use replicator::admin::{Code, ErrorReport, GuestStatus, Problem, ResourceStatus, Status};
-use replicator::types::{GuestPhase, Role};
+use replicator::types::GuestPhase;
+
+use crate::operations::resource::{find, is_primary, served_on};
 
 /// How many resources a message names; it counts the others.
 const NAMES_MAX: usize = 8;
@@ -19,12 +21,12 @@ pub(super) struct Disruption {
 impl Disruption {
     /// Compares the status of the restarted node. A resource without an up-to-date disk there is expected to move.
     pub(super) fn of(before: &Status, after: &Status) -> Self {
-        let has_moved = |(was, is): &(&ResourceStatus, &ResourceStatus)| {
-            was.in_sync.contains(&before.node) && is.role != Some(Role::Primary)
-        };
-        let moved = served(before, after).filter(has_moved);
+        let moved = served_on(before).filter(|was| {
+            was.in_sync.contains(&before.node)
+                && find(after, &was.name).is_some_and(|now| !is_primary(now))
+        });
         let mut disruption = Self {
-            moved: moved.map(|(was, _)| was.name.clone()).collect(),
+            moved: moved.map(|was| was.name.clone()).collect(),
             ..Self::default()
         };
         disruption.add_guests(before, after);
@@ -95,22 +97,14 @@ fn is_in_transit(guest: &GuestStatus) -> bool {
     }
 }
 
-/// Each resource that the node served before, and its present status.
-fn served<'a>(
-    before: &'a Status,
-    after: &'a Status,
-) -> impl Iterator<Item = (&'a ResourceStatus, &'a ResourceStatus)> {
-    let served = (before.resources.iter()).filter(|was| was.role == Some(Role::Primary));
-    served.filter_map(|was| Some((was, after.resources.iter().find(|is| is.name == was.name)?)))
-}
-
-/// Those that the node still serves, and whose guests should still be there.
+/// The resources that the node still serves, before and now, whose guests should still be there.
 fn kept_guests<'a>(
     before: &'a Status,
     after: &'a Status,
 ) -> impl Iterator<Item = (&'a ResourceStatus, &'a ResourceStatus)> {
-    served(before, after)
-        .filter(|(was, is)| process(was).is_some() && is.role == Some(Role::Primary))
+    served_on(before)
+        .filter_map(|was| Some((was, find(after, &was.name)?)))
+        .filter(|(was, now)| process(was).is_some() && is_primary(now))
 }
 
 /// The process of the resource's guest, unless that is about to end anyway.
@@ -139,6 +133,7 @@ mod tests {
 
     use super::*;
     use crate::render::samples::healthy;
+    use replicator::types::Role;
 
     /// The status of kvm-a, which serves vm-web and runs its guest as process 7.
     fn with_web(change: impl FnOnce(&mut ResourceStatus)) -> Status {

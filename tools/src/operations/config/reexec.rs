@@ -12,6 +12,7 @@ use crate::client;
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::clock::{POLL, now};
 use crate::context::{Context, Failure, Output};
+use crate::operations::resource::{find, served_on};
 use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
@@ -157,9 +158,7 @@ impl Places {
 
 /// Names of the resources that the node serves.
 pub(super) fn served_by(status: &Status) -> Vec<String> {
-    let serves = |it: &&ResourceStatus| it.role == Some(Role::Primary);
-    let names = status.resources.iter().filter(serves);
-    names.map(|it| it.name.clone()).collect()
+    served_on(status).map(|own| own.name.clone()).collect()
 }
 
 /// Whether the daemon has been restarted. By the wall clock the new start may be earlier: the clock is set back on a
@@ -232,14 +231,9 @@ fn unserved(status: &Status, served: &[String]) -> Vec<String> {
         let by_peer = it.peers.iter().any(|peer| peer.role == Role::Primary);
         it.role == Some(Role::Primary) || by_peer
     };
-    let is_served = |name: &String| {
-        status
-            .resources
-            .iter()
-            .any(|it| it.name == *name && serves(it))
-    };
-    let waits = served.iter().filter(|name| !is_served(name));
-    waits.cloned().collect()
+    let mut waiting = served.to_vec();
+    waiting.retain(|name| !find(status, name).is_some_and(serves));
+    waiting
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use replicator::admin::{
     Code, ConfigChange, ErrorId, ErrorReport, OperationKind, Problem, Status, exit,
 };
-use replicator::types::{ConnectionState, Role};
+use replicator::types::Role;
 use serde_json::json;
 use twinblk_host::wait::{Deadline, Timeout, Wait, sleep};
 
@@ -17,6 +17,7 @@ use super::adjust::apply_files;
 use super::reexec::{self, Restarted, served_by};
 use crate::client::orders::{put_plan, snapshot};
 use crate::context::{Context, Failure, Output};
+use crate::operations::resource::{find, is_in_sync, served_on};
 use crate::operations::task::{self, Intent};
 
 /// How often the user hears what is awaited.
@@ -87,8 +88,8 @@ impl Trouble {
             Self::NewProblem { node, problem } => {
                 let what = format!("{node} reports a new problem, {}", problem.id);
                 let report = ErrorReport::new(ErrorId::RestartRefused, what, &problem.what);
-                let report = problem.next.iter().fold(report, ErrorReport::next);
                 return report
+                    .steps(&problem.next)
                     .next("if the next node may get this problem, too, run the command again");
             }
         };
@@ -306,23 +307,12 @@ fn trouble(before: &[Status], now: &[Status]) -> Option<Trouble> {
             });
         }
     }
-    let mut served = before
-        .iter()
-        .flat_map(|it| &it.resources)
-        .filter(|it| it.role == Some(Role::Primary));
+    let mut served = before.iter().flat_map(served_on);
     served.find_map(|was| {
         let name = was.name.clone();
-        let mut replicas = now
-            .iter()
-            .flat_map(|it| &it.resources)
-            .filter(|it| it.name == was.name && it.role.is_some());
-        let is_mirrored = replicas.clone().all(|it| {
-            it.in_sync.len() == 2
-                && it
-                    .peers
-                    .iter()
-                    .all(|it| it.connection == ConnectionState::Connected)
-        });
+        let known = now.iter().filter_map(|node| find(node, &was.name));
+        let mut replicas = known.filter(|replica| replica.role.is_some());
+        let is_mirrored = replicas.clone().all(is_in_sync);
         let Some(primary) = replicas
             .find(|it| is_mirrored && it.role == Some(Role::Primary) && it.suspended.is_none())
         else {

@@ -13,7 +13,7 @@ use super::disk::{Found, unfit};
 use super::driver;
 use crate::client::orders::snapshot;
 use crate::context::Context;
-use crate::operations::resource::status_of;
+use crate::operations::resource::{find, status_of};
 
 /// The element of a domain that lets the daemon reach the guest's buffers.
 pub(crate) const SHARED_MEMORY: &str =
@@ -142,8 +142,7 @@ pub(crate) fn check_unused(
             );
         }
     }
-    let own = here.resources.iter().find(|own| own.name == *name);
-    let primary = own.and_then(|own| own.view_primary.as_ref());
+    let primary = find(&here, name).and_then(|own| own.view_primary.as_ref());
     let there = status_of(&context.at(primary.unwrap_or(&here.node)), name)?;
     let runs = there.guest.is_some_and(|guest| guest.pid.is_some());
     let mut volumes = there.volumes.iter();

@@ -94,10 +94,7 @@ impl<'a> Hosts<'a> {
     pub(super) fn facts(&self, name: &str) -> Result<Facts, ErrorReport> {
         let status = snapshot(self.context, None)?;
         let resources = self.config.resources.iter().map(|configured| {
-            let known = status
-                .resources
-                .iter()
-                .find(|it| it.name == configured.name);
+            let known = find(&status, &configured.name);
             let volumes = known.iter().flat_map(|it| &it.volumes);
             Resource {
                 name: configured.name.clone(),

@@ -15,12 +15,13 @@ use serde_json::json;
 
 use self::invitation::Invitation;
 use self::nodes::Nodes;
-use self::plan::{Facts, Stage, Step, find, plan};
+use self::plan::{Facts, Stage, Step, plan};
 use crate::cli;
 use crate::client::local;
 use crate::context::{Context, Failure, Output};
 use crate::operations::provision::answering;
 use crate::operations::provision::relocation::NodePool;
+use crate::operations::resource::find;
 use crate::operations::task::moves::between_moves;
 use crate::operations::task::{self, Executed, Intent, Task};
 use twinblk_host::rpc;

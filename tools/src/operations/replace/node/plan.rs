@@ -1,7 +1,9 @@
 //! The steps of `node replace`. Pure.
 
 use replicator::admin::{ResourceStatus, Status};
-use replicator::types::{ConnectionState, DiskState, Role};
+use replicator::types::{DiskState, Role};
+
+use crate::operations::resource::{find, is_in_sync};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Facts {
@@ -78,10 +80,6 @@ impl Replica {
     }
 }
 
-pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {
-    status.resources.iter().find(|it| it.name == name)
-}
-
 /// Whether `node`, whose status this is, serves the resource from its own disk.
 pub(super) fn is_source(node: &str, it: &ResourceStatus) -> bool {
     it.role == Some(Role::Primary) && it.in_sync.iter().any(|it| it == node) && is_up_to_date(it)
@@ -92,12 +90,7 @@ fn is_up_to_date(it: &ResourceStatus) -> bool {
 }
 
 pub(super) fn is_mirrored(it: &ResourceStatus) -> bool {
-    is_up_to_date(it)
-        && it.in_sync.len() == 2
-        && it
-            .peers
-            .iter()
-            .all(|it| it.connection == ConnectionState::Connected)
+    is_up_to_date(it) && is_in_sync(it)
 }
 
 pub(super) fn plan(facts: &Facts) -> Vec<Step> {

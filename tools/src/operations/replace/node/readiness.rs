@@ -3,9 +3,9 @@
 use replicator::admin::{Code, ErrorReport, GuestStateStep, Problem, Status};
 
 use super::nodes::Nodes;
-use super::plan::{Facts, Replica, Stage, find};
+use super::plan::{Facts, Replica, Stage};
 use crate::context::Failure;
-use crate::operations::resource::is_primary;
+use crate::operations::resource::{find, is_primary};
 use twinblk_host::rpc;
 use twinblk_host::wait::{FOREVER, Timeout, Wait};
 

@@ -11,7 +11,7 @@ use twinblk_host::rpc;
 use twinblk_host::wait::{Deadline, FOREVER, Timeout, Wait};
 
 use super::nodes::Nodes;
-use super::plan::{find, is_mirrored};
+use super::plan::is_mirrored;
 use crate::cli;
 use crate::client::local;
 use crate::context::Failure;
@@ -20,6 +20,7 @@ use crate::context::progress::CopyProgress;
 use crate::operations::config::apply::is_immediate;
 use crate::operations::provision::new_replica::order_like;
 use crate::operations::provision::relocation::{NodePool, apply_paths, first_free};
+use crate::operations::resource::find;
 
 /// Refuses edits that would take effect on the remaining host merely because its files are sent.
 pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
