@@ -4,7 +4,6 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, PartReport, ReplicaOrder, ResourceStatus};
 use replicator::types::NodeId;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
@@ -13,9 +12,9 @@ use twinblk_host::lvm::{self, Volume};
 use super::part::{answer_order, failure_report};
 use super::space::{Space, check_room};
 use super::target::{Target, TargetState};
-use crate::cli::selector::Selector;
 use crate::client::local;
 use crate::context::{Context, Failure};
+use crate::operations::advice::shell_path;
 use crate::operations::config::edit::first_error;
 use crate::operations::replica::beside::metadata_len;
 use crate::operations::replica::create_md::{self, Forget, Holds};
@@ -220,26 +219,17 @@ pub(crate) fn run_replica_part(context: &Context, order: &ReplicaOrder) -> Resul
 
 fn carry_out(context: &Context, order: &ReplicaOrder) -> Result<PartReport, ErrorReport> {
     let usable = context.load_usable().map_err(|found| first_error(&found))?;
-    let (config, name, here) = (
-        &usable.checked.config,
-        &order.resource,
-        context.local_node(),
-    );
-    let resource = config
-        .resource(name)
-        .ok_or_else(|| local::no_such_resource(name))?;
-    let disks = ReplicaDisks::of(resource, local::data_node(config, &here)?, order)?;
+    let (config, name) = (&usable.checked.config, &order.resource);
+    let resource = local::resource(config, name)?;
+    let node = local::data_node(config, &context.local_node())?;
+    let disks = ReplicaDisks::of(resource, node, order)?;
     // They identify their disks, and the attach refuses any other one that has data.
-    let has_metadata = worth(config, resource, &here)?.is_some();
+    let has_metadata = worth(config, resource, node).is_some();
     let missing = disks.missing(
         |disk| has_metadata || order.yes_overwrite.iter().any(|it| it == disk),
         |disk| {
-            let disk = disk.to_string_lossy();
-            format!(
-                "if nothing on it is needed: {} --yes-overwrite={}",
-                order.command,
-                quoted(&disk)
-            )
+            let (again, disk) = (&order.command, shell_path(disk));
+            format!("if nothing on it is needed: {again} --yes-overwrite={disk}")
         },
     )?;
     let mut steps = missing.commands();
@@ -247,7 +237,10 @@ fn carry_out(context: &Context, order: &ReplicaOrder) -> Result<PartReport, Erro
     if !order.dry_run {
         missing.create()?;
         if !has_metadata {
-            create_metadata(context, order).map_err(failure_report)?;
+            let typed = (order.command.as_str(), order.yes_overwrite.as_slice());
+            create_md::judge(context, config, (resource, node), Forget::Blank, &[], typed)?;
+            create_md::make(context, name, Forget::Blank, Holds::Unknown)
+                .map_err(failure_report)?;
         }
         disks.finish()?;
     }
@@ -256,20 +249,4 @@ fn carry_out(context: &Context, order: &ReplicaOrder) -> Result<PartReport, Erro
         steps,
         may_be_newest: false,
     })
-}
-
-fn create_metadata(context: &Context, order: &ReplicaOrder) -> Result<u8, Failure> {
-    let whole = [Selector {
-        resource: Some(order.resource.clone()),
-        volume: None,
-        peer: None,
-    }];
-    create_md::judge(
-        context,
-        &whole,
-        Forget::Blank,
-        &[],
-        (&order.command, &order.yes_overwrite),
-    )?;
-    create_md::make(context, &whole, Forget::Blank, Holds::Unknown)
 }

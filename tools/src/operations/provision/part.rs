@@ -27,7 +27,6 @@ use super::file::ResourceFile;
 use super::space::check_room;
 use super::target::{Target, TargetState};
 use super::{known, metas};
-use crate::cli::selector::Selector;
 use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
 use crate::operations::advice::shell_path;
@@ -310,11 +309,6 @@ impl Part<'_> {
             true => return self.check_alone(),
             false => {}
         }
-        let whole = Selector {
-            resource: Some(name.clone()),
-            volume: None,
-            peer: None,
-        };
         // Only blank metadata are overwritten below: those that an interrupted command left. Others describe
         // an earlier use of the disk.
         let holds = match self.order.origin {
@@ -324,7 +318,7 @@ impl Part<'_> {
             DiskOrigin::New if missing.disk && self.order.copy_of.is_none() => Holds::LeftOvers,
             DiskOrigin::New | DiskOrigin::Named => Holds::Unknown,
         };
-        create_md::make(self.context, &[whole], Forget::Blank, holds)
+        create_md::make(self.context, name, Forget::Blank, holds)
             .map_err(|failure| self.as_told(failure_report(failure)))?;
         self.give(Verb::Up {
             resource: name.clone(),

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
@@ -15,7 +15,7 @@ use twinblk_host::files::{create_dir_all, is_too_large, nearest_existing};
 use twinblk_host::lvm::{self, Volume};
 
 use super::space::Space;
-use crate::operations::replica::create_md::{first_byte, is_device};
+use crate::operations::replica::create_md::{failed, first_byte, is_device, write_zeroes};
 
 /// Bytes that are zeroed at both ends of a new volume, and checked when it is found again: filesystems,
 /// partition tables, RAID, DRBD and twinblk leave their signatures there.
@@ -120,11 +120,7 @@ impl Target {
                     _ => self.may_make_file(),
                 };
             }
-            Err(error) => {
-                return Err(crate::operations::replica::create_md::failed(
-                    &self.path, &error,
-                ));
-            }
+            Err(error) => return Err(failed(&self.path, &error)),
         }
         let is_new = self.volume.is_some() && found == lvm::Found::New;
         if found == lvm::Found::NewOfOtherSize {
@@ -205,7 +201,7 @@ impl Target {
             };
             Ok(found.map_or(Held::Nothing, Held::Something))
         };
-        look().map_err(|error| crate::operations::replica::create_md::failed(&self.path, &error))
+        look().map_err(|error| failed(&self.path, &error))
     }
 
     fn taken(&self, why: &str) -> ErrorReport {
@@ -243,7 +239,7 @@ impl Target {
             None if self.is_meta => create_dir_all(self.directory(), 0o777),
             None => self.make_file(),
         }
-        .map_err(|error| crate::operations::replica::create_md::failed(&self.path, &error))
+        .map_err(|error| failed(&self.path, &error))
     }
 
     /// Makes it durably: once the files name a disk, the replica is not attached without it.
@@ -276,19 +272,8 @@ impl Target {
         let len = file.seek(SeekFrom::End(0))?;
         let (from, until) = ends(len);
         // A metadata area is small, and is zeroed completely.
-        let spans = match self.is_meta {
-            true => [(0, len), (len, len)],
-            false => [(0, from), (until.min(self.meta_origin.unwrap_or(len)), len)],
-        };
-        let zeroes = vec![0; 1 << 16];
-        for (mut at, end) in spans {
-            while at < end {
-                let rest = usize::try_from(end - at).unwrap_or(zeroes.len());
-                let piece = &zeroes[..rest.min(zeroes.len())];
-                file.write_all_at(piece, at)?;
-                at += piece.len() as u64;
-            }
-        }
+        write_zeroes(&file, 0..if self.is_meta { len } else { from })?;
+        write_zeroes(&file, until.min(self.meta_origin.unwrap_or(len))..len)?;
         file.sync_all()
     }
 

@@ -30,20 +30,12 @@ pub(crate) fn place(
     options: MetaOptions,
 ) -> MetadataPlace {
     let path = format!("{disk}.md");
-    match lvcreate(&path, Some(metadata_len(size, options))) {
-        Some(command) => MetadataPlace {
-            path,
-            command: Some(command),
-        },
-        None if is_device(Path::new(disk)) => MetadataPlace {
-            path: format!("/var/lib/twinblk/{resource}.md"),
-            command: None,
-        },
-        None => MetadataPlace {
-            path: format!("{disk}.md"),
-            command: None,
-        },
-    }
+    let command = lvcreate(&path, Some(metadata_len(size, options)));
+    let path = match command {
+        None if is_device(Path::new(disk)) => format!("/var/lib/twinblk/{resource}.md"),
+        _ => path,
+    };
+    MetadataPlace { path, command }
 }
 
 /// Bytes that the metadata take; `size` is that of all volumes together.

@@ -3,4 +3,5 @@
 pub(crate) mod beside;
 pub(crate) mod create_md;
 pub(crate) mod metadata;
+mod wanted;
 pub(crate) mod whose;

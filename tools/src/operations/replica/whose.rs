@@ -18,6 +18,7 @@ use twinblk_host::libvirt::LibvirtError;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{Found, Volume};
 
+use crate::operations::advice::shell_path;
 use crate::operations::replica::create_md::failed;
 
 /// For whom a disk would be overwritten. A disk that already belongs to this resource or guest is accepted.
@@ -149,8 +150,7 @@ fn judge(facts: Facts, disk: &Path, order: Order<'_>) -> Result<(), ErrorReport>
     if order.yes_overwrite.iter().any(|typed| typed == disk) {
         return Ok(());
     }
-    let path = disk.to_string_lossy();
-    let path = quoted(&path);
+    let path = shell_path(disk);
     Err(
         ErrorReport::new(ErrorId::DiskNotEmpty, what, format!("it holds {content}"))
             .next(format!("to see what it is: blkid -p {path}"))

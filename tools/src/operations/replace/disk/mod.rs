@@ -25,7 +25,7 @@ use self::plan::{Step, plan};
 pub(crate) use self::pool::replace_disk_in_pool;
 use self::switch::Switch;
 use crate::cli;
-use crate::cli::selector::{Selector, VolumeName};
+use crate::cli::selector::VolumeName;
 use crate::client::local;
 use crate::client::orders::{give_one, snapshot};
 use crate::context::{Context, Failure};
@@ -87,9 +87,9 @@ fn run(
     named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
     let wanted = created.map_or(resource, |created| created.resource);
     check_files(&config, wanted, named.number, new)?;
-    let there = context.at(&here);
+    let (there, node) = (context.at(&here), local::data_node(&config, &here)?);
     let old = Old {
-        replica: worth(&config, resource, &here)?,
+        replica: worth(&config, resource, node),
         yes_discard: arguments.yes_discard,
         again: match created {
             Some(created) => created.again.to_owned(),
@@ -100,28 +100,9 @@ fn run(
     let status = snapshot(&there, Some(name))?;
     let known = status.resources.first();
     check_sizes(resource, &known.map(order_like).unwrap_or_default())?;
-    let selectors = [Selector {
-        resource: Some(name.clone()),
-        volume: None,
-        peer: None,
-    }];
     let typed = (old.again.as_str(), arguments.yes_overwrite.as_slice());
-    let mut planned = config.clone();
-    for listed in planned
-        .resources
-        .iter_mut()
-        .filter(|listed| listed.name == *name)
-    {
-        listed.clone_from(wanted);
-    }
-    create_md::judge_with(
-        context,
-        &planned,
-        &selectors,
-        may_forget,
-        &held_disks(known),
-        typed,
-    )?;
+    let held = held_disks(known);
+    create_md::judge(context, &config, (wanted, node), may_forget, &held, typed)?;
     let peer = known.and_then(|it| it.peers.first()).map(|it| &it.node);
     if let Some(known) = known.filter(|it| !context.dry_run && works(it, new)) {
         check_is_meant(&there, known, new)?;
@@ -147,7 +128,7 @@ fn run(
             Step::Detach => Verb::Detach { resource, volume },
             Step::Down => Verb::Down { resource, force },
             Step::CreateMetadata => {
-                switch.run(&selectors)?;
+                switch.run()?;
                 return Ok(created.map_or(Ok(()), |created| created.disks.finish())?);
             }
             Step::Attach => Verb::Attach { resource, volume },

@@ -52,7 +52,7 @@ fn replace(
     let node = local::data_node(&config, &here)?;
     let pool = NodePool::new(&config, node, target)?;
     let old = Old {
-        replica: worth(&config, resource, &here)?,
+        replica: worth(&config, resource, node),
         yes_discard: arguments.yes_discard,
         again: format!(
             "twinadm replace-disk {} --pool {}",

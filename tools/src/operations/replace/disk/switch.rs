@@ -14,7 +14,6 @@ use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::{Old, check_given_up, check_taken, is_current};
-use crate::cli::selector::Selector;
 use crate::client::orders::{give_one, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
@@ -37,13 +36,13 @@ pub(super) struct Switch<'a> {
 }
 
 impl Switch<'_> {
-    pub(super) fn run(&self, selectors: &[Selector]) -> Result<(), Failure> {
+    pub(super) fn run(&self) -> Result<(), Failure> {
         self.await_drop();
         self.check().map_err(|refusal| self.put_back(refusal))?;
         let may_forget = self
             .take_paths()
             .map_err(|refusal| self.restore_paths(refusal))?;
-        match create_md::make(self.context, selectors, may_forget, Holds::Unknown) {
+        match create_md::make(self.context, &self.listed.name, may_forget, Holds::Unknown) {
             Err(Failure::Report(report)) => Err(self.left_unused(*report).into()),
             made => made.map(drop),
         }

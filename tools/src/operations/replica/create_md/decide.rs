@@ -1,45 +1,19 @@
 //! Decides what `create-md` may do with the disks and the metadata area that it found. Pure.
 
-use std::path::{Path, PathBuf};
+use std::fmt::Display;
+use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Layout;
 use replicator::meta::MetaOptions;
-use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId, VolumeRow};
+use replicator::types::{BlockCount, ByteLen, NodeId, ReplicaId, ResourceId, VolumeId};
 use twinblk_host::config::{MetaPlace, size_text};
 use twinblk_host::disk_users::is_device;
 
 use crate::drbd::metadata::DataState;
 use crate::operations::advice::shell_path;
+pub(super) use crate::operations::replica::wanted::{Wanted, WantedVolume};
 use replicator::admin::text::size;
-
-/// The replica whose metadata is wanted.
-#[derive(Clone, Debug)]
-pub(super) struct Wanted {
-    pub(super) resource: ResourceId,
-    /// The resource's id, and those that it had before its last volumes joined.
-    pub(super) names: Vec<ResourceId>,
-    /// Number of the first volume.
-    pub(super) volume: VolumeId,
-    pub(super) node: NodeId,
-    /// `RES/VOL`, or `RES` when it has several volumes, for people.
-    pub(super) label: String,
-    pub(super) node_name: String,
-    /// In the order of their numbers; never empty.
-    pub(super) volumes: Vec<WantedVolume>,
-    /// Where their blocks are.
-    pub(super) row: VolumeRow,
-    pub(super) options: MetaOptions,
-    pub(super) meta: MetaPlace,
-}
-
-/// One volume of the replica.
-#[derive(Clone, Debug)]
-pub(super) struct WantedVolume {
-    pub(super) disk: PathBuf,
-    /// `size` from the configuration; `None`: all of the disk.
-    pub(super) size: Option<ByteLen>,
-}
 
 /// What is known of the data device.
 #[derive(Clone, Copy, Debug)]
@@ -74,14 +48,18 @@ pub(super) enum MetaFacts {
 }
 
 impl MetaFacts {
+    pub(super) fn content(&self) -> Content {
+        match *self {
+            Self::Missing => Content::Zeroes,
+            Self::Existing { content, .. } => content,
+        }
+    }
+
     /// Whether metadata of any replica is there.
     pub(super) fn has_ours(&self) -> bool {
         matches!(
-            self,
-            Self::Existing {
-                content: Content::Ours { .. } | Content::OursUnreadable | Content::BeginZeroed,
-                ..
-            }
+            self.content(),
+            Content::Ours { .. } | Content::OursUnreadable | Content::BeginZeroed
         )
     }
 }
@@ -107,6 +85,13 @@ pub(super) enum Content {
     Rest,
     /// Something else; `offset` is that of the first byte that is not zero.
     Foreign { offset: u64 },
+}
+
+impl Content {
+    /// Whether these are the metadata of `wanted`.
+    pub(super) fn is_of(self, wanted: &Wanted) -> bool {
+        matches!(self, Self::Ours { resource, volume, node, .. } if wanted.is(resource, volume, node))
+    }
 }
 
 /// Which existing metadata may be lost.
@@ -152,20 +137,6 @@ pub(super) struct Sizes {
     pub(super) meta: ByteLen,
 }
 
-impl Wanted {
-    /// Whether the area holds this replica's metadata.
-    pub(super) fn is_made(&self, meta: &MetaFacts) -> bool {
-        let own = (self.volume, self.node);
-        matches!(
-            *meta,
-            MetaFacts::Existing {
-                content: Content::Ours { resource, volume, node, .. },
-                ..
-            } if (volume, node) == own && self.names.contains(&resource)
-        )
-    }
-}
-
 /// Sizes of all volumes together and of their metadata, with one disk for each volume; or why a disk cannot be used.
 pub(super) fn sizes(wanted: &Wanted, disks: &[DiskFacts]) -> Result<Sizes, ErrorReport> {
     let mut volumes = wanted.row.hole_blocks();
@@ -192,7 +163,7 @@ pub(super) fn check_founded(
     let has = BlockCount(sizes.volumes.0 - wanted.row.hole_blocks().0).bytes();
     // Volumes that wait to join are in the files and not in the view, so with several the files may have more.
     let is_moved = |it: &ByteLen| *it > has || *it < has && wanted.volumes.len() == 1;
-    if let Some(present) = founded.filter(|it| wanted.meta.is_internal() && is_moved(it)) {
+    if let Some(present) = founded.filter(|it| wanted.place.is_internal() && is_moved(it)) {
         return Err(moves_internal(wanted, has, present));
     }
     let Some(needed) = founded.filter(|it| *it > has) else {
@@ -212,13 +183,7 @@ pub(super) fn check_founded(
             report.next("write the volume's present size as `size` into its file, on every node")
         );
     }
-    Err(match last {
-        Some(disk) if is_device(disk) => {
-            report.next(format!("lvextend -L +{missing}b {}", shell_path(disk)))
-        }
-        Some(disk) => report.next(format!("truncate -s +{missing} {}", shell_path(disk))),
-        None => report,
-    })
+    Err(report.steps(last.map(|disk| enlarge(disk, format!("+{missing}")))))
 }
 
 /// Internal metadata are found by `size`. With another one they would be made in the guest's data, or behind the old
@@ -251,18 +216,11 @@ pub(super) fn decide(
     };
     let options = wanted.options.for_new_area(sizes.volumes, room);
     let needed = Layout::for_volume(sizes.volumes, options).map_or(sizes.meta, |it| it.total());
-    let forget = match *meta {
-        MetaFacts::Missing => false,
-        MetaFacts::Existing { len, content } => {
-            // The content is checked first: "too small" would suggest enlarging a device that belongs to something
-            // else.
-            let forget = check_content(wanted, content, may_forget)?;
-            if len < needed {
-                return Err(area_too_small(wanted, len, needed));
-            }
-            forget
-        }
-    };
+    // The content is checked first: "too small" would suggest enlarging a device that belongs to something else.
+    let forget = check_content(wanted, meta.content(), may_forget)?;
+    if room < needed {
+        return Err(area_too_small(wanted, room, needed));
+    }
     let zero_proven = disks.iter().all(|disk| disk.zero);
     Ok(Recipe {
         size: sizes.volumes,
@@ -332,7 +290,7 @@ fn check_drbd(
             .next(format!("to copy the other node's data over it: {wipefs}")));
     }
     let what = format!("{path} on {node} ends with DRBD's metadata");
-    if wanted.meta.is_internal() && wanted.meta.path == volume.disk {
+    if wanted.place.is_internal() && wanted.place.path == volume.disk {
         let why = "internal metadata would overwrite them, and with them the way back";
         return Err(ErrorReport::new(ErrorId::DrbdMetadata, what, why)
             .next("to keep the data: write the path of another device or file as `meta`")
@@ -347,7 +305,7 @@ fn check_drbd(
     Err(ErrorReport::new(ErrorId::DrbdMetadata, what, why)
         .next(format!(
             "to continue with its data: size = \"{has}\" in the file of {}, on both nodes",
-            resource_of(wanted)
+            wanted.resource_name
         ))
         .next(wipe))
 }
@@ -357,18 +315,16 @@ fn check_content(
     content: Content,
     may_forget: Forget,
 ) -> Result<bool, ErrorReport> {
-    let own = (wanted.volume, wanted.node);
-    let path = &wanted.meta;
-    let keep_or_force = |what: String, why: &str| {
-        ErrorReport::new(ErrorId::MetadataExists, what, why)
-            .next(format!(
-                "to keep it: twinadm up {}",
-                resource_of(wanted)
-            ))
-            .next(format!(
-                "to replace it, and lose its record of what is in sync: twinadm create-md {} --force",
-                resource_of(wanted)
-            ))
+    let (name, path) = (&wanted.resource_name, &wanted.place);
+    let exists = |held: &str, why: &str| {
+        ErrorReport::new(ErrorId::MetadataExists, format!("{path} holds {held}"), why)
+    };
+    let force = format!("twinadm create-md {name} --force");
+    let keep_or_force = |held, why| {
+        exists(held, why).steps([
+            format!("to keep it: twinadm up {name}"),
+            format!("to replace it, and lose its record of what is in sync: {force}"),
+        ])
     };
     match content {
         Content::Zeroes => Ok(false),
@@ -380,39 +336,33 @@ fn check_content(
         {
             Ok(true)
         }
-        Content::Ours {
-            resource,
-            volume,
-            node,
-            blank,
-            ..
-        } if (volume, node) == own && wanted.names.contains(&resource) => {
+        Content::Ours { blank, .. } if content.is_of(wanted) => {
             if may_forget == Forget::Own || (may_forget == Forget::Blank && blank) {
                 return Ok(true);
             }
             Err(keep_or_force(
-                format!("{path} holds this replica's metadata already"),
+                "this replica's metadata already",
                 "it was created before",
             ))
         }
         Content::Ours { .. } => Err(keep_or_force(
-            format!("{path} holds the metadata of another replica"),
+            "the metadata of another replica",
             "it belongs to another resource or node, or to other volumes of this one",
         )),
         Content::OursUnreadable => Err(keep_or_force(
-            format!("{path} holds metadata that cannot be read"),
+            "metadata that cannot be read",
             "it is damaged or was made by a newer version",
         )),
-        Content::BeginZeroed => Err(begin_zeroed(wanted)),
-        Content::Rest => Err(ErrorReport::new(
-            ErrorId::MetadataExists,
-            format!("{path} holds the rest of erased metadata"),
+        // Never suggests to keep them: what an earlier volume left may describe disks that have been replaced since.
+        Content::BeginZeroed => {
+            let why = "its beginning was zeroed, as lvcreate does: the rest may describe other disks than these";
+            Err(exists("the rest of older metadata", why).steps(after_begin_zeroed(name)))
+        }
+        Content::Rest => Err(exists(
+            "the rest of erased metadata",
             "an earlier create-md or wipe-md was interrupted: no replica is left there",
         )
-        .next(format!(
-            "to create new metadata over it: twinadm create-md {} --force",
-            resource_of(wanted)
-        ))),
+        .next(format!("to create new metadata over it: {force}"))),
         Content::Foreign { offset } => Err(ErrorReport::new(
             ErrorId::ForeignSignature,
             format!("{path} holds something else"),
@@ -421,19 +371,9 @@ fn check_content(
         .next("name another path as `meta`; a file that does not exist is created")
         .next(format!(
             "if nothing on it is needed, zero it yourself: {}",
-            wipe(&wanted.meta)
+            wipe(&wanted.place)
         ))),
     }
-}
-
-/// Never suggests to keep the metadata: what an earlier volume left on a new one may describe disks that have been
-/// replaced since.
-fn begin_zeroed(wanted: &Wanted) -> ErrorReport {
-    let resource = resource_of(wanted);
-    let what = format!("{} holds the rest of older metadata", wanted.meta);
-    let why =
-        "its beginning was zeroed, as lvcreate does: the rest may describe other disks than these";
-    ErrorReport::new(ErrorId::MetadataExists, what, why).steps(after_begin_zeroed(resource))
 }
 
 /// What to do about an area whose beginning was zeroed. Only somebody who knows the disks can choose.
@@ -447,7 +387,7 @@ pub(crate) fn after_begin_zeroed(resource: &str) -> [String; 2] {
 }
 
 fn area_too_small(wanted: &Wanted, len: ByteLen, needed: ByteLen) -> ErrorReport {
-    let meta = &wanted.meta;
+    let meta = &wanted.place;
     let what = format!("{meta} is too small for the metadata");
     let why = format!(
         "it has {} bytes and {} are needed ({})",
@@ -468,7 +408,7 @@ fn too_large(wanted: &Wanted, size: BlockCount) -> ErrorReport {
     ErrorReport::new(ErrorId::DeviceUnusable, what, why).next("write a `size` of at most 64TiB")
 }
 
-fn enlarge(path: &Path, bytes: u64) -> String {
+fn enlarge(path: &Path, bytes: impl Display) -> String {
     if is_device(path) {
         format!("lvextend -L {bytes}b {}", shell_path(path))
     } else {
@@ -477,25 +417,19 @@ fn enlarge(path: &Path, bytes: u64) -> String {
 }
 
 fn wipe(meta: &MetaPlace) -> String {
-    let (path, origin) = (&meta.path, meta.origin.0);
-    if meta.is_internal() && is_device(path) {
-        format!("blkdiscard -z -o {origin} {}", shell_path(path))
-    } else if meta.is_internal() {
-        format!("truncate -s {origin} {}", shell_path(path))
-    } else if is_device(path) {
-        format!("blkdiscard -z {}", shell_path(path))
-    } else {
-        format!("rm {}", shell_path(path))
+    let (path, origin) = (shell_path(&meta.path), meta.origin.0);
+    match (meta.is_internal(), is_device(&meta.path)) {
+        (true, true) => format!("blkdiscard -z -o {origin} {path}"),
+        (true, false) => format!("truncate -s {origin} {path}"),
+        (false, true) => format!("blkdiscard -z {path}"),
+        (false, false) => format!("rm {path}"),
     }
-}
-
-fn resource_of(wanted: &Wanted) -> &str {
-    wanted.label.split('/').next().unwrap_or(&wanted.label)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use replicator::types::VolumeRow;
 
     const MIB: u64 = 1 << 20;
 
@@ -513,7 +447,9 @@ mod tests {
             }],
             row: VolumeRow::only(VolumeId(0)),
             options: MetaOptions::default(),
-            meta: MetaPlace::external("/x/a.md"),
+            place: MetaPlace::external("/x/a.md"),
+            resource_name: "vm-web".to_owned(),
+            further: false,
         }
     }
 

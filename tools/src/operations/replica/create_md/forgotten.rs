@@ -1,8 +1,7 @@
 //! Which replica `create-md --force` forgets, and whether another node has its data.
 
 use replicator::admin::ErrorReport;
-use replicator::types::{NodeId, ReplicaId, ResourceId};
-use twinblk_host::config::MetaPlace;
+use replicator::types::{NodeId, ReplicaId};
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::disk_owner::replica_ids_in;
 
@@ -30,16 +29,12 @@ impl<'c> Forgotten<'c> {
         (wanted, node): (&'c ResourceConfig, NodeId),
         found: &MetaFacts,
     ) -> Self {
-        let MetaFacts::Existing {
-            content:
-                Content::Ours {
-                    resource,
-                    node: made_for,
-                    replica,
-                    ..
-                },
+        let Content::Ours {
+            resource,
+            node: made_for,
+            replica,
             ..
-        } = *found
+        } = found.content()
         else {
             return Self {
                 resource: Some(wanted),
@@ -48,7 +43,8 @@ impl<'c> Forgotten<'c> {
                 replica: None,
             };
         };
-        let owner = owner(config, resource, &wanted.meta(node));
+        let (meta, mut all) = (wanted.meta(node), config.resources.iter());
+        let owner = all.find(|other| replica_ids_in(other, &meta).contains(&resource));
         Self {
             resource: owner,
             is_here: made_for == node,
@@ -86,10 +82,4 @@ impl<'c> Forgotten<'c> {
             None => "the metadata of another resource was in this place, and is lost".to_owned(),
         }
     }
-}
-
-/// The configured resource that the metadata in `meta` call `id`.
-fn owner<'c>(config: &'c Config, id: ResourceId, meta: &MetaPlace) -> Option<&'c ResourceConfig> {
-    let mut resources = config.resources.iter();
-    resources.find(|it| replica_ids_in(it, meta).contains(&id))
 }

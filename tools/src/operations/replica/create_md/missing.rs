@@ -2,74 +2,66 @@
 
 use std::path::Path;
 
-use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 
 use super::decide::Wanted;
 use super::is_device;
+use crate::operations::advice::shell_path;
 use crate::operations::replica::beside::{lvcreate, metadata_len};
 
-/// The commands that create the missing volumes, for each resource those with data before the one with metadata.
-pub(super) fn commands<'w>(
-    wanted: impl Iterator<Item = &'w Wanted>,
-    exists: impl Fn(&Path) -> bool,
-) -> Vec<String> {
-    let of = |wanted: &Wanted| {
+/// The missing disks of some replicas.
+#[derive(Default)]
+pub(super) struct Missing {
+    /// The commands that create them: for each resource, those with data before the one with metadata.
+    pub(super) commands: Vec<String>,
+    /// A command has a placeholder for its size.
+    lacks_size: bool,
+}
+
+impl Missing {
+    pub(super) fn add(&mut self, wanted: &Wanted, exists: impl Fn(&Path) -> bool) {
         let sizes = wanted.volumes.iter().map(|it| it.size.map(|size| size.0));
         let all = sizes.clone().sum::<Option<u64>>();
         let all = all.map(|it| it + wanted.row.hole_blocks().bytes().0);
-        let mut volumes: Vec<_> = wanted
-            .volumes
-            .iter()
-            .map(|it| &it.disk)
-            .zip(sizes)
-            .collect();
+        let mut volumes = Vec::from_iter(wanted.volumes.iter().map(|it| &it.disk).zip(sizes));
         let meta_len = metadata_len(all, wanted.options);
-        match volumes.first_mut().filter(|_| wanted.meta.is_internal()) {
-            Some((_, len)) => *len = Some(wanted.meta.origin.0 + meta_len),
-            None => volumes.push((&wanted.meta.path, Some(meta_len))),
+        match volumes.first_mut().filter(|_| wanted.place.is_internal()) {
+            Some((_, len)) => *len = Some(wanted.place.origin.0 + meta_len),
+            None => volumes.push((&wanted.place.path, Some(meta_len))),
         }
-        volumes.retain(|(path, _)| !exists(path));
-        // `create-md` makes a file for metadata itself.
-        let is_image =
-            |path: &Path| !is_device(path) && wanted.volumes.iter().any(|it| it.disk == path);
-        let made = volumes.into_iter();
-        made.filter_map(|(path, len)| match is_image(path) {
-            true => Some(truncate(path, len)),
-            false => lvcreate(&path.display().to_string(), len),
-        })
-        .collect::<Vec<_>>()
-    };
-    wanted.flat_map(of).collect()
+        for (path, len) in volumes.into_iter().filter(|(path, _)| !exists(path)) {
+            // `create-md` makes a file for metadata itself.
+            let is_image = !is_device(path) && wanted.volumes.iter().any(|it| it.disk == *path);
+            let command = match is_image {
+                true => Some(truncate(path, len)),
+                false => lvcreate(&path.display().to_string(), len),
+            };
+            self.lacks_size |= command.is_some() && len.is_none();
+            self.commands.extend(command);
+        }
+    }
+
+    /// Refuses if a disk is missing.
+    pub(super) fn check(&self, node: &str) -> Result<(), ErrorReport> {
+        let what = match self.commands.len() {
+            0 => return Ok(()),
+            1 => format!("a disk is missing on {node}"),
+            count => format!("{count} disks are missing on {node}"),
+        };
+        let why = "the resources' files name them, and metadata is created only once they exist";
+        let size = "SIZE: as large as on the other node, see `lvs` or `ls -l` there";
+        let replace = format!("on a new host, this does everything: twinadm node replace {node}");
+        Err(ErrorReport::new(ErrorId::DeviceUnusable, what, why)
+            .steps(&self.commands)
+            .steps(self.lacks_size.then_some(size))
+            .next(replace))
+    }
 }
 
 fn truncate(image: &Path, len: Option<u64>) -> String {
-    let [directory, image] = [image.parent().unwrap_or(image), image].map(Path::to_string_lossy);
+    let [directory, image] = [image.parent().unwrap_or(image), image].map(shell_path);
     let len = len.map_or("SIZE".to_owned(), |it| it.to_string());
-    format!(
-        "mkdir -p {} && (umask 077; truncate -s {len} {})",
-        quoted(&directory),
-        quoted(&image)
-    )
-}
-
-pub(super) fn refusal(node: &str, commands: &[String]) -> ErrorReport {
-    let what = match commands.len() {
-        1 => format!("a disk is missing on {node}"),
-        count => format!("{count} disks are missing on {node}"),
-    };
-    let why = "the resources' files name them, and metadata is created only once they exist";
-    let report = ErrorReport::new(ErrorId::DeviceUnusable, what, why);
-    let report = commands
-        .iter()
-        .fold(report, |report, it| report.next(it.clone()));
-    let report = match commands.iter().any(|it| it.contains(" SIZE ")) {
-        true => report.next("SIZE: as large as on the other node, see `lvs` or `ls -l` there"),
-        false => report,
-    };
-    report.next(format!(
-        "on a new host, this does everything: twinadm node replace {node}"
-    ))
+    format!("mkdir -p {directory} && (umask 077; truncate -s {len} {image})")
 }
 
 #[cfg(test)]
@@ -95,7 +87,9 @@ mod tests {
             volumes: sizes.iter().enumerate().map(volume).collect(),
             row: replicator::types::VolumeRow::only(VolumeId(0)),
             options: MetaOptions::default(),
-            meta: twinblk_host::config::MetaPlace::external(format!("/dev/vg0/{name}.md")),
+            resource_name: name.to_owned(),
+            further: false,
+            place: twinblk_host::config::MetaPlace::external(format!("/dev/vg0/{name}.md")),
         }
     }
 
@@ -105,9 +99,13 @@ mod tests {
             wanted("web", &[Some(40 << 30), Some(1 << 20)]),
             wanted("db", &[None]),
         ];
-        let made = |exists: fn(&Path) -> bool| commands(all.iter(), exists);
+        let made = |exists: fn(&Path) -> bool| {
+            let mut missing = Missing::default();
+            all.iter().for_each(|wanted| missing.add(wanted, exists));
+            missing
+        };
         assert_eq!(
-            made(|path| path.ends_with("web-1")),
+            made(|path| path.ends_with("web-1")).commands,
             [
                 "lvcreate -n web-0 -L 41943040k vg0",
                 "lvcreate -n web.md -L 1816k vg0",
@@ -115,8 +113,8 @@ mod tests {
                 "lvcreate -n db.md -L 65536k vg0",
             ]
         );
-        assert!(made(|_| true).is_empty());
-        let told = refusal("kvm-b", &made(|_| false));
+        assert!(made(|_| true).commands.is_empty());
+        let told = made(|_| false).check("kvm-b").unwrap_err();
         assert_eq!(told.next.len(), 7, "{told:?}");
     }
 }

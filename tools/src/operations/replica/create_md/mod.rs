@@ -19,14 +19,13 @@ mod zeroing;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport, exit};
-use replicator::types::ReplicaId;
+use replicator::types::{NodeId, ReplicaId};
 use serde_json::json;
-use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
-use twinblk_host::disk_owner::replica_ids_in;
+use twinblk_host::config::{Config, ResourceConfig};
 
 use crate::cli;
 use crate::cli::selector::Selector;
-use crate::client::local::{self, Replica};
+use crate::client::local;
 use crate::client::orders::{first_failure, put_plan};
 use crate::client::standing::founded_size;
 use crate::context::{Context, Failure, Output};
@@ -36,9 +35,10 @@ pub(crate) use decide::{Forget, after_begin_zeroed};
 pub(crate) use probe::{data_len, failed, first_byte, lock_area, open_locked};
 pub(crate) use twinblk_host::disk_users::{is_device, is_same};
 pub(crate) use users::{check_no_user, check_no_writer};
-pub(crate) use write::write_over;
+pub(crate) use write::{write_over, write_zeroes};
 
 use decide::{Recipe, Wanted, WantedVolume, check_founded, decide, sizes};
+use missing::Missing;
 use overwritten::{Fate, check_disks};
 use plan::{Found, Plan};
 
@@ -92,7 +92,7 @@ pub(crate) fn create_md(context: &Context, arguments: &cli::CreateMd) -> Result<
 /// What was refused or failed.
 pub(crate) fn make(
     context: &Context,
-    volumes: &[Selector],
+    name: &str,
     may_forget: Forget,
     holds: Holds,
 ) -> Result<u8, Failure> {
@@ -101,21 +101,26 @@ pub(crate) fn make(
         holds,
         typed: None,
     };
-    make_all(context, volumes, terms)
+    make_all(context, &[Selector::of(name)], terms)
 }
 
 fn make_all(context: &Context, volumes: &[Selector], terms: Terms<'_>) -> Result<u8, Failure> {
     let config = context.load_config_for(volumes)?.config;
-    let all = wanted_of(context, &config, volumes)?;
+    let node = local::data_node(&config, &local::node_name(context, "create-md")?)?;
+    let replicas = local::replicas(&config, volumes)?;
+    let all = Vec::from_iter(replicas.iter().map(|replica| To {
+        config: &config,
+        resource: replica.resource,
+        wanted: super::metadata::wanted(&config, replica, node),
+    }));
     // A missing image stops only its own resource.
     let is_there = |path: &Path| !is_missing(path) || !context.dry_run && !is_device(path);
-    let lacking = missing::commands(all.iter().map(|it| &it.wanted), is_there);
-    if let Some(first) = all.first().filter(|_| !lacking.is_empty()) {
-        return match context.dry_run {
-            true => put_plan(context, &lacking),
-            false => Err(missing::refusal(&first.wanted.node_name, &lacking).into()),
-        };
+    let mut missing = Missing::default();
+    all.iter().for_each(|to| missing.add(&to.wanted, is_there));
+    if context.dry_run && !missing.commands.is_empty() {
+        return put_plan(context, &missing.commands);
     }
+    missing.check(config.node_name(node))?;
     let mut code = exit::OK;
     for replica in &all {
         let this = match create_one(context, replica, terms) {
@@ -138,41 +143,28 @@ fn make_all(context: &Context, volumes: &[Selector], terms: Terms<'_>) -> Result
 /// What would be refused.
 pub(crate) fn judge(
     context: &Context,
-    volumes: &[Selector],
-    may_forget: Forget,
-    held: &[PathBuf],
-    typed: (&str, &[PathBuf]),
-) -> Result<(), Failure> {
-    let config = context.load_config_for(volumes)?.config;
-    judge_with(context, &config, volumes, may_forget, held, typed)
-}
-
-/// Like [`judge`], with a configuration that the files need not have yet.
-pub(crate) fn judge_with(
-    context: &Context,
     config: &Config,
-    volumes: &[Selector],
+    (resource, node): (&ResourceConfig, NodeId),
     may_forget: Forget,
     held: &[PathBuf],
     typed: (&str, &[PathBuf]),
-) -> Result<(), Failure> {
-    for to in wanted_of(context, config, volumes)? {
-        let To {
-            wanted, resource, ..
-        } = &to;
-        let facts = |volume: &WantedVolume| {
-            let held = held.iter().any(|disk| is_same(disk, &volume.disk));
-            probe::facts_of(&volume.disk, wanted.meta.before(&volume.disk), held)
-        };
-        let facts: Vec<_> = wanted.volumes.iter().map(facts).collect::<Result<_, _>>()?;
-        let sizes = sizes(wanted, &facts)?;
-        let founded = founded_size(context, &resource.name);
-        check_founded(wanted, sizes, founded)?;
-        let found = probe::Meta::look(&wanted.meta, sizes.meta)?;
-        decide(wanted, sizes, &facts, &found, may_forget)?;
-        check_disks(&to, Fate::Overwritten, typed, Some(held))?;
-    }
-    Ok(())
+) -> Result<(), ErrorReport> {
+    let wanted = Wanted::of(config, resource, node);
+    let facts = |volume: &WantedVolume| {
+        let held = held.iter().any(|disk| is_same(disk, &volume.disk));
+        probe::facts_of(&volume.disk, wanted.place.before(&volume.disk), held)
+    };
+    let facts: Vec<_> = wanted.volumes.iter().map(facts).collect::<Result<_, _>>()?;
+    let sizes = sizes(&wanted, &facts)?;
+    check_founded(&wanted, sizes, founded_size(context, &resource.name))?;
+    let found = probe::Meta::look(&wanted.place, sizes.meta)?;
+    decide(&wanted, sizes, &facts, &found, may_forget)?;
+    let to = To {
+        config,
+        resource,
+        wanted,
+    };
+    check_disks(&to, Fate::Overwritten, typed, Some(held))
 }
 
 /// One replica that gets metadata.
@@ -180,50 +172,6 @@ struct To<'c> {
     config: &'c Config,
     resource: &'c ResourceConfig,
     wanted: Wanted,
-    /// Only volumes other than the first were selected.
-    further: bool,
-}
-
-/// The replicas of the selected resources, as they are configured.
-fn wanted_of<'c>(
-    context: &Context,
-    config: &'c Config,
-    volumes: &[Selector],
-) -> Result<Vec<To<'c>>, Failure> {
-    let node = local::data_node(config, &local::node_name(context, "create-md")?)?;
-    let volume = |volume: &VolumeConfig| WantedVolume {
-        disk: volume.replica(node).disk.clone(),
-        size: volume.size,
-    };
-    let wanted = |replica: &Replica<'c>| {
-        let Replica {
-            resource,
-            first,
-            further,
-        } = replica;
-        let wanted = Wanted {
-            resource: resource.replica_id(),
-            names: replica_ids_in(resource, &resource.meta(node)),
-            volume: first.id,
-            node,
-            label: local::label(resource),
-            node_name: config.node_name(node).to_owned(),
-            volumes: resource.volumes.iter().map(volume).collect(),
-            row: resource.row(),
-            options: first.options,
-            meta: resource.meta(node),
-        };
-        To {
-            config,
-            resource,
-            wanted,
-            further: *further,
-        }
-    };
-    Ok(local::replicas(config, volumes)?
-        .iter()
-        .map(wanted)
-        .collect())
 }
 
 fn is_missing(path: &Path) -> bool {
@@ -232,15 +180,14 @@ fn is_missing(path: &Path) -> bool {
 
 fn create_one(context: &Context, to: &To<'_>, terms: Terms<'_>) -> Result<u8, Failure> {
     let wanted = &to.wanted;
-    let lacking = missing::commands([wanted].into_iter(), |path| !is_missing(path));
-    if !lacking.is_empty() {
-        return Err(missing::refusal(&wanted.node_name, &lacking).into());
-    }
+    let mut missing = Missing::default();
+    missing.add(wanted, |path| !is_missing(path));
+    missing.check(&wanted.node_name)?;
     let found = Found::look(context, to, terms)?;
-    if to.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
+    if wanted.further && terms.may_forget != Forget::Nothing && found.area.has_ours() {
         return Err(covers_all(&wanted.label).into());
     }
-    if to.further && wanted.is_made(&found.area) {
+    if wanted.further && found.area.content().is_of(wanted) {
         // Made together with the first volume. A script that goes through the volumes one by one must not be refused.
         context.tell(&format!(
             "{} on {}: the metadata exists already, for all its volumes",
@@ -293,7 +240,7 @@ fn put_done(
             &json!({
                 "volume": wanted.label,
                 "node": wanted.node_name,
-                "meta": wanted.meta.path,
+                "meta": wanted.place.path,
                 "meta_bytes": recipe.needed.0,
                 "size_bytes": recipe.size.bytes().0,
                 "zero_proven": recipe.zero_proven,
@@ -317,15 +264,8 @@ fn would(wanted: &Wanted, recipe: &Recipe) -> String {
     } else {
         ""
     };
-    format!(
-        "{} on {}: {how} {} ({}) for {} of {}{forget}",
-        wanted.label,
-        wanted.node_name,
-        wanted.meta,
-        size(recipe.needed.0),
-        volumes(wanted),
-        size(recipe.size.bytes().0),
-    )
+    let [replica, area, volumes] = subjects(wanted, recipe);
+    format!("{replica}: {how} {area} for {volumes}{forget}")
 }
 
 fn did(wanted: &Wanted, recipe: &Recipe, fate: Fate) -> String {
@@ -342,21 +282,19 @@ fn did(wanted: &Wanted, recipe: &Recipe, fate: Fate) -> String {
         }
         None => "the disk may hold data: the data of the first Primary is copied to the other node",
     };
-    format!(
-        "{} on {}: metadata created in {} ({}), for {} of {}; {zero}",
-        wanted.label,
-        wanted.node_name,
-        wanted.meta,
-        size(recipe.needed.0),
-        volumes(wanted),
-        size(recipe.size.bytes().0),
-    )
+    let [replica, area, volumes] = subjects(wanted, recipe);
+    format!("{replica}: metadata created in {area}, for {volumes}; {zero}")
 }
 
-/// `a volume`, or the number of volumes.
-fn volumes(wanted: &Wanted) -> String {
-    match wanted.volumes.len() {
+/// The replica, its metadata area and its volumes, for messages.
+fn subjects(wanted: &Wanted, recipe: &Recipe) -> [String; 3] {
+    let volumes = match wanted.volumes.len() {
         1 => "a volume".to_owned(),
         count => format!("{count} volumes"),
-    }
+    };
+    [
+        format!("{} on {}", wanted.label, wanted.node_name),
+        format!("{} ({})", wanted.place, size(recipe.needed.0)),
+        format!("{volumes} of {}", size(recipe.size.bytes().0)),
+    ]
 }

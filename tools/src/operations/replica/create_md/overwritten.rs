@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::Superblock;
 use replicator::meta::evidence::Verdict;
@@ -58,9 +57,8 @@ pub(super) fn check_disks(
         yes_overwrite,
     };
     let is_own = |it: &Superblock| it.node == wanted.node && wanted.names.contains(&it.resource);
-    let own = superblock_in(&wanted.meta).filter(is_own);
-    for (place, volume) in wanted.row.disk_places().zip(&wanted.volumes) {
-        let disk = &volume.disk;
+    let own = superblock_in(&wanted.place).filter(is_own);
+    for (place, disk) in wanted.disks() {
         match (ownership(wanted, own.as_ref(), place, disk, held), fate) {
             (Ownership::Own, _) => {}
             (_, Fate::Kept) => check_resources(heir, disk)?,
@@ -96,7 +94,7 @@ fn ownership(
     let is_open = held.is_some_and(|held| held.iter().any(|open| is_same(open, disk)));
     let offered = OfferedDisk::new(disk, disk.to_owned(), found.clone());
     let verdict =
-        || disk_evidence::recorded(own, &wanted.meta).examine(own, &wanted.row, place, &offered);
+        || disk_evidence::recorded(own, &wanted.place).examine(own, &wanted.row, place, &offered);
     if !is_open && verdict() == Verdict::Foreign {
         return Ownership::Unknown;
     }
@@ -140,8 +138,7 @@ pub(super) fn holds_data(
         };
         if let Some(at) = disk.first_byte_behind(size).map_err(failed)? {
             let (path, len) = (volume.disk.display(), size_text(disk.facts().len.0));
-            let disk = volume.disk.to_string_lossy();
-            let disk = quoted(&disk);
+            let disk = shell_path(&volume.disk);
             let then = match force {
                 true => "after which the first `primary` of the other node may overwrite the disk",
                 false => "which writes nothing to the disk",
@@ -173,9 +170,9 @@ pub(super) fn holds_data(
 
 /// Refuses internal metadata on a disk that has data. They may reach to its end, even if that is all zeroes so far.
 pub(super) fn check_new_if_internal(wanted: &Wanted) -> Result<(), ErrorReport> {
-    let disk = &wanted.meta.path;
+    let disk = &wanted.place.path;
     let content = wanted
-        .meta
+        .place
         .is_internal()
         .then(|| content_of(disk))
         .transpose();

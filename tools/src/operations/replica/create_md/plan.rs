@@ -29,14 +29,14 @@ impl Found {
         let wanted = &to.wanted;
         let disks = wanted.volumes.iter();
         let disks: Vec<_> = disks
-            .map(|volume| Disk::open(&volume.disk, wanted.meta.before(&volume.disk)))
+            .map(|volume| Disk::open(&volume.disk, wanted.place.before(&volume.disk)))
             .collect::<Result<_, _>>()?;
-        let meta = Meta::open(&wanted.meta)?;
+        let meta = Meta::open(&wanted.place)?;
         let facts: Vec<_> = disks.iter().map(Disk::facts).collect();
         let sizes = sizes(wanted, &facts)?;
         // Internal metadata at the wrong place would lie in the guest's data, so a stopped daemon is no excuse.
         let stored = || {
-            let typed = terms.typed.filter(|_| wanted.meta.is_internal())?;
+            let typed = terms.typed.filter(|_| wanted.place.is_internal())?;
             let replica = (to.resource, wanted.node);
             stored_size(&typed.state_dir.state_dir, to.config, replica)
         };

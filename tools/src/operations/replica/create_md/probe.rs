@@ -4,7 +4,6 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg, OFlag};
@@ -17,7 +16,7 @@ use twinblk_host::config::MetaPlace;
 use twinblk_host::disk_identity;
 use twinblk_host::image;
 use twinblk_host::meta_area::MetaArea;
-use twinblk_host::wait::sleep;
+use twinblk_host::wait::{Timeout, Wait};
 
 use super::decide::{Content, DiskFacts, DrbdFacts, MetaFacts};
 use super::is_device;
@@ -28,10 +27,6 @@ use crate::operations::replica::metadata::{is_rest, read};
 
 /// Bytes read at a time.
 const CHUNK_LEN: usize = 1 << 20;
-
-/// How often, and at which interval, the lock of a block device is tried again.
-const UDEV_RETRIES: u32 = 100;
-const UDEV_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A locked data device.
 pub(super) struct Disk {
@@ -307,18 +302,14 @@ pub(crate) fn lock_area(place: &MetaPlace, write: bool) -> Result<Option<MetaAre
 /// Takes the lock that keeps a replica from being attached.
 pub(super) fn lock(mut file: File, path: &Path) -> Result<Flock<File>, ErrorReport> {
     // `O_EXCL` has shown that no replica has this device, but udev examines a disk each time that a writer closes it.
-    let mut retries = match file.metadata().is_ok_and(|it| it.is_file()) {
-        true => 0,
-        false => UDEV_RETRIES,
-    };
+    let is_file = file.metadata().is_ok_and(|found| found.is_file());
+    let mut wait = Wait::new(Timeout::Thread);
     loop {
         file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Ok(lock),
-            Err((file, Errno::EWOULDBLOCK)) if retries > 0 => file,
+            Err((file, Errno::EWOULDBLOCK)) if !is_file && wait.pause().is_ok() => file,
             Err((_, errno)) => return Err(failed(path, &errno.into())),
         };
-        retries -= 1;
-        sleep(UDEV_RETRY_INTERVAL);
     }
 }
 

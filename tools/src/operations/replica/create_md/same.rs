@@ -26,7 +26,7 @@ pub(super) fn content(wanted: &Wanted, disks: &[Disk]) -> Result<ReplicaId, Erro
         if let Some(apart) = facts.drbd.and_then(|it| it.apart) {
             let (path, node) = (volume.disk.display(), &wanted.node_name);
             let what = format!("{path} on {node} may differ from the other node's");
-            let name = wanted.label.split('/').next().unwrap_or_default();
+            let name = &wanted.resource_name;
             return Err(ErrorReport::new(ErrorId::EqualityDoubtful, what, apart)
                 .next(format!(
                     "to copy this disk over the other one, here: twinadm create-md {name} && twinadm up {name}"

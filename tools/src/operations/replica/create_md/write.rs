@@ -3,6 +3,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -12,6 +13,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::{FormatPlan, NewReplica, PAGE_LEN, Superblock, format};
 use replicator::types::{ByteOffset, DeviceIdentity, ReplicaId};
+use twinblk_host::files::sync_parent;
 use twinblk_host::meta_area::MetaArea;
 
 use super::decide::{Recipe, Wanted};
@@ -27,7 +29,7 @@ pub(super) fn write(
     devices: Vec<DeviceIdentity>,
     meta: Meta,
 ) -> Result<ReplicaId, ErrorReport> {
-    let path = &wanted.meta.path;
+    let path = &wanted.place.path;
     let failed = |error: io::Error| failed(path, &error);
     let replica = random_replica().map_err(failed)?;
     let superblock = Superblock {
@@ -83,13 +85,11 @@ fn write_new(path: &Path, recipe: &Recipe, plan: &FormatPlan) -> Result<(), Erro
         file.sync_all()?;
         write_pages(&file, plan)
     });
-    written
-        .and_then(|()| sync_directory(path))
-        .map_err(|error| {
-            // The file is ours and useless, and a second attempt must not find it.
-            drop(fs::remove_file(path));
-            failed(error)
-        })
+    written.and_then(|()| sync_parent(path)).map_err(|error| {
+        // The file is ours and useless, and a second attempt must not find it.
+        drop(fs::remove_file(path));
+        failed(error)
+    })
 }
 
 fn no_directory(path: &Path) -> ErrorReport {
@@ -121,16 +121,17 @@ pub(crate) fn write_over(file: &MetaArea, plan: &FormatPlan) -> io::Result<()> {
         file.write_all_at(&ZEROES[..PAGE_LEN], offset.0)?;
     }
     file.sync_all()?;
-    let (mut at, end) = (plan.zero.offset().0, plan.zero.end().0);
-    while at < end {
-        let len = usize::try_from(end - at)
-            .unwrap_or(ZEROES.len())
-            .min(ZEROES.len());
-        file.write_all_at(&ZEROES[..len], at)?;
-        at += u64::try_from(len).unwrap_or(end);
-    }
+    write_zeroes(file, plan.zero.offset().0..plan.zero.end().0)?;
     file.sync_all()?;
     write_pages(file, plan)
+}
+
+pub(crate) fn write_zeroes(file: &impl FileExt, range: Range<u64>) -> io::Result<()> {
+    for at in range.clone().step_by(ZEROES.len()) {
+        let rest = usize::try_from(range.end - at).unwrap_or(ZEROES.len());
+        file.write_all_at(&ZEROES[..rest.min(ZEROES.len())], at)?;
+    }
+    Ok(())
 }
 
 fn write_pages(file: &MetaArea, plan: &FormatPlan) -> io::Result<()> {
@@ -138,11 +139,6 @@ fn write_pages(file: &MetaArea, plan: &FormatPlan) -> io::Result<()> {
         file.write_all_at(&page.bytes, page.offset.0)?;
     }
     file.sync_all()
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    let directory = path.parent().unwrap_or(Path::new("/"));
-    File::open(directory)?.sync_all()
 }
 
 /// A random id, never 0.

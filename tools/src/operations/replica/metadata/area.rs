@@ -58,17 +58,13 @@ impl Area {
         let mut looks = 1;
         loop {
             let before = self.is_locked();
-            let inspection = self.inspect().map_err(|error| self.unreadable(&error))?;
+            let inspection = inspect(&self.area).map_err(|error| self.unreadable(&error))?;
             let in_use = before || self.is_locked();
             if !in_use || !inspection.is_damaged() || looks == LOOKS_MAX {
                 return Ok(Seen { inspection, in_use });
             }
             looks += 1;
         }
-    }
-
-    fn inspect(&self) -> io::Result<Inspection> {
-        inspect(&self.area)
     }
 
     /// Whether an attached replica, or a program that changes the area, holds its lock. The lock that this takes
@@ -82,13 +78,7 @@ impl Area {
             true => FlockArg::LockSharedNonblock,
             false => FlockArg::LockExclusiveNonblock,
         };
-        match Flock::lock(again, kind) {
-            Ok(lock) => {
-                drop(lock);
-                false
-            }
-            Err((_, errno)) => errno == Errno::EWOULDBLOCK,
-        }
+        matches!(Flock::lock(again, kind), Err((_, Errno::EWOULDBLOCK)))
     }
 
     fn unreadable(&self, error: &io::Error) -> ErrorReport {

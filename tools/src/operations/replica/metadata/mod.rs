@@ -12,11 +12,10 @@ use std::io;
 use replicator::admin::ErrorReport;
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, ResourceConfig};
-use twinblk_host::disk_owner::replica_ids_in;
 
 use self::area::Area;
 use self::report::Wanted;
-use crate::client::local::{self, Replica};
+use crate::client::local::Replica;
 use crate::operations::replica::create_md::{failed, lock_area};
 
 pub(crate) use self::area::read;
@@ -33,12 +32,9 @@ pub(crate) fn erase_replica(
     resource: &ResourceConfig,
     node: NodeId,
 ) -> Result<Option<String>, ErrorReport> {
-    let wanted = wanted_of(config, resource, node)?;
+    let wanted = Wanted::of(config, resource, node);
     let path = &wanted.place.path;
     let failed = |error: io::Error| failed(path, &error);
-    if !path.try_exists().map_err(failed)? {
-        return Ok(None);
-    }
     let Some(lock) = lock_area(&wanted.place, true)? else {
         return Ok(None);
     };
@@ -65,64 +61,21 @@ pub(crate) struct Worth {
 }
 
 /// What the metadata of this node's replica say about its data; `None` if they cannot be read.
-///
-/// # Errors
-/// If there is no such resource.
-pub(crate) fn worth(
-    config: &Config,
-    resource: &ResourceConfig,
-    node: &str,
-) -> Result<Option<Worth>, ErrorReport> {
-    let wanted = wanted_of(config, resource, local::data_node(config, node)?)?;
-    let Ok(seen) = Area::open(&wanted.place).and_then(|area| area.look()) else {
-        return Ok(None);
-    };
-    let contents = seen.inspection.contents.as_ref();
-    let contents = contents.filter(|it| wanted.fits(&it.superblock));
-    Ok(contents.map(|it| Worth {
-        data_generation: it
-            .superblock
-            .data_generation
-            .map(|id| report::id_text(id.0)),
-        marked_bytes: it.bitmap.marked.bytes().0,
-    }))
-}
-
-/// The metadata that should exist for the whole replica of a resource.
-fn wanted_of(
-    config: &Config,
-    resource: &ResourceConfig,
-    node: NodeId,
-) -> Result<Wanted, ErrorReport> {
-    let first = resource.volumes.first();
-    let first = first.ok_or_else(|| local::no_such_resource(&resource.name))?;
-    let replica = Replica {
-        resource,
-        first,
-        further: false,
-    };
-    Ok(wanted(config, &replica, node))
+pub(crate) fn worth(config: &Config, resource: &ResourceConfig, node: NodeId) -> Option<Worth> {
+    let wanted = Wanted::of(config, resource, node);
+    let seen = Area::open(&wanted.place).ok()?.look().ok()?;
+    let contents = seen.inspection.contents?;
+    let superblock = &contents.superblock;
+    wanted.fits(superblock).then(|| Worth {
+        data_generation: superblock.data_generation.map(|id| report::id_text(id.0)),
+        marked_bytes: contents.bitmap.marked.bytes().0,
+    })
 }
 
 pub(crate) fn wanted(config: &Config, replica: &Replica<'_>, node: NodeId) -> Wanted {
-    let Replica {
-        resource,
-        first,
-        further,
-    } = replica;
-    let disks = resource
-        .volumes
-        .iter()
-        .map(|it| it.replica(node).disk.clone());
     Wanted {
-        further: *further,
-        resource: replica_ids_in(resource, &resource.meta(node)),
-        resource_name: resource.name.clone(),
-        label: local::label(resource),
-        volume: first.id,
-        node,
-        node_name: config.node_name(node).to_owned(),
-        place: resource.meta(node),
-        disks: resource.row().by_place(disks.collect()),
+        further: replica.further,
+        volume: replica.first.id,
+        ..Wanted::of(config, replica.resource, node)
     }
 }

@@ -32,18 +32,10 @@ use replicator::admin::text::size;
 /// # Errors
 /// If the metadata are not this replica's, or nothing safe can be said about what was lost.
 pub(crate) fn plan(wanted: &Wanted, seen: &Inspection) -> Result<Vec<String>, ErrorReport> {
-    let what = || format!("{} is not repaired", wanted.place);
     if seen.refusal.is_some() && !is_begin_zeroed(seen) {
-        let problem = report::problem(wanted, seen);
-        let why = problem.map(|it| ErrorReport { what: what(), ..it });
-        return Err(why.unwrap_or_else(|| {
-            ErrorReport::new(ErrorId::MetadataDamaged, what(), "it cannot be opened")
-        }));
+        return Err(report::refusal(wanted, seen, "repaired"));
     }
-    check_copies(wanted, seen).map_err(|report| ErrorReport {
-        what: what(),
-        ..report
-    })?;
+    check_copies(wanted, seen, &format!("{} is not repaired", wanted.place))?;
     let mut steps = steps(seen);
     steps.extend(other_disk(wanted, seen).map(|other| {
         let path = other.path.display();
@@ -145,21 +137,18 @@ fn other_disk(wanted: &Wanted, seen: &Inspection) -> Option<OtherDisk> {
         .clone()
         .unwrap_or_else(|| VolumeRow::only(superblock.volume));
     let mut evidence = disk_evidence::recorded(superblock, &wanted.place);
-    let disks = wanted.disks.iter().enumerate();
-    let mut others = disks
-        .filter(|(_, path)| is_disk(path))
-        .filter_map(|(place, path)| {
-            let found = disk_identity::at(path);
-            let offered = OfferedDisk::new(path, path.clone(), found.clone());
-            (evidence.examine(superblock, &row, place, &offered) != Verdict::Trusted).then(|| {
-                OtherDisk {
-                    path: path.clone(),
-                    expected: superblock.devices.get(place).cloned().unwrap_or_default(),
-                    found,
-                }
-            })
-        });
-    others.next()
+    let mut disks = wanted.disks().filter(|(_, path)| is_disk(path));
+    disks.find_map(|(place, path)| {
+        let found = disk_identity::at(path);
+        let offered = OfferedDisk::new(path, path.clone(), found.clone());
+        (evidence.examine(superblock, &row, place, &offered) != Verdict::Trusted).then(|| {
+            OtherDisk {
+                path: path.clone(),
+                expected: superblock.devices.get(place).cloned().unwrap_or_default(),
+                found,
+            }
+        })
+    })
 }
 
 /// Nothing else is opened, since opening a FIFO blocks.

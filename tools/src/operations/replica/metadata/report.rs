@@ -8,47 +8,14 @@ use replicator::meta::inspect::{Choice, Contents, CopyContent, LogContent};
 use replicator::meta::layout::SUPERBLOCK_OFFSETS;
 use replicator::meta::superblock::{CopyIndex, FORMAT_VERSION, SuperblockError};
 use replicator::meta::{Features, Inspection, MetaError, ReplicaState, Superblock};
-use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, NodeId, ResourceId, VolumeId};
+use replicator::types::{BlockCount, EXTENT_LEN, ExtentNr, VolumeId};
 use serde::Serialize;
-use twinblk_host::config::MetaPlace;
 
 use crate::operations::replica::create_md::after_begin_zeroed;
+pub(crate) use crate::operations::replica::wanted::Wanted;
 
 /// Value of [`Metadata::schema`].
 const SCHEMA: &str = "twinblk.metadata/1";
-
-/// The replica whose metadata should be in the area.
-#[derive(Clone, Debug)]
-pub(crate) struct Wanted {
-    /// The ids by which its metadata may know the resource: that of all configured volumes, and those of the
-    /// first few of them.
-    pub(crate) resource: Vec<ResourceId>,
-    pub(crate) resource_name: String,
-    /// `RES/VOL`, or `RES` where there are several volumes.
-    pub(crate) label: String,
-    /// Number of the first volume.
-    pub(crate) volume: VolumeId,
-    /// Only volumes other than the first were selected.
-    pub(crate) further: bool,
-    pub(crate) node: NodeId,
-    pub(crate) node_name: String,
-    pub(crate) place: MetaPlace,
-    /// The disks of its volumes, by their places in the row. That of a removed volume is empty.
-    pub(crate) disks: Vec<std::path::PathBuf>,
-}
-
-impl Wanted {
-    /// The name for messages.
-    pub(crate) fn label(&self) -> String {
-        self.label.clone()
-    }
-
-    /// Whether the superblock is that of this replica.
-    pub(crate) fn fits(&self, superblock: &Superblock) -> bool {
-        self.resource.contains(&superblock.resource)
-            && (superblock.volume, superblock.node) == (self.volume, self.node)
-    }
-}
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Metadata {
@@ -234,7 +201,7 @@ fn copy_report(at: usize, copy: &CopyContent, counts: bool) -> CopyReport {
 impl Replica {
     pub(crate) fn new(wanted: &Wanted, contents: &Contents) -> Self {
         let it = &contents.superblock;
-        let resource = if wanted.resource.contains(&it.resource) {
+        let resource = if wanted.names.contains(&it.resource) {
             wanted.resource_name.clone()
         } else {
             // The metadata have only the hash of the name.
@@ -439,23 +406,25 @@ pub(crate) fn problem(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport>
     }
 }
 
+/// Why an area that cannot be opened is not `treated`, such as "erased".
+pub(super) fn refusal(wanted: &Wanted, seen: &Inspection, treated: &str) -> ErrorReport {
+    let what = format!("{} is not {treated}", wanted.place);
+    match problem(wanted, seen) {
+        Some(problem) => ErrorReport { what, ..problem },
+        None => ErrorReport::new(ErrorId::MetadataDamaged, what, "it cannot be opened"),
+    }
+}
+
 fn belonging(wanted: &Wanted, seen: &Inspection) -> Option<ErrorReport> {
     let superblock = &seen.contents.as_ref()?.superblock;
     if wanted.fits(superblock) {
         return None;
     }
+    let resource = "resource (or to other volumes of this one)";
     let mut differs = Vec::new();
-    let mut note = |differs_here: bool, word: &'static str| {
-        if differs_here {
-            differs.push(word);
-        }
-    };
-    note(
-        !wanted.resource.contains(&superblock.resource),
-        "resource (or to other volumes of this one)",
-    );
-    note(superblock.volume != wanted.volume, "volume");
-    note(superblock.node != wanted.node, "node");
+    differs.extend((!wanted.names.contains(&superblock.resource)).then_some(resource));
+    differs.extend((superblock.volume != wanted.volume).then_some("volume"));
+    differs.extend((superblock.node != wanted.node).then_some("node"));
     let what = format!("{} holds the metadata of another replica", wanted.place);
     let why = format!("it belongs to another {}", differs.join(" and "));
     Some(ErrorReport::new(ErrorId::MetadataForeign, what, why))
@@ -495,13 +464,9 @@ fn damage_words(seen: &Inspection) -> String {
                 "{many} bitmap pages are damaged: their blocks count as out of sync"
             )),
         }
-    }
-    if seen
-        .contents
-        .as_ref()
-        .is_some_and(|it| it.lost_bitmap_pages() > 0)
-    {
-        lost.push("the disk lost bitmap pages: every block counts as out of sync".to_owned());
+        if contents.lost_bitmap_pages() > 0 {
+            lost.push("the disk lost bitmap pages: every block counts as out of sync".to_owned());
+        }
     }
     lost.join("; ")
 }

@@ -157,11 +157,7 @@ fn again(new: &Superblock, lost: &Standing) -> Superblock {
 }
 
 fn disks(wanted: &Wanted) -> String {
-    let disks = wanted.disks.iter().map(|disk| disk.display().to_string());
-    disks
-        .filter(|it| !it.is_empty())
-        .collect::<Vec<_>>()
-        .join(" and ")
+    Vec::from_iter(wanted.disks().map(|(_, disk)| disk.to_string_lossy())).join(" and ")
 }
 
 #[cfg(test)]

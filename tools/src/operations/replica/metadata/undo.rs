@@ -127,16 +127,16 @@ impl Undo {
 }
 
 fn wanted(config: &Config, resource: &str, node: &str) -> Result<Wanted, ErrorReport> {
-    let known = config.resources.iter().find(|it| it.name == resource);
-    let known = known.ok_or_else(|| local::no_such_resource(resource))?;
-    super::wanted_of(config, known, local::data_node(config, node)?)
+    let resource = local::resource(config, resource)?;
+    Ok(Wanted::of(
+        config,
+        resource,
+        local::data_node(config, node)?,
+    ))
 }
 
 fn has_begun(wanted: &Wanted, seen: &Inspection) -> Result<bool, ErrorReport> {
-    check_copies(wanted, seen).map_err(|report| ErrorReport {
-        what: WHAT.to_owned(),
-        ..report
-    })?;
+    check_copies(wanted, seen, WHAT)?;
     let name = &wanted.resource_name;
     let says = |what: &str| refused(&format!("its metadata says that {what}"));
     match seen.contents.as_ref().map_or(Stand::Other, stand) {
@@ -195,7 +195,7 @@ mod tests {
         fn new(name: &str, change: impl FnOnce(&mut Superblock)) -> Self {
             let dir = TestDir::new(name);
             let wanted = Wanted {
-                resource: vec![ResourceId(1)],
+                names: vec![ResourceId(1)],
                 resource_name: "web".to_owned(),
                 label: "web/0".to_owned(),
                 volume: VolumeId(0),
@@ -203,7 +203,7 @@ mod tests {
                 node: NodeId::B,
                 node_name: "kvm-b".to_owned(),
                 place: twinblk_host::config::MetaPlace::external(dir.join("meta")),
-                disks: Vec::new(),
+                ..super::super::wipe::tests::wanted()
             };
             let mut superblock = Superblock::blank(NewReplica {
                 resource: ResourceId(1),

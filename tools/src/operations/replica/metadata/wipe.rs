@@ -4,6 +4,7 @@
 //! crash leaves of the rest. The next `wipe-md` recognises that rest and erases it.
 
 use std::io;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::fs::FileExt;
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus};
@@ -14,7 +15,7 @@ use replicator::meta::{Inspection, MetaError, PAGE_LEN};
 use twinblk_host::meta_area::MetaArea;
 
 use super::area;
-use super::report::{self, Wanted};
+use super::report::{self, Wanted, refusal};
 use replicator::admin::text::size;
 
 /// Bytes read at a time.
@@ -58,9 +59,9 @@ pub(crate) fn plan(
                 .to_owned(),
         })),
         Some(MetaError::NoMetadata) => Ok(None),
-        Some(MetaError::NotOurs | MetaError::TooNew { .. }) => Err(not_ours(wanted, seen)),
+        Some(MetaError::NotOurs | MetaError::TooNew { .. }) => Err(refusal(wanted, seen, "erased")),
         _ => {
-            check_copies(wanted, seen)?;
+            check_copies(wanted, seen, &format!("{} is not erased", wanted.place))?;
             Ok(Some(plan_for(seen)))
         }
     }
@@ -71,16 +72,18 @@ pub(crate) fn plan(
 ///
 /// # Errors
 /// If it holds either.
-pub(crate) fn check_copies(wanted: &Wanted, seen: &Inspection) -> Result<(), ErrorReport> {
+pub(crate) fn check_copies(
+    wanted: &Wanted,
+    seen: &Inspection,
+    what: &str,
+) -> Result<(), ErrorReport> {
     for copy in &seen.copies {
         match copy {
             CopyContent::Not(SuperblockError::Foreign) => {
-                let what = format!("{} is not erased", wanted.place);
                 let why = "there is something else in the place of one superblock copy";
                 return Err(ErrorReport::new(ErrorId::ForeignSignature, what, why));
             }
             CopyContent::Whole(superblock) if !wanted.fits(superblock) => {
-                let what = format!("{} is not erased", wanted.place);
                 let why = "it holds the metadata of another replica (resource, volume or node)";
                 return Err(ErrorReport::new(ErrorId::MetadataForeign, what, why));
             }
@@ -88,19 +91,6 @@ pub(crate) fn check_copies(wanted: &Wanted, seen: &Inspection) -> Result<(), Err
         }
     }
     Ok(())
-}
-
-fn not_ours(wanted: &Wanted, seen: &Inspection) -> ErrorReport {
-    let path = &wanted.place;
-    let what = format!("{path} is not erased");
-    match report::problem(wanted, seen) {
-        Some(problem) => ErrorReport { what, ..problem },
-        None => ErrorReport::new(
-            ErrorId::ForeignSignature,
-            what,
-            "it is not metadata of twinblk",
-        ),
-    }
 }
 
 fn plan_for(seen: &Inspection) -> Plan {
@@ -151,9 +141,9 @@ pub(crate) fn has_leftovers(file: &MetaArea, seen: &Inspection) -> io::Result<bo
         match (is_log_or_bitmap(page), offset < BITMAP_OFFSET.0) {
             (true, _) => ours = true,
             (false, true) => foreign = true,
-            (false, false) => return Ok(Visit::Stop),
+            (false, false) => return Ok(Break(())),
         }
-        Ok(Visit::Further)
+        Ok(Continue(()))
     })?;
     Ok(ours && !foreign)
 }
@@ -166,10 +156,7 @@ pub(crate) fn is_rest(file: &MetaArea, len: u64) -> io::Result<bool> {
     let mut is_ours = false;
     visit(file, len, |page, _| {
         is_ours = is_log_or_bitmap(page);
-        Ok(match is_ours {
-            true => Visit::Further,
-            false => Visit::Stop,
-        })
+        Ok(if is_ours { Continue(()) } else { Break(()) })
     })?;
     Ok(is_ours)
 }
@@ -198,19 +185,12 @@ pub(crate) fn erase(file: &MetaArea, len: u64, plan: &Plan) -> io::Result<u64> {
             erased += PAGE;
             file.write_all_at(&ZERO_PAGE, offset)?;
         } else if offset >= BITMAP_OFFSET.0 {
-            return Ok(Visit::Stop);
+            return Ok(Break(()));
         }
-        Ok(Visit::Further)
+        Ok(Continue(()))
     })?;
     file.sync_all()?;
     Ok(erased)
-}
-
-/// Whether [`visit`] should continue.
-#[derive(PartialEq, Eq)]
-enum Visit {
-    Further,
-    Stop,
 }
 
 /// Calls `each` for every page behind the first superblock, up to `end`, that is not zero. A partial page at
@@ -218,7 +198,7 @@ enum Visit {
 fn visit(
     file: &MetaArea,
     end: u64,
-    mut each: impl FnMut(&[u8; PAGE_LEN], u64) -> io::Result<Visit>,
+    mut each: impl FnMut(&[u8; PAGE_LEN], u64) -> io::Result<ControlFlow<()>>,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK_LEN];
     let end = end - end % PAGE;
@@ -228,7 +208,7 @@ fn visit(
         area::read(file, &mut chunk[..rest], at)?;
         let (pages, _) = chunk[..rest].as_chunks::<PAGE_LEN>();
         for page in pages {
-            if *page != ZERO_PAGE && each(page, at)? == Visit::Stop {
+            if *page != ZERO_PAGE && each(page, at)? == Break(()) {
                 return Ok(());
             }
             at += PAGE;
@@ -247,7 +227,8 @@ pub(crate) mod tests {
 
     pub(crate) fn wanted() -> Wanted {
         Wanted {
-            resource: vec![ResourceId::of_name("vm-web")],
+            resource: ResourceId::of_name("vm-web"),
+            names: vec![ResourceId::of_name("vm-web")],
             resource_name: "vm-web".to_owned(),
             label: "vm-web/0".to_owned(),
             volume: VolumeId(0),
@@ -255,7 +236,9 @@ pub(crate) mod tests {
             node: NodeId::A,
             node_name: "kvm-a".to_owned(),
             place: twinblk_host::config::MetaPlace::external("/x/a.md"),
-            disks: Vec::new(),
+            volumes: Vec::new(),
+            row: replicator::types::VolumeRow::only(VolumeId(0)),
+            options: replicator::meta::MetaOptions::default(),
         }
     }
 

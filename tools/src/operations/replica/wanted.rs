@@ -1,0 +1,84 @@
+//! The replica that the configuration describes. `create-md` writes its metadata, and `wipe-md` refuses any others.
+
+use std::path::PathBuf;
+
+use replicator::meta::{MetaOptions, Superblock};
+use replicator::types::{ByteLen, NodeId, ResourceId, VolumeId, VolumeRow};
+use twinblk_host::config::{Config, MetaPlace, ResourceConfig, VolumeConfig};
+use twinblk_host::disk_owner::replica_ids_in;
+
+use crate::client::local;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Wanted {
+    /// The id that new metadata get.
+    pub(crate) resource: ResourceId,
+    /// That id, and those that the resource had with other volumes.
+    pub(crate) names: Vec<ResourceId>,
+    pub(crate) resource_name: String,
+    /// `RES/VOL`, or `RES` where there are several volumes.
+    pub(crate) label: String,
+    /// Number of the first volume.
+    pub(crate) volume: VolumeId,
+    /// Only volumes other than the first were selected.
+    pub(crate) further: bool,
+    pub(crate) node: NodeId,
+    pub(crate) node_name: String,
+    /// In the order of their numbers; never empty.
+    pub(crate) volumes: Vec<WantedVolume>,
+    /// Where their blocks are.
+    pub(crate) row: VolumeRow,
+    pub(crate) options: MetaOptions,
+    pub(crate) place: MetaPlace,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct WantedVolume {
+    pub(crate) disk: PathBuf,
+    /// `size` from the configuration; `None`: all of the disk.
+    pub(crate) size: Option<ByteLen>,
+}
+
+impl Wanted {
+    pub(crate) fn of(config: &Config, resource: &ResourceConfig, node: NodeId) -> Self {
+        let first = resource.volumes.first();
+        let volume = |volume: &VolumeConfig| WantedVolume {
+            disk: volume.replica(node).disk.clone(),
+            size: volume.size,
+        };
+        Self {
+            resource: resource.replica_id(),
+            names: replica_ids_in(resource, &resource.meta(node)),
+            resource_name: resource.name.clone(),
+            label: local::label(resource),
+            volume: first.map_or(VolumeId(0), |first| first.id),
+            further: false,
+            node,
+            node_name: config.node_name(node).to_owned(),
+            volumes: resource.volumes.iter().map(volume).collect(),
+            row: resource.row(),
+            options: first.map(|first| first.options).unwrap_or_default(),
+            place: resource.meta(node),
+        }
+    }
+
+    /// The name for messages.
+    pub(crate) fn label(&self) -> String {
+        self.label.clone()
+    }
+
+    /// Whether the superblock is that of this replica.
+    pub(crate) fn fits(&self, superblock: &Superblock) -> bool {
+        self.is(superblock.resource, superblock.volume, superblock.node)
+    }
+
+    pub(super) fn is(&self, resource: ResourceId, volume: VolumeId, node: NodeId) -> bool {
+        self.names.contains(&resource) && (volume, node) == (self.volume, self.node)
+    }
+
+    /// Its disks, each with its place in the row.
+    pub(super) fn disks(&self) -> impl Iterator<Item = (usize, &PathBuf)> {
+        let disks = self.volumes.iter().map(|volume| &volume.disk);
+        self.row.disk_places().zip(disks)
+    }
+}
