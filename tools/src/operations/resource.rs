@@ -1,11 +1,11 @@
 //! What most operations need of the one resource that they work on: its status, and a wait for its state.
 
-use replicator::admin::{ErrorReport, ResourceStatus, Status, Verb};
+use replicator::admin::{ErrorReport, ResourceStatus, Status};
 use replicator::types::{ConnectionState, Role};
 
 use crate::cli::Selected;
 use crate::cli::selector::Selector;
-use crate::client::orders::{give_one, snapshot};
+use crate::client::orders::snapshot;
 use crate::client::wait::{Goal, wait};
 use crate::context::{Context, Failure};
 
@@ -20,16 +20,6 @@ pub(super) fn is_primary(status: &ResourceStatus) -> bool {
 
 pub(super) fn await_goal(context: &Context, selector: Selector, goal: Goal) -> Result<(), Failure> {
     wait(context, &Selected { selector }, goal).map(drop)
-}
-
-/// Makes the node of `context` Primary, without force.
-pub(super) fn promote(context: &Context, name: &str) -> Result<(), Failure> {
-    let primary = Verb::Primary {
-        resource: name.to_owned(),
-        force: false,
-        yes_lose: None,
-    };
-    give_one(context, name, primary).map(drop)
 }
 
 pub(super) fn find<'s>(status: &'s Status, name: &str) -> Option<&'s ResourceStatus> {

@@ -20,7 +20,7 @@ use crate::client::local;
 use crate::client::orders::missing;
 use crate::context::{Context, Failure, Output};
 use crate::operations::guest::{disk, reconnects, settle, target_after};
-use crate::operations::provision::{add_volume, check_addition, number_for, put_done};
+use crate::operations::provision::{Addition, add_volume, lines_of, put_done};
 use crate::operations::task::{self, Intent, Task};
 
 /// How many names are tried for the disk: `vda` to `vdaz`.
@@ -88,10 +88,10 @@ fn run(
     let facts = hosts.facts(domain)?;
     let resource = facts.resource(name).filter(|it| it.is_primary);
     let resource = resource.ok_or_else(|| Refusal::NotPrimary(name.to_owned()).report(domain))?;
-    let number = arguments.volume.volume.map_or_else(
-        || number_for(context, task, name, arguments.size.unwrap_or(0)),
-        Ok,
-    )?;
+    let sized = |size| Addition::of(context, task, arguments, size);
+    let new = arguments.size.map(sized).transpose()?;
+    let named = arguments.volume.volume.unwrap_or_default();
+    let number = new.as_ref().map_or(named, |new| new.volume.0);
     let mut addition = arguments.clone();
     addition.volume.volume = Some(number);
     let volume = format!("{name}/{number}");
@@ -102,8 +102,8 @@ fn run(
     let mut steps = Vec::new();
     let is_defined = facts.domain.defined.disk(&target).is_some();
     for step in plan(is_new || addition.size.is_some(), is_defined) {
-        let text = match (step, addition.size) {
-            (Step::AddVolume, Some(size)) => check_addition(context, &addition, size)?.join("\n"),
+        let text = match (step, &new) {
+            (Step::AddVolume, Some(new)) => lines_of(&new.plan(context)?).join("\n"),
             (Step::AddVolume, None) => format!("{name}: add volume {number}"),
             (Step::Plug, _) if changes => format!("{domain}: attach {volume} as {target}"),
             _ => String::new(),

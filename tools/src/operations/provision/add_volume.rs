@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, SizedDisk, Verb, exit,
+    DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, PartStep, Verb, exit,
 };
 use replicator::types::{NodeId, VolumeId};
 use twinblk_host::config::size_text;
 
-use super::lines_of;
 use super::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use super::new_volumes::read;
 use super::pool::{self, Place};
@@ -18,7 +17,7 @@ use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table, per_node};
-use crate::operations::task::{self, Intent, Task};
+use crate::operations::task::{self, Intent, Task, described};
 
 /// Adds a volume to a resource that is served.
 ///
@@ -49,17 +48,12 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
         });
     };
     task::run(context, intent, |task| {
-        let mirrored = read(context, name)?;
-        let mut arguments = arguments.clone();
-        arguments.volume.volume = selector
-            .volume
-            .or(interrupted_volume(task, &mirrored, size)?);
-        let addition = Addition::of(&mirrored, &arguments, size)?;
+        let addition = Addition::of(context, task, arguments, size)?;
         task.perform(&addition.plan(context)?, |step| {
             if *step == AddStep::WriteFiles {
                 task.set_data(VOLUME_KEY, &addition.volume.0)?;
             }
-            Ok(addition.carry_out(context, *step)?)
+            Ok(addition.carry_out(*step)?)
         })?;
         let label = format!("{name}/{}", addition.volume.0);
         let message = match addition.has_joined {
@@ -70,70 +64,36 @@ pub(crate) fn add_volume(context: &Context, arguments: &cli::VolumeAddArgs) -> R
     })
 }
 
-/// The volume of this `size` that an interrupted command was adding: repeating the command does not add a second one.
-fn interrupted_volume(
-    task: &Task,
-    mirrored: &Mirrored,
-    size: u64,
-) -> Result<Option<u16>, ErrorReport> {
-    Ok(task
-        .data(VOLUME_KEY)?
-        .filter(|it| mirrored.size_of(VolumeId(*it)) == size))
-}
-
-/// The number that [`add_volume`] gives to a volume of this `size`.
-pub(crate) fn number_for(
-    context: &Context,
-    task: &Task,
-    name: &str,
-    size: u64,
-) -> Result<u16, Failure> {
-    let mirrored = read(context, name)?;
-    Ok(interrupted_volume(task, &mirrored, size)?.unwrap_or_else(|| mirrored.next_volume()))
-}
-
-/// The steps of [`add_volume`] with this `size`.
-///
-/// # Errors
-/// What it would refuse.
-pub(crate) fn check_addition(
-    context: &Context,
-    arguments: &cli::VolumeAddArgs,
-    size: u64,
-) -> Result<Vec<String>, Failure> {
-    let mirrored = read(
-        context,
-        arguments.volume.resource.as_deref().unwrap_or_default(),
-    )?;
-    Ok(lines_of(
-        &Addition::of(&mirrored, arguments, size)?.plan(context)?,
-    ))
-}
-
 /// A volume that is to be added with new disks, or was added before.
-pub(super) struct Addition<'a> {
-    mirrored: &'a Mirrored,
-    volume: VolumeId,
+pub(crate) struct Addition {
+    mirrored: Mirrored,
+    pub(crate) volume: VolumeId,
     size: u64,
     disks: [NodePath; 2],
     orders: [DiskOrder; 2],
     has_joined: bool,
 }
 
-impl<'a> Addition<'a> {
-    fn of(
-        mirrored: &'a Mirrored,
+impl Addition {
+    /// Continues with the volume of this `size` that an interrupted command was adding, instead of adding a second one.
+    pub(crate) fn of(
+        context: &Context,
+        task: &Task,
         arguments: &cli::VolumeAddArgs,
         size: u64,
-    ) -> Result<Self, ErrorReport> {
+    ) -> Result<Self, Failure> {
+        let selector = &arguments.volume;
+        let mirrored = read(context, selector.resource.as_deref().unwrap_or_default())?;
+        let has_size = |number: &u16| mirrored.size_of(VolumeId(*number)) == size;
+        let number = selector.volume.or(task.data(VOLUME_KEY)?.filter(has_size));
         let places = pool::places_beside(&mirrored.config, &arguments.pools, &mirrored.resource)?;
-        Self::new(mirrored, arguments.volume.volume, size, &places)
+        Ok(Self::new(mirrored, number, size, &places)?)
     }
 
     /// Without a `number` the volume gets the one after the last volume of the view, so that an interrupted command is
     /// continued.
     pub(super) fn new(
-        mirrored: &'a Mirrored,
+        mirrored: Mirrored,
         number: Option<u16>,
         size: u64,
         places: &[Place; 2],
@@ -152,17 +112,7 @@ impl<'a> Addition<'a> {
             true => mirrored.total.bytes().0,
             false => mirrored.total_with(size)?,
         };
-        let orders = [0, 1].map(|nr| DiskOrder {
-            step: PartStep::Look,
-            resource: name.to_owned(),
-            create: vec![SizedDisk {
-                path: disks[nr].path.clone(),
-                size,
-            }],
-            allocation: places[nr].allocation(),
-            extend: None,
-            total,
-        });
+        let orders = [0, 1].map(|node| places[node].order(name, &[(volume.0, size)], total));
         let addition = Self {
             mirrored,
             volume,
@@ -203,38 +153,27 @@ impl<'a> Addition<'a> {
     }
 
     /// Lets both nodes check the steps that are left, and returns them with their text.
-    fn plan(&self, context: &Context) -> Result<Vec<(AddStep, String)>, ErrorReport> {
-        let (mirrored, name, volume) = (self.mirrored, self.mirrored.name(), self.volume.0);
-        let check = |step| {
-            let text = match step {
-                AddStep::CreateDisks => {
-                    mirrored.check_none_waits(Some((self.volume, false)))?;
-                    mirrored
-                        .order_disks(context, &self.orders, PartStep::Look)?
-                        .join("\n")
-                }
-                AddStep::WriteFiles => {
-                    apply::check_resource(context, name)?;
-                    let file = self.file(context)?;
-                    file.check()?;
-                    format!(
-                        "write volume {volume} into {} on both nodes",
-                        file.path().display()
-                    )
-                }
-                AddStep::Join => format!("{name}: add volume {volume}, zeroed on both nodes"),
-                AddStep::CommitDisks => String::new(),
-            };
-            Ok((step, text))
-        };
-        volume_plan::add(self.has_joined)
-            .into_iter()
-            .map(check)
-            .collect()
+    pub(crate) fn plan(&self, context: &Context) -> Result<Vec<(AddStep, String)>, ErrorReport> {
+        let (mirrored, name, volume) = (&self.mirrored, self.mirrored.name(), self.volume.0);
+        described(volume_plan::add(self.has_joined), |step| match step {
+            AddStep::CreateDisks => {
+                mirrored.check_none_waits(Some((self.volume, false)))?;
+                mirrored.order_disks(self.orders.clone(), PartStep::Look)
+            }
+            AddStep::WriteFiles => {
+                apply::check_resource(context, name)?;
+                let file = self.file()?;
+                file.check()?;
+                let path = file.path().display();
+                Ok(format!("write volume {volume} into {path} on both nodes"))
+            }
+            AddStep::Join => Ok(format!("{name}: add volume {volume}, zeroed on both nodes")),
+            AddStep::CommitDisks => Ok(String::new()),
+        })
     }
 
-    fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
-        let mut file = self.mirrored.file(context)?;
+    fn file(&self) -> Result<ConfigFile, ErrorReport> {
+        let mut file = self.mirrored.file()?;
         let table = Table::Volume(self.mirrored.name(), self.volume.0);
         let disks = self
             .disks
@@ -246,17 +185,17 @@ impl<'a> Addition<'a> {
     }
 
     /// Carries out all steps, as one step of an operation that has checked them.
-    pub(super) fn make(&self, context: &Context) -> Result<(), ErrorReport> {
+    pub(super) fn make(&self) -> Result<(), ErrorReport> {
         let mut steps = volume_plan::add(self.has_joined).into_iter();
-        steps.try_for_each(|it| self.carry_out(context, it))
+        steps.try_for_each(|it| self.carry_out(it))
     }
 
-    fn carry_out(&self, context: &Context, step: AddStep) -> Result<(), ErrorReport> {
-        let mirrored = self.mirrored;
-        let disks = |step| mirrored.order_disks(context, &self.orders, step).map(drop);
+    fn carry_out(&self, step: AddStep) -> Result<(), ErrorReport> {
+        let mirrored = &self.mirrored;
+        let disks = |step| mirrored.order_disks(self.orders.clone(), step).map(drop);
         match step {
             AddStep::CreateDisks => disks(PartStep::Make),
-            AddStep::WriteFiles => mirrored.apply(context, self.file(context)?).map(drop),
+            AddStep::WriteFiles => mirrored.apply(self.file()?),
             AddStep::Join => {
                 let add = Verb::VolumeAdd {
                     resource: mirrored.name().to_owned(),
@@ -264,7 +203,7 @@ impl<'a> Addition<'a> {
                     // Both nodes have just found their disks new. A thick volume still holds what earlier ones left.
                     force: true,
                 };
-                mirrored.order(context, add).map(drop)
+                mirrored.order(add).map(drop)
             }
             AddStep::CommitDisks => disks(PartStep::Finish),
         }

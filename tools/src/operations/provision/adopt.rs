@@ -7,28 +7,22 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{
     DiskOrigin, ErrorId, ErrorReport, NodePath, OperationKind, PartOrder, PartStep, ResourceStatus,
-    exit,
+    Verb, exit,
 };
 use twinblk_host::config::Config;
 use twinblk_host::lvm;
 
 use super::part::has_history;
-use super::plan::{self, AdoptStep, Progress};
-use super::{abandon_rivals, answering, check_apart, check_part, is_soon, known, make, order_part};
+use super::parts::Parts;
+use super::plan::{self, COPY, Progress, Step};
+use super::{answering, ask_part, check_apart, is_soon, known};
 use crate::cli;
 use crate::client::local;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
 use crate::operations::advice::amend;
 use crate::operations::replica::create_md::is_device;
-use crate::operations::resource::promote;
-use crate::operations::task::{self, Intent, Task};
-
-/// The node that has the data, and the one that gets a copy.
-struct Nodes {
-    source: String,
-    peer: String,
-}
+use crate::operations::task::{self, Intent, Task, described};
 
 /// Serves the data where they are, and has them copied to the other node.
 ///
@@ -45,22 +39,13 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         Some(node) => node.clone(),
         None => answering(context)?,
     };
-    let peer = local::data_node(&config, &source)?.peer();
-    let nodes = Nodes {
-        peer: config.node_name(peer).to_owned(),
-        source,
-    };
+    let peer = config.node_name(local::data_node(&config, &source)?.peer());
     let name = &arguments.resource;
-    let disks = disks(&config, arguments, &nodes)?;
+    let disks = disks(&config, arguments, [&source, peer])?;
     // A node that serves it has the newest data, whatever this command says.
-    let progress = progress(
-        [
-            known(context, name, &nodes.source)?.as_ref(),
-            known(context, name, &nodes.peer)?.as_ref(),
-        ],
-        &nodes.source,
-        &arguments.source.path,
-    )?;
+    let found = [known(context, name, &source)?, known(context, name, peer)?];
+    let path = &arguments.source.path;
+    let progress = progress(found.each_ref().map(Option::as_ref), &source, path)?;
     let mut data = PartOrder {
         step: PartStep::Look,
         resource: name.clone(),
@@ -73,7 +58,10 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
         thin_pool: None,
     };
     data.size = Some(match progress {
-        Progress::New => order_part(context, &nodes.source, &data, PartStep::Look)?.size_bytes,
+        Progress::New => {
+            let order = Box::new(data.clone());
+            ask_part(context, &source, Verb::Part { order })?.size_bytes
+        }
         Progress::Served(size) | Progress::Both(size) => size,
     });
     let copy = PartOrder {
@@ -81,103 +69,44 @@ fn run(context: &Context, task: &Task, arguments: &cli::Adopt) -> Result<u8, Fai
             Some(_) => DiskOrigin::Named,
             None => DiskOrigin::New,
         },
-        copy_of: Some(nodes.source.clone()),
+        copy_of: Some(source.clone()),
         ..data.clone()
     };
-    let adoption = Adoption {
-        arguments,
-        nodes: &nodes,
-        data,
-        copy,
+    let parts = Parts {
+        context: context.clone(),
+        orders: [(source.clone(), data), (peer.to_owned(), copy)],
+        serving: source.clone(),
     };
-    let steps = adoption.plan(context, progress)?;
-    task.perform(&steps, |step| adoption.carry_out(context, *step))?;
+    let steps = described(plan::adopt(progress), |step| parts.check(*step))?;
+    task.perform(&steps, |&step| match step {
+        Step::Serve => {
+            check_peer_is_not_up(context, name, peer)?;
+            let next =
+                format!("to start its guest on the old disk for now, first: twinadm down {name}");
+            let served = parts.carry_out(step);
+            served.map_err(|failure| amend(failure, |report| report.next(next)))
+        }
+        Step::Make(COPY) => {
+            context.tell_result(&format!(
+                "{name}: the data is served. Before you start its guest, give it this disk \
+                 instead of {}: twinadm guest bind DOMAIN DISK --into {name}",
+                path.display()
+            ));
+            parts.carry_out(step)
+        }
+        _ => parts.carry_out(step),
+    })?;
     if let Progress::Both(_) = progress {
         context.tell_result(&format!(
             "{name}: both nodes have it already. Their data was not compared; to do that: twinadm verify {name}"
         ));
-    } else if !is_soon(context, &nodes.source, name, Goal::InSync) {
+    } else if !is_soon(context, &source, name, Goal::InSync) {
         context.tell_result(&format!(
-            "{name}: everything is being copied to {}, and there is only one copy until that ends: twinadm wait-sync \
-             {name}",
-            nodes.peer
+            "{name}: everything is being copied to {peer}, and there is only one copy until that ends: \
+             twinadm wait-sync {name}"
         ));
     }
     Ok(exit::OK)
-}
-
-/// What each node is asked for.
-struct Adoption<'a> {
-    arguments: &'a cli::Adopt,
-    nodes: &'a Nodes,
-    data: PartOrder,
-    copy: PartOrder,
-}
-
-impl Adoption<'_> {
-    /// Lets both nodes check the steps that are left, and returns them with their text.
-    fn plan(
-        &self,
-        context: &Context,
-        progress: Progress,
-    ) -> Result<Vec<(AdoptStep, String)>, ErrorReport> {
-        let Nodes { source, peer } = self.nodes;
-        let check = |step| {
-            let text = match step {
-                AdoptStep::MakeSource => check_part(context, source, &self.data)?,
-                AdoptStep::Serve => format!("{source}: twinadm primary {}", self.data.resource),
-                AdoptStep::MakeCopy => check_part(context, peer, &self.copy)?,
-                AdoptStep::AbandonRivals
-                | AdoptStep::WriteFiles
-                | AdoptStep::CommitSource
-                | AdoptStep::CommitCopy => String::new(),
-            };
-            Ok((step, text))
-        };
-        plan::adopt(progress).into_iter().map(check).collect()
-    }
-
-    fn carry_out(&self, context: &Context, step: AdoptStep) -> Result<(), Failure> {
-        let (Nodes { source, peer }, name) = (self.nodes, &self.data.resource);
-        let commit = |node, order| order_part(context, node, order, PartStep::Finish).map(drop);
-        match step {
-            AdoptStep::AbandonRivals => abandon_rivals(context, name)?,
-            AdoptStep::WriteFiles => claim(context, &self.data, &self.copy)?,
-            AdoptStep::MakeSource => make(context, source, &self.data)?,
-            AdoptStep::Serve => {
-                check_peer_is_not_up(context, name, peer)?;
-                let next = format!(
-                    "to start its guest on the old disk for now, first: twinadm down {name}"
-                );
-                promote(&context.at(source), name)
-                    .map_err(|failure| amend(failure, |report| report.next(next)))?;
-            }
-            AdoptStep::CommitSource => commit(source, &self.data)?,
-            AdoptStep::MakeCopy => {
-                context.tell_result(&format!(
-                    "{name}: the data is served. Before you start its guest, give it this disk instead of {}: twinadm \
-                     guest bind DOMAIN DISK --into {name}",
-                    self.arguments.source.path.display()
-                ));
-                make(context, peer, &self.copy)?;
-            }
-            AdoptStep::CommitCopy => commit(peer, &self.copy)?,
-        }
-        Ok(())
-    }
-}
-
-/// Makes both nodes write the same file, always in the same order. If `adopt` runs at the same time for two
-/// disks, one on each node, only one of them gets past the first node, and the other disk is not copied over.
-fn claim(context: &Context, data: &PartOrder, copy: &PartOrder) -> Result<(), ErrorReport> {
-    for disk in &data.disks {
-        let order = match copy.copy_of.as_deref() == Some(disk.node.as_str()) {
-            true => data,
-            false => copy,
-        };
-        order_part(context, &disk.node, order, PartStep::Claim)?;
-    }
-    Ok(())
 }
 
 /// Refuses if the resource has come up on the peer since the first check: this command did not do that.
@@ -245,7 +174,7 @@ fn progress(
 fn disks(
     config: &Config,
     arguments: &cli::Adopt,
-    nodes: &Nodes,
+    nodes: [&str; 2],
 ) -> Result<[NodePath; 2], ErrorReport> {
     let source = &arguments.source.path;
     let peer = match &arguments.peer_disk {
@@ -256,7 +185,7 @@ fn disks(
         node: node.to_owned(),
         path: path.display().to_string(),
     };
-    let mut disks = [disk(&nodes.source, source), disk(&nodes.peer, &peer)];
+    let mut disks = [disk(nodes[0], source), disk(nodes[1], &peer)];
     check_apart(config, &disks, |_, _| {
         "name another disk for the copy: --peer-disk".to_owned()
     })?;

@@ -4,24 +4,23 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    Allocation, DiskOrder, DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep,
-    ResourceStatus, exit,
+    DiskOrigin, ErrorId, ErrorReport, OperationKind, PartOrder, PartStep, ResourceStatus, exit,
 };
 use replicator::types::{BLOCK_LEN, NodeId};
 use twinblk_host::config::{Config, size_text};
 use twinblk_host::lvm;
 
 use super::part::{has_history, meta_len};
-use super::plan::{self, CreateStep};
+use super::parts::Parts;
+use super::plan::{self, Step};
 use super::pool::{self, Place};
-use super::{abandon_rivals, answering, check_part, is_soon, known, make, order_disks, order_part};
+use super::{answering, disk_order, is_soon, known, request_disks};
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;
 use crate::client::wait::Goal;
 use crate::context::{Context, Failure};
-use crate::operations::resource::promote;
-use crate::operations::task::{self, Executed, Intent};
+use crate::operations::task::{self, Intent, described};
 
 /// Makes the part of each node, and serves the resource.
 ///
@@ -29,21 +28,20 @@ use crate::operations::task::{self, Executed, Intent};
 /// What was refused or failed. What has been made stays, and the command can be repeated.
 pub(crate) fn create(context: &Context, arguments: &cli::Create) -> Result<u8, Failure> {
     let name = &arguments.resource;
-    let (creation, executed) =
-        task::run(context, Intent::new(OperationKind::Create, name), |task| {
-            let creation = Creation::new(context, arguments)?;
-            let plan = creation.plan(context)?;
-            let executed = task.execute(&plan, |(step, _)| creation.carry_out(context, *step))?;
-            Ok((creation, executed))
-        })?;
+    let intent = Intent::new(OperationKind::Create, name);
+    let creation = task::run(context, intent, |task| {
+        let creation = Creation::new(context, arguments)?;
+        match task.perform(&creation.plan()?, |step| creation.carry_out(*step)) {
+            // Even a dry run says that it exists.
+            Ok(()) | Err(Failure::Told(exit::OK)) => Ok(creation),
+            Err(failure) => Err(failure),
+        }
+    })?;
     if creation.is_made {
         context.tell_result(&format!("{name}: it exists already: twinadm status {name}"));
         return Ok(exit::OK);
     }
-    if let Executed::DryRun(code) = executed {
-        return Ok(code);
-    }
-    if !is_soon(context, &creation.serving, name, Goal::InSync) {
+    if !is_soon(context, &creation.parts.serving, name, Goal::InSync) {
         context.tell_result(&format!(
             "{name}: it is being copied to the other node, and there is only one copy until that ends: twinadm \
              wait-sync {name}"
@@ -59,13 +57,11 @@ pub(super) struct Creation {
     config: Config,
     /// The node whose daemon answers.
     here: String,
-    /// The node that serves it at first.
-    pub(super) serving: String,
     /// Where each data node makes its disks.
     pub(super) places: [Place; 2],
     /// The volume group of this host, if the other host's was not named.
     assumed: Option<Pool>,
-    order: PartOrder,
+    pub(super) parts: Parts,
     /// Both nodes have it up on the disks of this order.
     pub(super) is_made: bool,
 }
@@ -95,8 +91,17 @@ impl Creation {
         }
         let first = nodes.into_iter().find(|node| *node == here);
         let serving = arguments.prefer.as_deref().or(first).unwrap_or(nodes[0]);
+        let part = |place: &Place| {
+            let mut order = order.clone();
+            order.thin_pool = place.thin_pool().map(str::to_owned);
+            (place.node.clone(), order)
+        };
         Ok(Self {
-            serving: serving.to_owned(),
+            parts: Parts {
+                context: context.clone(),
+                orders: places.each_ref().map(part),
+                serving: serving.to_owned(),
+            },
             assumed: pools
                 .into_iter()
                 .next()
@@ -104,85 +109,41 @@ impl Creation {
             config,
             here,
             places,
-            order,
             is_made,
         })
     }
 
-    /// A data node, and its order.
-    fn part(&self, index: usize) -> (&str, PartOrder) {
-        let place = &self.places[index];
-        let order = PartOrder {
-            thin_pool: place.thin_pool().map(str::to_owned),
-            ..self.order.clone()
-        };
-        (&place.node, order)
-    }
-
     /// Lets both nodes check the steps that are left, and returns them with their text.
-    pub(super) fn plan(&self, context: &Context) -> Result<Vec<(CreateStep, String)>, ErrorReport> {
-        let check = |step| {
-            let text = match step {
-                CreateStep::MakeReplica(index) => self.check_replica(context, index)?,
-                CreateStep::Serve => {
-                    format!("{}: twinadm primary {}", self.serving, self.order.resource)
-                }
-                CreateStep::AbandonRivals | CreateStep::CommitDisks(_) => String::new(),
-            };
-            Ok((step, text))
-        };
-        plan::create(self.is_made).into_iter().map(check).collect()
+    pub(super) fn plan(&self) -> Result<Vec<(Step, String)>, ErrorReport> {
+        described(plan::create(self.is_made), |step| match *step {
+            Step::Make(part) => self.check_replica(part),
+            step => self.parts.check(step),
+        })
     }
 
-    fn check_replica(&self, context: &Context, index: usize) -> Result<String, ErrorReport> {
-        let (node, order) = self.part(index);
+    fn check_replica(&self, part: usize) -> Result<String, ErrorReport> {
+        let (node, order) = &self.parts.orders[part];
         if order.thin_pool.is_some() {
             // An older daemon would ignore the pool, and make a thick volume. It refuses this request.
-            order_disks(context, node, &nothing(&order.resource), PartStep::Look)?;
+            let nothing = disk_order(&order.resource, BLOCK_LEN);
+            request_disks(&self.parts.context, node, nothing, |_| ())?;
         }
         // Debian's installer names each host's volume group after the host.
-        let assumed = self.assumed.as_ref().filter(|_| node != self.here);
-        check_part(context, node, &order).map_err(|report| match assumed {
+        let assumed = self.assumed.as_ref().filter(|_| *node != self.here);
+        let checked = self.parts.check(Step::Make(part));
+        checked.map_err(|report| match assumed {
             Some(group) => group_of_its_own(report, (&self.here, &group.place), node),
             None => report,
         })
     }
 
-    pub(super) fn carry_out(&self, context: &Context, step: CreateStep) -> Result<(), Failure> {
-        match step {
-            CreateStep::AbandonRivals => Ok(abandon_rivals(context, &self.order.resource)?),
-            CreateStep::MakeReplica(index) => {
-                let (node, order) = self.part(index);
-                Ok(make(context, node, &order)?)
-            }
-            CreateStep::Serve => {
-                // If one node served it alone first, everything would be copied to the other one, even blank disks.
-                is_soon(
-                    context,
-                    &self.serving,
-                    &self.order.resource,
-                    Goal::Connected,
-                );
-                promote(&context.at(&self.serving), &self.order.resource)
-            }
-            CreateStep::CommitDisks(index) => {
-                let (node, order) = self.part(index);
-                order_part(context, node, &order, PartStep::Finish)?;
-                Ok(())
-            }
+    pub(super) fn carry_out(&self, step: Step) -> Result<(), Failure> {
+        let (context, name) = (&self.parts.context, self.parts.name());
+        if step == Step::Serve {
+            // If one node served it alone first, everything would be copied to the other one, even blank disks.
+            is_soon(context, &self.parts.serving, name, Goal::Connected);
         }
-    }
-}
-
-/// An order that asks for no disk.
-fn nothing(resource: &str) -> DiskOrder {
-    DiskOrder {
-        step: PartStep::Look,
-        resource: resource.to_owned(),
-        create: Vec::new(),
-        allocation: Allocation::Thick,
-        extend: None,
-        total: BLOCK_LEN,
+        self.parts.carry_out(step)
     }
 }
 
@@ -192,9 +153,8 @@ fn check_no_left_over(
     found: &[Option<ResourceStatus>; 2],
     nodes: [&str; 2],
 ) -> Result<(), ErrorReport> {
-    let left = found.iter().zip(nodes);
-    let mut left = left.filter(|(known, _)| known.as_ref().is_some_and(|it| it.removed));
-    let Some((_, node)) = left.next() else {
+    let is_left = |known: &Option<ResourceStatus>| known.as_ref().is_some_and(|own| own.removed);
+    let Some(node) = found.iter().position(is_left).map(|at| nodes[at]) else {
         return Ok(());
     };
     let what = format!("{node} still has data of an earlier {name}");

@@ -5,7 +5,7 @@
 //! elsewhere keeps its replica from being attached.
 
 use replicator::admin::{
-    Allocation, DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse, exit,
+    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse, exit,
 };
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
@@ -16,7 +16,7 @@ use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, wait};
 
-use super::order_disks;
+use super::{disk_order, request_disks};
 use crate::cli::selector::Selector;
 use crate::client;
 use crate::client::orders::snapshot;
@@ -30,6 +30,7 @@ pub(crate) const VOLUME_KEY: &str = "volume";
 
 /// The resource as its files and both daemons have it.
 pub(crate) struct Mirrored {
+    context: Context,
     pub(crate) config: Config,
     pub(crate) resource: ResourceConfig,
     /// Name of the node that serves it.
@@ -51,12 +52,13 @@ impl Mirrored {
         })?;
         let mut mirrored = Self {
             primary: primary(context, &config, name, what)?,
+            context: context.clone(),
             config,
             resource,
             total: BlockCount(0),
             what: what.to_owned(),
         };
-        let uses = mirrored.at_rest(context)?;
+        let uses = mirrored.at_rest()?;
         mirrored.total = BlockCount(uses[0].recorded_blocks.unwrap_or(0));
         mirrored.check_files(&uses)?;
         Ok(mirrored)
@@ -101,21 +103,20 @@ impl Mirrored {
     /// What `node` knows of a volume. With `may_leave` it also looks for its users.
     pub(crate) fn use_of(
         &self,
-        context: &Context,
         node: &str,
         volume: VolumeId,
         may_leave: bool,
     ) -> Result<VolumeUse, ErrorReport> {
         let request = rpc::volume_use(self.name(), volume.0, may_leave);
-        Ok(client::send(context, Some(node), request)?)
+        Ok(client::send(&self.context, Some(node), request)?)
     }
 
     /// Like [`Self::agreed`], once no growth is under way: that of an interrupted command goes on in the daemons.
-    fn at_rest(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
-        let mut wait = Wait::new(context.timeout.unwrap_or(wait::fixed::REQUEST_MAX));
+    fn at_rest(&self) -> Result<[VolumeUse; 2], ErrorReport> {
+        let mut wait = Wait::new(self.context.timeout.unwrap_or(wait::fixed::REQUEST_MAX));
         let mut is_told = false;
         loop {
-            let uses = self.agreed(context)?;
+            let uses = self.agreed()?;
             if uses.iter().all(|it| !it.is_resizing) {
                 return Ok(uses);
             }
@@ -124,7 +125,7 @@ impl Mirrored {
             }
             if !std::mem::replace(&mut is_told, true) {
                 let name = self.name();
-                context.tell(&format!(
+                self.context.tell(&format!(
                     "waiting for the growth of {name} that is under way"
                 ));
             }
@@ -140,8 +141,8 @@ impl Mirrored {
     }
 
     /// What both nodes say once they know the same size.
-    fn agreed(&self, context: &Context) -> Result<[VolumeUse; 2], ErrorReport> {
-        let of = |node: &str| self.use_of(context, node, VolumeId(0), false);
+    fn agreed(&self) -> Result<[VolumeUse; 2], ErrorReport> {
+        let of = |node: &str| self.use_of(node, VolumeId(0), false);
         let (mut wait, [a, b]) = (Wait::new(Timeout::Disk), self.nodes());
         loop {
             let uses = [of(a)?, of(b)?];
@@ -240,39 +241,38 @@ impl Mirrored {
         file.set(Table::Resource(self.name()), "layout", layout_text(&row))
     }
 
-    /// For each node, the order to make room for a resource of `total` bytes, and for a larger volume.
-    pub(crate) fn extensions(&self, extend: Option<(u16, u64)>, total: u64) -> [DiskOrder; 2] {
-        [(); 2].map(|()| DiskOrder {
-            step: PartStep::Look,
-            resource: self.name().to_owned(),
-            create: Vec::new(),
-            allocation: Allocation::Thick,
-            extend,
-            total,
-        })
+    /// Has both nodes make room for `more` bytes, and for a larger volume.
+    pub(crate) fn extend(
+        &self,
+        volume: Option<(u16, u64)>,
+        more: u64,
+        step: PartStep,
+    ) -> Result<String, ErrorReport> {
+        let mut order = disk_order(self.name(), self.total_with(more)?);
+        order.extend = volume;
+        self.order_disks([order.clone(), order], step)
     }
 
     /// Lets both nodes carry out a step of their orders, and returns what they do or would do.
     pub(crate) fn order_disks(
         &self,
-        context: &Context,
-        orders: &[DiskOrder; 2],
+        orders: [DiskOrder; 2],
         step: PartStep,
-    ) -> Result<Vec<String>, ErrorReport> {
+    ) -> Result<String, ErrorReport> {
         let mut all = Vec::new();
         for (node, order) in self.nodes().into_iter().zip(orders) {
-            let steps = order_disks(context, node, order, step)?;
+            let steps = request_disks(&self.context, node, DiskOrder { step, ..order }, |_| ())?;
             for text in steps.iter().filter(|_| step == PartStep::Make) {
-                context.tell(text);
+                self.context.tell(text);
             }
             all.extend(steps);
         }
-        Ok(all)
+        Ok(all.join("\n"))
     }
 
     /// The resource's file, with the size that each volume has in the view.
-    pub(crate) fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
-        let mut file = ConfigFile::of_resource(&context.config_dir, self.name())?;
+    pub(crate) fn file(&self) -> Result<ConfigFile, ErrorReport> {
+        let mut file = ConfigFile::of_resource(&self.context.config_dir, self.name())?;
         for volume in &self.resource.volumes {
             let size = self.size_of(volume.id);
             if size > 0 && volume.size.map(|it| it.0) != Some(size) {
@@ -286,27 +286,26 @@ impl Mirrored {
         Ok(file)
     }
 
-    /// Saves the file, and puts it in force on both nodes. Returns whether it has changed.
-    pub(crate) fn apply(&self, context: &Context, file: ConfigFile) -> Result<bool, ErrorReport> {
+    /// Saves the file, and puts it in force on both nodes.
+    pub(crate) fn apply(&self, file: ConfigFile) -> Result<(), ErrorReport> {
         let edited = file.check()?;
         if edited.resource(self.name()) != Some(&self.resource) {
             // The file says where the resource ends, which a growth would make wrong.
-            let [a, b] = self.agreed(context)?;
+            let [a, b] = self.agreed()?;
             if a.is_resizing || b.is_resizing || a.recorded_blocks != Some(self.total.0) {
                 return Err(self.under_way());
             }
         }
-        let changed = file.save()?;
-        apply::apply_resource(context, self.name())?;
-        Ok(changed)
+        file.save()?;
+        apply::apply_resource(&self.context, self.name())
     }
 
     /// Gives an order to the Primary, prints its progress, and returns whether it has changed anything.
-    pub(crate) fn order(&self, context: &Context, verb: Verb) -> Result<bool, ErrorReport> {
-        let request = rpc::verb(verb).with_time(context.timeout);
+    pub(crate) fn order(&self, verb: Verb) -> Result<bool, ErrorReport> {
+        let request = rpc::verb(verb).with_time(self.context.timeout);
         let timeout = Some(request.time());
         let request = request.with_callee_timeout(timeout);
-        Ok(client::send(context, Some(&self.primary), request)?.changed)
+        Ok(client::send(&self.context, Some(&self.primary), request)?.changed)
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod new_replica;
 mod new_resource;
 mod new_volumes;
 mod part;
+mod parts;
 mod plan;
 mod pool;
 pub(crate) mod relocation;
@@ -30,8 +31,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, NodePath, OperationKind, OperationRequest, PartOrder,
-    PartReport, PartStep, ResourceStatus, Verb,
+    Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, PartOrder, PartReport, PartStep,
+    ResourceStatus, Verb,
 };
 use replicator::meta::MetaOptions;
 use twinblk_host::config::Config;
@@ -43,9 +44,8 @@ use crate::client::wait::Goal;
 use crate::context::Context;
 use crate::operations::replica::beside::place;
 use crate::operations::resource::{await_goal, status_of};
-use crate::operations::task::{self, Task};
 
-pub(crate) use add_volume::{add_volume, check_addition, number_for};
+pub(crate) use add_volume::{Addition, add_volume};
 pub(crate) use adopt::adopt;
 pub(crate) use create::create;
 pub(crate) use disks::run_disks_part;
@@ -88,64 +88,25 @@ fn check_apart(
     Err(report.next(next(&a.node, &b.node)))
 }
 
-/// A name belongs to the operation that creates its resource. An interrupted clone or `guest protect` that was to create
-/// it, too, would take the resource for its own, and fill it.
-fn abandon_rivals(context: &Context, name: &str) -> Result<(), ErrorReport> {
-    let own = task::current(name);
-    let resumed = own.as_ref().and_then(Task::previous).map(|it| &it.id);
-    for it in task::unfinished(context)? {
-        let fills = matches!(it.kind, OperationKind::Restore | OperationKind::Protect);
-        let is_rival = fills && it.resource == name && Some(&it.id) != resumed;
-        if is_rival && it.is_interrupted() && !it.needs_recovery() {
-            let abandon = |node| {
-                let (id, dry_run) = (it.id.clone(), false);
-                task::request(context, node, OperationRequest::Abandon { id, dry_run })
-            };
-            // Its host may run an older version by now.
-            abandon(Some(&it.node)).or_else(|_| abandon(None))?;
-            let id = &it.id;
-            context.tell_result(&format!(
-                "task {id} is abandoned: it was to create {name}, too"
-            ));
-        }
+/// An order that only checks the metadata's room for a resource of `total` bytes.
+fn disk_order(resource: &str, total: u64) -> DiskOrder {
+    DiskOrder {
+        step: PartStep::Look,
+        resource: resource.to_owned(),
+        create: Vec::new(),
+        allocation: Allocation::Thick,
+        extend: None,
+        total,
     }
-    Ok(())
 }
 
-/// Lets `node` carry out one step of the order.
-fn order_part(
-    context: &Context,
-    node: &str,
-    order: &PartOrder,
-    step: PartStep,
-) -> Result<PartReport, ErrorReport> {
-    let order = PartOrder {
-        step,
-        ..order.clone()
-    };
-    let order = Box::new(order);
-    ask_part(context, node, Verb::Part { order })
+/// The steps of `node`, for people.
+pub(crate) fn steps_of(node: &str, report: &PartReport) -> Vec<String> {
+    Vec::from_iter(report.steps.iter().map(|step| format!("{node}: {step}")))
 }
 
-/// Lets `node` carry out one step of the order, and returns what it does or would do, for people.
-fn order_disks(
-    context: &Context,
-    node: &str,
-    order: &DiskOrder,
-    step: PartStep,
-) -> Result<Vec<String>, ErrorReport> {
-    request_disks(
-        context,
-        node,
-        DiskOrder {
-            step,
-            ..order.clone()
-        },
-        |_| (),
-    )
-}
-
-/// Like [`order_disks`]; `warn` gets the node's warnings about the place of new disks.
+/// Lets `node` carry out the order, and returns what it does or would do.
+/// `warn` gets the node's warnings about the place of new disks.
 fn request_disks(
     context: &Context,
     node: &str,
@@ -163,11 +124,7 @@ fn request_disks(
     let report = pending
         .finish(warn)
         .map_err(|error| error.explain_older(explain))?;
-    Ok(report
-        .steps
-        .iter()
-        .map(|it| format!("{node}: {it}"))
-        .collect())
+    Ok(steps_of(node, &report))
 }
 
 /// Sends a request for a node's part, and prints the messages that come meanwhile.
@@ -199,21 +156,6 @@ pub(crate) fn lines_of<S>(plan: &[(S, String)]) -> Vec<String> {
         .flat_map(|it| it.1.lines())
         .map(str::to_owned)
         .collect()
-}
-
-/// Lets `node` check its part, and returns what it would do.
-fn check_part(context: &Context, node: &str, order: &PartOrder) -> Result<String, ErrorReport> {
-    let steps = order_part(context, node, order, PartStep::Look)?.steps;
-    let lines: Vec<_> = steps.iter().map(|it| format!("{node}: {it}")).collect();
-    Ok(lines.join("\n"))
-}
-
-/// Lets `node` make its part, and prints the steps that it took.
-fn make(context: &Context, node: &str, order: &PartOrder) -> Result<(), ErrorReport> {
-    for step in order_part(context, node, order, PartStep::Make)?.steps {
-        context.tell(&format!("{node}: {step}"));
-    }
-    Ok(())
 }
 
 /// Whether the resource reaches `goal` within [`SOON`], as `node` sees it.

@@ -60,9 +60,10 @@ pub(crate) fn ensure_thin_resource(
         quiet: true,
         ..context.clone()
     };
-    let (creation, _) = look(&quiet, new, data_bytes)?;
+    let (mut creation, _) = look(&quiet, new, data_bytes)?;
+    creation.parts.context = context.clone();
     for step in plan::create(creation.is_made) {
-        creation.carry_out(context, step)?;
+        creation.carry_out(step)?;
     }
     let name = &new.name;
     let mut first = Selector::of(name);
@@ -73,8 +74,7 @@ pub(crate) fn ensure_thin_resource(
             await_goal(&context.at(&place.node), first.clone(), Goal::InSync)?;
         }
         let mirrored = Mirrored::read(context, name, &format!("{name}/{number} is not added"))?;
-        let addition = Addition::new(&mirrored, Some(number), *size, &creation.places)?;
-        addition.make(context)?;
+        Addition::new(mirrored, Some(number), *size, &creation.places)?.make()?;
     }
     Ok(())
 }
@@ -103,7 +103,7 @@ fn look(
     let creation = Creation::new(context, &first)?;
     let (joined, mut steps) = match creation.is_made {
         true => (joined(context, new, &creation)?, Vec::new()),
-        false => (0, lines_of(&creation.plan(context)?)),
+        false => (0, lines_of(&creation.plan()?)),
     };
     if joined == count {
         return Ok((creation, steps));

@@ -1,7 +1,7 @@
 //! Further volumes for data that another command is going to copy into them.
 
 use replicator::admin::text::size;
-use replicator::admin::{DiskOrder, ErrorId, ErrorReport, PartStep, SizedDisk};
+use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::{VolumeId, VolumeRow};
 
 use super::add_volume::Addition;
@@ -83,8 +83,7 @@ pub(crate) fn ensure_volume(
 ) -> Result<(), Failure> {
     let mirrored = read(context, name)?;
     let places = places_beside(&mirrored.config, pools, &mirrored.resource)?;
-    let addition = Addition::new(&mirrored, Some(volume.number), volume.size_bytes, &places)?;
-    Ok(addition.make(context)?)
+    Ok(Addition::new(mirrored, Some(volume.number), volume.size_bytes, &places)?.make()?)
 }
 
 /// What one node would do for the volumes of a resource of `total` bytes; prints its warnings. A directory needs room
@@ -99,19 +98,8 @@ pub(super) fn look_at_place(
     let node = &place.node;
     let warn = |message: &str| context.tell_result(&format!("{node}: {message}"));
     let look = |bytes: fn(&NewVolume) -> u64| {
-        let disks = volumes.iter().map(|it| SizedDisk {
-            path: place.disk(name, it.number),
-            size: bytes(it),
-        });
-        let order = DiskOrder {
-            step: PartStep::Look,
-            resource: name.to_owned(),
-            create: disks.collect(),
-            allocation: place.allocation(),
-            extend: None,
-            total,
-        };
-        request_disks(context, node, order, warn)
+        let sizes = Vec::from_iter(volumes.iter().map(|volume| (volume.number, bytes(volume))));
+        request_disks(context, node, place.order(name, &sizes, total), warn)
     };
     match look(|it| it.size_bytes) {
         Err(report) if report.id == ErrorId::NoRoom.code() && place.is_directory() => {

@@ -1,23 +1,26 @@
 //! The steps of `create` and `adopt`. Pure.
 
-/// A number is the index of a data node.
+use Step::{AbandonRivals, Commit, Make, Serve, WriteFiles};
+
+/// A number is the index of a node's part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CreateStep {
+pub(super) enum Step {
     AbandonRivals,
+    WriteFiles,
     /// File, disk and metadata; then `up`.
-    MakeReplica(usize),
+    Make(usize),
     Serve,
-    /// The disks lose the mark of new ones.
-    CommitDisks(usize),
+    /// The disks lose the mark of new ones. For adopted data, this also checks what else has the disk open: the
+    /// command may be repeated long after the resource was served.
+    Commit(usize),
 }
 
 /// `is_made`: both nodes have the resource up, and it has been served.
-pub(super) fn create(is_made: bool) -> Vec<CreateStep> {
-    use CreateStep::{AbandonRivals, CommitDisks, MakeReplica, Serve};
-    let making = [AbandonRivals, MakeReplica(0), MakeReplica(1), Serve]
+pub(super) fn create(is_made: bool) -> Vec<Step> {
+    let making = [AbandonRivals, Make(0), Make(1), Serve]
         .into_iter()
         .filter(|_| !is_made);
-    making.chain([CommitDisks(0), CommitDisks(1)]).collect()
+    making.chain([Commit(0), Commit(1)]).collect()
 }
 
 /// How far an earlier `adopt` of the same resource has come.
@@ -31,34 +34,23 @@ pub(super) enum Progress {
     Both(u64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AdoptStep {
-    AbandonRivals,
-    WriteFiles,
-    MakeSource,
-    Serve,
-    /// Also checks what else has the disk open: the command may be repeated long after the resource was served.
-    CommitSource,
-    MakeCopy,
-    CommitCopy,
-}
+/// The parts of `adopt`.
+pub(super) const SOURCE: usize = 0;
+pub(super) const COPY: usize = 1;
 
-pub(super) fn adopt(progress: Progress) -> Vec<AdoptStep> {
-    use AdoptStep::{
-        AbandonRivals, CommitCopy, CommitSource, MakeCopy, MakeSource, Serve, WriteFiles,
-    };
+pub(super) fn adopt(progress: Progress) -> Vec<Step> {
     match progress {
         Progress::New => vec![
             AbandonRivals,
             WriteFiles,
-            MakeSource,
+            Make(SOURCE),
             Serve,
-            CommitSource,
-            MakeCopy,
-            CommitCopy,
+            Commit(SOURCE),
+            Make(COPY),
+            Commit(COPY),
         ],
-        Progress::Served(_) => vec![CommitSource, MakeCopy, CommitCopy],
-        Progress::Both(_) => vec![CommitSource, CommitCopy],
+        Progress::Served(_) => vec![Commit(SOURCE), Make(COPY), Commit(COPY)],
+        Progress::Both(_) => vec![Commit(SOURCE), Commit(COPY)],
     }
 }
 
@@ -97,11 +89,12 @@ mod tests {
 
     #[test]
     fn blank_disks_are_served_only_together_wherever_create_is_killed() {
-        let apply = |pair: &mut Pair, step: &CreateStep| match *step {
-            CreateStep::AbandonRivals => pair.owns_name = true,
-            CreateStep::MakeReplica(node) => pair.make(node),
-            CreateStep::Serve => pair.is_served = true,
-            CreateStep::CommitDisks(node) => pair.is_marked[node] = false,
+        let apply = |pair: &mut Pair, step: &Step| match *step {
+            Step::AbandonRivals => pair.owns_name = true,
+            Step::WriteFiles => panic!("each part writes its own file"),
+            Step::Make(node) => pair.make(node),
+            Step::Serve => pair.is_served = true,
+            Step::Commit(node) => pair.is_marked[node] = false,
         };
         let invariant = |it: &Pair| assert!(!it.is_served || it.is_up == [true; 2]);
         assert_eq!(
@@ -124,14 +117,12 @@ mod tests {
                 (true, true) => Progress::Both(1),
             })
         };
-        let apply = |pair: &mut Pair, step: &AdoptStep| match step {
-            AdoptStep::AbandonRivals => pair.owns_name = true,
-            AdoptStep::WriteFiles => pair.has_file = [true; 2],
-            AdoptStep::MakeSource => pair.make(0),
-            AdoptStep::Serve => pair.is_served = pair.is_up[0],
-            AdoptStep::CommitSource => pair.is_marked[0] = false,
-            AdoptStep::MakeCopy => pair.make(1),
-            AdoptStep::CommitCopy => pair.is_marked[1] = false,
+        let apply = |pair: &mut Pair, step: &Step| match *step {
+            Step::AbandonRivals => pair.owns_name = true,
+            Step::WriteFiles => pair.has_file = [true; 2],
+            Step::Make(part) => pair.make(part),
+            Step::Serve => pair.is_served = pair.is_up[0],
+            Step::Commit(part) => pair.is_marked[part] = false,
         };
         let invariant = |it: &Pair| {
             let is_untouched = *it

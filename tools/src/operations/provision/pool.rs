@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{Allocation, ErrorId, ErrorReport, NodePath};
+use replicator::admin::{Allocation, DiskOrder, ErrorId, ErrorReport, NodePath, SizedDisk};
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, ResourceConfig};
 use twinblk_host::lvm::Volume;
 
-use super::check_apart;
+use super::{check_apart, disk_order};
 use crate::cli::Pool;
 use crate::client::local;
 use crate::operations::replica::create_md::is_device;
@@ -53,11 +53,17 @@ impl Place {
         }
     }
 
-    pub(super) fn allocation(&self) -> Allocation {
-        match &self.store {
-            Store::Group(_, allocation) => allocation.clone(),
-            Store::Directory(_) => Allocation::Thick,
+    /// The order for the disks of `volumes`, each a number and a size, of a resource of `total` bytes.
+    pub(super) fn order(&self, resource: &str, volumes: &[(u16, u64)], total: u64) -> DiskOrder {
+        let mut order = disk_order(resource, total);
+        for &(number, size) in volumes {
+            let path = self.disk(resource, number);
+            order.create.push(SizedDisk { path, size });
         }
+        if let Store::Group(_, allocation) = &self.store {
+            order.allocation = allocation.clone();
+        }
+        order
     }
 
     pub(super) fn is_directory(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::provision::mirrored::{Mirrored, VOLUME_KEY, put_done};
 use crate::operations::provision::volume_plan::{self, GrowStep};
-use crate::operations::task::{self, Intent};
+use crate::operations::task::{self, Intent, described};
 
 /// Enlarges a volume of a resource that is served.
 ///
@@ -21,13 +21,15 @@ use crate::operations::task::{self, Intent};
 /// What was refused or failed. What has been done stays, and the command can be repeated.
 pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, Failure> {
     let selector = &arguments.resource;
+    let order = |resource, volume| Verb::Resize {
+        resource,
+        volume,
+        size: arguments.size,
+    };
     let Some(size) = arguments.size.filter(|_| arguments.extend) else {
-        return give(context, std::slice::from_ref(selector), |resource, at| {
-            Verb::Resize {
-                resource,
-                volume: at.volume,
-                size: arguments.size,
-            }
+        let selectors = std::slice::from_ref(selector);
+        return give(context, selectors, |resource, at| {
+            order(resource, at.volume)
         });
     };
     let name = selector.resource.as_deref().unwrap_or_default();
@@ -40,10 +42,18 @@ pub(crate) fn resize(context: &Context, arguments: &cli::Resize) -> Result<u8, F
         let growth = Growth::new(&mirrored, selector.volume, size)?;
         let mut is_told = false;
         task.perform(&growth.plan(context)?, |step| {
-            if *step == GrowStep::WriteFiles {
-                task.set_data(VOLUME_KEY, &growth.volume.0)?;
+            let (resource, volume) = (name.to_owned(), growth.volume.0);
+            match step {
+                GrowStep::ExtendDisks => _ = growth.extend(PartStep::Make)?,
+                GrowStep::WriteFiles => {
+                    task.set_data(VOLUME_KEY, &volume)?;
+                    mirrored.apply(growth.file()?)?;
+                }
+                GrowStep::Grow => _ = mirrored.order(order(resource, Some(volume)))?,
+                GrowStep::RefreshGuest => {
+                    is_told = mirrored.order(Verb::RefreshGuest { resource, volume })?
+                }
             }
-            is_told |= growth.carry_out(context, *step)? && *step == GrowStep::RefreshGuest;
             Ok(())
         })?;
         let now = if growth.is_left() { "now" } else { "already" };
@@ -117,17 +127,14 @@ impl<'a> Growth<'a> {
     }
 
     /// Lets both nodes carry out a step of the extension.
-    fn extend(&self, context: &Context, step: PartStep) -> Result<Vec<String>, ErrorReport> {
-        let total = self.mirrored.total_with(self.to - self.from)?;
-        let orders = self
-            .mirrored
-            .extensions(Some((self.volume.0, self.to)), total);
-        self.mirrored.order_disks(context, &orders, step)
+    fn extend(&self, step: PartStep) -> Result<String, ErrorReport> {
+        let volume = Some((self.volume.0, self.to));
+        self.mirrored.extend(volume, self.to - self.from, step)
     }
 
-    fn file(&self, context: &Context) -> Result<ConfigFile, ErrorReport> {
+    fn file(&self) -> Result<ConfigFile, ErrorReport> {
         let mirrored = self.mirrored;
-        let mut file = mirrored.file(context)?;
+        let mut file = mirrored.file()?;
         let row = mirrored.resource.row().up_to(mirrored.total);
         if self.is_left() {
             file.set(
@@ -148,12 +155,12 @@ impl<'a> Growth<'a> {
         let (volume, size) = (self.volume.0, size_text(self.to));
         self.mirrored
             .check_none_waits(self.is_left().then_some((self.volume, false)))?;
-        let check = |step| {
-            let text = match step {
-                GrowStep::ExtendDisks => self.extend(context, PartStep::Look)?.join("\n"),
+        described(self.steps.clone(), |step| {
+            Ok(match step {
+                GrowStep::ExtendDisks => self.extend(PartStep::Look)?,
                 GrowStep::WriteFiles => {
                     apply::check_resource(context, name)?;
-                    let file = self.file(context)?;
+                    let file = self.file()?;
                     match file.check()?.resource(name) == Some(resource) {
                         true => String::new(),
                         false => format!(
@@ -171,33 +178,7 @@ impl<'a> Growth<'a> {
                     }
                     _ => String::new(),
                 },
-            };
-            Ok((step, text))
-        };
-        self.steps.iter().copied().map(check).collect()
-    }
-
-    /// Returns whether the step has changed anything.
-    fn carry_out(&self, context: &Context, step: GrowStep) -> Result<bool, ErrorReport> {
-        let mirrored = self.mirrored;
-        let (resource, volume) = (mirrored.name().to_owned(), self.volume.0);
-        match step {
-            GrowStep::ExtendDisks => Ok(!self.extend(context, PartStep::Make)?.is_empty()),
-            GrowStep::WriteFiles => mirrored.apply(context, self.file(context)?),
-            GrowStep::Grow => {
-                let (volume, size) = (Some(volume), Some(self.to));
-                mirrored.order(
-                    context,
-                    Verb::Resize {
-                        resource,
-                        volume,
-                        size,
-                    },
-                )
-            }
-            GrowStep::RefreshGuest => {
-                mirrored.order(context, Verb::RefreshGuest { resource, volume })
-            }
-        }
+            })
+        })
     }
 }

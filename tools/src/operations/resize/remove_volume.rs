@@ -6,7 +6,6 @@ use replicator::types::{VolumeId, VolumeRow};
 use twinblk_host::config::ResourceConfig;
 
 use crate::cli;
-use crate::cli::selector::Selector;
 use crate::client::orders::give;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply;
@@ -32,15 +31,6 @@ pub(crate) fn volume_del(context: &Context, arguments: &cli::VolumeDel) -> Resul
             .next(format!("twinadm volume del {label} --yes"))
             .into());
     }
-    remove_volume(context, selector)
-}
-
-/// Removes the selected volume from its resource.
-///
-/// # Errors
-/// What was refused or failed. The command can be repeated.
-fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> {
-    let name = selector.resource.as_deref().unwrap_or_default();
     let volume = VolumeId(selector.volume.unwrap_or_default());
     let usable = context.load_usable().ok();
     let resource = usable
@@ -52,14 +42,8 @@ fn remove_volume(context: &Context, selector: &Selector) -> Result<u8, Failure> 
             remove_by_tombstone(context, task, name, volume)
         });
     }
-    let order = || {
-        give(context, std::slice::from_ref(selector), |resource, _| {
-            Verb::VolumeDel {
-                resource,
-                volume: volume.0,
-            }
-        })
-    };
+    let selectors = std::slice::from_ref(selector);
+    let order = || give(context, selectors, |resource, _| leave(resource, volume.0));
     // The daemon keeps a task of its own for the order, which outlives this process but resumes none. The volume may
     // have become the last one since an interrupted run.
     let is_earlier_run = |it: &Operation| {
@@ -96,7 +80,7 @@ fn remove_by_tombstone(
     let (mut steps, number) = (Vec::new(), volume.0);
     for step in volume_plan::delete(is_in, is_named) {
         let text = match step {
-            DeleteStep::ExtendMetadata => look(context, &mirrored, volume)?.join("\n"),
+            DeleteStep::ExtendMetadata => look(&mirrored, volume)?,
             DeleteStep::WriteTombstone => {
                 format!("write a tombstone for volume {number} into the files of both nodes")
             }
@@ -112,14 +96,27 @@ fn remove_by_tombstone(
     }
     apply::check_resource(context, name)?;
     task.perform(&steps, |step| {
-        if *step == DeleteStep::WriteTombstone {
-            task.set_data(VOLUME_KEY, &number)?;
+        match step {
+            DeleteStep::ExtendMetadata => {
+                _ = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Make)?
+            }
+            DeleteStep::WriteTombstone => {
+                task.set_data(VOLUME_KEY, &number)?;
+                mirrored.apply(with_tombstone(&mirrored, volume)?)?;
+            }
+            DeleteStep::Leave => _ = mirrored.order(leave(name.to_owned(), number))?,
+            DeleteStep::DeleteFromFiles => {
+                let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+                file.remove_table(Table::Volume(name, number));
+                file.save()?;
+                apply::apply_resource(context, name)?;
+            }
         }
-        Ok(carry_out(context, &mirrored, volume, *step)?)
+        Ok(())
     })?;
     for node in mirrored.nodes() {
         // A node keeps the volumes of a resource while another command is at work on it.
-        if mirrored.use_of(context, node, volume, false)?.is_named {
+        if mirrored.use_of(node, volume, false)?.is_named {
             let what = format!("{label} is gone, but {node} has not released its disk");
             let report =
                 ErrorReport::new(ErrorId::OrderUnderWay, what, "another command is under way");
@@ -131,31 +128,8 @@ fn remove_by_tombstone(
     put_done(context, name, is_named, &message)
 }
 
-fn carry_out(
-    context: &Context,
-    mirrored: &Mirrored,
-    volume: VolumeId,
-    step: DeleteStep,
-) -> Result<(), ErrorReport> {
-    let name = mirrored.name();
-    match step {
-        DeleteStep::ExtendMetadata => make_room(context, mirrored, PartStep::Make).map(drop),
-        DeleteStep::WriteTombstone => mirrored
-            .apply(context, with_tombstone(context, mirrored, volume)?)
-            .map(drop),
-        DeleteStep::Leave => {
-            let (resource, volume) = (name.to_owned(), volume.0);
-            mirrored
-                .order(context, Verb::VolumeDel { resource, volume })
-                .map(drop)
-        }
-        DeleteStep::DeleteFromFiles => {
-            let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-            file.remove_table(Table::Volume(name, volume.0));
-            file.save()?;
-            apply::apply_resource(context, name)
-        }
-    }
+fn leave(resource: String, volume: u16) -> Verb {
+    Verb::VolumeDel { resource, volume }
 }
 
 fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
@@ -165,16 +139,12 @@ fn needs_tombstone(resource: &ResourceConfig, volume: VolumeId) -> bool {
 }
 
 /// Checks everything, and returns what the disks need.
-fn look(
-    context: &Context,
-    mirrored: &Mirrored,
-    volume: VolumeId,
-) -> Result<Vec<String>, ErrorReport> {
+fn look(mirrored: &Mirrored, volume: VolumeId) -> Result<String, ErrorReport> {
     mirrored.check_none_waits(Some((volume, true)))?;
-    let steps = make_room(context, mirrored, PartStep::Look)?;
+    let steps = mirrored.extend(None, VolumeRow::TOMBSTONE.bytes().0, PartStep::Look)?;
     // The Primary asks again. A refusal now leaves nothing in the files.
     for node in mirrored.nodes() {
-        let known = mirrored.use_of(context, node, volume, true)?;
+        let known = mirrored.use_of(node, volume, true)?;
         if !known.users.is_empty() {
             let why = format!("{node}: {}", known.users.join("; "));
             return Err(mirrored.refuse(ErrorId::StillServed, why).next(
@@ -182,26 +152,12 @@ fn look(
             ));
         }
     }
-    with_tombstone(context, mirrored, volume)?.check()?;
+    with_tombstone(mirrored, volume)?.check()?;
     Ok(steps)
 }
 
-/// The metadata need room for the tombstone.
-fn make_room(
-    context: &Context,
-    mirrored: &Mirrored,
-    step: PartStep,
-) -> Result<Vec<String>, ErrorReport> {
-    let orders = mirrored.extensions(None, mirrored.total_with(VolumeRow::TOMBSTONE.bytes().0)?);
-    mirrored.order_disks(context, &orders, step)
-}
-
-fn with_tombstone(
-    context: &Context,
-    mirrored: &Mirrored,
-    volume: VolumeId,
-) -> Result<ConfigFile, ErrorReport> {
-    let mut file = mirrored.file(context)?;
+fn with_tombstone(mirrored: &Mirrored, volume: VolumeId) -> Result<ConfigFile, ErrorReport> {
+    let mut file = mirrored.file()?;
     mirrored.append_segment(&mut file, volume, true)?;
     Ok(file)
 }

@@ -122,6 +122,15 @@ fn is_overtaken(report: &ErrorReport) -> bool {
     report.exit == exit::NOT_FOUND || ids.iter().any(|id| report.id == id.code())
 }
 
+/// Pairs each step of a plan with its text. `describe` may refuse a step.
+pub(crate) fn described<A, E>(
+    steps: impl IntoIterator<Item = A>,
+    describe: impl Fn(&A) -> Result<String, E>,
+) -> Result<Vec<(A, String)>, E> {
+    let with_text = |step| describe(&step).map(|text| (step, text));
+    steps.into_iter().map(with_text).collect()
+}
+
 /// The operation of this process on `resource`.
 pub(crate) fn current(resource: &str) -> Option<Task> {
     locked(&RUNNING)

@@ -20,6 +20,7 @@ use crate::context::progress::CopyProgress;
 use crate::operations::config::apply::is_immediate;
 use crate::operations::provision::new_replica::order_like;
 use crate::operations::provision::relocation::{NodePool, apply_paths, first_free};
+use crate::operations::provision::steps_of;
 use crate::operations::resource::find;
 
 /// Refuses edits that would take effect on the remaining host merely because its files are sent.
@@ -106,11 +107,7 @@ fn create_in_pool(
 
 fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
     match nodes.ask(nodes.new, rpc::create_replica(order)) {
-        Ok(report) => Ok(report
-            .steps
-            .iter()
-            .map(|it| format!("{}: {it}", nodes.new))
-            .collect()),
+        Ok(report) => Ok(steps_of(nodes.new, &report)),
 
         Err(report) => Err(report
             .next(format!(
