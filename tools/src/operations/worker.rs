@@ -3,14 +3,15 @@
 use std::io;
 
 use replicator::admin::{
-    ErrorId, ErrorReport, Job, Operation, OperationKind, RemoveStep, Response, ResyncSnapshotStep,
-    exit,
+    ErrorId, ErrorReport, Job, Operation, OperationKind, PartReport, RemoveStep, Response,
+    ResyncSnapshotStep, exit,
 };
 use serde::de::DeserializeOwned;
 
 use crate::cli::{self, KeepStep, RemoveHalfStep};
 use crate::client::read_job;
 use crate::context::{Context, Failure, Output};
+use crate::operations::provision::new_replica::run_replica_part;
 use crate::operations::task::background;
 use crate::operations::{backup, protect, provision, qualify, remove, resync_snapshot, snapshot};
 
@@ -39,15 +40,15 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
     match job {
         Job::Part(order) => {
             let _claim = qualify::delay_cleanup(context, &order.resource);
-            provision::run_part(context, &order)
+            answer(context, |quiet| provision::run_part(quiet, &order))
         }
         Job::Backup {
             plan,
             due_unix_seconds,
             steps_in,
         } => backup::run_due(context, &plan, due_unix_seconds, steps_in),
-        Job::Disks(order) => provision::run_disks_part(context, &order),
-        Job::Replica(order) => provision::new_replica::run_replica_part(context, &order),
+        Job::Disks(order) => answer(context, |quiet| provision::run_disks_part(quiet, &order)),
+        Job::Replica(order) => answer(context, |quiet| run_replica_part(quiet, &order)),
         Job::Remove { resource, step } => {
             let step = match step {
                 RemoveStep::Erase => RemoveHalfStep::Erase,
@@ -93,6 +94,15 @@ fn carry_out(context: &Context, job: Job) -> Result<u8, Failure> {
         Job::Probe { payload, state_dir } => qualify::serve(context, &payload, state_dir),
         _ => Err(unknown("job")),
     }
+}
+
+/// The command talks to two nodes, so an error names this one.
+fn answer(
+    context: &Context,
+    part: impl FnOnce(&Context) -> Result<PartReport, ErrorReport>,
+) -> Result<u8, Failure> {
+    let with_node = |report| provision::said_of(&context.local_node(), report);
+    provision::answer(context, |quiet| part(quiet).map_err(with_node))
 }
 
 fn recover(context: &Context, operation: &Operation) -> Result<u8, Failure> {

@@ -15,29 +15,24 @@ use replicator::admin::{
 use replicator::meta::MetaOptions;
 use replicator::types::NodeId;
 use twinblk_host::config::{Config, MetaPlace, ResourceConfig, size_text};
-use twinblk_host::files::create_dir_all;
+use twinblk_host::files::{self, create_dir_all};
 use twinblk_host::lvm::Volume;
 
-use super::part::answer_order;
 use super::snapshot_support;
 use super::space::{Space, check_room};
 use super::target::{Target, TargetState};
 use crate::client::local;
-use crate::context::{Context, Failure};
+use crate::context::Context;
 use crate::operations::advice::shell_path;
 use crate::operations::config::edit::first_error;
+use crate::operations::provision::part_report;
 use crate::operations::replica::beside::{metadata_len, place};
 use crate::operations::replica::create_md::{failed, is_same};
 
-/// Carries out an order of the daemon.
-///
-/// # Errors
-/// If nobody reads the answer.
-pub(crate) fn run_disks_part(context: &Context, order: &DiskOrder) -> Result<u8, Failure> {
-    answer_order(context, order, carry_out)
-}
-
-fn carry_out(context: &Context, order: &DiskOrder) -> Result<PartReport, ErrorReport> {
+pub(crate) fn run_disks_part(
+    context: &Context,
+    order: &DiskOrder,
+) -> Result<PartReport, ErrorReport> {
     let usable = context.load_usable().map_err(|found| first_error(&found))?;
     let config = &usable.checked.config;
     let part = Part {
@@ -63,11 +58,7 @@ fn carry_out(context: &Context, order: &DiskOrder) -> Result<PartReport, ErrorRe
             steps
         }
     };
-    Ok(PartReport {
-        size_bytes: order.total,
-        steps,
-        may_be_newest: false,
-    })
+    Ok(part_report(order.total, steps))
 }
 
 fn warn_without_snapshots(context: &Context, changes: &[Change]) {
@@ -170,10 +161,7 @@ impl Part<'_> {
         self.order.create.iter().try_for_each(|disk| {
             let path = Path::new(&disk.path);
             Target::disk(path, disk.size).finish()?;
-            match fs::remove_file(marker(path)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(path, &error)),
-                _ => Ok(()),
-            }
+            files::remove(&marker(path)).map_err(|error| failed(path, &error))
         })
     }
 }
@@ -282,7 +270,5 @@ fn thin_pool_of(disk: &Path) -> Result<Option<String>, ErrorReport> {
 
 /// An empty file that says that the one at `path` was made here and is not in use yet, like the tag of a logical volume.
 fn marker(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".twinblk-new");
-    name.into()
+    files::with_suffix(path, ".twinblk-new")
 }

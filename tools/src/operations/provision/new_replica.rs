@@ -9,13 +9,14 @@ use replicator::types::NodeId;
 use twinblk_host::config::{ResourceConfig, VolumeConfig, size_text};
 use twinblk_host::lvm::{self, Volume};
 
-use super::part::{answer_order, failure_report};
+use super::part::failure_report;
 use super::space::{Space, check_room};
 use super::target::{Target, TargetState};
 use crate::client::local;
-use crate::context::{Context, Failure};
+use crate::context::Context;
 use crate::operations::advice::shell_path;
 use crate::operations::config::edit::first_error;
+use crate::operations::provision::part_report;
 use crate::operations::replica::beside::metadata_len;
 use crate::operations::replica::create_md::{self, Forget, Holds};
 use crate::operations::replica::metadata::worth;
@@ -99,35 +100,28 @@ impl ReplicaDisks {
         may_hold_data: impl Fn(&Path) -> bool,
         advice: impl Fn(&Path) -> String,
     ) -> Result<MissingDisks<'_>, ErrorReport> {
-        let mut missing = Vec::new();
+        let mut missing: Vec<&Target> = Vec::new();
         for target in &self.all {
             if target.path.exists() && !target.is_empty_file() && may_hold_data(&target.path) {
                 continue;
             }
-            let state = target.look(true).map_err(|report| {
-                match report.id == ErrorId::DiskExists.code() {
-                    true => ErrorReport {
-                        next: vec![advice(&target.path)],
-                        ..report
-                    },
-                    false => report,
+            let state = target.look(true).map_err(|mut report| {
+                if report.id == ErrorId::DiskExists.code() {
+                    report.next = vec![advice(&target.path)];
                 }
+                report
             })?;
             missing.extend((state == TargetState::Free).then_some(target));
         }
         let is_sparse =
             |it: &Target| it.is_sparse_file() || matches!(it.need().0, Space::ThinPool { .. });
-        check_room(
-            missing
-                .iter()
-                .filter(|it| !is_sparse(it))
-                .map(|it| it.need()),
-        )?;
-        // Without a size, a thin pool is still checked for its settings.
-        let sparse = missing
+        let (sparse, allocated): (Vec<_>, Vec<_>) = missing
             .iter()
-            .filter(|it| is_sparse(it))
-            .map(|it| it.need());
+            .copied()
+            .partition(|target| is_sparse(target));
+        check_room(allocated.into_iter().map(Target::need))?;
+        // Without a size, a thin pool is still checked for its settings.
+        let sparse = sparse.into_iter().map(Target::need);
         check_room(sparse.map(|(space, bytes)| (space, if self.overcommits { 0 } else { bytes })))
             .map_err(|report| match report.id == ErrorId::NoRoom.code() {
                 true => report.next("if the data will fit, overcommit: add --yes"),
@@ -212,12 +206,10 @@ fn thin_pool_for(disk: &Path, order: &ReplicaOrder) -> Option<String> {
     pools.pop().filter(|_| pools.is_empty()).map(|it| it.name)
 }
 
-/// Carries out an order of the daemon.
-pub(crate) fn run_replica_part(context: &Context, order: &ReplicaOrder) -> Result<u8, Failure> {
-    answer_order(context, order, carry_out)
-}
-
-fn carry_out(context: &Context, order: &ReplicaOrder) -> Result<PartReport, ErrorReport> {
+pub(crate) fn run_replica_part(
+    context: &Context,
+    order: &ReplicaOrder,
+) -> Result<PartReport, ErrorReport> {
     let usable = context.load_usable().map_err(|found| first_error(&found))?;
     let (config, name) = (&usable.checked.config, &order.resource);
     let resource = local::resource(config, name)?;
@@ -244,9 +236,5 @@ fn carry_out(context: &Context, order: &ReplicaOrder) -> Result<PartReport, Erro
         }
         disks.finish()?;
     }
-    Ok(PartReport {
-        size_bytes: 0,
-        steps,
-        may_be_newest: false,
-    })
+    Ok(part_report(0, steps))
 }

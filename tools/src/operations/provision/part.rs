@@ -36,19 +36,10 @@ use crate::operations::replica::create_md::{
     self, Forget, Holds, check_no_user, check_no_writer, data_len, is_same, open_locked,
 };
 
-/// Carries out an order of the daemon.
-///
-/// # Errors
-/// If nobody reads the answer.
-pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<u8, Failure> {
-    answer_order(context, order, carry_out)
-}
-
 /// Prints the result of `carry_out` as an answer of the control socket.
-pub(super) fn answer_order<O>(
+pub(crate) fn answer(
     context: &Context,
-    order: &O,
-    carry_out: fn(&Context, &O) -> Result<PartReport, ErrorReport>,
+    carry_out: impl FnOnce(&Context) -> Result<PartReport, ErrorReport>,
 ) -> Result<u8, Failure> {
     // Messages of the steps become part of the answer.
     let context = Context {
@@ -57,13 +48,17 @@ pub(super) fn answer_order<O>(
         output: Output::Plain,
         ..context.clone()
     };
-    let answer = match carry_out(&context, order) {
-        Ok(report) => Response::Part(report),
-        // The command talks to two nodes, so the error names this one.
-        Err(report) => Response::Error(said_of(&context.local_node(), report)),
-    };
+    let answer = carry_out(&context).map_or_else(Response::Error, Response::Part);
     context.put_json(&answer, true)?;
     Ok(exit::OK)
+}
+
+pub(crate) fn part_report(size_bytes: u64, steps: Vec<String>) -> PartReport {
+    PartReport {
+        size_bytes,
+        steps,
+        may_be_newest: false,
+    }
 }
 
 /// Names the node in each sentence: on the other one, the same path may be the disk with the data.
@@ -87,7 +82,7 @@ struct Part<'a> {
     known: Option<ResourceStatus>,
 }
 
-fn carry_out(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorReport> {
+pub(crate) fn run_part(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorReport> {
     let here = context.local_node();
     let own = order.disks.iter().position(|disk| disk.node == here);
     let own = own.ok_or_else(|| {
@@ -111,11 +106,7 @@ fn carry_out(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorRe
         }
     }
     let Some(size) = order.size else {
-        return Ok(PartReport {
-            size_bytes: size_of_data(path)?,
-            steps: Vec::new(),
-            may_be_newest: false,
-        });
+        return Ok(part_report(size_of_data(path)?, Vec::new()));
     };
     let meta_len = meta_len(size)?;
     let part = Part {
@@ -129,29 +120,27 @@ fn carry_out(context: &Context, order: &PartOrder) -> Result<PartReport, ErrorRe
     if order.step == PartStep::Finish {
         part.disk.finish()?;
         part.meta.finish()?;
-        return Ok(part.report(Vec::new()));
+        return Ok(part_report(size, Vec::new()));
     }
     let missing = part.look(&here)?;
     if order.step == PartStep::Claim {
         if missing.file {
             part.file.write()?;
         }
-        return Ok(part.report(Vec::new()));
+        return Ok(part_report(size, Vec::new()));
     }
     let steps = part.steps(&missing);
     if order.step == PartStep::Make {
         part.make(&missing)?;
     }
-    Ok(part.report(steps))
+    Ok(part_report(size, steps))
 }
 
 /// Advice about a guest that has the disk of a resource which is served already. What it writes there reaches no other
 /// node and is marked nowhere, so the same command, run again after it has ended, would leave two copies that differ.
-fn beneath(report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
-    ErrorReport {
-        next: Vec::new(),
-        ..report
-    }
+fn beneath(mut report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
+    report.next.clear();
+    report
     .next("shut down the guest that uses it, at once")
     // Before the guest can be started again, since it must not fail over to the older copy.
     .next(format!(
@@ -164,27 +153,20 @@ fn beneath(report: ErrorReport, name: &str, peer: &str) -> ErrorReport {
 }
 
 /// Which parts still have to be made.
-struct Missing {
+struct Missing<'a> {
     file: bool,
     disk: bool,
-    meta: bool,
+    /// The disk, the place of the metadata, or both.
+    targets: Vec<&'a Target>,
 }
 
 impl Part<'_> {
-    fn report(&self, steps: Vec<String>) -> PartReport {
-        PartReport {
-            size_bytes: self.disk.size,
-            steps,
-            may_be_newest: false,
-        }
-    }
-
     fn is_up(&self) -> bool {
         self.known.as_ref().is_some_and(|it| it.up)
     }
 
     /// Checks everything, and refuses what cannot be done, before anything is changed.
-    fn look(&self, here: &str) -> Result<Missing, ErrorReport> {
+    fn look(&self, here: &str) -> Result<Missing<'_>, ErrorReport> {
         self.check_new()?;
         self.check_same_disk()?;
         let file = self.file.is_missing()?;
@@ -204,16 +186,17 @@ impl Part<'_> {
         if disk == TargetState::Ready && !self.is_up() {
             check_free(&self.disk.path)?;
         }
-        let missing = Missing {
-            file,
-            disk: disk == TargetState::Free,
-            meta: self.meta.look(was_begun)? == TargetState::Free,
-        };
-        let new = [(&self.disk, missing.disk), (&self.meta, missing.meta)];
+        let disk = disk == TargetState::Free;
+        let mut targets = Vec::from_iter(disk.then_some(&self.disk));
+        targets.extend((self.meta.look(was_begun)? == TargetState::Free).then_some(&self.meta));
         // A sparse file may be larger than the free space.
-        let new = new.into_iter().filter(|it| it.1 && !it.0.is_sparse_file());
-        check_room(new.map(|it| it.0.need()))?;
-        Ok(missing)
+        let allocated = targets.iter().filter(|target| !target.is_sparse_file());
+        check_room(allocated.map(|target| target.need()))?;
+        Ok(Missing {
+            file,
+            disk,
+            targets,
+        })
     }
 
     /// Refuses a resource that was served before: what its nodes remember is about other disks. A copy is
@@ -273,16 +256,12 @@ impl Part<'_> {
         Ok(())
     }
 
-    fn steps(&self, missing: &Missing) -> Vec<String> {
+    fn steps(&self, missing: &Missing<'_>) -> Vec<String> {
         let mut steps = Vec::new();
         if missing.file {
             steps.push(format!("write {}", self.file.path.display()));
         }
-        for (target, is_missing) in [(&self.disk, missing.disk), (&self.meta, missing.meta)] {
-            if is_missing {
-                steps.extend(target.command());
-            }
-        }
+        steps.extend(missing.targets.iter().filter_map(|target| target.command()));
         if !self.is_up() {
             let name = &self.order.resource;
             steps.push(format!("twinadm create-md {name}"));
@@ -291,10 +270,10 @@ impl Part<'_> {
         steps
     }
 
-    fn make(&self, missing: &Missing) -> Result<(), ErrorReport> {
+    fn make(&self, missing: &Missing<'_>) -> Result<(), ErrorReport> {
         let name = &self.order.resource;
         let wrote = missing.file && self.file.write()?;
-        if let Err(report) = self.make_disks(missing) {
+        if let Err(report) = missing.targets.iter().try_for_each(|target| target.make()) {
             // So that the command can be repeated with another size, or for other places.
             if wrote {
                 self.file.remove();
@@ -324,15 +303,6 @@ impl Part<'_> {
             resource: name.clone(),
         })?;
         self.check_alone()
-    }
-
-    fn make_disks(&self, missing: &Missing) -> Result<(), ErrorReport> {
-        for (target, is_missing) in [(&self.disk, missing.disk), (&self.meta, missing.meta)] {
-            if is_missing {
-                target.make()?;
-            }
-        }
-        Ok(())
     }
 
     fn down(&self, force: bool) -> Result<(), ErrorReport> {
@@ -463,14 +433,11 @@ pub(super) fn has_history(name: &str, view: u64) -> ErrorReport {
         .next(format!("to use other disks, if nothing of it is needed: twinadm remove {name}"))
 }
 
-fn not_done(why: &str) -> ErrorReport {
-    ErrorReport::new(ErrorId::PartFailed, "the resource is not up", why)
-}
-
 pub(super) fn failure_report(failure: Failure) -> ErrorReport {
-    match failure {
-        Failure::Report(report) => *report,
-        Failure::Told(code) => not_done(&format!("a step ended with exit code {code}")),
-        Failure::ReaderGone => not_done("the program that asked has ended"),
-    }
+    let why = match failure {
+        Failure::Report(report) => return *report,
+        Failure::Told(code) => format!("a step ended with exit code {code}"),
+        Failure::ReaderGone => "the program that asked has ended".to_owned(),
+    };
+    ErrorReport::new(ErrorId::PartFailed, "the resource is not up", why)
 }

@@ -14,8 +14,7 @@ use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{
-    ErrorId, ErrorReport, OperationKind, PartReport, RemoveStep, ResourceStatus, Response, Verb,
-    exit,
+    ErrorId, ErrorReport, OperationKind, PartReport, RemoveStep, ResourceStatus, Verb, exit,
 };
 use replicator::types::{NodeId, Role};
 use twinblk_host::config::{Config, ResourceConfig};
@@ -26,14 +25,14 @@ use self::plan::{Step, plan};
 use crate::cli;
 use crate::client::local::{self, no_such_resource};
 use crate::client::orders::give_one;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::operations::advice::shell_path;
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::edit::take_out;
-use crate::operations::provision::{answering, ask_part, known};
+use crate::operations::provision::{answer, answering, ask_part, known, part_report};
 use crate::operations::replica::create_md::is_device;
 use crate::operations::replica::metadata::erase_replica;
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// In the record: the voters have recorded the end. After the last step nothing else shows that the resource existed.
 const HAS_ENDED: &str = "ended";
@@ -48,13 +47,25 @@ enum There {
     Known(Box<ResourceStatus>),
 }
 
-impl There {
-    fn status(&self) -> Option<&ResourceStatus> {
-        match self {
-            Self::Known(status) => Some(status),
-            Self::Away | Self::Nothing => None,
-        }
-    }
+/// What each data node reports.
+type Survey<'a> = [(&'a str, There)];
+
+fn statuses<'a>(found: &'a Survey<'a>) -> impl Iterator<Item = (&'a str, &'a ResourceStatus)> {
+    found.iter().filter_map(|(node, there)| match there {
+        There::Known(status) => Some((*node, &**status)),
+        There::Away | There::Nothing => None,
+    })
+}
+
+fn absent<'a>(found: &'a Survey<'a>) -> impl Iterator<Item = &'a str> {
+    let away = found.iter().filter(|node| matches!(node.1, There::Away));
+    away.map(|(node, _)| *node)
+}
+
+/// The newest view that a node knows, and that node's status.
+fn newest<'a>(found: &'a Survey<'a>) -> Option<(u64, &'a ResourceStatus)> {
+    let views = statuses(found).filter_map(|(_, status)| Some((status.view?, status)));
+    views.max_by_key(|(view, _)| *view)
 }
 
 /// Removes the resource.
@@ -71,13 +82,11 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
     let config = context.load_config()?.config;
     let here = answering(context)?;
     check_no_node(context, &here)?;
-    let data = config.nodes.iter().map(|node| node.name.as_str());
-    let data = data.filter(|node| config.node_id(node).is_some_and(|it| it.is_data()));
     let mut found = Vec::new();
-    for node in data {
+    for node in [NodeId::A, NodeId::B].map(|node| config.node_name(node)) {
         found.push((node, look(context, name, node)?));
     }
-    if found.iter().all(|(_, there)| there.status().is_none()) {
+    if statuses(&found).next().is_none() {
         return match config.resource(name) {
             Some(_) => Err(not_taken_over(name, &here).into()),
             None if task.data(HAS_ENDED)? == Some(true) => {
@@ -106,7 +115,8 @@ fn run(context: &Context, task: &Task, arguments: &cli::Remove) -> Result<u8, Fa
     task.perform(&steps, |step| match *step {
         Step::End => end(context, name, &found),
         Step::OnNode(node, step) => {
-            let report = remove_part(context, node, name, step)?;
+            let resource = name.clone();
+            let report = ask_part(context, node, Verb::RemovePart { resource, step })?;
             may_be_newest |= report.may_be_newest;
             for did in report.steps {
                 context.tell(&format!("{node}: {did}"));
@@ -125,7 +135,7 @@ fn tell_removed(
     context: &Context,
     config: &Config,
     name: &str,
-    found: &[(&str, There)],
+    found: &Survey<'_>,
     may_be_newest: bool,
 ) {
     context.tell_result(&format!("{name}: removed; its name can be used again"));
@@ -141,14 +151,10 @@ fn tell_removed(
             context.tell_result(&line);
         }
     }
-    for (node, there) in found {
-        match there {
-            There::Away => context.tell_result(&format!(
+    for node in absent(found) {
+        context.tell_result(&format!(
                 "{node} is away: its copy of {name} will never be served again; to remove that once {node} is back: \
-                 twinadm remove {name} --left-over"
-            )),
-            There::Nothing | There::Known(_) => {}
-        }
+                 twinadm remove {name} --left-over"));
     }
 }
 
@@ -185,28 +191,21 @@ fn end_forgotten(
     context: &Context,
     task: &Task,
     name: &str,
-    found: &[(&str, There)],
+    found: &Survey<'_>,
 ) -> Result<u8, Failure> {
-    if let Some((node, _)) = found.iter().find(|(_, it)| matches!(it, There::Away)) {
+    if let Some(node) = absent(found).next() {
         return Err(may_have_it(name, node).into());
     }
-    match task.execute(&[Step::End.text(name)], |_| {
-        end_by_any(context, name, found)
-    })? {
-        Executed::DryRun(code) => Ok(code),
-        Executed::Done => Ok(exit::OK),
-    }
+    let steps = [(Step::End, Step::End.text(name))];
+    task.perform(&steps, |_| end_by_any(context, name, found))?;
+    Ok(exit::OK)
 }
 
-fn end_by_any(context: &Context, name: &str, found: &[(&str, There)]) -> Result<(), Failure> {
+fn end_by_any(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure> {
     let mut refused = None;
-    let nodes = found.iter().filter(|(_, it)| !matches!(it, There::Away));
-    for (node, _) in nodes {
-        let end = Verb::End {
-            resource: name.to_owned(),
-        };
-        match give_one(&context.at(node), name, end) {
-            Ok(_) => {
+    for (node, _) in found {
+        match end_on(context, node, name) {
+            Ok(()) => {
                 context.tell_result(&format!(
                     "{name}: it was in no file any more; now its name can be used again"
                 ));
@@ -236,10 +235,8 @@ fn may_have_it(name: &str, away: &str) -> ErrorReport {
 }
 
 /// Refuses `--left-over` if a resource has this name. Each node's own voter is asked again before anything is erased.
-fn check_left_over(name: &str, found: &[(&str, There)]) -> Result<(), ErrorReport> {
-    let mut known = found
-        .iter()
-        .filter_map(|(node, it)| Some((node, it.status()?)));
+fn check_left_over(name: &str, found: &Survey<'_>) -> Result<(), ErrorReport> {
+    let mut known = statuses(found);
     let Some((node, view)) = known.find_map(|(node, it)| Some((node, it.view?))) else {
         return Ok(());
     };
@@ -253,14 +250,9 @@ fn check_left_over(name: &str, found: &[(&str, There)]) -> Result<(), ErrorRepor
 }
 
 /// Refuses to remove a resource that is in use, or the only record of where the newest data are. Pure.
-fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<(), ErrorReport> {
-    let known = || {
-        found
-            .iter()
-            .filter_map(|(node, it)| Some((*node, it.status()?)))
-    };
+fn check(name: &str, found: &Survey<'_>, yes_lose: Option<&str>) -> Result<(), ErrorReport> {
     let again = format!("then: twinadm remove {name}");
-    for (node, status) in known() {
+    for (node, status) in statuses(found) {
         let clients: u32 = status.volumes.iter().map(|it| it.nbd_clients).sum();
         let serves = status.role == Some(Role::Primary);
         let idle = &status.idle_clients;
@@ -294,15 +286,11 @@ fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<
         }
         return Err(report.next(again));
     }
-    // Both know the same view, or the newer one counts.
-    let newest = known().map(|(_, status)| status);
-    let newest = newest
-        .filter(|it| it.view.is_some())
-        .max_by_key(|it| it.view);
+    let newest = newest(found);
     if newest.is_none()
-        && !known().any(|(_, status)| status.removed)
+        && !statuses(found).any(|(_, status)| status.removed)
         && yes_lose != Some(&format!("{name}@0"))
-        && let Some((away, _)) = found.iter().find(|(_, there)| matches!(there, There::Away))
+        && let Some(away) = absent(found).next()
     {
         let why = format!(
             "no view of it is known here, and {away}, which is away, may have the only good copy"
@@ -315,8 +303,7 @@ fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<
                 )),
         );
     }
-    let Some((view, [only])) = newest.map(|it| (it.view.unwrap_or(0), it.in_sync.as_slice()))
-    else {
+    let Some((view, [only])) = newest.map(|(view, status)| (view, &status.in_sync[..])) else {
         return Ok(());
     };
     let word = format!("{name}@{view}");
@@ -340,11 +327,10 @@ fn check(name: &str, found: &[(&str, There)], yes_lose: Option<&str>) -> Result<
 fn ask_for_yes(
     context: &Context,
     name: &str,
-    found: &[(&str, There)],
+    found: &Survey<'_>,
     yes_lose: Option<&str>,
 ) -> Result<(), ErrorReport> {
-    let views = found.iter().filter_map(|(_, it)| it.status()?.view);
-    let Some(view) = views.max() else {
+    let Some((view, _)) = newest(found) else {
         return Ok(());
     };
     // A confirmation of an earlier view, or of an earlier resource with that name, does not count.
@@ -365,16 +351,13 @@ fn ask_for_yes(
 fn way_back(
     name: &str,
     disks: &[(&str, String)],
-    found: &[(&str, There)],
+    found: &Survey<'_>,
     may_be_newest: bool,
 ) -> Vec<String> {
-    let known = found.iter().filter_map(|(_, it)| it.status());
-    let newest = known.filter(|it| it.view.is_some());
-    let Some(newest) = newest.max_by_key(|it| it.view) else {
+    let Some((view, newest)) = newest(found) else {
         return Vec::new();
     };
-    let is_any_away = found.iter().any(|(_, it)| matches!(it, There::Away));
-    if may_be_newest || is_any_away {
+    if may_be_newest || absent(found).next().is_some() {
         return vec![format!(
             "{name}: each disk may have data that the other one lacks; if you need it after all, delete only the disk \
              that you do not need, then, with the other one: twinadm adopt {name} --source NODE:DISK"
@@ -385,7 +368,6 @@ fn way_back(
     let (good, old): (Vec<_>, Vec<_>) = disks.iter().partition(|(node, _)| counts(node));
     let best = good.iter().find(|(node, _)| served(node)).or(good.first());
     let old = old.into_iter().map(|(node, disk)| {
-        let view = newest.view.unwrap_or(0);
         format!("{node}: {disk} is old: it lacks everything written since view {view}")
     });
     let best = best.map(|(node, disk)| {
@@ -399,33 +381,15 @@ fn way_back(
 
 /// Ends the resource through the node that served it last: only that node, or a hold, can prove that no node serves
 /// it.
-fn end(context: &Context, name: &str, found: &[(&str, There)]) -> Result<(), Failure> {
-    let known = || {
-        found
-            .iter()
-            .filter_map(|(node, it)| Some((*node, it.status()?)))
-    };
-    let served = known().find(|(node, it)| it.view_primary.as_deref() == Some(node));
-    let Some((node, _)) = served.or_else(|| known().next()) else {
-        return Ok(());
-    };
-    let end = Verb::End {
-        resource: name.to_owned(),
-    };
-    match give_one(&context.at(node), name, end)? {
-        exit::OK => Ok(()),
-        code => Err(Failure::Told(code)),
-    }
+fn end(context: &Context, name: &str, found: &Survey<'_>) -> Result<(), Failure> {
+    let served = statuses(found).find(|(node, it)| it.view_primary.as_deref() == Some(node));
+    let node = served.or_else(|| statuses(found).next());
+    node.map_or(Ok(()), |(node, _)| end_on(context, node, name))
 }
 
-fn remove_part(
-    context: &Context,
-    node: &str,
-    name: &str,
-    step: RemoveStep,
-) -> Result<PartReport, ErrorReport> {
+fn end_on(context: &Context, node: &str, name: &str) -> Result<(), Failure> {
     let resource = name.to_owned();
-    ask_part(context, node, Verb::RemovePart { resource, step })
+    give_one(&context.at(node), name, Verb::End { resource }).map(drop)
 }
 
 /// The commands that would delete the disks, for people: this program never runs `lvremove` or `rm` itself.
@@ -434,25 +398,18 @@ fn disks_left(resource: &ResourceConfig, node: NodeId) -> String {
     let paths: BTreeSet<&Path> = replicas
         .flat_map(|it| it.all().map(AsRef::as_ref))
         .collect();
-    let (volumes, others): (Vec<_>, Vec<_>) = paths
-        .into_iter()
-        .partition(|path| lvm::Volume::of(path).is_some());
-    // Of a disk or partition, only the contents can be deleted.
-    let (devices, files): (Vec<_>, Vec<_>) = others.into_iter().partition(|path| is_device(path));
-    let command = |paths: &[&Path], word: &str| {
-        let paths: Vec<_> = paths
-            .iter()
-            .map(|path| shell_path(path).into_owned())
-            .collect();
-        (!paths.is_empty()).then(|| format!("{word} {}", paths.join(" ")))
-    };
-    let commands = [
-        command(&volumes, "lvremove"),
-        command(&devices, "wipefs -a"),
-        command(&files, "rm"),
-    ];
-    let commands: Vec<_> = commands.into_iter().flatten().collect();
-    commands.join("; ")
+    let mut commands = ["lvremove", "wipefs -a", "rm"].map(|verb| vec![verb.to_owned()]);
+    let [volumes, devices, files] = &mut commands;
+    for path in paths {
+        match lvm::Volume::of(path) {
+            Some(_) => volumes.push(shell_path(path)),
+            // Of a disk or partition, only the contents can be deleted.
+            None if is_device(path) => devices.push(shell_path(path)),
+            None => files.push(shell_path(path)),
+        }
+    }
+    let needed = commands.iter().filter(|words| words.len() > 1);
+    Vec::from_iter(needed.map(|words| words.join(" "))).join("; ")
 }
 
 /// One node's part of `remove`, run by its daemon. The answer has the form of the control socket.
@@ -463,32 +420,20 @@ pub(crate) fn run_remove_part(
     context: &Context,
     arguments: &cli::RemoveHalf,
 ) -> Result<u8, Failure> {
-    let context = Context {
-        quiet: true,
-        dry_run: false,
-        output: Output::Plain,
-        ..context.clone()
-    };
     let name = &arguments.resource;
-    let done = match arguments.step {
-        cli::RemoveHalfStep::Erase => erase(&context, name),
-        cli::RemoveHalfStep::Forget => forget(&context, name).map(|steps| (steps, false)),
+    let step = match arguments.step {
+        cli::RemoveHalfStep::Erase => erase,
+        cli::RemoveHalfStep::Forget => forget,
     };
-    let answer = match done {
-        Ok((steps, may_be_newest)) => Response::Part(PartReport {
-            size_bytes: 0,
-            steps,
-            may_be_newest,
-        }),
-        Err(Failure::Report(report)) => Response::Error(*report),
-        Err(_) => {
+    let explain = |failure| match failure {
+        Failure::Report(report) => *report,
+        _ => {
             let what = format!("{name} is not removed on {}", context.local_node());
             let why = "a step failed; the log of its daemon says why";
-            Response::Error(ErrorReport::new(ErrorId::PartFailed, what, why))
+            ErrorReport::new(ErrorId::PartFailed, what, why)
         }
     };
-    context.put_json(&answer, true)?;
-    Ok(exit::OK)
+    answer(context, |quiet| step(quiet, name).map_err(explain))
 }
 
 /// Whether the disks of this node may hold data that no other disk has, according to their metadata: a guest wrote to
@@ -501,27 +446,25 @@ fn may_be_newest(resource: &ResourceConfig, node: NodeId) -> bool {
     own.is_some_and(|it| it.has_outside_writes() || it.is_protected())
 }
 
-/// Ends this node's replica. Returns the steps, and [`may_be_newest`].
-fn erase(context: &Context, name: &str) -> Result<(Vec<String>, bool), Failure> {
+/// Ends this node's replica.
+fn erase(context: &Context, name: &str) -> Result<PartReport, Failure> {
     let here = context.local_node();
-    let mut steps = Vec::new();
-    let mut is_unique = false;
+    let mut report = part_report(0, Vec::new());
+    let steps = &mut report.steps;
     if known(context, name, &here)?.is_some_and(|it| it.up) {
         let down = Verb::Down {
             resource: name.to_owned(),
             force: false,
         };
-        match give_one(context, name, down)? {
-            exit::OK => steps.push(format!("{name} is down")),
-            code => return Err(Failure::Told(code)),
-        }
+        give_one(context, name, down)?;
+        steps.push(format!("{name} is down"));
     }
     let config = context.load_config()?.config;
     if let Some(resource) = config.resource(name) {
         let node = local::data_node(&config, &here)?;
-        is_unique = may_be_newest(resource, node);
+        report.may_be_newest = may_be_newest(resource, node);
         steps.extend(erase_replica(&config, resource, node)?);
-        if is_unique {
+        if report.may_be_newest {
             steps.push("its disks may have data that no other disk has".to_owned());
         }
         let disks = disks_left(resource, node);
@@ -529,18 +472,16 @@ fn erase(context: &Context, name: &str) -> Result<(Vec<String>, bool), Failure> 
             "the disks are kept; if nothing on them is needed any more: {disks}"
         ));
     }
-    Ok((steps, is_unique))
+    Ok(report)
 }
 
-fn forget(context: &Context, name: &str) -> Result<Vec<String>, Failure> {
+fn forget(context: &Context, name: &str) -> Result<PartReport, Failure> {
     let steps = take_out(&context.config_dir, name)?;
     match apply_files(context, Some(name.to_owned()), false) {
-        Ok(_) => {}
-        // An earlier run has removed it already.
-        Err(report) if report.id == ErrorId::NoSuchResource.code() => {}
-        Err(report) => return Err(report.into()),
+        // An earlier run may have removed it already.
+        Err(report) if report.id != ErrorId::NoSuchResource.code() => Err(report.into()),
+        _ => Ok(part_report(0, steps)),
     }
-    Ok(steps)
 }
 
 #[cfg(test)]
