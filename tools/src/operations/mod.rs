@@ -4,6 +4,7 @@ mod advice;
 pub(crate) mod backup;
 pub(crate) mod config;
 pub(crate) mod guest;
+mod hosts;
 pub(crate) mod migrate;
 pub(crate) mod protect;
 pub(crate) mod provision;

@@ -42,13 +42,7 @@ impl<'a> Found<'a> {
     ) -> Result<Self, ErrorReport> {
         let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
         let domain = disk.domain.as_str();
-        if is_no_domain_name(domain) {
-            let what = format!("{domain} is not accepted as the name of a domain");
-            return Err(unfit(
-                &what,
-                "virsh looks for a domain with that id or UUID first",
-            ));
-        }
+        check_name(domain)?;
         settle(context, &libvirt, domain, Action::Protect)?;
         let definition = libvirt.domain(domain).xml(Xml::Editable)?;
         if let Err(error) = check_xml(&definition) {
@@ -258,6 +252,15 @@ impl DomainWords {
             migrate_out: order("migrate-out", "to"),
         }
     }
+}
+
+pub(crate) fn check_name(domain: &str) -> Result<(), ErrorReport> {
+    if is_no_domain_name(domain) {
+        let what = format!("{domain} is not accepted as the name of a domain");
+        let why = "virsh looks for a domain with that id or UUID first";
+        return Err(unfit(&what, why));
+    }
+    Ok(())
 }
 
 pub(crate) fn unfit(what: &str, why: &str) -> ErrorReport {

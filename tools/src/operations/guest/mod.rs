@@ -7,6 +7,7 @@ pub(crate) mod format;
 mod settle;
 pub(crate) mod vhost_user;
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use replicator::admin::ErrorReport;
@@ -17,11 +18,13 @@ use twinblk_control::guests::definition::{
 use twinblk_host::config::Config;
 use twinblk_host::disk_users::is_device;
 use twinblk_host::libvirt::Libvirt;
+use twinblk_host::wait::Timeout;
 
 pub(crate) use self::defined::{check_no_snapshot, check_not_saved};
 pub(crate) use self::format::image_format;
 pub(crate) use self::settle::settle;
 use crate::client::local;
+use crate::client::nbd::Nbd;
 use crate::context::Context;
 
 /// Seconds for which QEMU waits for a daemon that is restarting.
@@ -64,6 +67,11 @@ pub(crate) fn socket_of(
     Ok(std::path::absolute(&socket).unwrap_or(socket))
 }
 
+/// Whether an export reads as zeroes.
+pub(crate) fn is_blank(socket: &Path, export: &str) -> io::Result<bool> {
+    Nbd::connect(socket, export, Timeout::Storage.get())?.is_blank()
+}
+
 /// The disk name that comes `places` after `first`: `vdb` after `vda`, and `vdaa` after `vdz`.
 pub(crate) fn target_after(first: &str, places: usize) -> String {
     const LETTERS: &[u8; 26] = b"abcdefghijklmnopqrstuvwxyz";
@@ -88,10 +96,15 @@ pub(crate) fn disk(export: &str, socket: &Path, target: &str, reconnects: bool) 
         false => "virtio",
     };
     let driver = driver("raw", EXPORT_TUNING);
-    let Backing { driver, source, .. } = backing_of_export(socket, export, driver, reconnects);
-    let target = escaped(target);
+    let backing = backing_of_export(socket, export, driver, reconnects);
+    element(&backing, target, bus)
+}
+
+fn element(backing: &Backing, target: &str, bus: &str) -> String {
+    let Backing { driver, source, .. } = backing;
+    let (kind, target) = (backing.kind, escaped(target));
     format!(
-        "<disk type='network' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  \
+        "<disk type='{kind}' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  \
            <target dev='{target}' bus='{bus}'/>\n\
          </disk>\n"
     )

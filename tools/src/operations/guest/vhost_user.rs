@@ -33,12 +33,16 @@ pub(crate) fn sockets(
         return Err(unfit(&what, "its table lacks `vhost-user = true`")
             .next(format!("twinadm set {name}.vhost-user true --restart")));
     }
-    let absolute = |it: PathBuf| std::path::absolute(&it).unwrap_or(it);
-    Ok(resource
-        .vhost_sockets(&context.run_dir)
-        .into_iter()
-        .map(absolute)
-        .collect())
+    Ok(paths(context, resource))
+}
+
+/// Like [`sockets`], even if they are not served yet.
+pub(crate) fn paths(context: &Context, resource: &ResourceConfig) -> Vec<PathBuf> {
+    let mut resource = resource.clone();
+    resource.vhost_user = true;
+    let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+    let sockets = resource.vhost_sockets(&context.run_dir);
+    sockets.into_iter().map(absolute).collect()
 }
 
 /// The part of a disk element that names a socket. Without `reconnect` a restart of the daemon would cost the guest its
@@ -56,17 +60,7 @@ pub(crate) fn backing(socket: &Path) -> Backing {
 
 /// The disk element for one volume.
 pub(crate) fn disk(socket: &Path, target: &str) -> String {
-    let (
-        Backing {
-            kind,
-            driver,
-            source,
-        },
-        target,
-    ) = (backing(socket), escaped(target));
-    format!(
-        "<disk type='{kind}' device='disk' snapshot='no'>\n  {driver}\n  {source}\n  <target dev='{target}' bus='virtio'/>\n</disk>\n"
-    )
+    super::element(&backing(socket), target, "virtio")
 }
 
 /// Refuses a disk that is not on the virtio bus.

@@ -13,15 +13,14 @@ use twinblk_control::guests::definition::{Source, sources};
 use twinblk_host::config::{Config, ResourceConfig, size_text};
 use twinblk_host::libvirt::defined::uses;
 use twinblk_host::overlay::lies_on;
-use twinblk_host::wait::Timeout;
 
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyTo, GuestDisk};
 use crate::client::local;
-use crate::client::nbd::Nbd;
 use crate::client::orders::snapshot;
 use crate::context::Context;
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
+use crate::operations::guest::is_blank;
 use crate::operations::replica::create_md::{
     check_no_writer, failed as path_failed, first_byte, is_device, is_same,
 };
@@ -207,8 +206,7 @@ pub(crate) fn check_resource(
         return Ok(());
     }
     context.tell(&format!("{export}: checking whether it is empty"));
-    let blank = Nbd::connect(socket, &named.export(), Timeout::Storage.get())
-        .and_then(|mut it| it.is_blank());
+    let blank = is_blank(socket, &named.export());
     match blank.map_err(|error| unfit(&what, &format!("it cannot be read: {error}")))? {
         true => Ok(()),
         false => {

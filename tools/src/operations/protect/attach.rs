@@ -14,12 +14,13 @@ use twinblk_host::libvirt::Scope;
 
 use super::domain::Domain;
 use super::refusal::Refusal;
-use super::survey::Hosts;
+use super::survey;
 use crate::cli::VolumeAddArgs;
 use crate::client::local;
 use crate::client::orders::missing;
 use crate::context::{Context, Failure, Output};
 use crate::operations::guest::{disk, reconnects, settle, target_after};
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::{Addition, add_volume, lines_of, put_done};
 use crate::operations::task::{self, Intent, Task};
 
@@ -64,7 +65,7 @@ fn run(
     name: &str,
     arguments: &VolumeAddArgs,
 ) -> Result<u8, Failure> {
-    let hosts = Hosts::find(context)?;
+    let hosts = Hosts::find(context, "guest")?;
     let table = libvirt_guest(&hosts, name)?;
     let domain = &table.domain;
     if !table.replicate_state {
@@ -85,7 +86,7 @@ fn run(
         return Err(refusal.into());
     }
     settle(context, &hosts.libvirt, domain, Action::AttachVolume)?;
-    let facts = hosts.facts(domain)?;
+    let facts = survey::facts(&hosts, domain)?;
     let resource = facts.resource(name).filter(|it| it.is_primary);
     let resource = resource.ok_or_else(|| Refusal::NotPrimary(name.to_owned()).report(domain))?;
     let sized = |size| Addition::of(context, task, arguments, size);

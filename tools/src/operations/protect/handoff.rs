@@ -9,11 +9,11 @@ use replicator::admin::{ErrorReport, Job, exit};
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::domain::Domain;
-use super::plan::is_on;
+use super::plan::{is_defined_on, is_on};
 use super::refusal::Refusal;
-use super::survey::Hosts;
-use crate::client::orders::{put_plan, snapshot};
+use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
+use crate::operations::hosts::Hosts;
 
 #[derive(Clone, Copy)]
 pub(super) struct Handoff<'a> {
@@ -29,18 +29,10 @@ impl Handoff<'_> {
 
     /// Succeeds if the peer has the definition, or is outdated and so cannot take over.
     pub(super) fn allow_resume(self) -> Result<(), ErrorReport> {
-        let (
-            Hosts {
-                context,
-                here,
-                peer,
-                ..
-            },
-            domain,
-        ) = (self.hosts, self.domain);
+        let (Hosts { here, peer, .. }, domain) = (self.hosts, self.domain);
         self.send().or_else(|report| {
-            let status = snapshot(context, Some(self.resource));
-            if status.is_ok_and(|it| it.resources.iter().any(|it| it.in_sync == [here.as_str()])) {
+            let status = self.hosts.status_on(here, self.resource);
+            if status.is_ok_and(|status| status.in_sync == [here.as_str()]) {
                 return Ok(());
             }
             let typed = quoted(domain);
@@ -87,18 +79,14 @@ impl Handoff<'_> {
 /// # Errors
 /// If the guest must stay paused.
 pub(crate) fn run_handoff(context: &Context, resource: &str, domain: &str) -> Result<u8, Failure> {
-    let hosts = &Hosts::find(context)?;
+    let hosts = &Hosts::find(context, "guest")?;
     if context.dry_run {
         return put_plan(context, &[format!("{domain}: define it on {}", hosts.peer)]);
     }
     // libvirt only tries to follow a pivot in the definition.
     let now = Domain::read(&hosts.libvirt, domain)?;
     for disk in now.disks().iter().filter(|it| is_on(it, resource)) {
-        if !now
-            .defined
-            .disk(&disk.target)
-            .is_some_and(|it| is_on(it, resource))
-        {
+        if !is_defined_on(&now, &disk.target, resource) {
             return Err(Refusal::Edited(disk.target.clone()).report(domain).into());
         }
     }

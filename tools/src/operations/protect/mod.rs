@@ -39,12 +39,13 @@ use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
 use self::refusal::Refusal;
 use self::steps::{Executor, place};
-use self::survey::{Hosts, NoMigration};
+use self::survey::NoMigration;
 use crate::cli::{Protect, Release};
 use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::operations::advice::amend;
 use crate::operations::guest::reconnects;
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::lines_of;
 use crate::operations::task::Task;
 
@@ -70,14 +71,18 @@ fn run_protect(
     arguments: &Protect,
 ) -> Result<u8, Failure> {
     let (context, name) = (hosts.context, &arguments.domain);
-    hosts.for_intake(&mut facts)?;
+    survey::for_intake(hosts, &mut facts)?;
     let mut preparation = Preparation::survey(hosts, name)?;
     if preparation.is_supported() {
         let requirements = &mut facts.domain.defined.requirements;
         requirements.retain(|it| matches!(it, HostRequirement::Identity { .. }));
     }
-    let (more, no_migration) =
-        hosts.for_protect(&mut facts, arguments, preparation.migration_blockers())?;
+    let (more, no_migration) = survey::for_protect(
+        hosts,
+        &mut facts,
+        arguments,
+        preparation.migration_blockers(),
+    )?;
     let plan = plan::protect(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
@@ -151,7 +156,7 @@ fn run_release(
     arguments: &Release,
 ) -> Result<u8, Failure> {
     let (context, name) = (hosts.context, &arguments.domain);
-    let more = hosts.for_release(&mut facts, arguments)?;
+    let more = survey::for_release(hosts, &mut facts, arguments)?;
     let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
@@ -203,12 +208,7 @@ fn why_no_failover(config: &Config, resource: &str) -> Option<&'static str> {
 }
 
 fn tell_protected(hosts: &Hosts<'_>, before: &Facts, plan: &Plan) {
-    let Hosts {
-        context,
-        here,
-        peer,
-        ..
-    } = hosts;
+    let (context, here, peer) = (hosts.context, &hosts.here, &hosts.peer);
     let (name, resource) = (before.domain.name(), &plan.checkpoint.resource);
     let promise = match why_no_failover(&hosts.config, resource) {
         None => format!("if {here} fails, it starts on {peer}"),

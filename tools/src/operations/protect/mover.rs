@@ -20,7 +20,6 @@ use super::domain::Domain;
 use super::handoff::Handoff;
 use super::image::Image;
 use super::plan::Facts;
-use super::survey::Hosts;
 use super::switchover::{Action, Transfer, next_action};
 use crate::client::orders::missing;
 use crate::context::Context;
@@ -28,6 +27,7 @@ use crate::context::progress::CopyProgress;
 use crate::operations::guest::{
     backing_of_export, backing_of_path, block_jobs, driver, reconnects, settle, with_storage,
 };
+use crate::operations::hosts::Hosts;
 use crate::operations::replica::create_md::{failed, is_device};
 use crate::operations::task::Task;
 

@@ -4,17 +4,17 @@ use std::path::Path;
 
 use replicator::admin::{ErrorId, ErrorReport, Operation, OperationKind, exit};
 use twinblk_control::guests::condition::Action;
-use twinblk_host::config::is_no_domain_name;
 use twinblk_host::rpc;
 
 use super::checkpoint::{Checkpoint, KEY, LegacyFile};
 use super::mover::Mover;
 use super::plan::{Facts, transfers_of};
-use super::survey::Hosts;
+use super::survey;
 use crate::client;
 use crate::context::{Context, Failure};
-use crate::operations::guest::disk::unfit;
+use crate::operations::guest::disk::check_name;
 use crate::operations::guest::settle;
+use crate::operations::hosts::Hosts;
 use crate::operations::task::{self, Intent, Task};
 
 /// Between the guest's UUID and the host in the subject. Paths and a hold are those of one host, so only it resumes.
@@ -28,11 +28,8 @@ pub(super) fn run(
     resource_of: impl Fn(&Facts) -> Result<String, ErrorReport>,
     work: impl FnOnce(&Hosts<'_>, &Task, Facts) -> Result<u8, Failure>,
 ) -> Result<u8, Failure> {
-    let hosts = Hosts::find(context)?;
-    if is_no_domain_name(domain) {
-        let what = format!("{domain} is not accepted as the name of a domain");
-        return Err(unfit(&what, "virsh looks for a domain with that id or UUID first").into());
-    }
+    let hosts = Hosts::find(context, "guest")?;
+    check_name(domain)?;
     let host = client::query(context, rpc::host())?;
     let action = match kind {
         OperationKind::Release => Action::Release,
@@ -40,7 +37,7 @@ pub(super) fn run(
     };
     // libvirt does not answer about a guest whose QEMU is slow to exit.
     settle(context, &hosts.libvirt, domain, action)?;
-    let mut early = hosts.facts(domain)?;
+    let mut early = survey::facts(&hosts, domain)?;
     let legacy = LegacyFile::of(Path::new(&host.state_dir), early.domain.uuid());
     let subject = format!("{}{SUBJECT_SEPARATOR}{}", early.domain.uuid(), hosts.here);
     early.checkpoint = legacy.read()?;
@@ -48,48 +45,45 @@ pub(super) fn run(
         early.checkpoint = task::data_of(&it, KEY)?.or(early.checkpoint);
     }
     let resource = resource_of(&early)?;
-    task::run(
-        context,
-        Intent::new(kind, &resource).subject(&subject),
-        |task| {
-            if !context.dry_run && !task.is_recorded() {
-                let what = format!("the daemon of {} is too old for this command", hosts.here);
-                let report =
-                    ErrorReport::new(ErrorId::BadRequest, what, "it cannot record an operation");
-                return Err(report.next("twinadm reexec").into());
+    let intent = Intent::new(kind, &resource).subject(&subject);
+    task::run(context, intent, |task| {
+        if !context.dry_run && !task.is_recorded() {
+            let what = format!("the daemon of {} is too old for this command", hosts.here);
+            let report =
+                ErrorReport::new(ErrorId::BadRequest, what, "it cannot record an operation");
+            return Err(report.next("twinadm reexec").into());
+        }
+        if let Some(checkpoint) = legacy.read()? {
+            checkpoint.save(task)?;
+            if !context.dry_run {
+                legacy.remove()?;
             }
-            if let Some(checkpoint) = legacy.read()? {
-                checkpoint.save(task)?;
-                if !context.dry_run {
-                    legacy.remove()?;
-                }
-            }
-            // This may have waited for an operation that has changed the files or the guest.
-            let hosts = Hosts::find(context)?;
-            settle(context, &hosts.libvirt, domain, action)?;
-            let facts = Facts {
-                checkpoint: task.data(KEY)?,
-                ..hosts.facts(domain)?
-            };
-            // The exclusion covers one resource, and another command may have chosen a different one for this guest.
-            let has_rival = begun(context, &subject)?
-                .iter()
-                .any(|it| it.resource != resource);
-            if has_rival || resource_of(&facts)? != resource {
-                let what = format!("{domain} is left to another command");
-                let report = ErrorReport::new(
-                    ErrorId::Busy,
-                    what,
-                    "that one has chosen another resource for it",
-                );
-                return Err(report
-                    .next("twinadm tasks")
-                    .next("then run the command again")
-                    .into());
-            }
-            work(&hosts, task, facts)
-        },
-    )
+        }
+        // This may have waited for an operation that has changed the files or the guest.
+        let hosts = Hosts::find(context, "guest")?;
+        settle(context, &hosts.libvirt, domain, action)?;
+        let facts = Facts {
+            checkpoint: task.data(KEY)?,
+            ..survey::facts(&hosts, domain)?
+        };
+        // The exclusion covers one resource, and another command may have chosen a different one for this guest.
+        let has_rival = begun(context, &subject)?
+            .iter()
+            .any(|it| it.resource != resource);
+        if has_rival || resource_of(&facts)? != resource {
+            let what = format!("{domain} is left to another command");
+            let report = ErrorReport::new(
+                ErrorId::Busy,
+                what,
+                "that one has chosen another resource for it",
+            );
+            return Err(report
+                .next("twinadm tasks")
+                .next("then run the command again")
+                .into());
+        }
+        work(&hosts, task, facts)
+    })
 }
 
 /// The operations on this subject that run, or have something to resume.
@@ -109,13 +103,13 @@ pub(crate) fn recover(context: &Context, operation: &Operation) -> Result<u8, Fa
             task.set_undo(&[])?;
             return Ok(exit::OK);
         };
-        let hosts = Hosts::find(context)?;
+        let hosts = Hosts::find(context, "guest")?;
         let uuid = operation
             .subject
             .split(SUBJECT_SEPARATOR)
             .next()
             .unwrap_or_default();
-        match hosts.facts(uuid) {
+        match survey::facts(&hosts, uuid) {
             Ok(facts) => {
                 let mut pivoted = transfers_of(&facts, &checkpoint);
                 pivoted.retain(|it| it.is_done(&facts.domain));

@@ -188,19 +188,14 @@ pub(super) fn is_on(disk: &WritableDisk, resource: &str) -> bool {
     is_local_export(disk.source.as_ref(), resource)
 }
 
+/// Whether the disk is a volume of the resource from the next start on.
+pub(super) fn is_defined_on(domain: &Domain, target: &str, resource: &str) -> bool {
+    let disk = domain.defined.disk(target);
+    disk.is_some_and(|disk| is_on(disk, resource))
+}
+
 fn is_local_export(source: Option<&Source>, resource: &str) -> bool {
-    let is_local = |it: &&Source| {
-        matches!(
-            it,
-            Source::Export {
-                socket: Some(_),
-                ..
-            }
-        )
-    };
-    source
-        .filter(is_local)
-        .is_some_and(|it| is_export_of(it, resource))
+    matches!(source, Some(export @ Source::Export { socket: Some(_), .. }) if is_export_of(export, resource))
 }
 
 pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusal> {
@@ -359,10 +354,7 @@ pub(super) fn check_guest(domain: &Domain, checkpoint: &Checkpoint) -> Result<()
         refuse_if(!is_on(disk, &checkpoint.resource), || {
             Refusal::AddedMeanwhile(target.clone())
         })?;
-        let stays = domain
-            .defined
-            .disk(target)
-            .is_some_and(|it| is_on(it, &checkpoint.resource));
+        let stays = is_defined_on(domain, target, &checkpoint.resource);
         refuse_if(!stays, || Refusal::Edited(target.clone()))?;
     }
     Ok(())

@@ -2,8 +2,8 @@
 
 use replicator::admin::{ErrorId, ErrorReport, Problem, ReadinessReport};
 
-use super::survey::Hosts;
 use crate::client;
+use crate::operations::hosts::Hosts;
 use twinblk_host::rpc::{self, RpcError};
 
 /// A remedy can bring up the next one, as the copy of an image does for its backing file.
@@ -72,12 +72,7 @@ impl<'a> Preparation<'a> {
     /// # Errors
     /// If one fails, or if the peer could not start the guest in the end.
     pub(super) fn offer(&mut self, mut rest: &[String]) -> Result<(), ErrorReport> {
-        let Hosts {
-            context,
-            here,
-            peer,
-            ..
-        } = self.hosts;
+        let (context, here, peer) = (self.hosts.context, &self.hosts.here, &self.hosts.peer);
         let (mut offered, mut declined) = (Vec::new(), None);
         for _ in 0..ROUNDS_MAX {
             let steps = self.steps()?;

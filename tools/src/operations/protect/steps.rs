@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::PathBuf;
 
-use replicator::admin::{
-    ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION, Verb,
-};
+use replicator::admin::{ErrorId, ErrorReport, GuestStateStep, GuestStatus, PIVOTED_EXTENSION};
 use replicator::types::GuestPhase;
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::{Source, with_snapshots};
 use twinblk_host::config::MigrationConfig;
+use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait};
 
 use super::checkpoint::{Checkpoint, Direction, KEY};
@@ -17,20 +16,21 @@ use super::domain::Domain;
 use super::mover::Mover;
 use super::plan::{Facts, Plan, Step, check_guest};
 use super::refusal::Refusal;
-use super::survey::Hosts;
 use super::switchover::Transfer;
 use crate::cli::Pool;
 use crate::cli::selector::Selector;
-use crate::client::nbd::Nbd;
+use crate::client;
 use crate::client::wait::Goal;
 use crate::context::Failure;
 use crate::operations::advice::amend;
 use crate::operations::config::apply::{self, apply_resource};
 use crate::operations::config::edit::{ConfigFile, Table};
+use crate::operations::guest::is_blank;
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::{self, NewResource, NewVolume};
 use crate::operations::replica::create_md::failed;
 use crate::operations::resource::{await_goal, status_of};
-use crate::operations::task::Task;
+use crate::operations::task::{Task, described};
 
 /// A flag, and the refusals that it can avoid.
 type Advice = (&'static str, &'static [ErrorId]);
@@ -79,57 +79,45 @@ impl<'a> Executor<'a> {
 
     /// Refuses what the nodes' pools and files do not allow, and returns the steps with their text. Changes nothing.
     pub(super) fn preview(&self) -> Result<Vec<(Step, String)>, Failure> {
-        let context = self.hosts.context;
+        described(self.steps.to_vec(), |step| self.check(step))
+    }
+
+    fn check(&self, step: &Step) -> Result<String, Failure> {
+        let Hosts { context, peer, .. } = self.hosts;
         let (domain, resource) = (self.facts.domain.name(), &self.checkpoint.resource);
-        let peer = &self.hosts.peer;
         let exists = self.hosts.config.resource(resource).is_some();
-        let mut steps = Vec::new();
-        for step in self.steps {
-            let mut lines = Vec::new();
-            if exists && matches!(step, Step::Manage(_) | Step::Unmanage) {
-                apply::check_resource(context, resource)?;
-            }
-            match step {
-                Step::CreateResource(volumes) => {
-                    let (new, data_bytes) = self.new_resource(volumes);
-                    let checked = provision::check_thin_resource(context, &new, &data_bytes);
-                    lines
-                        .extend(checked.map_err(|it| with_advice(it, &[OTHER_PLACE, OTHER_NAME]))?);
-                }
-                Step::AddVolumes(volumes) => {
-                    let checked =
-                        provision::check_volumes(context, resource, &self.pools(), volumes);
-                    lines.extend(checked.map_err(|it| with_advice(it, &[OTHER_PLACE]))?);
-                }
-                Step::ForbidSnapshots(targets) => lines.push(format!(
-                    "{domain}: set snapshot='no' on {}",
-                    targets.join(", ")
-                )),
-                Step::Switch(transfers) => lines.extend(self.copies(transfers)),
-                Step::WaitForSync => {
-                    lines.push(format!("{resource}: wait until {peer} is in sync"))
-                }
-                Step::DisableAutostart => lines.push(format!("{domain}: turn autostart off")),
-                Step::SendState => lines.push(format!(
-                    "{domain}: define it on {peer}, with its UEFI variables and TPM state"
-                )),
-                Step::Manage(migration) => {
-                    let how = migration.as_ref().map_or("", |_| ", with live migration");
-                    lines.push(format!(
-                        "{domain}: write [resource.{resource}.guest] on both hosts{how}"
-                    ));
-                }
-                Step::Unmanage => lines.push(format!(
-                    "{domain}: remove [resource.{resource}.guest] on both hosts"
-                )),
-                Step::CancelCopy(target) => {
-                    lines.push(format!("{domain}: cancel the copy of {target}"))
-                }
-                Step::ForgetOnPeer => lines.push(format!("{domain}: undefine it on {peer}")),
-            }
-            steps.push((step.clone(), lines.join("\n")));
+        if exists && matches!(step, Step::Manage(_) | Step::Unmanage) {
+            apply::check_resource(context, resource)?;
         }
-        Ok(steps)
+        Ok(match step {
+            Step::CreateResource(volumes) => {
+                let (new, data_bytes) = self.new_resource(volumes);
+                provision::check_thin_resource(context, &new, &data_bytes)
+                    .map_err(|failure| with_advice(failure, &[OTHER_PLACE, OTHER_NAME]))?
+                    .join("\n")
+            }
+            Step::AddVolumes(volumes) => {
+                provision::check_volumes(context, resource, &self.pools(), volumes)
+                    .map_err(|failure| with_advice(failure, &[OTHER_PLACE]))?
+                    .join("\n")
+            }
+            Step::ForbidSnapshots(targets) => {
+                format!("{domain}: set snapshot='no' on {}", targets.join(", "))
+            }
+            Step::Switch(transfers) => self.copies(transfers).join("\n"),
+            Step::WaitForSync => format!("{resource}: wait until {peer} is in sync"),
+            Step::DisableAutostart => format!("{domain}: turn autostart off"),
+            Step::SendState => {
+                format!("{domain}: define it on {peer}, with its UEFI variables and TPM state")
+            }
+            Step::Manage(migration) => {
+                let how = migration.as_ref().map_or("", |_| ", with live migration");
+                format!("{domain}: write [resource.{resource}.guest] on both hosts{how}")
+            }
+            Step::Unmanage => format!("{domain}: remove [resource.{resource}.guest] on both hosts"),
+            Step::CancelCopy(target) => format!("{domain}: cancel the copy of {target}"),
+            Step::ForgetOnPeer => format!("{domain}: undefine it on {peer}"),
+        })
     }
 
     fn copies(&self, transfers: &[Transfer]) -> Vec<String> {
@@ -167,12 +155,7 @@ impl<'a> Executor<'a> {
     }
 
     fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
-        let Hosts {
-            context,
-            libvirt,
-            peer,
-            ..
-        } = self.hosts;
+        let (context, libvirt, peer) = (self.hosts.context, &self.hosts.libvirt, &self.hosts.peer);
         let (domain, uuid) = (
             self.facts.domain.name().to_owned(),
             self.facts.domain.uuid(),
@@ -211,8 +194,7 @@ impl<'a> Executor<'a> {
             Step::CancelCopy(target) => libvirt.domain(uuid).cancel_block_job(target)?,
             Step::ForgetOnPeer => {
                 let step = GuestStateStep::Forget { domain };
-                self.hosts
-                    .request(peer, Verb::GuestState { resource, step })?;
+                client::send(context, Some(peer), rpc::guest_state_step(&resource, step))?;
             }
         }
         Ok(())
@@ -283,9 +265,7 @@ impl<'a> Executor<'a> {
         let volumes = status_of(self.hosts.context, name)?.volumes.into_iter();
         // On a Primary, only a volume that has not joined yet has no size.
         let joined = volumes.filter_map(|volume| volume.size_bytes.map(|_| volume.volume));
-        let is_blank = |volume| {
-            Nbd::connect(&socket, &format!("{name}/{volume}"), Timeout::Storage.get())?.is_blank()
-        };
+        let is_blank = |volume| is_blank(&socket, &format!("{name}/{volume}"));
         if !are_blank(joined, is_blank).map_err(|error| failed(&socket, &error))? {
             self.task.clear_data(KEY)?;
             return Err(Refusal::NameTaken(name.clone()).report(self.facts.domain.name()));
@@ -294,13 +274,6 @@ impl<'a> Executor<'a> {
     }
 
     fn manage(&self, migration: Option<&MigrationConfig>) -> Result<(), ErrorReport> {
-        let Hosts {
-            context,
-            libvirt,
-            here,
-            peer,
-            ..
-        } = self.hosts;
         let (resource, uuid) = (&self.checkpoint.resource, self.facts.domain.uuid());
         let list = self.pivoted_file();
         // The daemon checks each.
@@ -312,7 +285,7 @@ impl<'a> Executor<'a> {
             .map(|pid| format!("{pid}\n"))
             .collect();
         fs::write(&list, lines.concat()).map_err(|error| failed(&list, &error))?;
-        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        let mut file = ConfigFile::of_resource(&self.hosts.context.config_dir, resource)?;
         let table = Table::Guest(resource);
         file.set(table, "domain", self.facts.domain.name())?;
         file.set(table, "replicate-state", true)?;
@@ -320,8 +293,9 @@ impl<'a> Executor<'a> {
             file.set(table, "migrate-to", migration.to.as_str())?;
         }
         file.save()?;
-        apply_resource(context, resource)?;
-        self.wait_for_guest(peer, |guest| Ok(guest.is_some()))?;
+        apply_resource(self.hosts.context, resource)?;
+        self.wait_for_guest(&self.hosts.peer, |guest| Ok(guest.is_some()))?;
+        let Hosts { here, libvirt, .. } = self.hosts;
         self.wait_for_guest(here, |guest| match guest.filter(|it| !it.is_unknown()) {
             None => Ok(false),
             Some(guest) if guest.pid.is_some() => Ok(guest.phase() != GuestPhase::Unguarded),
@@ -330,18 +304,12 @@ impl<'a> Executor<'a> {
     }
 
     fn unmanage(&self) -> Result<(), ErrorReport> {
-        let Hosts {
-            context,
-            here,
-            peer,
-            ..
-        } = self.hosts;
         let resource = &self.checkpoint.resource;
-        let mut file = ConfigFile::of_resource(&context.config_dir, resource)?;
+        let mut file = ConfigFile::of_resource(&self.hosts.context.config_dir, resource)?;
         file.remove_table(Table::Guest(resource));
         file.save()?;
-        apply_resource(context, resource)?;
-        for node in [peer, here] {
+        apply_resource(self.hosts.context, resource)?;
+        for node in [&self.hosts.peer, &self.hosts.here] {
             self.wait_for_guest(node, |guest| Ok(guest.is_none()))?;
         }
         // A guest that was started with the resource has none.

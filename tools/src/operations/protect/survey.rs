@@ -4,18 +4,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{
-    ErrorReport, GuestCheckReport, GuestStateStep, Problem, Verb, VolumeStatus,
-};
-use replicator::types::{HostRequirement, NodeId};
+use replicator::admin::{ErrorReport, GuestCheckReport, Problem, VolumeStatus};
+use replicator::types::HostRequirement;
 use twinblk_control::guests::definition::{Source, WritableDisk};
-use twinblk_host::config::{Config, MigrationConfig};
+use twinblk_host::config::MigrationConfig;
 use twinblk_host::files::free_bytes;
-use twinblk_host::libvirt::Libvirt;
 use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{self, Volume};
-use twinblk_host::rpc::{self, Done};
-use twinblk_host::wait::Timeout;
+use twinblk_host::rpc;
 
 use super::checkpoint::Direction;
 use super::domain::Domain;
@@ -23,15 +19,15 @@ use super::image::Image;
 use super::intake::further_disks;
 use super::plan::{Facts, ProtectFacts, ReleaseFacts, Resource, is_on};
 use crate::cli::{Protect, Release};
-use crate::client::nbd::Nbd;
+use crate::client;
 use crate::client::orders::snapshot;
-use crate::client::{self, local};
-use crate::context::{Context, Failure};
+use crate::context::Failure;
 use crate::operations::guest::defined::defined_with_export;
-use crate::operations::guest::socket_of;
+use crate::operations::guest::{is_blank, socket_of};
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::next_volume;
 use crate::operations::replica::create_md::failed;
-use crate::operations::resource::{is_primary, status_of};
+use crate::operations::resource::{find, is_primary, status_of};
 
 /// Where disks go if nothing names a better place.
 const IMAGES: &str = "/var/lib/libvirt/images";
@@ -47,253 +43,204 @@ pub(super) enum NoMigration {
     OtherCpu,
 }
 
-/// This host and its peer.
-pub(super) struct Hosts<'a> {
-    pub(super) context: &'a Context,
-    pub(super) config: Config,
-    pub(super) here: String,
-    pub(super) peer: String,
-    pub(super) libvirt: Libvirt,
-    node: NodeId,
+/// The facts, but for the checkpoint and what depends on the disks that are copied.
+pub(super) fn facts(hosts: &Hosts<'_>, name: &str) -> Result<Facts, ErrorReport> {
+    let status = snapshot(hosts.context, None)?;
+    let resources = hosts.config.resources.iter().map(|configured| {
+        let known = find(&status, &configured.name);
+        let volumes = known.iter().flat_map(|it| &it.volumes);
+        Resource {
+            name: configured.name.clone(),
+            guest: configured.guest.clone(),
+            is_primary: known.is_some_and(is_primary),
+            generation: known
+                .and_then(|it| it.data_generation.clone())
+                .unwrap_or_default(),
+            sizes: sizes_of(volumes),
+            ..Resource::default()
+        }
+    });
+    let mut socket_dir = socket_of(hosts.context, &hosts.config, "any")?;
+    socket_dir.pop();
+    let domain = Domain::read(&hosts.libvirt, name)?;
+    Ok(Facts {
+        domain,
+        resources: resources.collect(),
+        socket_dir,
+        has_snapshots: hosts.libvirt.domain(name).has_snapshots()?,
+        has_checkpoints: hosts.libvirt.domain(name).has_checkpoints()?,
+        ..Facts::default()
+    })
 }
 
-impl<'a> Hosts<'a> {
-    pub(super) fn find(context: &'a Context) -> Result<Self, Failure> {
-        let config = context.load_config()?.config;
-        let here = local::node_name(context, "guest")?;
-        let node = local::data_node(&config, &here)?;
-        let peer = if node == NodeId::A {
-            NodeId::B
-        } else {
-            NodeId::A
+/// Adds the capacities of the disks that are (`are_volumes`) or are not volumes of the guest's resource, and returns
+/// those disks.
+fn measure(
+    hosts: &Hosts<'_>,
+    facts: &mut Facts,
+    are_volumes: bool,
+) -> Result<Vec<WritableDisk>, ErrorReport> {
+    let own = facts.own_name();
+    // The plan refuses to copy on this host, which need not even have the disks.
+    let is_away = own
+        .and_then(|it| facts.resource(it))
+        .is_some_and(|it| it.guest.is_some() && !it.is_primary);
+    let disks = facts.domain.all_disks().filter(|_| !is_away);
+    let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
+    let disks: Vec<_> = disks.cloned().collect();
+    for disk in disks.iter().filter(|it| !it.is_vhost_user) {
+        let bytes = match &disk.source {
+            // libvirt cannot measure the export of a guest that is off.
+            Some(Source::Export { name, .. }) if are_volumes => size_of_export(hosts, name)?,
+            _ => facts.domain.capacity(&hosts.libvirt, &disk.target)?,
         };
-        Ok(Self {
-            context,
-            peer: config.node_name(peer).to_owned(),
-            libvirt: Libvirt::of(config.node(node)),
-            config,
-            here,
-            node,
-        })
-    }
-
-    /// Sends a request to the daemon of `node`.
-    pub(super) fn request(&self, node: &str, verb: Verb) -> Result<Done, ErrorReport> {
-        Ok(client::send(self.context, Some(node), rpc::verb(verb))?)
-    }
-
-    /// Returns once the peer has the guest's present definition, UEFI variables and TPM state.
-    pub(super) fn send_state(&self, resource: &str, domain: &str) -> Result<(), ErrorReport> {
-        let (resource, domain) = (resource.to_owned(), domain.to_owned());
-        let step = GuestStateStep::Send { domain };
-        self.request(&self.here, Verb::GuestState { resource, step })
-            .map(drop)
-    }
-
-    /// The facts, but for the checkpoint and what depends on the disks that are copied.
-    pub(super) fn facts(&self, name: &str) -> Result<Facts, ErrorReport> {
-        let status = snapshot(self.context, None)?;
-        let resources = self.config.resources.iter().map(|configured| {
-            let known = find(&status, &configured.name);
-            let volumes = known.iter().flat_map(|it| &it.volumes);
-            Resource {
-                name: configured.name.clone(),
-                guest: configured.guest.clone(),
-                is_primary: known.is_some_and(is_primary),
-                generation: known
-                    .and_then(|it| it.data_generation.clone())
-                    .unwrap_or_default(),
-                sizes: sizes_of(volumes),
-                ..Resource::default()
-            }
-        });
-        let mut socket_dir = socket_of(self.context, &self.config, "any")?;
-        socket_dir.pop();
-        let domain = Domain::read(&self.libvirt, name)?;
-        Ok(Facts {
-            domain,
-            resources: resources.collect(),
-            socket_dir,
-            has_snapshots: self.libvirt.domain(name).has_snapshots()?,
-            has_checkpoints: self.libvirt.domain(name).has_checkpoints()?,
-            ..Facts::default()
-        })
-    }
-
-    /// Adds the capacities of the disks that are (`are_volumes`) or are not volumes of the guest's resource, and returns
-    /// those disks.
-    fn measure(
-        &self,
-        facts: &mut Facts,
-        are_volumes: bool,
-    ) -> Result<Vec<WritableDisk>, ErrorReport> {
-        let own = facts.own_name();
-        // The plan refuses to copy on this host, which need not even have the disks.
-        let is_away = own
-            .and_then(|it| facts.resource(it))
-            .is_some_and(|it| it.guest.is_some() && !it.is_primary);
-        let disks = facts.domain.all_disks().filter(|_| !is_away);
-        let disks = disks.filter(|disk| own.is_some_and(|it| is_on(disk, it)) == are_volumes);
-        let disks: Vec<_> = disks.cloned().collect();
-        for disk in disks.iter().filter(|it| !it.is_vhost_user) {
-            let bytes = match &disk.source {
-                // libvirt cannot measure the export of a guest that is off.
-                Some(Source::Export { name, .. }) if are_volumes => self.size_of_export(name)?,
-                _ => facts.domain.capacity(&self.libvirt, &disk.target)?,
-            };
-            facts.capacities.insert(disk.target.clone(), bytes);
-            if let Some(Ok(bytes)) =
-                Image::of(&facts.domain, &disk.target).map(|it| it.data_bytes())
-            {
-                facts.data_bytes.insert(disk.target.clone(), bytes);
-            }
+        facts.capacities.insert(disk.target.clone(), bytes);
+        if let Some(Ok(bytes)) = Image::of(&facts.domain, &disk.target).map(|it| it.data_bytes()) {
+            facts.data_bytes.insert(disk.target.clone(), bytes);
         }
-        Ok(disks)
     }
+    Ok(disks)
+}
 
-    fn size_of_export(&self, export: &str) -> Result<u64, ErrorReport> {
-        let (resource, number) = export.split_once('/').unwrap_or((export, ""));
-        let mut volumes = status_of(self.context, resource)?.volumes.into_iter();
-        let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
-        Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+fn size_of_export(hosts: &Hosts<'_>, export: &str) -> Result<u64, ErrorReport> {
+    let (resource, number) = export.split_once('/').unwrap_or((export, ""));
+    let mut volumes = status_of(hosts.context, resource)?.volumes.into_iter();
+    let volume = volumes.find(|it| number.is_empty() || it.volume.to_string() == number);
+    Ok(volume.and_then(|it| it.size_bytes).unwrap_or(0))
+}
+
+/// Adds what decides on further volumes, if the guest needs any.
+pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Failure> {
+    let own = facts.own_name();
+    let Some(nr) = facts
+        .resources
+        .iter()
+        .position(|it| it.is_primary && Some(it.name.as_str()) == own)
+    else {
+        return Ok(());
+    };
+    let (name, checkpoint) = (&facts.resources[nr].name, facts.checkpoint.as_ref());
+    let further: Vec<_> =
+        further_disks(facts, name, checkpoint.map_or(&[], |it| &it.disks)).collect();
+    if further.is_empty() {
+        return Ok(());
     }
-
-    /// Adds what decides on further volumes, if the guest needs any.
-    pub(super) fn for_intake(&self, facts: &mut Facts) -> Result<(), Failure> {
-        let own = facts.own_name();
-        let Some(nr) = facts
-            .resources
+    let next = next_volume(hosts.context, name)?;
+    let is_waiting = |target: &str| {
+        further
             .iter()
-            .position(|it| it.is_primary && Some(it.name.as_str()) == own)
-        else {
-            return Ok(());
-        };
-        let (name, checkpoint) = (&facts.resources[nr].name, facts.checkpoint.as_ref());
-        let further: Vec<_> =
-            further_disks(facts, name, checkpoint.map_or(&[], |it| &it.disks)).collect();
-        if further.is_empty() {
-            return Ok(());
-        }
-        let next = next_volume(self.context, name)?;
-        let is_waiting = |target: &str| {
-            further
-                .iter()
-                .any(|it| it.target == target && it.mirror.is_none())
-        };
-        let is_blank = |volume: &u16| {
-            let export = Nbd::connect(
-                facts.socket(name).as_ref(),
-                &format!("{name}/{volume}"),
-                Timeout::Storage.get(),
-            );
-            export.and_then(|mut it| it.is_blank()).unwrap_or(false)
-        };
-        let added = checkpoint.iter().flat_map(|it| &it.added);
-        let doubtful =
-            added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
-        let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
-        let status = status_of(self.context, name)?;
-        let resource = &mut facts.resources[nr];
-        // The volume of an interrupted command may have joined only now.
-        resource.sizes = sizes_of(status.volumes.iter());
-        (resource.next_volume, resource.blank_volumes) = (next, blank);
-        Ok(())
-    }
+            .any(|it| it.target == target && it.mirror.is_none())
+    };
+    let socket = PathBuf::from(facts.socket(name));
+    let is_blank = |volume: &u16| is_blank(&socket, &format!("{name}/{volume}")).unwrap_or(false);
+    let added = checkpoint.iter().flat_map(|it| &it.added);
+    let doubtful = added.filter(|it| !it.is_scratch && it.volume < next && is_waiting(&it.target));
+    let blank = doubtful.map(|it| it.volume).filter(is_blank).collect();
+    let status = status_of(hosts.context, name)?;
+    let resource = &mut facts.resources[nr];
+    // The volume of an interrupted command may have joined only now.
+    resource.sizes = sizes_of(status.volumes.iter());
+    (resource.next_volume, resource.blank_volumes) = (next, blank);
+    Ok(())
+}
 
-    pub(super) fn for_protect(
-        &self,
-        facts: &mut Facts,
-        arguments: &Protect,
-        blockers: Option<&[Problem]>,
-    ) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
-        let node = self.config.node(self.node);
-        let copied = self.measure(facts, false)?;
-        let domain = arguments.domain.as_str();
-        let own = facts.own_name().map(str::to_owned);
-        if let Some(own) = facts
-            .resources
-            .iter_mut()
-            .find(|it| Some(&it.name) == own.as_ref())
-        {
-            own.other_user = defined_with_export(node, &own.name, domain)?;
-        }
-        let shared = copied.iter().find_map(|disk| {
-            let other = defined_with(node, path_of(disk)?, Some(domain)).transpose()?;
-            Some(other.map(|other| (disk.target.clone(), other)))
-        });
-        let shared = shared.transpose()?;
-        let there = self.check(&self.peer, facts.domain.defined.requirements.clone())?;
-        let here = self.check(&self.here, Vec::new())?;
-        let migration = migration(&facts.domain, blockers, &here, &there);
-        let pools = arguments.pools.iter();
-        let more = ProtectFacts {
-            name: arguments.resource.clone(),
-            pools: pools
-                .map(|it| (it.node.clone(), it.place.clone()))
-                .collect(),
-            default_pool: copied
-                .first()
-                .map(|it| path_of(it).and_then(pool_of).unwrap_or_else(usual_pool)),
-            accepts_clear_text: self.context.yes,
-            is_insecure: self.config.is_insecure(),
-            shared,
-            peer: self.peer.clone(),
-            unmet: there.unmet,
-            migration: migration.clone().ok(),
-        };
-        Ok((more, migration.err()))
+pub(super) fn for_protect(
+    hosts: &Hosts<'_>,
+    facts: &mut Facts,
+    arguments: &Protect,
+    blockers: Option<&[Problem]>,
+) -> Result<(ProtectFacts, Option<NoMigration>), ErrorReport> {
+    let node = hosts.config.node(hosts.node);
+    let copied = measure(hosts, facts, false)?;
+    let domain = arguments.domain.as_str();
+    let own = facts.own_name().map(str::to_owned);
+    if let Some(own) = facts
+        .resources
+        .iter_mut()
+        .find(|it| Some(&it.name) == own.as_ref())
+    {
+        own.other_user = defined_with_export(node, &own.name, domain)?;
     }
+    let shared = copied.iter().find_map(|disk| {
+        let other = defined_with(node, path_of(disk)?, Some(domain)).transpose()?;
+        Some(other.map(|other| (disk.target.clone(), other)))
+    });
+    let shared = shared.transpose()?;
+    let there = check(
+        hosts,
+        &hosts.peer,
+        facts.domain.defined.requirements.clone(),
+    )?;
+    let here = check(hosts, &hosts.here, Vec::new())?;
+    let migration = migration(&facts.domain, blockers, &here, &there);
+    let pools = arguments.pools.iter();
+    let more = ProtectFacts {
+        name: arguments.resource.clone(),
+        pools: pools
+            .map(|it| (it.node.clone(), it.place.clone()))
+            .collect(),
+        default_pool: copied
+            .first()
+            .map(|it| path_of(it).and_then(pool_of).unwrap_or_else(usual_pool)),
+        accepts_clear_text: hosts.context.yes,
+        is_insecure: hosts.config.is_insecure(),
+        shared,
+        peer: hosts.peer.clone(),
+        unmet: there.unmet,
+        migration: migration.clone().ok(),
+    };
+    Ok((more, migration.err()))
+}
 
-    fn check(
-        &self,
-        node: &str,
-        requirements: Vec<HostRequirement>,
-    ) -> Result<GuestCheckReport, ErrorReport> {
-        let explain = |report| ErrorReport {
-            what: format!("the daemon of {node} cannot check a guest"),
-            why: "it does not know the request, so it is of an older version".to_owned(),
-            next: vec![format!(
-                "upgrade twinblk on {node}, then there: twinadm reexec"
-            )],
-            ..report
-        };
-        client::send(self.context, Some(node), rpc::guest_check(requirements))
-            .map_err(|error| error.explain_older(explain))
-    }
+fn check(
+    hosts: &Hosts<'_>,
+    node: &str,
+    requirements: Vec<HostRequirement>,
+) -> Result<GuestCheckReport, ErrorReport> {
+    let explain = |report| ErrorReport {
+        what: format!("the daemon of {node} cannot check a guest"),
+        why: "it does not know the request, so it is of an older version".to_owned(),
+        next: vec![format!(
+            "upgrade twinblk on {node}, then there: twinadm reexec"
+        )],
+        ..report
+    };
+    client::send(hosts.context, Some(node), rpc::guest_check(requirements))
+        .map_err(|error| error.explain_older(explain))
+}
 
-    pub(super) fn for_release(
-        &self,
-        facts: &mut Facts,
-        arguments: &Release,
-    ) -> Result<ReleaseFacts, ErrorReport> {
-        let directory: PathBuf = match (
-            &arguments.directory,
-            facts.checkpoint.as_ref().map(|it| &it.direction),
-        ) {
-            (Some(named), _) => std::path::absolute(named).unwrap_or_default(),
-            (None, Some(Direction::Release { directory })) => directory.clone(),
-            (None, _) => IMAGES.into(),
-        };
-        if self.measure(facts, true)?.is_empty() {
-            return Ok(ReleaseFacts {
-                directory,
-                ..ReleaseFacts::default()
-            });
-        }
-        let unusable = |error| failed(&directory, &error);
-        let entries = directory
-            .try_exists()
-            .map_err(unusable)?
-            .then(|| fs::read_dir(&directory));
-        let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
-        Ok(ReleaseFacts {
-            files: entries
-                .map(|entry| Ok(entry.map_err(unusable)?.path()))
-                .collect::<Result<_, ErrorReport>>()?,
-            free_bytes: free_bytes(&directory).map_err(unusable)?,
+pub(super) fn for_release(
+    hosts: &Hosts<'_>,
+    facts: &mut Facts,
+    arguments: &Release,
+) -> Result<ReleaseFacts, ErrorReport> {
+    let directory: PathBuf = match (
+        &arguments.directory,
+        facts.checkpoint.as_ref().map(|it| &it.direction),
+    ) {
+        (Some(named), _) => std::path::absolute(named).unwrap_or_default(),
+        (None, Some(Direction::Release { directory })) => directory.clone(),
+        (None, _) => IMAGES.into(),
+    };
+    if measure(hosts, facts, true)?.is_empty() {
+        return Ok(ReleaseFacts {
             directory,
-        })
+            ..ReleaseFacts::default()
+        });
     }
+    let unusable = |error| failed(&directory, &error);
+    let entries = directory
+        .try_exists()
+        .map_err(unusable)?
+        .then(|| fs::read_dir(&directory));
+    let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
+    Ok(ReleaseFacts {
+        files: entries
+            .map(|entry| Ok(entry.map_err(unusable)?.path()))
+            .collect::<Result<_, ErrorReport>>()?,
+        free_bytes: free_bytes(&directory).map_err(unusable)?,
+        directory,
+    })
 }
 
 fn sizes_of<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> BTreeMap<u16, u64> {

@@ -35,28 +35,20 @@ pub(super) struct VolumeDisk {
 }
 
 /// Why a disk cannot be switched.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Unfit {
+    #[error("{0} is no virtio disk, and only those can use vhost-user")]
     Bus(String),
+    #[error("{0} is {1}, and over vhost-user the guest sees the raw volume")]
     Format(String, String),
+    #[error("{0} has <{1}>, which libvirt refuses for vhost-user")]
     Element(String, &'static str),
+    #[error("its definition cannot be edited")]
     Unreadable,
 }
 
 impl Unfit {
     pub(super) fn report(&self, domain: &str) -> ErrorReport {
-        let why = match self {
-            Self::Bus(target) => {
-                format!("{target} is no virtio disk, and only those can use vhost-user")
-            }
-            Self::Format(target, format) => {
-                format!("{target} is {format}, and over vhost-user the guest sees the raw volume")
-            }
-            Self::Element(target, name) => {
-                format!("{target} has <{name}>, which libvirt refuses for vhost-user")
-            }
-            Self::Unreadable => "its definition cannot be edited".to_owned(),
-        };
         let next = match self {
             Self::Format(..) | Self::Element(_, "encryption" | "slices") => {
                 "keep NBD for this guest".to_owned()
@@ -66,7 +58,7 @@ impl Unfit {
                 quoted(domain)
             ),
         };
-        unfit(&format!("{domain} stays as it is"), &why).next(next)
+        unfit(&format!("{domain} stays as it is"), &self.to_string()).next(next)
     }
 }
 

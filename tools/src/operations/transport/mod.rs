@@ -6,20 +6,14 @@
 mod definition;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{
-    ErrorId, ErrorReport, GuestStateStep, OperationKind, ResourceStatus, exit,
-};
-use replicator::types::Role;
+use replicator::admin::{ErrorId, ErrorReport, OperationKind, ResourceStatus, exit};
 use serde_json::json;
 use twinblk_host::config::canonical::Value;
 use twinblk_host::config::{Configuration, ResourceConfig, is_no_domain_name};
-use twinblk_host::libvirt::{Libvirt, Xml};
-use twinblk_host::rpc;
+use twinblk_host::libvirt::Xml;
 
 use self::definition::{Sockets, switched, volumes_in};
 use crate::cli::{GuestTransport, Transport};
-use crate::client::orders::{only_resource, snapshot};
-use crate::client::{self, local};
 use crate::context::{Context, Failure, Output};
 use crate::operations::backup::can_snapshot;
 use crate::operations::config::apply::{apply_resource, check_resource};
@@ -27,6 +21,8 @@ use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::config::rolling;
 use crate::operations::guest::disk::unfit;
 use crate::operations::guest::{reconnects, socket_of, vhost_user};
+use crate::operations::hosts::Hosts;
+use crate::operations::resource::is_primary;
 use crate::operations::task::{self, Executed, Intent};
 
 enum Action {
@@ -38,25 +34,21 @@ enum Action {
 
 /// A guest of this host, and what it is switched to.
 struct Switch<'a> {
-    context: &'a Context,
-    libvirt: Libvirt,
+    hosts: &'a Hosts<'a>,
     domain: &'a str,
     resource: &'a ResourceConfig,
-    /// This host, then its peer.
-    hosts: [&'a str; 2],
     transport: Transport,
 }
 
 /// `guest transport`.
 pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result<u8, Failure> {
-    let (config, domain) = (context.load_config()?.config, arguments.domain.as_str());
-    let node = local::data_node(&config, &local::node_name(context, "guest")?)?;
+    let hosts = &Hosts::find(context, "guest")?;
+    let (config, domain) = (&hosts.config, arguments.domain.as_str());
     let refusal = |why| unfit(&format!("{domain} stays as it is"), why);
     if is_no_domain_name(domain) {
         return Err(refusal("that is an id or UUID, and no name").into());
     }
-    let libvirt = Libvirt::of(config.node(node));
-    let defined = libvirt.domain(domain).xml(Xml::Editable)?;
+    let defined = hosts.libvirt.domain(domain).xml(Xml::Editable)?;
     let used: Vec<_> = config
         .resources
         .iter()
@@ -77,23 +69,15 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
     };
     let sockets = match arguments.transport {
         Transport::Nbd => Sockets::Nbd {
-            socket: socket_of(context, &config, &resource.name)?,
+            socket: socket_of(context, config, &resource.name)?,
             reconnects: reconnects(),
         },
-        Transport::VhostUser => Sockets::VhostUser(vhost_user::sockets(
-            context,
-            &ResourceConfig {
-                vhost_user: true,
-                ..resource.clone()
-            },
-        )?),
+        Transport::VhostUser => Sockets::VhostUser(vhost_user::paths(context, resource)),
     };
     let switch = Switch {
-        context,
-        libvirt,
+        hosts,
         domain,
         resource,
-        hosts: [node, node.peer()].map(|it| config.node_name(it)),
         transport: arguments.transport,
     };
     switch.run(&sockets)
@@ -101,51 +85,46 @@ pub(crate) fn transport(context: &Context, arguments: &GuestTransport) -> Result
 
 impl Switch<'_> {
     fn run(&self, sockets: &Sockets) -> Result<u8, Failure> {
-        let (context, name) = (self.context, self.resource.name.as_str());
+        let (context, name) = (self.hosts.context, self.resource.name.as_str());
         let new_definition = || -> Result<_, ErrorReport> {
             self.check_host()?;
-            let defined = self.libvirt.domain(self.domain).xml(Xml::Editable)?;
+            let defined = self.hosts.libvirt.domain(self.domain).xml(Xml::Editable)?;
             switched(&defined, self.resource, sockets).map_err(|it| it.report(self.domain))
         };
-        task::run(
-            context,
-            Intent::new(OperationKind::Transport, name),
-            |task| {
-                let (steps, mut restarted) = (self.plan(new_definition()?.is_some())?, Vec::new());
-                let executed = task.execute(&steps, |(action, text)| {
-                    context.tell(text);
-                    match action {
-                        Action::SetKey => {
-                            let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
-                            file.set(Table::Resource(name), "vhost-user", true)?;
-                            file.save()?;
-                            apply_resource(context, name)?;
-                        }
-                        Action::Restart(nodes) => {
-                            restarted =
-                                rolling::restart(context, |node| nodes.iter().any(|it| it == node))?
-                        }
-                        // Somebody may have edited the guest during the restarts.
-                        Action::Define => {
-                            new_definition()?.map_or(Ok(()), |it| self.define(&it))?
-                        }
+        let intent = Intent::new(OperationKind::Transport, name);
+        task::run(context, intent, |task| {
+            let (steps, mut restarted) = (self.plan(new_definition()?.is_some())?, Vec::new());
+            let executed = task.execute(&steps, |(action, text)| {
+                context.tell(text);
+                match action {
+                    Action::SetKey => {
+                        let mut file = ConfigFile::of_resource(&context.config_dir, name)?;
+                        file.set(Table::Resource(name), "vhost-user", true)?;
+                        file.save()?;
+                        apply_resource(context, name)?;
                     }
-                    Ok(())
-                })?;
-                if let Executed::DryRun(code) = executed {
-                    return Ok(code);
+                    Action::Restart(nodes) => {
+                        restarted =
+                            rolling::restart(context, |node| nodes.iter().any(|it| it == node))?
+                    }
+                    // Somebody may have edited the guest during the restarts.
+                    Action::Define => new_definition()?.map_or(Ok(()), |it| self.define(&it))?,
                 }
-                self.tell_result();
-                if context.output == Output::Json {
-                    let done = json!({
-                        "domain": self.domain, "resource": name, "transport": self.word(),
-                        "changed": !steps.is_empty(), "restarted": restarted,
-                    });
-                    context.put_json(&done, true)?;
-                }
-                Ok(exit::OK)
-            },
-        )
+                Ok(())
+            })?;
+            if let Executed::DryRun(code) = executed {
+                return Ok(code);
+            }
+            self.tell_result();
+            if context.output == Output::Json {
+                let done = json!({
+                    "domain": self.domain, "resource": name, "transport": self.word(),
+                    "changed": !steps.is_empty(), "restarted": restarted,
+                });
+                context.put_json(&done, true)?;
+            }
+            Ok(exit::OK)
+        })
     }
 
     fn word(&self) -> &'static str {
@@ -170,22 +149,14 @@ impl Switch<'_> {
             .any(|it| it.domain == self.domain && it.replicate_state)
     }
 
-    fn status_on(&self, node: &str) -> Result<ResourceStatus, ErrorReport> {
-        let status = snapshot(&self.context.at(node), Some(&self.resource.name))?;
-        only_resource(&status).cloned()
-    }
-
     fn check_host(&self) -> Result<(), ErrorReport> {
-        if !self.is_replicated() || self.status_on(self.hosts[0])?.role == Some(Role::Primary) {
+        let (here, name) = (&self.hosts.here, &self.resource.name);
+        if !self.is_replicated() || is_primary(&self.hosts.status_on(here, name)?) {
             return Ok(());
         }
-        let (what, name) = (
-            format!("{} stays as it is", self.domain),
-            &self.resource.name,
-        );
+        let what = format!("{} stays as it is", self.domain);
         let why = format!(
-            "{} does not serve {name}, so the Primary's definition would replace the one here",
-            self.hosts[0]
+            "{here} does not serve {name}, so the Primary's definition would replace the one here"
         );
         Err(unfit(&what, &why).next(format!("on the Primary: {}", self.command())))
     }
@@ -194,24 +165,22 @@ impl Switch<'_> {
     fn plan(&self, needs_definition: bool) -> Result<Vec<(Action, String)>, Failure> {
         let (name, mut steps) = (&self.resource.name, Vec::new());
         if self.transport == Transport::VhostUser {
-            let statuses = [
-                self.status_on(self.hosts[0])?,
-                self.status_on(self.hosts[1])?,
-            ];
+            let nodes = [&self.hosts.here, &self.hosts.peer];
+            let status = |node: &str| self.hosts.status_on(node, name);
+            let statuses = [status(nodes[0])?, status(nodes[1])?];
             if needs_definition && !can_snapshot(&statuses[0]) {
                 self.check_backups()?;
             }
             let is_closed =
                 |it: &ResourceStatus| it.volumes.iter().all(|it| it.export_vhost_user.is_none());
             if !self.resource.vhost_user || statuses.iter().any(is_closed) {
-                check_resource(self.context, name)?;
+                check_resource(self.hosts.context, name)?;
                 steps.push((
                     Action::SetKey,
                     format!("{name}: set vhost-user = true on both hosts"),
                 ));
             }
-            let closed = self
-                .hosts
+            let closed = nodes
                 .iter()
                 .zip(&statuses)
                 .filter(|(_, it)| it.up && is_closed(it));
@@ -219,7 +188,7 @@ impl Switch<'_> {
             if !closed.is_empty() {
                 let planning = Context {
                     dry_run: true,
-                    ..self.context.clone()
+                    ..self.hosts.context.clone()
                 };
                 let lines = rolling::plan(&planning, |node| closed.iter().any(|it| it == node))?;
                 steps.push((Action::Restart(closed), lines.join("\n")));
@@ -236,7 +205,7 @@ impl Switch<'_> {
 
     /// Without snapshots a backup reads through QEMU, which does not see vhost-user disks.
     fn check_backups(&self) -> Result<(), Failure> {
-        let (context, name) = (self.context, self.resource.name.as_str());
+        let (context, name) = (self.hosts.context, self.resource.name.as_str());
         let files = context
             .load_usable()
             .and_then(|it| Configuration::parse(&it.files));
@@ -271,18 +240,17 @@ impl Switch<'_> {
     }
 
     fn define(&self, definition: &str) -> Result<(), ErrorReport> {
-        self.libvirt.define(definition)?;
-        let domain = self.domain.to_owned();
-        let request = rpc::guest_state_step(&self.resource.name, GuestStateStep::Send { domain });
+        self.hosts.libvirt.define(definition)?;
         if self.is_replicated()
-            && let Err(error) = client::send(self.context, None, request)
+            && let Err(error) = self.hosts.send_state(&self.resource.name, self.domain)
         {
             let what = format!(
                 "{} still has the old definition, which works, too",
-                self.hosts[1]
+                self.hosts.peer
             );
-            let warning = ErrorReport::new(ErrorId::GuestStateRefused, what, &error.report().why);
-            self.context
+            let warning = ErrorReport::new(ErrorId::GuestStateRefused, what, error.why);
+            self.hosts
+                .context
                 .tell_warning(&warning.next("none; the daemon keeps trying to send the new one"));
         }
         Ok(())
@@ -290,19 +258,19 @@ impl Switch<'_> {
 
     fn tell_result(&self) {
         let (domain, word) = (self.domain, self.word());
-        self.context.tell(&format!(
+        self.hosts.context.tell(&format!(
             "{domain} uses {word} from its next start on; a reboot from within is no new start"
         ));
         if self.resource.guest.iter().any(|it| it.domain == domain) {
-            self.context.tell(&format!(
+            self.hosts.context.tell(&format!(
                 "to start it anew now: twinadm restart {}",
                 self.resource.name
             ));
         }
         if !self.is_replicated() {
-            self.context.tell(&format!(
+            self.hosts.context.tell(&format!(
                 "if {} defines it, too, run there: {}",
-                self.hosts[1],
+                self.hosts.peer,
                 self.command()
             ));
         }

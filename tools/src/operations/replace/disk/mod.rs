@@ -18,8 +18,8 @@ use replicator::admin::{
     ChangeEffect, ConfigChange, ErrorId, ErrorReport, OperationKind, ResourceStatus, Verb,
     VolumeStatus, exit,
 };
-use replicator::types::{ConnectionState, DiskState, ReplicationProtocol, Role};
-use twinblk_host::config::{Config, ResourceConfig, size_text};
+use replicator::types::{ConnectionState, DiskState, NodeId, ReplicationProtocol, Role};
+use twinblk_host::config::{ResourceConfig, size_text};
 
 use self::plan::{Step, plan};
 pub(crate) use self::pool::replace_disk_in_pool;
@@ -27,13 +27,15 @@ use self::switch::Switch;
 use crate::cli;
 use crate::cli::selector::VolumeName;
 use crate::client::local;
-use crate::client::orders::{give_one, snapshot};
+use crate::client::orders::give_one;
 use crate::context::{Context, Failure};
 use crate::operations::advice::shell_path;
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::new_replica::{ReplicaDisks, check_sizes, order_like};
 use crate::operations::replica::create_md;
 use crate::operations::replica::create_md::Forget;
 use crate::operations::replica::metadata::{Worth, worth};
+use crate::operations::resource::{is_primary, status_of};
 use crate::operations::task::{self, Intent, Task};
 
 /// Replaces a disk.
@@ -48,109 +50,136 @@ pub(crate) fn replace_disk(
     let named = VolumeName::parse(&arguments.resource)?;
     let intent = Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&new.node);
     task::run(context, intent, |task| {
-        run(context, task, named, arguments, new, None)
+        let (name, here) = (named.resource, local::node_name(context, "replace-disk")?);
+        let again = format!("twinadm replace-disk {name} {}", quoted(&new.text()));
+        if new.node != here {
+            let what = format!("the disk of {} cannot be replaced from {here}", new.node);
+            let why = "its metadata must be created on the node that has it";
+            let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
+            return Err(report.next(format!("on {}: {again}", new.node)).into());
+        }
+        let context = context.at(&here);
+        let replacement = Replacement::survey(&context, arguments, &again)?;
+        replacement.run(task, new, &replacement.listed, None)
     })
 }
 
-/// Disks that `--pool` has created, and that the files need not name yet.
-struct Created<'a> {
-    /// The resource with their paths.
-    resource: &'a ResourceConfig,
-    disks: &'a ReplicaDisks,
-    /// The command, to be typed again.
-    again: &'a str,
+/// This host's replica, which is to be replaced.
+struct Replacement<'a> {
+    hosts: Hosts<'a>,
+    arguments: &'a cli::ReplaceDiskArgs,
+    /// The volume that the command names.
+    number: Option<u16>,
+    /// The resource as the files had it when the command began.
+    listed: ResourceConfig,
+    old: Old,
 }
 
-fn run(
-    context: &Context,
-    task: &Task,
-    named: VolumeName<'_>,
-    arguments: &cli::ReplaceDiskArgs,
-    new: &cli::NodeDisk,
-    created: Option<&Created<'_>>,
-) -> Result<u8, Failure> {
-    let name = &named.resource.to_owned();
-    let config = context.load_config()?.config;
-    let here = local::node_name(context, "replace-disk")?;
-    if new.node != here {
-        let what = format!("the disk of {} cannot be replaced from {here}", new.node);
-        let why = "its metadata must be created on the node that has it";
-        let report = ErrorReport::new(ErrorId::NodeUnreachable, what, why);
-        let again = format!("twinadm replace-disk {name} {}", quoted(&new.text()));
-        return Err(report.next(format!("on {}: {again}", new.node)).into());
-    }
-    let resource = config.resources.iter().find(|it| it.name == *name);
-    let resource = resource.ok_or_else(|| {
-        let what = format!("no resource {name} on {here}");
-        ErrorReport::new(ErrorId::NoSuchResource, what, "it is not configured")
-    })?;
-    named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
-    let wanted = created.map_or(resource, |created| created.resource);
-    check_files(&config, wanted, named.number, new)?;
-    let (there, node) = (context.at(&here), local::data_node(&config, &here)?);
-    let old = Old {
-        replica: worth(&config, resource, node),
-        yes_discard: arguments.yes_discard,
-        again: match created {
-            Some(created) => created.again.to_owned(),
-            None => format!("twinadm replace-disk {name} {}", quoted(&new.text())),
-        },
-    };
-    let may_forget = check_given_up(&there, name, &here, &old)?;
-    let status = snapshot(&there, Some(name))?;
-    let known = status.resources.first();
-    check_sizes(resource, &known.map(order_like).unwrap_or_default())?;
-    let typed = (old.again.as_str(), arguments.yes_overwrite.as_slice());
-    let held = held_disks(known);
-    create_md::judge(context, &config, (wanted, node), may_forget, &held, typed)?;
-    let peer = known.and_then(|it| it.peers.first()).map(|it| &it.node);
-    if let Some(known) = known.filter(|it| !context.dry_run && works(it, new)) {
-        check_is_meant(&there, known, new)?;
-    }
-    // This node may have taken over while the question or a slow node was waited for, and `down` would then stop the
-    // guests. The role is read last, because asking the peer can take that long, too.
-    check_given_up(&there, name, &here, &old)?;
-    let latest = snapshot(&there, Some(name))?.resources.remove(0);
-    let serves = latest.role == Some(Role::Primary);
-    let switch = Switch {
-        context: &there,
-        here: &here,
-        config: &config,
-        listed: resource,
-        wanted,
-        before: &latest,
-        old: &old,
-    };
-    let steps = plan(serves).map(|it| (it, it.text(name, new)));
-    task.perform(&steps, |step| {
-        let (resource, volume, force) = (name.clone(), None, false);
-        let verb = match step {
-            Step::Detach => Verb::Detach { resource, volume },
-            Step::Down => Verb::Down { resource, force },
-            Step::CreateMetadata => {
-                switch.run()?;
-                return Ok(created.map_or(Ok(()), |created| created.disks.finish())?);
-            }
-            Step::Attach => Verb::Attach { resource, volume },
-            Step::Up => Verb::Up { resource },
+impl<'a> Replacement<'a> {
+    fn survey(
+        context: &'a Context,
+        arguments: &'a cli::ReplaceDiskArgs,
+        again: &str,
+    ) -> Result<Self, Failure> {
+        let named = VolumeName::parse(&arguments.resource)?;
+        let hosts = Hosts::find(context, "replace-disk")?;
+        let listed = local::resource(&hosts.config, named.resource)?.clone();
+        named.index_in(listed.volumes.iter().map(|volume| volume.id.0))?;
+        let old = Old {
+            replica: worth(&hosts.config, &listed, hosts.node),
+            yes_discard: arguments.yes_discard,
+            again: again.to_owned(),
         };
-        give_one(&there, name, verb).map(drop)
-    })?;
-    let from = peer.map_or("the peer", String::as_str);
-    context.tell_result(&format!(
-        "{name}: {from} copies everything to the new disk; to wait for that: twinadm wait-sync {name}"
-    ));
-    Ok(exit::OK)
+        Ok(Self {
+            hosts,
+            arguments,
+            number: named.number,
+            listed,
+            old,
+        })
+    }
+
+    /// `wanted` is the resource with the new paths. The files need not name disks that `--pool` has `created`.
+    fn run(
+        &self,
+        task: &Task,
+        new: &cli::NodeDisk,
+        wanted: &ResourceConfig,
+        created: Option<&ReplicaDisks>,
+    ) -> Result<u8, Failure> {
+        let (context, config, name) = (self.hosts.context, &self.hosts.config, &self.listed.name);
+        let replica = (wanted, self.hosts.node);
+        check_files(replica, self.number, new)?;
+        let may_forget = self.check_given_up()?;
+        let known = status_of(context, name)?;
+        check_sizes(&self.listed, &order_like(&known))?;
+        let typed = (self.old.again.as_str(), &self.arguments.yes_overwrite[..]);
+        let held = Vec::from_iter(disk_paths(&known).filter(|_| known.up).map(PathBuf::from));
+        create_md::judge(context, config, replica, may_forget, &held, typed)?;
+        // `--pool` has asked before it created the disks.
+        if !context.dry_run && created.is_none() {
+            check_is_meant(&self.hosts, &known, new)?;
+        }
+        // This node may have taken over while the question or a slow node was waited for, and `down` would then stop
+        // the guests. The role is read last, because asking the peer can take that long, too.
+        self.check_given_up()?;
+        let switch = Switch {
+            replacement: self,
+            wanted,
+            before: status_of(context, name)?,
+        };
+        let steps = plan(is_primary(&switch.before)).map(|step| (step, step.text(name, new)));
+        task.perform(&steps, |step| {
+            let (resource, volume, force) = (name.clone(), None, false);
+            let verb = match step {
+                Step::Detach => Verb::Detach { resource, volume },
+                Step::Down => Verb::Down { resource, force },
+                Step::CreateMetadata => {
+                    switch.run()?;
+                    return Ok(created.map_or(Ok(()), ReplicaDisks::finish)?);
+                }
+                Step::Attach => Verb::Attach { resource, volume },
+                Step::Up => Verb::Up { resource },
+            };
+            give_one(context, name, verb).map(drop)
+        })?;
+        context.tell_result(&format!(
+            "{name}: {} copies everything to the new disk; to wait for that: twinadm wait-sync {name}",
+            self.hosts.peer
+        ));
+        Ok(exit::OK)
+    }
+
+    /// Which metadata may be lost now, according to this node and to the peer itself.
+    fn check_given_up(&self) -> Result<Forget, ErrorReport> {
+        let (Hosts { here, peer, .. }, name) = (&self.hosts, &self.listed.name);
+        let known = self.hosts.status_on(here, name)?;
+        if known.view.is_none() || known.peers.is_empty() {
+            // Nothing here says what the old replica is worth, so only one that never held data may go.
+            return Ok(Forget::Blank);
+        }
+        // The view may count on a peer that is dead, so the peer itself is asked.
+        let theirs = self.hosts.status_on(peer, name).ok();
+        let apart = is_apart(&known, theirs.as_ref(), &self.old);
+        check_peer_has_all(&known, here, peer, theirs.as_ref(), apart)?;
+        if apart {
+            check_discard(name, here, peer, &self.old)?;
+        }
+        Ok(Forget::Own)
+    }
+}
+
+fn disk_paths(status: &ResourceStatus) -> impl Iterator<Item = &str> {
+    let volumes = status.volumes.iter();
+    volumes.filter_map(|volume| volume.disk_path.as_deref())
 }
 
 /// Refuses a disk that the files do not name for this node.
 fn check_files(
-    config: &Config,
-    resource: &ResourceConfig,
+    (resource, node): (&ResourceConfig, NodeId),
     number: Option<u16>,
     new: &cli::NodeDisk,
 ) -> Result<(), ErrorReport> {
-    let node = local::data_node(config, &new.node)?;
     let disks: Vec<PathBuf> = resource
         .volumes
         .iter()
@@ -222,23 +251,20 @@ fn check_taken(name: &str, changes: &[ConfigChange]) -> Result<(), ErrorReport> 
     Err(ErrorReport::new(ErrorId::OrderUnderWay, what, why))
 }
 
-/// Asks whether a disk should be given up although it works; `there` is this node.
+/// Asks whether a disk should be given up although it works.
 fn check_is_meant(
-    there: &Context,
+    hosts: &Hosts<'_>,
     known: &ResourceStatus,
     disk: &cli::NodeDisk,
 ) -> Result<(), ErrorReport> {
     let (name, text) = (&known.name, disk.text());
-    if there.agrees(&format!("{text} works; give up its copy of {name}")) {
+    let question = format!("{text} works; give up its copy of {name}");
+    if !works(known, disk) || hosts.context.agrees(&question) {
         return Ok(());
     }
-    let peer = known.peers.first().map_or("NODE", |it| it.node.as_str());
-    let at_peer = there.at(peer);
-    let theirs = snapshot(&at_peer, Some(name)).ok();
-    let volumes = theirs.iter().flat_map(|it| &it.resources);
-    let mut counted = volumes
-        .flat_map(|it| &it.volumes)
-        .filter_map(|it| it.statistics);
+    let peer = &hosts.peer;
+    let volumes = hosts.status_on(peer, name).map(|theirs| theirs.volumes);
+    let mut counted = volumes.iter().flatten().filter_map(|disk| disk.statistics);
     let fails = match counted.any(|it| it.read_errors > 0) {
         true => ", whose disk has had read errors",
         false => "",
@@ -260,44 +286,6 @@ struct Old {
     yes_discard: Option<u64>,
     /// The command, to be typed again.
     again: String,
-}
-
-/// The disks that this node's daemon has in use for the resource.
-fn held_disks(known: Option<&ResourceStatus>) -> Vec<PathBuf> {
-    let volumes = known
-        .filter(|it| it.up)
-        .into_iter()
-        .flat_map(|it| &it.volumes);
-    volumes
-        .filter_map(|volume| volume.disk_path.clone().map(PathBuf::from))
-        .collect()
-}
-
-/// Which metadata may be lost now, according to this node and to the peer itself.
-fn check_given_up(
-    there: &Context,
-    name: &str,
-    here: &str,
-    old: &Old,
-) -> Result<Forget, ErrorReport> {
-    let status = snapshot(there, Some(name))?;
-    let Some(known) = status.resources.first().filter(|it| it.view.is_some()) else {
-        // Nothing here says what the old replica is worth, so only one that never held data may go.
-        return Ok(Forget::Blank);
-    };
-    let Some(peer) = known.peers.first() else {
-        return Ok(Forget::Blank);
-    };
-    let at_peer = there.at(&peer.node);
-    // The view may count on a peer that is dead, so the peer itself is asked.
-    let theirs = snapshot(&at_peer, Some(name)).ok();
-    let theirs = theirs.as_ref().and_then(|it| it.resources.first());
-    let apart = is_apart(known, theirs, old);
-    check_peer_has_all(known, here, &peer.node, theirs, apart)?;
-    if apart {
-        check_discard(name, here, &peer.node, old)?;
-    }
-    Ok(Forget::Own)
 }
 
 /// Whether both replicas were served separately: the peer then has all of its own history, but may never have had

@@ -4,20 +4,21 @@ use std::path::Path;
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, OperationKind};
-use replicator::types::{DiskState, Role};
+use replicator::types::DiskState;
 
 use super::plan::plan;
-use super::{Created, Old, check_given_up, check_is_meant, run, works};
+use super::{Old, Replacement, check_is_meant};
 use crate::cli::selector::VolumeName;
 use crate::cli::{self, NodeDisk};
 use crate::client::local;
-use crate::client::orders::{put_plan, snapshot};
+use crate::client::orders::put_plan;
 use crate::context::{Context, Failure};
 use crate::operations::config::apply::check_resource;
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::new_replica::{ReplicaDisks, order_like};
 use crate::operations::provision::relocation::{NodePool, file_with_paths, first_free};
 use crate::operations::replica::create_md::Forget;
-use crate::operations::replica::metadata::worth;
+use crate::operations::resource::{is_primary, status_of};
 use crate::operations::task::{self, Intent, Task};
 
 pub(crate) fn replace_disk_in_pool(
@@ -29,75 +30,57 @@ pub(crate) fn replace_disk_in_pool(
     let here = local::node_name(context, "replace-disk")?;
     let intent = Intent::new(OperationKind::ReplaceDisk, named.resource).subject(&here);
     task::run(context, intent, |task| {
-        replace(&context.at(&here), task, named, arguments, target)
+        replace(&context.at(&here), task, arguments, target)
     })
 }
 
 fn replace(
     context: &Context,
     task: &Task,
-    named: VolumeName<'_>,
     arguments: &cli::ReplaceDiskArgs,
     target: &cli::Pool,
 ) -> Result<u8, Failure> {
-    let (name, here, config) = (
-        named.resource,
-        context.local_node(),
-        context.load_config()?.config,
-    );
-    let resource = config
-        .resource(name)
-        .ok_or_else(|| local::no_such_resource(name))?;
-    named.index_in(resource.volumes.iter().map(|it| it.id.0))?;
-    let node = local::data_node(&config, &here)?;
-    let pool = NodePool::new(&config, node, target)?;
-    let old = Old {
-        replica: worth(&config, resource, node),
-        yes_discard: arguments.yes_discard,
-        again: format!(
-            "twinadm replace-disk {} --pool {}",
-            arguments.resource,
-            quoted(&target.place)
-        ),
-    };
-    if check_given_up(context, name, &here, &old)? == Forget::Blank {
-        check_without_view(context, name, config.node_name(node.peer()), &old)?;
+    let place = quoted(&target.place);
+    let again = format!("twinadm replace-disk {} --pool {place}", arguments.resource);
+    let survey = || Replacement::survey(context, arguments, &again);
+    let replacement = survey()?;
+    let (hosts, resource, number) = (&replacement.hosts, &replacement.listed, replacement.number);
+    let (name, node) = (&resource.name, hosts.node);
+    let pool = NodePool::new(&hosts.config, node, target)?;
+    if replacement.check_given_up()? == Forget::Blank {
+        check_without_view(hosts, name, &replacement.old)?;
     }
     check_resource(context, name)?;
-    let known = snapshot(context, Some(name))?.resources.remove(0);
+    let known = status_of(context, name)?;
     let mut order = order_like(&known);
     (order.thin_pool, order.overcommits) = (pool.thin_pool(), context.yes);
     let candidate = |attempt| {
-        let new = pool.relocated(resource, named.number, attempt);
-        let paths = pool.paths(&new, named.number);
+        let new = pool.relocated(resource, number, attempt);
+        let paths = pool.paths(&new, number);
         let disks =
             ReplicaDisks::of(&new, node, &order)?.only(|path| paths.iter().any(|it| it == path));
         Ok::<_, ErrorReport>((new, paths, disks))
     };
     // Once the disks exist, their names look taken.
-    let attempt = match task.data(&old.again)? {
+    let attempt = match task.data(&again)? {
         Some(attempt) => attempt,
         None => first_free(name, |attempt| candidate(attempt)?.2.are_free())?,
     };
     let (new, paths, disks) = candidate(attempt)?;
-    let file = file_with_paths(context, &config, resource, &new)?;
+    let file = file_with_paths(context, &hosts.config, resource, &new)?;
     let advice = |disk: &Path| {
-        format!(
-            "if nothing on {} is needed, remove it; then: {}",
-            disk.display(),
-            old.again
-        )
+        let disk = disk.display();
+        format!("if nothing on {disk} is needed, remove it; then: {again}")
     };
     // Disks that the files name may have got data already; `run` checks them.
     let missing = disks.missing(|_| new == *resource, advice)?;
     let on_node = |path: &Path| NodeDisk {
-        node: here.clone(),
+        node: hosts.here.clone(),
         path: path.to_owned(),
     };
-    let (old_paths, disk) = (pool.paths(resource, named.number), on_node(&paths[0]));
+    let (old_paths, disk) = (pool.paths(resource, number), on_node(&paths[0]));
     if context.dry_run {
-        let [release, metadata, take] =
-            plan(known.role == Some(Role::Primary)).map(|step| step.text(name, &disk));
+        let [release, metadata, take] = plan(is_primary(&known)).map(|step| step.text(name, &disk));
         let write = format!(
             "{name}: write the new paths into {}, and apply it",
             file.path().display()
@@ -107,24 +90,14 @@ fn replace(
             &[missing.commands(), vec![release, write, metadata, take]].concat(),
         );
     }
-    if works(&known, &on_node(&old_paths[0])) {
-        check_is_meant(context, &known, &on_node(&old_paths[0]))?;
-    }
-    task.set_data(&old.again, &attempt)?;
+    check_is_meant(hosts, &known, &on_node(&old_paths[0]))?;
+    task.set_data(&again, &attempt)?;
     task.execute(&[missing.commands().join("\n")], |text| {
         text.lines().for_each(|line| context.tell(line));
         Ok(missing.create()?)
     })?;
-    let confirmed = Context {
-        yes: true,
-        ..context.clone()
-    };
-    let created = Created {
-        resource: &new,
-        disks: &disks,
-        again: &old.again,
-    };
-    let code = run(&confirmed, task, named, arguments, &disk, Some(&created))?;
+    // The question may have taken long.
+    let code = survey()?.run(task, &disk, &new, Some(&disks))?;
     for path in old_paths.iter().filter(|it| !paths.contains(it)) {
         context.tell(&format!(
             "{name}: {} is no longer used; remove it once the copy has ended",
@@ -135,18 +108,14 @@ fn replace(
 }
 
 /// Lets only a blank replica go, or an unreadable one whose peer serves. `create-md` sees only the new paths.
-fn check_without_view(
-    context: &Context,
-    name: &str,
-    peer: &str,
-    old: &Old,
-) -> Result<(), ErrorReport> {
+fn check_without_view(hosts: &Hosts<'_>, name: &str, old: &Old) -> Result<(), ErrorReport> {
+    let peer = &hosts.peer;
     let may_go = match &old.replica {
         Some(replica) => replica.data_generation.is_none(),
-        None => snapshot(&context.at(peer), Some(name))?
-            .resources
-            .iter()
-            .any(|it| it.role == Some(Role::Primary) && it.disk(0) == Some(DiskState::UpToDate)),
+        None => {
+            let theirs = hosts.status_on(peer, name)?;
+            is_primary(&theirs) && theirs.disk(0) == Some(DiskState::UpToDate)
+        }
     };
     if may_go {
         return Ok(());

@@ -9,30 +9,25 @@
 //! before the new metadata exist, the old replica is put back even so, since it may be the only one left.
 
 use replicator::admin::{ErrorId, ErrorReport, ResourceStatus, Verb};
-use replicator::types::Role;
-use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::config::ResourceConfig;
 use twinblk_host::wait::{Timeout, Wait};
 
-use super::{Old, check_given_up, check_taken, is_current};
-use crate::client::orders::{give_one, snapshot};
+use super::{Replacement, check_taken, disk_paths, is_current};
+use crate::client::orders::give_one;
 use crate::context::{Context, Failure};
 use crate::operations::config::adjust::apply_files;
 use crate::operations::config::apply::apply_resource;
+use crate::operations::hosts::Hosts;
 use crate::operations::provision::relocation::{apply_paths, file_with_paths};
 use crate::operations::replica::create_md::{self, Forget, Holds};
+use crate::operations::resource::{is_primary, status_of};
 
 pub(super) struct Switch<'a> {
-    /// For this node's daemon.
-    pub(super) context: &'a Context,
-    pub(super) here: &'a str,
-    pub(super) config: &'a Config,
-    /// The resource as the files had it when the command began.
-    pub(super) listed: &'a ResourceConfig,
+    pub(super) replacement: &'a Replacement<'a>,
     /// The resource with the new disks.
     pub(super) wanted: &'a ResourceConfig,
     /// The status just before the old replica was taken out of use.
-    pub(super) before: &'a ResourceStatus,
-    pub(super) old: &'a Old,
+    pub(super) before: ResourceStatus,
 }
 
 impl Switch<'_> {
@@ -42,38 +37,39 @@ impl Switch<'_> {
         let may_forget = self
             .take_paths()
             .map_err(|refusal| self.restore_paths(refusal))?;
-        match create_md::make(self.context, &self.listed.name, may_forget, Holds::Unknown) {
+        match create_md::make(
+            self.context(),
+            &self.wanted.name,
+            may_forget,
+            Holds::Unknown,
+        ) {
             Err(Failure::Report(report)) => Err(self.left_unused(*report).into()),
             made => made.map(drop),
         }
     }
 
     fn check(&self) -> Result<Forget, ErrorReport> {
-        check_given_up(self.context, &self.listed.name, self.here, self.old)
+        self.replacement.check_given_up()
     }
 
-    fn serves(&self) -> bool {
-        self.before.role == Some(Role::Primary)
+    fn context(&self) -> &Context {
+        self.replacement.hosts.context
     }
 
     /// Without a Primary the view does not change.
     fn await_drop(&self) {
-        let peer = self.before.peers.first().filter(|_| !self.serves());
-        let primary = self.context.at(peer.map_or(self.here, |peer| &peer.node));
-        let counts_on_it = |status: &ResourceStatus| {
-            status.role == Some(Role::Primary)
-                && status.in_sync.iter().any(|node| node == self.here)
-        };
+        let Hosts { here, peer, .. } = &self.replacement.hosts;
+        let primary = if is_primary(&self.before) { here } else { peer };
+        let ask = || status_of(&self.context().at(primary), &self.wanted.name);
+        let counts_on_it = |status| is_primary(&status) && status.in_sync.contains(here);
         // After this time, the peer's own report has to do.
-        Wait::new(Timeout::Thread).until(|| {
-            !snapshot(&primary, Some(&self.listed.name))
-                .is_ok_and(|status| status.resources.iter().any(counts_on_it))
-        });
+        Wait::new(Timeout::Thread).until(|| !ask().is_ok_and(counts_on_it));
     }
 
     fn take_paths(&self) -> Result<Forget, ErrorReport> {
-        if self.wanted != self.listed {
-            apply_paths(self.context, self.config, self.listed, self.wanted)?;
+        let Replacement { hosts, listed, .. } = self.replacement;
+        if self.wanted != listed {
+            apply_paths(self.context(), &hosts.config, listed, self.wanted)?;
         }
         self.adjust()?;
         // The new metadata may overwrite the old ones.
@@ -81,17 +77,21 @@ impl Switch<'_> {
     }
 
     fn adjust(&self) -> Result<(), ErrorReport> {
-        let name = &self.listed.name;
-        check_taken(name, &apply_files(self.context, Some(name.clone()), false)?)
+        let name = &self.wanted.name;
+        check_taken(
+            name,
+            &apply_files(self.context(), Some(name.clone()), false)?,
+        )
     }
 
     /// Undoes [`Self::take_paths`] and `down`. Paths that the administrator has written stay.
     fn restore_paths(&self, refusal: ErrorReport) -> ErrorReport {
-        if self.wanted == self.listed {
+        let Replacement { hosts, listed, .. } = self.replacement;
+        if self.wanted == listed {
             return self.put_back(refusal);
         }
         let restore = || {
-            file_with_paths(self.context, self.config, self.wanted, self.listed)?.save()?;
+            file_with_paths(self.context(), &hosts.config, self.wanted, listed)?.save()?;
             self.adjust()
         };
         if restore().is_err() {
@@ -99,26 +99,20 @@ impl Switch<'_> {
         }
         let refusal = self.put_back(refusal);
         // Last, since it may wait for the peer. One that is away gets the file when it returns.
-        apply_resource(self.context, &self.listed.name).ok();
+        apply_resource(self.context(), &self.wanted.name).ok();
         refusal
     }
 
     /// Undoes `down` if the replica was current, and the daemon has its paths.
     fn put_back(&self, refusal: ErrorReport) -> ErrorReport {
-        let name = &self.listed.name;
-        let paths = |status: &ResourceStatus| {
-            Vec::from_iter(status.volumes.iter().map(|volume| volume.disk_path.clone()))
-        };
-        let has_old_paths = snapshot(self.context, Some(name)).is_ok_and(|now| {
-            now.resources
-                .iter()
-                .all(|now| paths(now) == paths(self.before))
-        });
+        let name = &self.wanted.name;
+        let is_as_before = |now| disk_paths(&now).eq(disk_paths(&self.before));
+        let has_old_paths = status_of(self.context(), name).is_ok_and(is_as_before);
         let up = Verb::Up {
             resource: name.clone(),
         };
-        let may_return = !self.serves() && is_current(self.before) && has_old_paths;
-        if !may_return || give_one(self.context, name, up).is_err() {
+        let may_return = !is_primary(&self.before) && is_current(&self.before) && has_old_paths;
+        if !may_return || give_one(self.context(), name, up).is_err() {
             return self.left_unused(refusal);
         }
         // The advice depends on the role, which may have changed again.
@@ -133,23 +127,18 @@ impl Switch<'_> {
 
     /// Adds to an error in which state the resource is now, and how to continue.
     fn left_unused(&self, mut report: ErrorReport) -> ErrorReport {
-        let name = &self.listed.name;
-        let state = if self.serves() {
+        let name = &self.wanted.name;
+        let state = if is_primary(&self.before) {
             "without its disk"
         } else {
             "down"
         };
         report = report.next(format!(
             "{name} is {state} on this node now; fix the cause, then: {}",
-            self.old.again
+            self.replacement.old.again
         ));
-        let disks = Vec::from_iter(
-            self.before
-                .volumes
-                .iter()
-                .filter_map(|volume| volume.disk_path.as_deref()),
-        );
-        match is_current(self.before) {
+        let disks = Vec::from_iter(disk_paths(&self.before));
+        match is_current(&self.before) {
             true => report.next(format!(
                 "until then keep {}, which has the old copy; if the peer is lost: twinadm status {name}",
                 disks.join(", ")
