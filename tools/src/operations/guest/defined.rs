@@ -5,12 +5,10 @@ use std::path::Path;
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport};
 use twinblk_control::guests::definition::{Source, sources};
-use twinblk_host::config::{Config, NodeConfig};
+use twinblk_host::config::NodeConfig;
 use twinblk_host::libvirt::defined::{Defined, definitions, uses};
 use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::overlay::lies_on;
-
-use crate::client::local;
 
 /// The first domain, running or not, that has an export of the resource `name` as a disk; `own` is ignored.
 pub(crate) fn defined_with_export(
@@ -27,6 +25,14 @@ pub(crate) fn defined_with_export(
     let mut all = definitions(&libvirt, &[Xml::Next, Xml::Live])?.into_iter();
     let other = all.find(|guest| guest.domain != own && has_it(&guest.xml));
     Ok(other.map(|guest| guest.domain))
+}
+
+/// The name and the socket of an export on this host.
+pub(crate) fn local_export(source: &Source) -> Option<(&str, &str)> {
+    match source {
+        Source::Export { name, socket } => Some((name, socket.as_ref()?)),
+        Source::Path(_) | Source::Volume { .. } => None,
+    }
 }
 
 /// Whether `source` is a volume of `resource`, by the name of the export or by the resource's socket.
@@ -46,13 +52,8 @@ pub(crate) fn is_export_of(source: &Source, resource: &str) -> bool {
 }
 
 /// Refuses a disk beneath a guest's snapshot: it has not changed since the snapshot, and the guest writes elsewhere.
-pub(crate) fn check_no_snapshot(
-    config: &Config,
-    node: &str,
-    disk: &Path,
-) -> Result<(), ErrorReport> {
-    let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
-    for Defined { domain, xml, .. } in definitions(&libvirt, &[Xml::Next, Xml::Live])? {
+pub(crate) fn check_no_snapshot(libvirt: &Libvirt, disk: &Path) -> Result<(), ErrorReport> {
+    for Defined { domain, xml, .. } in definitions(libvirt, &[Xml::Next, Xml::Live])? {
         let paths = libvirt.paths_of(&sources(&xml).unwrap_or_default())?;
         let Some(file) = paths.iter().find(|path| lies_on(path, disk)) else {
             continue;
@@ -76,10 +77,9 @@ pub(crate) fn check_no_snapshot(
 }
 
 /// Refuses a disk that a saved guest of this host would be restored with, whatever its definition says now.
-pub(crate) fn check_not_saved(config: &Config, node: &str, disk: &Path) -> Result<(), ErrorReport> {
-    let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
-    for Defined { domain, xml, .. } in definitions(&libvirt, &[Xml::Saved])? {
-        if uses(&libvirt, &xml, disk)? {
+pub(crate) fn check_not_saved(libvirt: &Libvirt, disk: &Path) -> Result<(), ErrorReport> {
+    for Defined { domain, xml, .. } in definitions(libvirt, &[Xml::Saved])? {
+        if uses(libvirt, &xml, disk)? {
             let what = format!("{} is in use", disk.display());
             let why = format!(
                 "{domain} was saved while it used this disk, and will use it again when it is started"

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::text::quoted;
 use replicator::admin::{ErrorId, ErrorReport, exit};
+use replicator::types::NodeId;
 use twinblk_control::guests::condition::{Action, Condition};
 use twinblk_control::guests::definition::{
     Backing, Behind, Disk, Source, behind, check_xml, disk_of, disk_with, without_encryption,
@@ -21,6 +22,7 @@ use crate::context::interrupt::{left_to_child, spawn_interruptible};
 
 /// A guest's disk as libvirt has it.
 pub(crate) struct Found<'a> {
+    pub(crate) node: NodeId,
     pub(crate) libvirt: Libvirt,
     pub(crate) disk: &'a GuestDisk,
     /// The disk as the domain will be started next.
@@ -40,19 +42,16 @@ impl<'a> Found<'a> {
         node: &str,
         disk: &'a GuestDisk,
     ) -> Result<Self, ErrorReport> {
-        let libvirt = Libvirt::of(config.node(local::data_node(config, node)?));
+        let node = local::data_node(config, node)?;
+        let libvirt = Libvirt::of(config.node(node));
         let domain = disk.domain.as_str();
         check_name(domain)?;
         settle(context, &libvirt, domain, Action::Protect)?;
         let definition = libvirt.domain(domain).xml(Xml::Editable)?;
-        if let Err(error) = check_xml(&definition) {
+        check_xml(&definition).map_err(|error| {
             let what = format!("the definition of {domain} cannot be read");
-            return Err(ErrorReport::new(
-                ErrorId::LibvirtFailed,
-                what,
-                error.to_string(),
-            ));
-        }
+            ErrorReport::new(ErrorId::LibvirtFailed, what, error.to_string())
+        })?;
         let Some(defined) = disk_of(&definition, &disk.target) else {
             let what = format!("{domain} has no disk {}", disk.target);
             let why = "its definition names no such target";
@@ -65,6 +64,7 @@ impl<'a> Found<'a> {
         };
         let found = Self {
             path: libvirt.paths_of(defined.top.source.as_slice())?.pop(),
+            node,
             libvirt,
             disk,
             defined,
@@ -187,9 +187,9 @@ impl<'a> Found<'a> {
         if_incomplete: String,
     ) -> Result<(), ErrorReport> {
         let (domain, target) = (self.domain(), &self.disk.target);
-        let disk =
-            disk_with(&self.definition, target).ok_or_else(|| missing("the disk's definition"))?;
-        let Err(report) = copy_and_pivot(&domain, target, &self.with_copy(disk, backing)?) else {
+        let disk = existing(disk_with(&self.definition, target))?;
+        let Err(report) = copy_and_pivot(&domain, target, &with_copy(disk, target, backing)?)
+        else {
             return Ok(());
         };
         // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
@@ -206,10 +206,8 @@ impl<'a> Found<'a> {
     /// Changes the definition so that the guest is next started with `backing`, which has the same bytes as the old
     /// disk.
     pub(crate) fn define(&self, backing: &Backing) -> Result<(), ErrorReport> {
-        let new = with_storage(&self.definition, &self.disk.target, backing);
-        Ok(self
-            .libvirt
-            .define(&new.ok_or_else(|| missing("the disk's definition"))?)?)
+        let new = existing(with_storage(&self.definition, &self.disk.target, backing))?;
+        Ok(self.libvirt.define(&new)?)
     }
 
     /// Like [`Self::define`], after [`Self::copy_to`].
@@ -217,17 +215,8 @@ impl<'a> Found<'a> {
         // The copy may have taken hours. libvirt has put the new disk into the definition itself, but not how to open
         // it.
         let definition = self.domain().xml(Xml::Editable)?;
-        Ok(self
-            .libvirt
-            .define(&self.with_copy(&definition, backing)?)?)
-    }
-
-    /// A copy has what the guest sees, so it is not encrypted.
-    fn with_copy(&self, xml: &str, backing: &Backing) -> Result<String, ErrorReport> {
-        let target = &self.disk.target;
-        let new = with_storage(xml, target, backing);
-        new.and_then(|it| without_encryption(&it, target))
-            .ok_or_else(|| missing("the disk's definition"))
+        let new = with_copy(&definition, &self.disk.target, backing)?;
+        Ok(self.libvirt.define(&new)?)
     }
 }
 
@@ -252,6 +241,16 @@ impl DomainWords {
             migrate_out: order("migrate-out", "to"),
         }
     }
+}
+
+/// `xml` with a copy behind the disk `target`. A copy has what the guest sees, so it is not encrypted.
+pub(crate) fn with_copy(xml: &str, target: &str, backing: &Backing) -> Result<String, ErrorReport> {
+    existing(with_storage(xml, target, backing).and_then(|new| without_encryption(&new, target)))
+}
+
+/// The result of a lookup or edit of a disk that the survey has seen.
+pub(crate) fn existing<T>(xml: Option<T>) -> Result<T, ErrorReport> {
+    xml.ok_or_else(|| missing("the disk's definition"))
 }
 
 pub(crate) fn check_name(domain: &str) -> Result<(), ErrorReport> {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use replicator::admin::text::quoted;
-use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus, Verb};
+use replicator::admin::{ErrorId, ErrorReport, GuestStatus, ResourceStatus};
 use replicator::types::{GuestPhase, Role};
 use twinblk_control::guests::Fault;
 use twinblk_control::guests::condition::{Action, Condition, END_TIMEOUT, Treatment, treatment};
@@ -15,9 +15,10 @@ use twinblk_host::libvirt::{Libvirt, Xml};
 use twinblk_host::qemu_disks::{
     Export, RECONNECT_TIMEOUT, exports_without_delay, nbd_nodes, read_node,
 };
+use twinblk_host::rpc;
 use twinblk_host::wait::{Timeout, Wait, scaled};
 
-use crate::client::ask_status_within;
+use crate::client;
 use crate::context::Context;
 
 /// Returns when `action` can go on. The guest is neither resumed nor woken. A dry run does not wait.
@@ -61,8 +62,8 @@ pub(crate) fn settle(
 
 /// What the daemon reports; nothing if none runs.
 fn resources(context: &Context) -> Vec<ResourceStatus> {
-    let report = ask_status_within(context, Duration::ZERO, Verb::Status { resource: None });
-    report.map_or_else(|_| Vec::new(), |report| report.status.resources)
+    let status = client::query_within(context, Duration::ZERO, rpc::status(None));
+    status.map_or_else(|_| Vec::new(), |status| status.resources)
 }
 
 fn guest_in<'a>(resources: &'a [ResourceStatus], domain: &str) -> Option<&'a GuestStatus> {

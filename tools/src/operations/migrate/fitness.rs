@@ -14,11 +14,12 @@ use twinblk_host::config::{Config, ResourceConfig, size_text};
 use twinblk_host::libvirt::defined::uses;
 use twinblk_host::overlay::lies_on;
 
+use super::plan::Destination;
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyTo, GuestDisk};
-use crate::client::local;
 use crate::client::orders::snapshot;
 use crate::context::Context;
+use crate::operations::advice::shell_path;
 use crate::operations::guest::disk::{DomainWords, Found, unfit};
 use crate::operations::guest::is_blank;
 use crate::operations::replica::create_md::{
@@ -26,42 +27,26 @@ use crate::operations::replica::create_md::{
 };
 use crate::operations::replica::whose::{Heir, Order, check};
 
-/// A resource that starts a guest.
-pub(crate) struct Starts<'a> {
-    pub(crate) name: &'a str,
-    domain: &'a str,
-}
-
-/// Name of the resource that starts a guest accepted by `is_wanted`. The files here are searched, and then what each
+/// Name of the resource that starts a guest. `is_wanted` gets the names of both.
+/// The files here are searched, and then what each
 /// daemon has in force, since files may have changed meanwhile. A node that is away is skipped.
 pub(crate) fn starter(
     context: &Context,
     config: &Config,
-    is_wanted: impl Fn(&Starts<'_>) -> bool,
+    is_wanted: impl Fn(&str, &str) -> bool,
 ) -> Result<Option<String>, ErrorReport> {
-    let configured = config.resources.iter().filter_map(|it| {
-        let (name, domain) = (it.name.as_str(), it.guest.as_ref()?.domain.as_str());
-        Some(Starts { name, domain })
-    });
-    if let Some(found) = configured.into_iter().find(&is_wanted) {
-        return Ok(Some(found.name.to_owned()));
-    }
-    for node in [NodeId::A, NodeId::B] {
-        let there = context.at(config.node_name(node));
-        let status = match snapshot(&there, None) {
-            Ok(status) => status,
+    let starts = |name: &str, domain: &str| is_wanted(name, domain).then(|| name.to_owned());
+    let mut configured = config.resources.iter();
+    let mut found = configured.find_map(|own| starts(&own.name, &own.guest.as_ref()?.domain));
+    let mut nodes = [NodeId::A, NodeId::B].into_iter();
+    while let (None, Some(node)) = (&found, nodes.next()) {
+        let mut in_force = match snapshot(&context.at(config.node_name(node)), None) {
             Err(report) if report.exit == exit::UNREACHABLE => continue,
-            Err(report) => return Err(report),
+            status => status?.resources.into_iter(),
         };
-        let in_force = status.resources.iter().filter_map(|it| {
-            let (name, domain) = (it.name.as_str(), it.guest.as_ref()?.domain.as_str());
-            Some(Starts { name, domain })
-        });
-        if let Some(found) = in_force.into_iter().find(&is_wanted) {
-            return Ok(Some(found.name.to_owned()));
-        }
+        found = in_force.find_map(|own| starts(&own.name, &own.guest?.domain));
     }
-    Ok(None)
+    Ok(found)
 }
 
 /// Refuses to take a guest's disk out of a resource that starts this guest: a failure would bring the old data back.
@@ -74,8 +59,7 @@ pub(crate) fn must_be_free(
 ) -> Result<(), ErrorReport> {
     let what = format!("{} stays as it is", found.name());
     let domain = &found.disk.domain;
-    let starts = |it: &Starts<'_>| it.domain == domain;
-    if let Some(name) = starter(context, config, starts)? {
+    if let Some(name) = starter(context, config, |_, started| started == domain)? {
         let why = format!(
             "twinblk starts this guest where {name} is served, with the data that {name} has then"
         );
@@ -305,24 +289,18 @@ pub(crate) fn check_heir(
         .next("if nothing in that file is needed: run the same command with --yes"))
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CopyTarget {
-    Missing,
-    Ready,
-}
-
 /// Accepts a free device or file that is blank and as long as the disk, or a path where a file can be made. Data are
 /// accepted only with `--yes-overwrite`.
-pub(crate) fn look_at_place(
-    context: &Context,
+pub(super) fn look_at_place(
     config: &Config,
+    found: &Found<'_>,
     order: &CopyTo,
     len: u64,
-) -> Result<CopyTarget, ErrorReport> {
+) -> Result<Destination, ErrorReport> {
     let path = &order.to.path;
     let shown = path.display();
     if !path.exists() && path.is_absolute() && !is_device(path) {
-        return Ok(CopyTarget::Missing);
+        return Ok(Destination::Missing);
     }
     check_no_writer(path, None)?;
     let look = || {
@@ -346,16 +324,11 @@ pub(crate) fn look_at_place(
         return Err(unfit(&what, &why));
     }
     let GuestDisk { domain, target } = &order.to.disk;
-    let text = path.to_string_lossy();
-    let typable = quoted(&text);
-    let again = format!(
-        "twinadm guest migrate-out {} {} --to {typable}",
-        quoted(domain),
-        quoted(target)
-    );
+    let typable = shell_path(path);
+    let again = DomainWords::of(found, &path.to_string_lossy()).migrate_out;
     let heir = Heir {
         config,
-        node: local::data_node(config, &local::node_name(context, "guest")?)?,
+        node: found.node,
         resource: None,
     };
     let typed = order.yes_overwrite.as_ref();
@@ -371,5 +344,5 @@ pub(crate) fn look_at_place(
         let next = format!("if nothing on it is needed: {again} --yes-overwrite={typable}");
         return Err(ErrorReport::new(ErrorId::DiskNotEmpty, what, why).next(next));
     }
-    Ok(CopyTarget::Ready)
+    Ok(Destination::Unused)
 }

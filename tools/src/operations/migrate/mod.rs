@@ -15,13 +15,12 @@ use twinblk_host::config::Config;
 use twinblk_host::files::sync_parent;
 
 use self::fitness::{
-    CopyTarget, check_export_unused, check_no_other_guest, check_path_unused, check_resource,
-    look_at_place, must_be_free, starter,
+    check_export_unused, check_no_other_guest, check_path_unused, check_resource, look_at_place,
+    must_be_free, starter,
 };
 use self::plan::{Destination, Step, plan};
 use crate::cli::selector::VolumeName;
 use crate::cli::{CopyInto, CopyTo, GuestDisk};
-use crate::client::local;
 use crate::client::orders::{only_resource, snapshot};
 use crate::context::{Context, Failure};
 use crate::operations::guest::defined::{defined_with_export, is_export_of};
@@ -31,7 +30,7 @@ use crate::operations::guest::{
     vhost_user,
 };
 use crate::operations::replica::create_md::{failed as path_failed, is_same};
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Intent, Task};
 
 /// `guest migrate-in`.
 ///
@@ -87,10 +86,7 @@ fn partial_copy<'a>(
 }
 
 fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failure> {
-    let CopyInto {
-        into: arguments,
-        yes_lose,
-    } = order;
+    let (arguments, yes_lose) = (&order.into, &order.yes_lose);
     let config = context.load_config()?.config;
     let named = VolumeName::parse(&arguments.resource)?;
     let (name, export) = (named.resource, &named.export());
@@ -99,22 +95,17 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
     let found = Found::look(context, &config, &status.node, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
     let path = socket_of(context, &config, name)?;
-    let backing =
-        |format| backing_of_export(&path, export, driver(format, EXPORT_TUNING), reconnects());
+    let backing = |format: &str| {
+        backing_of_export(&path, export, driver(format, EXPORT_TUNING), reconnects())
+    };
     if found.running.is_some() && found.is_export(export, &path) {
-        return finish(
-            context,
-            task,
-            &found,
-            &backing(&found.defined.top.format),
-            export,
-        );
+        return finish(context, task, &found, backing, export);
     }
     let DomainWords { bind, .. } = DomainWords::of(&found, &arguments.resource);
     found.must_run(&format!(
         "or, without a copy, only if {export} has its newest data: {bind}"
     ))?;
-    if starter(context, &config, |it| it.name == name)?.is_some() {
+    if starter(context, &config, |starter, _| starter == name)?.is_some() {
         let what = format!("{} is not copied into {name}", found.name());
         let why = format!(
             "{name} has a guest already: after a failure that guest would be started from an incomplete copy"
@@ -141,7 +132,7 @@ fn copy_in(context: &Context, task: &Task, order: &CopyInto) -> Result<u8, Failu
             ))
             .into());
     }
-    let node = config.node(local::data_node(&config, &status.node)?);
+    let node = config.node(found.node);
     let other = defined_with_export(node, name, &arguments.disk.domain)?;
     check_no_other_guest(context, &found, name, other)?;
     check_export_unused(&found, named)?;
@@ -205,15 +196,9 @@ fn copy_out(
     let path = arguments.path.to_string_lossy();
     let found = Found::here(context, config, &arguments.disk)?;
     vhost_user::check_copy(&found)?;
-    let backing = |format| backing_of_path(&arguments.path, driver(format, TUNING));
+    let backing = |format: &str| backing_of_path(&arguments.path, driver(format, TUNING));
     if task.previous().is_some() && found.path().is_some_and(|it| is_same(&it, &arguments.path)) {
-        return finish(
-            context,
-            task,
-            &found,
-            &backing(&found.defined.top.format),
-            &path,
-        );
+        return finish(context, task, &found, backing, &path);
     }
     let words = DomainWords::of(&found, &path);
     found.must_run(&format!(
@@ -224,10 +209,7 @@ fn copy_out(
     check_path_unused(&found, &arguments.path)?;
     check_encryption(context, &found)?;
     let len = found.len()?;
-    let destination = match look_at_place(context, config, order, len)? == CopyTarget::Missing {
-        true => Destination::Missing,
-        false => Destination::Unused,
-    };
+    let destination = look_at_place(config, &found, order, len)?;
     let carry_out = |step| {
         match step {
         Step::CreateFile => {
@@ -248,9 +230,7 @@ fn copy_out(
     }
     };
     let steps = steps(destination, &found, &format!("to {path}"));
-    if let Executed::DryRun(code) = task.execute(&steps, |(step, _)| Ok(carry_out(*step)?))? {
-        return Ok(code);
-    }
+    task.perform(&steps, |step| Ok(carry_out(*step)?))?;
     context.tell_result(&format!("{} is {path} now", found.name()));
     Ok(exit::OK)
 }
@@ -272,11 +252,11 @@ fn finish(
     context: &Context,
     task: &Task,
     found: &Found<'_>,
-    backing: &Backing,
+    backing: impl Fn(&str) -> Backing,
     place: &str,
 ) -> Result<u8, Failure> {
     task.execute(&steps(Destination::InUse, found, place), |_| {
-        Ok(found.define(backing)?)
+        Ok(found.define(&backing(&found.defined.top.format))?)
     })?;
     context.tell_result(&format!("{} is {place} already", found.name()));
     Ok(exit::OK)

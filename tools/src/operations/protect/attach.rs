@@ -17,8 +17,8 @@ use super::refusal::Refusal;
 use super::survey;
 use crate::cli::VolumeAddArgs;
 use crate::client::local;
-use crate::client::orders::missing;
 use crate::context::{Context, Failure, Output};
+use crate::operations::guest::disk::existing;
 use crate::operations::guest::{disk, reconnects, settle, target_after};
 use crate::operations::hosts::Hosts;
 use crate::operations::provision::{Addition, add_volume, lines_of, put_done};
@@ -202,8 +202,7 @@ fn plug(hosts: &Hosts<'_>, domain: &Domain, target: &str) -> Result<(), ErrorRep
     let Some(now) = lacking()? else {
         return Ok(());
     };
-    let disk =
-        disk_with(&now.definition, target).ok_or_else(|| missing("the disk's definition"))?;
+    let disk = existing(disk_with(&now.definition, target))?;
     match libvirt.domain(uuid).attach(Scope::Live, target, disk) {
         // It has shut down by itself meanwhile.
         Err(_) if matches!(lacking(), Ok(None)) => Ok(()),

@@ -8,9 +8,7 @@ use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::BLOCK_LEN;
 use serde_json::json;
 use twinblk_control::guests::condition::{self, Condition};
-use twinblk_control::guests::definition::{
-    Backing, Source, disk_with, with_volume_path, without_encryption,
-};
+use twinblk_control::guests::definition::{Backing, Source, disk_with, with_volume_path};
 use twinblk_host::config::sparse_marker;
 use twinblk_host::files::{create_dir_all, sync_parent};
 use twinblk_host::libvirt::{self, Libvirt, Scope, Start};
@@ -24,8 +22,10 @@ use super::switchover::{Action, Transfer, next_action};
 use crate::client::orders::missing;
 use crate::context::Context;
 use crate::context::progress::CopyProgress;
+use crate::operations::guest::defined::local_export;
+use crate::operations::guest::disk::{existing, with_copy};
 use crate::operations::guest::{
-    backing_of_export, backing_of_path, block_jobs, driver, reconnects, settle, with_storage,
+    backing_of_export, backing_of_path, block_jobs, driver, reconnects, settle,
 };
 use crate::operations::hosts::Hosts;
 use crate::operations::replica::create_md::{failed, is_device};
@@ -130,13 +130,10 @@ impl<'a> Mover<'a> {
             Action::ResolveVolume { target, path } => {
                 let is_device = is_device(Path::new(path));
                 let new = with_volume_path(&domain.definition, target, path, is_device);
-                Ok(self
-                    .libvirt
-                    .define(&new.ok_or_else(|| missing("the disk's definition"))?)?)
+                Ok(self.libvirt.define(&existing(new)?)?)
             }
             Action::Persist(target) => {
-                let disk = disk_with(&domain.live_definition, target)
-                    .ok_or_else(|| missing("the disk's definition"))?;
+                let disk = existing(disk_with(&domain.live_definition, target))?;
                 Ok(self.guest().attach(Scope::Config, target, disk)?)
             }
             Action::CopyImage(transfer, image) => self.copy_image(domain, transfer, image),
@@ -202,10 +199,7 @@ impl<'a> Mover<'a> {
     ) -> Result<(), ErrorReport> {
         let mut definition = domain.definition.clone();
         for Transfer { target, to } in transfers {
-            // A copy has what the guest sees, so it is not encrypted.
-            let new = with_storage(&definition, target, &backing(to)?);
-            let new = new.and_then(|it| without_encryption(&it, target));
-            definition = new.unwrap_or(definition);
+            definition = with_copy(&definition, target, &backing(to)?).unwrap_or(definition);
         }
         Ok(self.libvirt.define(&definition)?)
     }
@@ -216,17 +210,8 @@ impl<'a> Mover<'a> {
         transfer: &Transfer,
         image: &Image,
     ) -> Result<(), ErrorReport> {
-        let Transfer {
-            target,
-            to:
-                Source::Export {
-                    name,
-                    socket: Some(socket),
-                },
-        } = transfer
-        else {
-            return Err(missing("the socket of the volume"));
-        };
+        let target = &transfer.target;
+        let (name, socket) = local_export(&transfer.to).ok_or_else(no_socket)?;
         let (total, mut progress) = (image.capacity()?, CopyProgress::new(self.context));
         let show = move |percent: u64| progress.show(total.saturating_mul(percent) / 100, total);
         image.copy_to(socket, name, self.task.lock_handle(), show)?;
@@ -288,11 +273,7 @@ impl<'a> Mover<'a> {
             mut source,
         } = backing(to)?;
         let mut markers = Vec::new();
-        if let Source::Export {
-            socket: Some(socket),
-            ..
-        } = to
-        {
+        if let Some((_, socket)) = local_export(to) {
             // QEMU mirrors only to an image of the same length. The guest sees the rest from its next start on.
             if !len.is_multiple_of(BLOCK_LEN) {
                 let end = format!(
@@ -347,17 +328,16 @@ fn is_preallocated(domain: &Domain, target: &str, len: u64) -> bool {
 
 /// An I/O error of a volume pauses the guest instead of reaching it, and the guest goes on once it is served again.
 fn backing(place: &Source) -> Result<Backing, ErrorReport> {
-    match place {
-        Source::Path(path) => Ok(backing_of_path(Path::new(path), driver("raw", ""))),
-        Source::Export {
-            name,
-            socket: Some(socket),
-        } => {
-            let (socket, driver) = (Path::new(socket), driver("raw", " error_policy='stop'"));
-            Ok(backing_of_export(socket, name, driver, reconnects()))
-        }
-        Source::Export { .. } | Source::Volume { .. } => Err(missing("the socket of the volume")),
+    if let Source::Path(path) = place {
+        return Ok(backing_of_path(Path::new(path), driver("raw", "")));
     }
+    let (name, socket) = local_export(place).ok_or_else(no_socket)?;
+    let (socket, driver) = (Path::new(socket), driver("raw", " error_policy='stop'"));
+    Ok(backing_of_export(socket, name, driver, reconnects()))
+}
+
+fn no_socket() -> ErrorReport {
+    missing("the socket of the volume")
 }
 
 fn copy_ended(domain: &Domain, why: &str) -> ErrorReport {

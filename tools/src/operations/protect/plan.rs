@@ -20,7 +20,7 @@ use super::domain::Domain;
 use super::intake::{added_disks, further_disks};
 use super::refusal::Refusal;
 use super::switchover::{Transfer, next_action};
-use crate::operations::guest::defined::is_export_of;
+use crate::operations::guest::defined::{is_export_of, local_export};
 use crate::operations::provision::NewVolume;
 
 /// Longest part of a domain's name in that of its resource. The path of the socket has to fit into 107 bytes.
@@ -195,7 +195,7 @@ pub(super) fn is_defined_on(domain: &Domain, target: &str, resource: &str) -> bo
 }
 
 fn is_local_export(source: Option<&Source>, resource: &str) -> bool {
-    matches!(source, Some(export @ Source::Export { socket: Some(_), .. }) if is_export_of(export, resource))
+    source.is_some_and(|source| local_export(source).is_some() && is_export_of(source, resource))
 }
 
 pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusal> {

@@ -8,57 +8,78 @@ use replicator::types::HostRequirement;
 use twinblk_control::guests::definition::{LocalDevice, UnsupportedState};
 
 /// A `String` alone is the name of a disk in the guest, unless the variant says otherwise.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
+    #[error("it has no persistent definition")]
     Transient,
+    #[error("its memory was saved, and belongs to the disks that it had then")]
     SavedState,
+    #[error("it has snapshots, which a copy of its disks would lack")]
     Snapshots,
+    #[error("it has backup checkpoints, which a raw disk cannot hold")]
     Checkpoints,
+    #[error("it has no disk that it writes to")]
     NoDisk,
+    #[error("{}", stays_here(.0))]
     LocalDevice(LocalDevice),
+    #[error("{0}")]
     State(UnsupportedState),
+    #[error("QEMU encrypts {0}, and the copy would not be encrypted")]
     Encrypted(String),
+    #[error("QEMU cannot copy {0}, which uses vhost-user")]
     VhostUser(String),
+    #[error("{0} is a pool volume that is neither a file nor a device")]
     VolumeWithoutPath(String),
+    #[error("{0} has a block job of another program")]
     BlockJob(String),
     /// The definition and the running guest differ in it.
+    #[error("{0} is not the same in the running guest and in its definition")]
     Edited(String),
+    #[error("{0} was detached after its copy was begun")]
     DiskGone(String),
-    Shared {
-        target: String,
-        other: String,
-    },
-    Resized {
-        target: String,
-        volume: String,
-    },
+    #[error("{other} uses its disk {target}, too")]
+    Shared { target: String, other: String },
+    #[error("{target} no longer has the size of {volume}")]
+    Resized { target: String, volume: String },
+    #[error("{0} was attached after the command had begun")]
     AddedMeanwhile(String),
     /// An external snapshot has put a file in front of its volume.
+    #[error("since a snapshot, {0} is a file in front of its volume")]
     Overlay(String),
     /// A resource has the name that the new one would get.
+    #[error("there is a resource {0} already")]
     NameTaken(String),
     /// It has this resource, and another one was named.
+    #[error("its resource is {0}")]
     OtherResource(String),
-    OtherGuest {
-        resource: String,
-        other: String,
-    },
+    #[error("{other} uses {resource}, too")]
+    OtherGuest { resource: String, other: String },
     /// The resource of this name is not the one that the interrupted command made.
+    #[error("{0} is no longer the resource that was made for it")]
     Replaced(String),
     /// The resource of this name is not served here.
+    #[error("{0} is not served on this host")]
     NotPrimary(String),
+    #[error("it lacks {}", listed(.unmet))]
     PeerLacks {
         peer: String,
         unmet: Vec<UnmetRequirement>,
     },
+    #[error("its definition and TPM state contain secrets, and [net] tls is \"off\"")]
     Insecure,
+    #[error("`guest release` was begun for it")]
     ReleaseUnderWay,
     /// A disk has been released to this directory, and another one was named.
+    #[error("one of its disks is in {0} already")]
     OtherDirectory(PathBuf),
     /// Its definition has a volume of this resource that would not be copied.
+    #[error("it is defined with a volume of {0} that it does not write to now")]
     VolumeStays(String),
+    #[error("twinblk does not manage it, and none of its disks is a volume")]
     NotProtected,
+    #[error("{0} exists already, and is not overwritten")]
     FileExists(PathBuf),
+    #[error("its disks have {}, and {directory} has {} free", size(*.needed), size(*.free))]
     NoRoom {
         directory: PathBuf,
         needed: u64,
@@ -75,97 +96,7 @@ impl Refusal {
             ),
             _ => (ErrorId::GuestUnfit, format!("{domain} stays as it is")),
         };
-        ErrorReport::new(id, what, self.why()).next(self.remedy(&quoted(domain)))
-    }
-
-    fn why(&self) -> String {
-        match self {
-            Self::Transient => "it has no persistent definition".to_owned(),
-            Self::SavedState => {
-                "its memory was saved, and belongs to the disks that it had then".to_owned()
-            }
-            Self::Snapshots => "it has snapshots, which a copy of its disks would lack".to_owned(),
-            Self::Checkpoints => {
-                "it has backup checkpoints, which a raw disk cannot hold".to_owned()
-            }
-            Self::NoDisk => "it has no disk that it writes to".to_owned(),
-            Self::LocalDevice(LocalDevice::PassedThrough(device)) => {
-                format!("a device of this host is passed through to it ({device})")
-            }
-            Self::LocalDevice(LocalDevice::PersistentMemory) => {
-                "a part of its memory is stored on this host".to_owned()
-            }
-            Self::LocalDevice(LocalDevice::ShareableDisk(target)) => {
-                format!("{target} is <shareable/>, and other guests would not see a copy")
-            }
-            Self::LocalDevice(LocalDevice::TransientDisk(target)) => {
-                format!("{target} is <transient/>: its writes stay on this host")
-            }
-            Self::State(unsupported) => unsupported.to_string(),
-            Self::Encrypted(target) => {
-                format!("QEMU encrypts {target}, and the copy would not be encrypted")
-            }
-            Self::VhostUser(target) => format!("QEMU cannot copy {target}, which uses vhost-user"),
-            Self::VolumeWithoutPath(target) => {
-                format!("{target} is a pool volume that is neither a file nor a device")
-            }
-            Self::BlockJob(target) => format!("{target} has a block job of another program"),
-            Self::Edited(target) => {
-                format!("{target} is not the same in the running guest and in its definition")
-            }
-            Self::DiskGone(target) => format!("{target} was detached after its copy was begun"),
-            Self::Shared { target, other } => format!("{other} uses its disk {target}, too"),
-            Self::Resized { target, volume } => {
-                format!("{target} no longer has the size of {volume}")
-            }
-            Self::AddedMeanwhile(target) => {
-                format!("{target} was attached after the command had begun")
-            }
-            Self::Overlay(target) => {
-                format!("since a snapshot, {target} is a file in front of its volume")
-            }
-            Self::NameTaken(resource) => format!("there is a resource {resource} already"),
-            Self::OtherResource(resource) => format!("its resource is {resource}"),
-            Self::OtherGuest { resource, other } => format!("{other} uses {resource}, too"),
-            Self::Replaced(resource) => {
-                format!("{resource} is no longer the resource that was made for it")
-            }
-            Self::NotPrimary(resource) => format!("{resource} is not served on this host"),
-            Self::PeerLacks { unmet, .. } => {
-                let lacks = unmet
-                    .iter()
-                    .map(|it| format!("{} ({})", named(&it.requirement), it.found));
-                format!("it lacks {}", lacks.collect::<Vec<_>>().join("; "))
-            }
-            Self::Insecure => {
-                "its definition and TPM state contain secrets, and [net] tls is \"off\"".to_owned()
-            }
-            Self::OtherDirectory(earlier) => {
-                format!("one of its disks is in {} already", earlier.display())
-            }
-            Self::VolumeStays(resource) => {
-                format!("it is defined with a volume of {resource} that it does not write to now")
-            }
-            Self::ReleaseUnderWay => "`guest release` was begun for it".to_owned(),
-            Self::NotProtected => {
-                "twinblk does not manage it, and none of its disks is a volume".to_owned()
-            }
-            Self::FileExists(path) => {
-                format!("{} exists already, and is not overwritten", path.display())
-            }
-            Self::NoRoom {
-                directory,
-                needed,
-                free,
-            } => {
-                format!(
-                    "its disks have {}, and {} has {} free",
-                    size(*needed),
-                    directory.display(),
-                    size(*free)
-                )
-            }
-        }
+        ErrorReport::new(id, what, self.to_string()).next(self.remedy(&quoted(domain)))
     }
 
     /// `domain` is quoted.
@@ -237,6 +168,27 @@ impl Refusal {
             }
         }
     }
+}
+
+fn stays_here(device: &LocalDevice) -> String {
+    match device {
+        LocalDevice::PassedThrough(device) => {
+            format!("a device of this host is passed through to it ({device})")
+        }
+        LocalDevice::PersistentMemory => "a part of its memory is stored on this host".to_owned(),
+        LocalDevice::ShareableDisk(target) => {
+            format!("{target} is <shareable/>, and other guests would not see a copy")
+        }
+        LocalDevice::TransientDisk(target) => {
+            format!("{target} is <transient/>: its writes stay on this host")
+        }
+    }
+}
+
+fn listed(unmet: &[UnmetRequirement]) -> String {
+    let line =
+        |unmet: &UnmetRequirement| format!("{} ({})", named(&unmet.requirement), unmet.found);
+    Vec::from_iter(unmet.iter().map(line)).join("; ")
 }
 
 fn named(requirement: &HostRequirement) -> String {

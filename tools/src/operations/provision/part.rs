@@ -22,11 +22,13 @@ use replicator::meta::MetaOptions;
 use replicator::meta::activity_log::SLOTS_ELASTIC;
 use replicator::types::{BlockCount, ByteLen, NodeId};
 use twinblk_host::config::{Config, size_text};
+use twinblk_host::libvirt::Libvirt;
 
 use super::file::ResourceFile;
 use super::space::check_room;
 use super::target::{Target, TargetState};
 use super::{known, metas};
+use crate::client::local;
 use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
 use crate::operations::advice::shell_path;
@@ -173,8 +175,9 @@ impl Part<'_> {
         let config = self.file.check(file)?;
         check_names(&config, self.order)?;
         if self.order.origin == DiskOrigin::Data && !self.is_up() {
-            check_not_saved(&config, here, &self.disk.path)?;
-            check_no_snapshot(&config, here, &self.disk.path)?;
+            let libvirt = Libvirt::of(config.node(local::data_node(&config, here)?));
+            check_not_saved(&libvirt, &self.disk.path)?;
+            check_no_snapshot(&libvirt, &self.disk.path)?;
         }
         self.check_of_no_other(&config, here)?;
         let was_begun = !file;

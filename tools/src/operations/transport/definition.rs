@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use replicator::admin::ErrorReport;
 use replicator::admin::text::quoted;
 use twinblk_control::guests::definition::{
-    Inventory, Source, disk_of, vhost_user_obstacle, with_shared_memory,
+    Inventory, disk_of, vhost_user_obstacle, with_shared_memory,
 };
 use twinblk_host::config::ResourceConfig;
 
 use crate::cli::selector::VolumeName;
+use crate::operations::guest::defined::local_export;
 use crate::operations::guest::disk::unfit;
 use crate::operations::guest::{
     EXPORT_TUNING, backing_of_export, driver, vhost_user, with_storage,
@@ -68,21 +69,15 @@ pub(super) fn volumes_in(definition: &str, resource: &ResourceConfig) -> Vec<Vol
         .disks
         .into_iter();
     let volumes = disks.filter_map(|disk| {
-        let Source::Export {
-            name,
-            socket: Some(_),
-        } = disk.source?
-        else {
-            return None;
-        };
-        let named = VolumeName::parse(&name)
+        let (name, _) = local_export(disk.source.as_ref()?)?;
+        let named = VolumeName::parse(name)
             .ok()
             .filter(|it| it.resource == resource.name)?;
         Some(VolumeDisk {
             index: named
                 .index_in(resource.volumes.iter().map(|it| it.id.0))
                 .ok()?,
-            export: name,
+            export: name.to_owned(),
             target: disk.target,
             is_vhost_user: disk.is_vhost_user,
         })
