@@ -173,20 +173,17 @@ fn wait_for_the_next(
     before: &VersionInfo,
     deadline: Deadline,
 ) -> Result<VersionInfo, ErrorReport> {
-    let mut wait = Wait::new(deadline);
-    loop {
-        let failure = match client::query_within(context, POLL, rpc::version()) {
-            Ok(after) if is_next(before, &after) => return Ok(after),
-            Ok(_) => None,
-            Err(error) => Some(ErrorReport::from(error)),
-        };
-        if wait.pause().is_err() {
-            let what = format!("{} is not back on {}", before.program, before.node);
-            let why = failure.map_or("it has not ended yet".to_owned(), |it| it.why);
-            let report = ErrorReport::new(ErrorId::DaemonGone, what, why);
-            return Err(report.next("read its log, and start it if it is not running"));
-        }
-    }
+    // Without an error, the old daemon has answered.
+    let ask = || match client::query_within(context, POLL, rpc::version()) {
+        Ok(after) if is_next(before, &after) => Ok(after),
+        other => Err(other.err().map(ErrorReport::from)),
+    };
+    Wait::new(deadline).retry(|_| true, ask).map_err(|error| {
+        let what = format!("{} is not back on {}", before.program, before.node);
+        let why = error.map_or("it has not ended yet".to_owned(), |error| error.why);
+        let report = ErrorReport::new(ErrorId::DaemonGone, what, why);
+        report.next("read its log, and start it if it is not running")
+    })
 }
 
 /// Waits until each resource that was served `before` has a Primary again, which may be the peer, and until the

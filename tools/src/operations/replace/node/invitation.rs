@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep};
+use replicator::admin::{ErrorId, ErrorReport, ReplaceStep};
 use serde_json::json;
 use twinblk_host::config::Tls;
 use twinblk_host::identity::authority::fingerprint;
@@ -33,7 +33,8 @@ pub(super) enum Invitation {
 
 impl Invitation {
     pub(super) fn survey(nodes: &Nodes<'_>) -> Result<Self, ErrorReport> {
-        if nodes.config.net.tls == Tls::Off || nodes.here == nodes.new {
+        let Nodes { here, new, .. } = nodes;
+        if nodes.config.net.tls == Tls::Off || here == new {
             return Ok(Self::Needless);
         }
         let host = nodes.ask(nodes.here, rpc::host())?;
@@ -46,23 +47,19 @@ impl Invitation {
             return Ok(Self::FromHere(state_dir));
         }
         if let Some(third) = nodes.third {
-            match nodes.call(third, Command::Replace(ReplaceStep::FindAuthority)) {
-                Ok(_) => return Ok(Self::FromNode(third.to_owned())),
+            match nodes.call(third, ReplaceStep::FindAuthority) {
+                Ok(()) => return Ok(Self::FromNode(third.to_owned())),
                 Err(report) if report.id == ErrorId::NotTheAuthority.code() => {}
                 Err(report) => {
+                    let (what, cause) = (format!("{new} cannot get a token"), report.why);
                     let why = format!(
-                        "{} lacks the CA key, and {third} cannot be asked for it: {}",
-                        nodes.here, report.why
+                        "{here} lacks the CA key, and {third} cannot be asked for it: {cause}"
                     );
-                    return Err(ErrorReport::new(
-                        ErrorId::NotTheAuthority,
-                        format!("{} cannot get a token", nodes.new),
-                        why,
-                    )
-                    .next(format!(
-                        "start {third}, or upgrade it; then run the command again"
-                    ))
-                    .next("if it is lost, too, first: twinadm identity rotate"));
+                    return Err(ErrorReport::new(ErrorId::NotTheAuthority, what, why)
+                        .next(format!(
+                            "start {third}, or upgrade it; then run the command again"
+                        ))
+                        .next("if it is lost, too, first: twinadm identity rotate"));
                 }
             }
         }
@@ -118,27 +115,17 @@ impl Invitation {
             renew_third(nodes, task, state_dir)?;
             put_token(nodes, &token_for(nodes, state_dir, nodes.new)?)?;
         }
-        let new = nodes.new;
-        let mut wait = Wait::new(nodes.context.timeout.unwrap_or(TOKEN_LIFE)).slow();
-        while nodes.survey()?.1.is_none() {
-            if wait.pause().is_err() {
-                let why = format!(
-                    "its daemon does not answer {} by both UDP and TCP",
-                    nodes.remaining
-                );
-                return Err(ErrorReport::new(
-                    ErrorId::TimedOut,
-                    format!("{new} has not joined yet"),
-                    why,
-                )
-                .next(format!(
-                    "if `join` has succeeded, start the daemon on {new}, and check its firewall"
-                ))
-                .next("then run the command again")
-                .into());
-            }
+        let Nodes { new, remaining, .. } = nodes;
+        let wait = Wait::new(nodes.context.timeout.unwrap_or(TOKEN_LIFE)).slow();
+        let joined = wait.poll(|| nodes.survey().map(|(_, new)| new).transpose());
+        if joined.known().transpose()?.is_some() {
+            return Ok(());
         }
-        Ok(())
+        let why = format!("its daemon does not answer {remaining} by both UDP and TCP");
+        let report = ErrorReport::new(ErrorId::TimedOut, format!("{new} has not joined yet"), why);
+        let start =
+            format!("if `join` has succeeded, start the daemon on {new}, and check its firewall");
+        Err(report.next(start).next("then run the command again").into())
     }
 }
 
@@ -158,12 +145,8 @@ fn check_is_lost(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
     // A machine that has just died still counts as heard.
     let mut wait = Wait::new(Timeout::Cluster).slow();
     for witness in [nodes.here].into_iter().chain(nodes.third) {
-        let check = || {
-            Command::Replace(ReplaceStep::CheckGone {
-                lost: new.to_owned(),
-            })
-        };
-        while let Err(report) = nodes.call(witness, check()) {
+        let check = |lost| nodes.call(witness, ReplaceStep::CheckGone { lost });
+        while let Err(report) = check(new.to_owned()) {
             if report.id != ErrorId::JoinRefused.code() {
                 return Err(report);
             }
@@ -188,9 +171,10 @@ fn renew_third(nodes: &Nodes<'_>, task: &Task, state_dir: &Path) -> Result<(), E
         return Ok(());
     };
     let token = token_for(nodes, state_dir, third)?;
-    let renewed = nodes.call(third, Command::Replace(ReplaceStep::RenewKeys { token }));
-    renewed.map(drop).map_err(|report| {
-        ErrorReport { next: Vec::new(), ..report }
+    let renewed = nodes.call(third, ReplaceStep::RenewKeys { token });
+    renewed.map_err(|mut report| {
+        report.next.clear();
+        report
             .next(format!("if {third} is away, start it; otherwise: twinadm init --token {third}, and there: twinadm join TOKEN"))
             .next("then run the command again")
     })

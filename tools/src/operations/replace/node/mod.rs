@@ -23,7 +23,7 @@ use crate::operations::provision::answering;
 use crate::operations::provision::relocation::NodePool;
 use crate::operations::resource::find;
 use crate::operations::task::moves::between_moves;
-use crate::operations::task::{self, Executed, Intent, Task};
+use crate::operations::task::{self, Executed, Intent, Task, described};
 use twinblk_host::rpc;
 
 pub(crate) fn replace_node(context: &Context, arguments: &cli::NodeReplace) -> Result<u8, Failure> {
@@ -97,64 +97,46 @@ impl Replacement<'_> {
         failed: &mut Vec<String>,
     ) -> Result<Executed, Failure> {
         let context = self.nodes.context;
-        let steps = steps
-            .into_iter()
-            .map(|it| self.describe(facts, &it).map(|text| (it, text)));
-        self.task
-            .execute(&steps.collect::<Result<Vec<_>, _>>()?, |(step, text)| {
-                let resource = match step {
-                    Step::CreateReplica(name) | Step::PrepareGuest(name) => Some(name),
-                    _ => None,
-                };
-                if resource.is_some_and(|it| failed.contains(it)) {
-                    return Ok(());
+        let steps = described(steps, |step| self.describe(facts, step))?;
+        self.task.execute(&steps, |(step, text)| {
+            let resource = match step {
+                Step::CreateReplica(name) | Step::PrepareGuest(name) => Some(name),
+                _ => None,
+            };
+            if resource.is_some_and(|it| failed.contains(it)) {
+                return Ok(());
+            }
+            text.lines().for_each(|it| context.tell(it));
+            let result = match step {
+                // It waits for the operator, and concerns no resource.
+                Step::Join => self.carry_out(step),
+                _ => between_moves(context, resource.map_or("", String::as_str), || {
+                    self.carry_out(step)
+                }),
+            };
+            match (result, resource) {
+                (Err(Failure::Report(report)), Some(name)) if report.exit != exit::UNREACHABLE => {
+                    context.tell_error(&report);
+                    failed.push(name.clone());
+                    Ok(())
                 }
-                text.lines().for_each(|it| context.tell(it));
-                let result = match step {
-                    // It waits for the operator, and concerns no resource.
-                    Step::Join => self.carry_out(step),
-                    _ => between_moves(context, resource.map_or("", String::as_str), || {
-                        self.carry_out(step)
-                    }),
-                };
-                match (result, resource) {
-                    (Err(Failure::Report(report)), Some(name))
-                        if report.exit != exit::UNREACHABLE =>
-                    {
-                        context.tell_error(&report);
-                        failed.push(name.clone());
-                        Ok(())
-                    }
-                    (result, _) => result,
-                }
-            })
+                (result, _) => result,
+            }
+        })
     }
 
     fn describe(&self, facts: &Facts, step: &Step) -> Result<String, Failure> {
-        let Nodes {
-            context,
-            new,
-            remaining,
-            ..
-        } = self.nodes;
+        let Nodes { new, remaining, .. } = self.nodes;
         Ok(match step {
             Step::Join => Invitation::survey(&self.nodes)?.describe(&self.nodes),
             Step::SendFiles => format!("{new}: take the configuration files of {remaining}"),
             Step::CreateReplica(name) => {
-                let place = self
-                    .arguments
-                    .pool
-                    .as_ref()
-                    .map(|it| format!(" in {}, with new paths in its file", it.place));
-                let mut lines = vec![format!(
-                    "{name}: set up its replica on {new}{}",
-                    place.unwrap_or_default()
-                )];
-                if context.dry_run
-                    && facts
-                        .replicas
-                        .iter()
-                        .any(|it| it.name == *name && it.stage == Stage::Down)
+                let mut lines = vec![format!("{name}: set up its replica on {new}")];
+                if let Some(pool) = &self.arguments.pool {
+                    lines[0] += &format!(" in {}, with new paths in its file", pool.place);
+                }
+                let replica = facts.replicas.iter().find(|replica| replica.name == *name);
+                if self.nodes.context.dry_run && replica.is_some_and(|own| own.stage == Stage::Down)
                 {
                     lines.extend(self.provide(name)?);
                 }
@@ -173,7 +155,7 @@ impl Replacement<'_> {
         let nodes = &self.nodes;
         match step {
             Step::Join => Invitation::survey(nodes)?.carry_out(nodes, self.task)?,
-            Step::SendFiles => replicas::send_files(nodes)?,
+            Step::SendFiles => _ = nodes.ask(nodes.remaining, rpc::apply(None, false, false))?,
             Step::CreateReplica(name) => {
                 self.provide(name)?
                     .iter()
@@ -222,13 +204,7 @@ impl Replacement<'_> {
     }
 
     fn conclude(&self, failed: &[String]) -> Result<u8, Failure> {
-        let Nodes {
-            context,
-            new,
-            new_id,
-            remaining,
-            ..
-        } = self.nodes;
+        let Nodes { context, new, .. } = self.nodes;
         let mut gaps = readiness::gaps(&self.nodes, failed)?;
         if !failed.is_empty() {
             let what = format!("it is not set up for {}", failed.join(", "));
@@ -241,11 +217,8 @@ impl Replacement<'_> {
                 format!("{new} has joined, but not everything can fail over"),
                 why.join("; "),
             );
-            let report = gaps
-                .iter()
-                .filter_map(|it| it.next.first())
-                .fold(report, ErrorReport::next);
             return Err(report
+                .steps(gaps.iter().filter_map(|gap| gap.next.first()))
                 .next(format!("then: {}", self.arguments.command_line()))
                 .into());
         }
@@ -255,18 +228,13 @@ impl Replacement<'_> {
             context.tell(&format!("warning: {}; {}", it.what, it.next.join("; ")));
         }
         match context.output {
-            Output::Plain if new_id.is_data() => {
+            Output::Plain if self.nodes.new_id.is_data() => {
                 context.tell(&format!("{new} votes, is in sync, and can take over"))
             }
             Output::Plain => context.tell(&format!("{new} votes")),
             Output::Json => {
-                let names: Vec<_> = self
-                    .nodes
-                    .status(remaining)?
-                    .resources
-                    .into_iter()
-                    .map(|it| it.name)
-                    .collect();
+                let resources = self.nodes.status(self.nodes.remaining)?.resources;
+                let names = Vec::from_iter(resources.iter().map(|own| &own.name));
                 context.put_json(&json!({ "node": new, "protected": names }), true)?;
             }
         }

@@ -1,9 +1,9 @@
 //! The nodes of a replacement, and requests to them.
 
-use replicator::admin::{Command, ErrorId, ErrorReport, Status};
+use replicator::admin::{Command, ErrorId, ErrorReport, ReplaceStep, Status};
 use replicator::types::NodeId;
 use twinblk_host::config::Config;
-use twinblk_host::rpc::{self, Done, Rpc};
+use twinblk_host::rpc::{self, Rpc};
 
 use crate::client::orders::snapshot;
 use crate::client::{self, local};
@@ -79,8 +79,9 @@ impl<'a> Nodes<'a> {
         ))
     }
 
-    pub(super) fn call(&self, node: &str, command: Command) -> Result<Done, ErrorReport> {
-        self.ask(node, rpc::command(command))
+    pub(super) fn call(&self, node: &str, step: ReplaceStep) -> Result<(), ErrorReport> {
+        self.ask(node, rpc::command(Command::Replace(step)))
+            .map(drop)
     }
 
     pub(super) fn ask<R>(&self, node: &str, request: Rpc<R>) -> Result<R, ErrorReport> {

@@ -50,14 +50,8 @@ pub(super) fn prepare_guest(nodes: &Nodes<'_>, name: &str) -> Result<(), Failure
 
 /// Everything that is left to an operator, except for the `failed` resources.
 pub(super) fn gaps(nodes: &Nodes<'_>, failed: &[String]) -> Result<Vec<Problem>, ErrorReport> {
-    let mut wait = Wait::new(
-        nodes
-            .context
-            .timeout
-            .unwrap_or(FOREVER)
-            .min(Timeout::Query + Timeout::Disk),
-    )
-    .slow();
+    let limit = nodes.context.timeout.unwrap_or(FOREVER);
+    let mut wait = Wait::new(limit.min(Timeout::Query + Timeout::Disk)).slow();
     loop {
         let (remaining, new) = (nodes.status(nodes.remaining)?, nodes.status(nodes.new)?);
         let mut replicas = Facts::of(nodes.new, &remaining, Some(&new)).replicas;
@@ -78,37 +72,37 @@ pub(super) fn gaps(nodes: &Nodes<'_>, failed: &[String]) -> Result<Vec<Problem>,
 /// Pure.
 fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Problem> {
     let (node, is_host) = (&new.node, !new.resources.is_empty());
-    let gap = |what: String, next: String| Problem::new(Code::NotProtected, what).steps([next]);
     let mut gaps = Vec::new();
+    let mut gap = |what, next| gaps.push(Problem::new(Code::NotProtected, what).steps([next]));
     for Replica { name, .. } in replicas.iter().filter(|it| it.stage < Stage::Mirrored) {
-        gaps.push(gap(
+        gap(
             format!("{name} is not in sync on {node}"),
             format!("for the reason: twinadm status {name} --node {node}"),
-        ));
+        );
     }
     let concerns = |name: &String| !is_host || replicas.iter().any(|it| it.name == *name);
     for resource in remaining.resources.iter().filter(|it| concerns(&it.name)) {
         let name = &resource.name;
-        gaps.extend(resource.without_vote.iter().map(|it| {
+        for voter in &resource.without_vote {
             gap(
-                format!("{it} has no vote on {name}"),
+                format!("{voter} has no vote on {name}"),
                 format!("twinadm why {name}"),
-            )
-        }));
+            );
+        }
     }
     for status in [remaining, new]
         .into_iter()
         .filter(|it| it.cluster.voters_seen < it.cluster.voters)
     {
         let asker = &status.node;
-        gaps.push(gap(
+        gap(
             format!("{asker} does not hear all nodes"),
             format!("twinadm status --node {asker}"),
-        ));
+        );
     }
     for other in &remaining.cluster.without_new_keys {
         let next = format!("twinadm init --token {other}; then, on {other}: twinadm join TOKEN");
-        gaps.push(gap(format!("{other} lacks the new keys"), next));
+        gap(format!("{other} lacks the new keys"), next);
     }
     for hook in remaining
         .cluster
@@ -116,10 +110,10 @@ fn status_gaps(remaining: &Status, new: &Status, replicas: &[Replica]) -> Vec<Pr
         .iter()
         .filter(|it| is_host && !new.cluster.veto_hooks.contains(it))
     {
-        gaps.push(gap(
+        gap(
             format!("{node} lacks the hook {hook}"),
             format!("copy it from {}, and adapt it", remaining.node),
-        ));
+        );
     }
     let blockers = [
         Code::Standby,

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use replicator::admin::{
-    Command, ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus,
+    ErrorId, ErrorReport, ReplaceStep, ReplicaOrder, ResourceStatus, ResyncStatus,
 };
 use replicator::types::DiskState;
 use twinblk_host::lvm::Volume;
@@ -36,12 +36,6 @@ pub(super) fn check_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
             .next(format!("undo them, or, on {remaining}: twinadm apply"))
             .next("then run the command again"),
     )
-}
-
-pub(super) fn send_files(nodes: &Nodes<'_>) -> Result<(), ErrorReport> {
-    nodes
-        .ask(nodes.remaining, rpc::apply(None, false, false))
-        .map(drop)
 }
 
 /// Has the new host create disks and metadata like those of `source`. Returns its steps.
@@ -82,12 +76,9 @@ fn create_in_pool(
     let is_free = |attempt| {
         let mut paths = pool.paths(&pool.gathered(old, attempt), None);
         paths.retain(|it| !listed.contains(it) && !order.yes_overwrite.contains(it));
-        match nodes.call(
-            nodes.new,
-            Command::Replace(ReplaceStep::CheckFree { paths }),
-        ) {
+        match nodes.call(nodes.new, ReplaceStep::CheckFree { paths }) {
             Err(report) if report.id == ErrorId::DiskExists.code() => Ok(false),
-            checked => checked.map(|_| true),
+            checked => checked.map(|()| true),
         }
     };
     let attempt = first_free(name, is_free)?;
@@ -106,16 +97,11 @@ fn create_in_pool(
 }
 
 fn create(nodes: &Nodes<'_>, order: ReplicaOrder) -> Result<Vec<String>, Failure> {
-    match nodes.ask(nodes.new, rpc::create_replica(order)) {
-        Ok(report) => Ok(steps_of(nodes.new, &report)),
-
-        Err(report) => Err(report
-            .next(format!(
-                "or use another place: twinadm node replace {} --pool PLACE",
-                nodes.new
-            ))
-            .into()),
-    }
+    let new = nodes.new;
+    let advice = format!("or use another place: twinadm node replace {new} --pool PLACE");
+    let created = nodes.ask(new, rpc::create_replica(order));
+    let report = created.map_err(|report| report.next(advice))?;
+    Ok(steps_of(new, &report))
 }
 
 /// Whether this host's first disk is a thick logical volume.
