@@ -15,7 +15,7 @@ use replicator::types::NodeId;
 use twinblk_control::guests::definition::{
     Backing, VHOST_USER, escaped, with_backing, with_snapshots,
 };
-use twinblk_host::config::Config;
+use twinblk_host::config::{Config, GuestConfig, ResourceConfig};
 use twinblk_host::disk_users::is_device;
 use twinblk_host::libvirt::Libvirt;
 use twinblk_host::wait::Timeout;
@@ -65,6 +65,12 @@ pub(crate) fn socket_of(
     };
     let socket = config.nbd_socket(node, &context.run_dir, resource);
     Ok(std::path::absolute(&socket).unwrap_or(socket))
+}
+
+/// The `[guest]` table of a resource, if it names a libvirt domain.
+pub(crate) fn libvirt_table(resource: &ResourceConfig) -> Option<&GuestConfig> {
+    let table = resource.guest.as_ref();
+    table.filter(|table| table.qemu.is_none() && table.service.is_none())
 }
 
 /// Whether an export reads as zeroes.

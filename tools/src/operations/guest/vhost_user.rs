@@ -115,11 +115,7 @@ pub(crate) fn check_unused(
 ) -> Result<(), ErrorReport> {
     let (name, here) = (&resource.name, snapshot(context, None)?);
     let what = format!("{name} keeps its vhost-user sockets");
-    if let Some(guest) = resource
-        .guest
-        .as_ref()
-        .filter(|it| it.qemu.is_none() && it.service.is_none())
-    {
+    if let Some(guest) = super::libvirt_table(resource) {
         let libvirt = Libvirt::of(config.node_id(&here.node).and_then(|it| config.node(it)));
         // A guest that libvirt does not know needs nothing.
         let defined = if_defined(libvirt.domain(&guest.domain).xml(Xml::Next))?.unwrap_or_default();

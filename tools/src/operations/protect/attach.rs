@@ -17,11 +17,11 @@ use super::refusal::Refusal;
 use super::survey;
 use crate::cli::VolumeAddArgs;
 use crate::client::local;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::operations::guest::disk::existing;
-use crate::operations::guest::{disk, reconnects, settle, target_after};
+use crate::operations::guest::{disk, libvirt_table, reconnects, settle, target_after};
 use crate::operations::hosts::Hosts;
-use crate::operations::provision::{Addition, add_volume, lines_of, put_done};
+use crate::operations::provision::{Addition, add_volume, lines_of, put_done, without_result};
 use crate::operations::task::{self, Intent, Task};
 
 /// How many names are tried for the disk: `vda` to `vdaz`.
@@ -73,16 +73,12 @@ fn run(
             "its definition is not replicated, so it would lack the disk after a failover to {}",
             hosts.peer
         );
-        let refusal = ErrorReport::new(
-            ErrorId::GuestUnfit,
-            format!("{domain} gets no further disk"),
-            why,
-        )
-        .next(format!(
-            "to replicate it: twinadm guest protect {}",
-            quoted(domain)
-        ))
-        .next("or run the command without --attach, and add the disk on both hosts yourself");
+        let refusal = no_further_disk(domain, why)
+            .next(format!(
+                "to replicate it: twinadm guest protect {}",
+                quoted(domain)
+            ))
+            .next("or run the command without --attach, and add the disk on both hosts yourself");
         return Err(refusal.into());
     }
     settle(context, &hosts.libvirt, domain, Action::AttachVolume)?;
@@ -111,12 +107,7 @@ fn run(
         };
         steps.push((step, text));
     }
-    // The command has one result.
-    let inner = Context {
-        quiet: context.quiet || context.output == Output::Json,
-        output: Output::Plain,
-        ..context.clone()
-    };
+    let inner = without_result(context);
     task.perform(&steps, |step| {
         let done = match step {
             Step::AddVolume => return add_volume(&inner, &addition).map(drop),
@@ -144,11 +135,7 @@ fn run(
 
 fn libvirt_guest<'a>(hosts: &'a Hosts<'_>, name: &str) -> Result<&'a GuestConfig, ErrorReport> {
     let resource = local::resource(&hosts.config, name)?;
-    let guest = resource
-        .guest
-        .as_ref()
-        .filter(|it| it.qemu.is_none() && it.service.is_none());
-    guest.ok_or_else(|| {
+    libvirt_table(resource).ok_or_else(|| {
         let what = format!("{name} gets no further volume");
         ErrorReport::new(
             ErrorId::NoSuchGuest,
@@ -182,14 +169,12 @@ fn target_for(domain: &Domain, resource: &str, number: u16) -> Result<String, Er
     let definitions = [&domain.definition, &domain.live_definition];
     let mut targets = (0..TARGETS_MAX).map(|nr| target_after(first, nr));
     let free = targets.find(|target| definitions.iter().all(|it| disk_with(it, target).is_none()));
-    free.ok_or_else(|| {
-        let what = format!("{} gets no further disk", domain.name());
-        ErrorReport::new(
-            ErrorId::GuestUnfit,
-            what,
-            format!("it has {TARGETS_MAX} or more"),
-        )
-    })
+    free.ok_or_else(|| no_further_disk(domain.name(), format!("it has {TARGETS_MAX} or more")))
+}
+
+fn no_further_disk(domain: &str, why: String) -> ErrorReport {
+    let what = format!("{domain} gets no further disk");
+    ErrorReport::new(ErrorId::GuestUnfit, what, why)
 }
 
 fn plug(hosts: &Hosts<'_>, domain: &Domain, target: &str) -> Result<(), ErrorReport> {

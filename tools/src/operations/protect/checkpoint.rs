@@ -42,6 +42,14 @@ impl Checkpoint {
         )
     }
 
+    /// Where a `release` puts the disks.
+    pub(super) fn directory(&self) -> Option<&PathBuf> {
+        match &self.direction {
+            Direction::Release { directory } => Some(directory),
+            Direction::Protect { .. } => None,
+        }
+    }
+
     pub(super) fn copies(&self, target: &str) -> bool {
         let added = self.added.iter().map(|it| &it.target);
         self.disks.iter().chain(added).any(|it| it == target)

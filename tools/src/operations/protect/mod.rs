@@ -37,7 +37,6 @@ pub(crate) use self::handoff::run_handoff;
 pub(crate) use self::operation::recover;
 use self::plan::{Facts, Plan, is_on};
 use self::preparation::Preparation;
-use self::refusal::Refusal;
 use self::steps::{Executor, place};
 use self::survey::NoMigration;
 use crate::cli::{Protect, Release};
@@ -54,14 +53,9 @@ use crate::operations::task::Task;
 /// # Errors
 /// A refusal, before anything is changed; or what has failed, and then the command can be repeated.
 pub(crate) fn protect(context: &Context, arguments: &Protect) -> Result<u8, Failure> {
-    let resource_of = |facts: &Facts| Ok(facts.resource_name(arguments.resource.as_deref()));
-    operation::run(
-        context,
-        OperationKind::Protect,
-        &arguments.domain,
-        resource_of,
-        |hosts, task, facts| run_protect(hosts, task, facts, arguments),
-    )
+    let (name, named) = (&arguments.domain, arguments.resource.as_deref());
+    let work = |hosts: &Hosts<'_>, task: &Task, facts| run_protect(hosts, task, facts, arguments);
+    operation::run(context, OperationKind::Protect, name, named, work)
 }
 
 fn run_protect(
@@ -117,10 +111,7 @@ fn run_protect(
             .map_err(|failure| amend(failure, |report| report.next(ways_on)))?;
         tell_protected(hosts, &facts, &plan);
     }
-    let table = hosts
-        .config
-        .resource(resource)
-        .and_then(|it| it.guest.as_ref());
+    let table = facts.guest_of(resource);
     if let Some(why) = no_migration.filter(|_| table.is_none_or(|it| it.migration.is_none())) {
         context.tell_result(&without_migration(hosts, name, &why));
     }
@@ -134,19 +125,8 @@ fn run_protect(
 /// As [`protect`].
 pub(crate) fn release(context: &Context, arguments: &Release) -> Result<u8, Failure> {
     let name = &arguments.domain;
-    let resource_of = |facts: &Facts| {
-        facts
-            .own_name()
-            .map(str::to_owned)
-            .ok_or_else(|| Refusal::NotProtected.report(name))
-    };
-    operation::run(
-        context,
-        OperationKind::Release,
-        name,
-        resource_of,
-        |hosts, task, facts| run_release(hosts, task, facts, arguments),
-    )
+    let work = |hosts: &Hosts<'_>, task: &Task, facts| run_release(hosts, task, facts, arguments);
+    operation::run(context, OperationKind::Release, name, None, work)
 }
 
 fn run_release(
@@ -160,9 +140,6 @@ fn run_release(
     let plan = plan::release(&facts, &more).map_err(|it| it.report(name))?;
     let mut executor = Executor::new(hosts, task, &facts, &plan);
     let preview = executor.preview()?;
-    if context.dry_run {
-        return put_plan(context, &lines_of(&preview));
-    }
     let repeat = |report: ErrorReport| report.next("run the command again to continue");
     executor
         .run(&preview)

@@ -9,6 +9,7 @@ use twinblk_host::rpc;
 use super::checkpoint::{Checkpoint, KEY, LegacyFile};
 use super::mover::Mover;
 use super::plan::{Facts, transfers_of};
+use super::refusal::Refusal;
 use super::survey;
 use crate::client;
 use crate::context::{Context, Failure};
@@ -20,12 +21,12 @@ use crate::operations::task::{self, Intent, Task};
 /// Between the guest's UUID and the host in the subject. Paths and a hold are those of one host, so only it resumes.
 const SUBJECT_SEPARATOR: char = '@';
 
-/// Runs `work` as an operation on the guest's resource, which `resource_of` chooses.
+/// Runs `work` as an operation on the guest's resource. `protect` calls a new one as `named` says.
 pub(super) fn run(
     context: &Context,
     kind: OperationKind,
     domain: &str,
-    resource_of: impl Fn(&Facts) -> Result<String, ErrorReport>,
+    named: Option<&str>,
     work: impl FnOnce(&Hosts<'_>, &Task, Facts) -> Result<u8, Failure>,
 ) -> Result<u8, Failure> {
     let hosts = Hosts::find(context, "guest")?;
@@ -44,6 +45,10 @@ pub(super) fn run(
     for it in begun(context, &subject)? {
         early.checkpoint = task::data_of(&it, KEY)?.or(early.checkpoint);
     }
+    let resource_of = |facts: &Facts| match (action, facts.own_name()) {
+        (Action::Release, None) => Err(Refusal::NotProtected.report(domain)),
+        _ => Ok(facts.resource_name(named)),
+    };
     let resource = resource_of(&early)?;
     let intent = Intent::new(kind, &resource).subject(&subject);
     task::run(context, intent, |task| {

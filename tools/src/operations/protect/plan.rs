@@ -135,6 +135,10 @@ impl Facts {
         self.resources.iter().find(|it| it.name == name)
     }
 
+    pub(super) fn guest_of(&self, resource: &str) -> Option<&GuestConfig> {
+        self.resource(resource)?.guest.as_ref()
+    }
+
     fn table_in<'a>(&self, resource: &'a Resource) -> Option<&'a GuestConfig> {
         let table = resource.guest.as_ref();
         table.filter(|it| it.domain == self.domain.name() && it.qemu.is_none())
@@ -242,9 +246,7 @@ pub(super) fn protect(facts: &Facts, more: &ProtectFacts) -> Result<Plan, Refusa
             Refusal::Replaced(name.clone())
         })?;
     }
-    let named = resource
-        .and_then(|it| it.guest.as_ref())
-        .filter(|_| table.is_none());
+    let named = facts.guest_of(&name).filter(|_| table.is_none());
     let other = named
         .map(|it| &it.domain)
         .or(resource.and_then(|it| it.other_user.as_ref()));
@@ -423,13 +425,8 @@ pub(super) fn release(facts: &Facts, more: &ReleaseFacts) -> Result<Plan, Refusa
     let domain = &facts.domain;
     let name = facts.own_name().ok_or(Refusal::NotProtected)?.to_owned();
     let resource = facts.resource(&name);
-    let begun = facts
-        .checkpoint
-        .as_ref()
-        .and_then(|checkpoint| match &checkpoint.direction {
-            Direction::Release { directory } => Some((directory, &checkpoint.disks)),
-            Direction::Protect { .. } => None,
-        });
+    let begun = facts.checkpoint.as_ref();
+    let begun = begun.and_then(|begun| Some((begun.directory()?, &begun.disks)));
     let directory = &more.directory;
     let mut disks = begun.map(|it| it.1.clone()).unwrap_or_default();
     disks.retain(|it| domain.disk(it).is_some());

@@ -9,37 +9,32 @@ use twinblk_host::rpc::{self, RpcError};
 /// A remedy can bring up the next one, as the copy of an image does for its backing file.
 const ROUNDS_MAX: usize = 16;
 
+/// Of this host, and of its peer.
+type Reports = [ReadinessReport; 2];
+
 pub(super) struct Preparation<'a> {
     hosts: &'a Hosts<'a>,
     domain: &'a str,
-    /// Of this host, and of its peer. `None` if a daemon is of version 0.2.0.
-    reports: Option<[ReadinessReport; 2]>,
+    /// `None` if a daemon is of version 0.2.0.
+    reports: Option<Reports>,
 }
 
 impl<'a> Preparation<'a> {
     /// Changes nothing.
     pub(super) fn survey(hosts: &'a Hosts<'a>, domain: &'a str) -> Result<Self, ErrorReport> {
-        let mut preparation = Self {
-            hosts,
-            domain,
-            reports: None,
-        };
-        let both = || {
-            Ok::<_, RpcError>([
-                preparation.ask(&hosts.here, &[])?,
-                preparation.ask(&hosts.peer, &[])?,
-            ])
-        };
-        preparation.reports = match both() {
+        let reports = match ask_both(hosts, domain, &[]) {
             Err(RpcError::Older(_)) => None,
             reports => Some(reports?),
         };
-        Ok(preparation)
+        Ok(Self {
+            hosts,
+            domain,
+            reports,
+        })
     }
 
-    fn ask(&self, node: &str, agreed: &[String]) -> Result<ReadinessReport, RpcError> {
-        let request = rpc::prepare_host(self.domain, &self.hosts.here, agreed.to_vec());
-        client::send(self.hosts.context, Some(node), request)
+    fn reports(&self) -> impl Iterator<Item = &ReadinessReport> {
+        self.reports.iter().flatten()
     }
 
     pub(super) fn is_supported(&self) -> bool {
@@ -59,11 +54,7 @@ impl<'a> Preparation<'a> {
     pub(super) fn steps(&self) -> Result<Vec<String>, ErrorReport> {
         match &self.reports {
             Some([_, there]) if there.needs_operator => Err(self.refusal(there, None)),
-            reports => Ok(reports
-                .iter()
-                .flatten()
-                .flat_map(|it| it.remedies.clone())
-                .collect()),
+            _ => Ok(self.reports().flat_map(|it| it.remedies.clone()).collect()),
         }
     }
 
@@ -72,7 +63,7 @@ impl<'a> Preparation<'a> {
     /// # Errors
     /// If one fails, or if the peer could not start the guest in the end.
     pub(super) fn offer(&mut self, mut rest: &[String]) -> Result<(), ErrorReport> {
-        let (context, here, peer) = (self.hosts.context, &self.hosts.here, &self.hosts.peer);
+        let context = self.hosts.context;
         let (mut offered, mut declined) = (Vec::new(), None);
         for _ in 0..ROUNDS_MAX {
             let steps = self.steps()?;
@@ -92,7 +83,7 @@ impl<'a> Preparation<'a> {
                 ));
                 break;
             }
-            self.reports = Some([self.ask(here, &steps)?, self.ask(peer, &steps)?]);
+            self.reports = Some(ask_both(self.hosts, self.domain, &steps)?);
             offered = steps;
         }
         match &self.reports {
@@ -105,9 +96,7 @@ impl<'a> Preparation<'a> {
     pub(super) fn tell_problems(&self) {
         let mut told: Vec<&Problem> = Vec::new();
         for problem in self
-            .reports
-            .iter()
-            .flatten()
+            .reports()
             .flat_map(|it| it.obstacles.iter().chain(&it.warnings))
         {
             if !told.contains(&problem) {
@@ -124,18 +113,17 @@ impl<'a> Preparation<'a> {
     fn refusal(&self, there: &ReadinessReport, offer: Option<String>) -> ErrorReport {
         let what = format!("{} could not run {}", self.hosts.peer, self.domain);
         let why: Vec<_> = there.obstacles.iter().map(|it| it.what.as_str()).collect();
-        let by_hand = there
-            .obstacles
-            .iter()
-            .filter_map(|it| it.next.first().cloned());
-        let mut steps = offer.map_or_else(|| by_hand.collect(), |it| vec![it]);
-        steps.extend(
-            there
-                .obstacles
-                .first()
-                .and_then(|it| it.next.last().cloned()),
-        );
+        let mut advice = there.obstacles.iter().map(|obstacle| &obstacle.next);
+        let by_hand = advice.clone().filter_map(|steps| steps.first().cloned());
+        let mut steps = offer.map_or_else(|| by_hand.collect(), |offer| vec![offer]);
+        steps.extend(advice.next().and_then(|steps| steps.last().cloned()));
         steps.dedup();
         ErrorReport::new(ErrorId::PeerCannotRunGuest, what, why.join("; ")).steps(steps)
     }
+}
+
+fn ask_both(hosts: &Hosts<'_>, domain: &str, agreed: &[String]) -> Result<Reports, RpcError> {
+    let request = || rpc::prepare_host(domain, &hosts.here, agreed.to_vec());
+    let ask = |node: &str| client::send(hosts.context, Some(node), request());
+    Ok([ask(&hosts.here)?, ask(&hosts.peer)?])
 }

@@ -156,15 +156,12 @@ impl<'a> Executor<'a> {
 
     fn carry_out(&mut self, step: &Step) -> Result<(), Failure> {
         let (context, libvirt, peer) = (self.hosts.context, &self.hosts.libvirt, &self.hosts.peer);
-        let (domain, uuid) = (
-            self.facts.domain.name().to_owned(),
-            self.facts.domain.uuid(),
-        );
+        let (domain, uuid) = (self.facts.domain.name(), self.facts.domain.uuid());
         let resource = self.checkpoint.resource.clone();
         if matches!(step, Step::SendState | Step::Manage(_)) {
             // The copy may have taken hours, in which the guest may have got another disk.
             let checked = check_guest(&Domain::read(libvirt, uuid)?, &self.checkpoint);
-            checked.map_err(|it| it.report(&domain))?;
+            checked.map_err(|it| it.report(domain))?;
         }
         match step {
             Step::CreateResource(volumes) => self.create_resource(volumes)?,
@@ -187,12 +184,13 @@ impl<'a> Executor<'a> {
             Step::DisableAutostart => libvirt.domain(uuid).disable_autostart()?,
             Step::SendState => {
                 context.tell(&format!("{domain}: defining it on {peer}"));
-                self.hosts.send_state(&resource, &domain)?;
+                self.hosts.send_state(&resource, domain)?;
             }
             Step::Manage(migration) => self.manage(migration.as_ref())?,
             Step::Unmanage => self.unmanage()?,
             Step::CancelCopy(target) => libvirt.domain(uuid).cancel_block_job(target)?,
             Step::ForgetOnPeer => {
+                let domain = domain.to_owned();
                 let step = GuestStateStep::Forget { domain };
                 client::send(context, Some(peer), rpc::guest_state_step(&resource, step))?;
             }

@@ -13,7 +13,7 @@ use twinblk_host::libvirt::defined::defined_with;
 use twinblk_host::lvm::{self, Volume};
 use twinblk_host::rpc;
 
-use super::checkpoint::Direction;
+use super::checkpoint::Checkpoint;
 use super::domain::Domain;
 use super::image::Image;
 use super::intake::further_disks;
@@ -111,12 +111,7 @@ fn size_of_export(hosts: &Hosts<'_>, export: &str) -> Result<u64, ErrorReport> {
 
 /// Adds what decides on further volumes, if the guest needs any.
 pub(super) fn for_intake(hosts: &Hosts<'_>, facts: &mut Facts) -> Result<(), Failure> {
-    let own = facts.own_name();
-    let Some(nr) = facts
-        .resources
-        .iter()
-        .position(|it| it.is_primary && Some(it.name.as_str()) == own)
-    else {
+    let Some(nr) = own_index(facts).filter(|nr| facts.resources[*nr].is_primary) else {
         return Ok(());
     };
     let (name, checkpoint) = (&facts.resources[nr].name, facts.checkpoint.as_ref());
@@ -153,12 +148,7 @@ pub(super) fn for_protect(
     let node = hosts.config.node(hosts.node);
     let copied = measure(hosts, facts, false)?;
     let domain = arguments.domain.as_str();
-    let own = facts.own_name().map(str::to_owned);
-    if let Some(own) = facts
-        .resources
-        .iter_mut()
-        .find(|it| Some(&it.name) == own.as_ref())
-    {
+    if let Some(own) = own_index(facts).map(|nr| &mut facts.resources[nr]) {
         own.other_user = defined_with_export(node, &own.name, domain)?;
     }
     let shared = copied.iter().find_map(|disk| {
@@ -214,33 +204,27 @@ pub(super) fn for_release(
     facts: &mut Facts,
     arguments: &Release,
 ) -> Result<ReleaseFacts, ErrorReport> {
-    let directory: PathBuf = match (
-        &arguments.directory,
-        facts.checkpoint.as_ref().map(|it| &it.direction),
-    ) {
-        (Some(named), _) => std::path::absolute(named).unwrap_or_default(),
-        (None, Some(Direction::Release { directory })) => directory.clone(),
-        (None, _) => IMAGES.into(),
+    let begun = facts.checkpoint.as_ref().and_then(Checkpoint::directory);
+    let directory = match &arguments.directory {
+        Some(named) => std::path::absolute(named).unwrap_or_default(),
+        None => begun.cloned().unwrap_or_else(|| IMAGES.into()),
     };
-    if measure(hosts, facts, true)?.is_empty() {
-        return Ok(ReleaseFacts {
-            directory,
-            ..ReleaseFacts::default()
-        });
-    }
+    let mut more = ReleaseFacts::default();
     let unusable = |error| failed(&directory, &error);
-    let entries = directory
-        .try_exists()
-        .map_err(unusable)?
-        .then(|| fs::read_dir(&directory));
-    let entries = entries.transpose().map_err(unusable)?.into_iter().flatten();
-    Ok(ReleaseFacts {
-        files: entries
-            .map(|entry| Ok(entry.map_err(unusable)?.path()))
-            .collect::<Result<_, ErrorReport>>()?,
-        free_bytes: free_bytes(&directory).map_err(unusable)?,
-        directory,
-    })
+    if !measure(hosts, facts, true)?.is_empty() {
+        if directory.try_exists().map_err(unusable)? {
+            for entry in fs::read_dir(&directory).map_err(unusable)? {
+                more.files.push(entry.map_err(unusable)?.path());
+            }
+        }
+        more.free_bytes = free_bytes(&directory).map_err(unusable)?;
+    }
+    Ok(ReleaseFacts { directory, ..more })
+}
+
+fn own_index(facts: &Facts) -> Option<usize> {
+    let name = facts.own_name()?;
+    facts.resources.iter().position(|own| own.name == name)
 }
 
 fn sizes_of<'a>(volumes: impl Iterator<Item = &'a VolumeStatus>) -> BTreeMap<u16, u64> {

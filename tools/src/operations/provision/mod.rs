@@ -41,7 +41,7 @@ use twinblk_host::rpc;
 use crate::cli::selector::Selector;
 use crate::client;
 use crate::client::wait::Goal;
-use crate::context::Context;
+use crate::context::{Context, Output};
 use crate::operations::replica::beside::place;
 use crate::operations::resource::{await_goal, status_of};
 
@@ -171,4 +171,14 @@ fn is_soon(context: &Context, node: &str, resource: &str, goal: Goal) -> bool {
 /// The node whose daemon answers here.
 pub(crate) fn answering(context: &Context) -> Result<String, ErrorReport> {
     Ok(client::send(context, None, rpc::version())?.node)
+}
+
+/// The options for a verb that runs as a step of another one, which prints the only result.
+pub(crate) fn without_result(context: &Context) -> Context {
+    Context {
+        dry_run: false,
+        quiet: context.quiet || context.output == Output::Json,
+        output: Output::Plain,
+        ..context.clone()
+    }
 }

@@ -12,7 +12,7 @@ use super::{known, lines_of, plan};
 use crate::cli::selector::Selector;
 use crate::cli::{self, Pool};
 use crate::client::wait::Goal;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::operations::resource::await_goal;
 
 /// A resource to make on both nodes.
@@ -49,12 +49,7 @@ pub(crate) fn ensure_thin_resource(
     new: &NewResource,
     data_bytes: &[u64],
 ) -> Result<(), Failure> {
-    let context = &Context {
-        dry_run: false,
-        quiet: context.quiet || context.output == Output::Json,
-        output: Output::Plain,
-        ..context.clone()
-    };
+    let context = &super::without_result(context);
     // The check has printed the warnings.
     let quiet = Context {
         quiet: true,
