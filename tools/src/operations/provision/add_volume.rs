@@ -86,7 +86,7 @@ impl Addition {
         let mirrored = read(context, selector.resource.as_deref().unwrap_or_default())?;
         let has_size = |number: &u16| mirrored.size_of(VolumeId(*number)) == size;
         let number = selector.volume.or(task.data(VOLUME_KEY)?.filter(has_size));
-        let places = pool::places_beside(&mirrored.config, &arguments.pools, &mirrored.resource)?;
+        let places = mirrored.places(&arguments.pools)?;
         Ok(Self::new(mirrored, number, size, &places)?)
     }
 

@@ -14,7 +14,7 @@ use super::part::{has_history, meta_len};
 use super::parts::Parts;
 use super::plan::{self, Step};
 use super::pool::{self, Place};
-use super::{answering, disk_order, is_soon, known, request_disks};
+use super::{answering, disk_order, first_disk, is_soon, known, request_disks};
 use crate::cli;
 use crate::cli::Pool;
 use crate::client::local;
@@ -214,9 +214,8 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
     if !known.up {
         return has_history(name, known.view.unwrap_or(0));
     }
-    let volume = known.volumes.first();
-    let disk = volume.and_then(|it| it.disk_path.as_deref());
-    let size = volume.and_then(|it| it.size_bytes).map(size_text);
+    let (disk, size) = first_disk(known);
+    let size = size.map(size_text);
     let what = format!("{name} exists already, but it differs from what this command would create");
     let why = format!(
         "it has {} on {}",
@@ -232,13 +231,8 @@ fn is_another(known: &ResourceStatus, away: Option<&str>) -> ErrorReport {
 fn is_made(found: &[Option<ResourceStatus>; 2], order: &PartOrder) -> bool {
     let mut halves = found.iter().zip(&order.disks);
     halves.all(|(known, disk)| {
-        known.as_ref().is_some_and(|it| {
-            let volume = it.volumes.first();
-            let is_as_ordered = volume.is_some_and(|volume| {
-                volume.disk_path.as_deref() == Some(&disk.path) && volume.size_bytes == order.size
-            });
-            it.up && it.view.is_some() && is_as_ordered
-        })
+        let served = known.as_ref().filter(|own| own.up && own.view.is_some());
+        served.map(first_disk) == Some((Some(&disk.path), order.size))
     })
 }
 

@@ -52,26 +52,17 @@ impl ResourceFile {
 
     /// Loads the configuration as it will be with this file, so that mistakes are found before it is written.
     pub(super) fn check(&self, is_missing: bool) -> Result<Config, ErrorReport> {
-        let checked = match is_missing {
-            false => load_usable(&self.config_dir, Earlier::default()).and_then(|usable| {
-                let mut refused = usable.refused.into_iter();
-                match refused.find(|it| Path::new(&it.path) == self.path) {
-                    Some(own) => Err(own.errors),
-                    None => Ok(usable.checked),
-                }
-            }),
-            true => load_with(
-                &self.config_dir,
-                SourceFile {
-                    kind: FileKind::Resources,
-                    path: self.path.display().to_string(),
-                    text: self.text.clone(),
-                },
-            ),
-        };
-        checked
-            .map(|it| it.config)
-            .map_err(|found| first_error(&found))
+        let (kind, path) = (FileKind::Resources, self.path.display().to_string());
+        let refuse = |found: Vec<_>| first_error(&found);
+        if is_missing {
+            let text = self.text.clone();
+            let checked = load_with(&self.config_dir, SourceFile { kind, path, text });
+            return Ok(checked.map_err(refuse)?.config);
+        }
+        let usable = load_usable(&self.config_dir, Earlier::default()).map_err(refuse)?;
+        let mut refused = usable.refused.into_iter();
+        let own = refused.find(|file| Path::new(&file.path) == self.path);
+        own.map_or(Ok(usable.checked.config), |own| Err(refuse(own.errors)))
     }
 
     /// Writes the file, whole or not at all; returns `false` if it has been written by somebody else

@@ -5,22 +5,23 @@
 //! elsewhere keeps its replica from being attached.
 
 use replicator::admin::{
-    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse, exit,
+    DiskOrder, ErrorId, ErrorReport, PartStep, ResourceStatus, Verb, VolumeUse,
 };
 use replicator::types::{
     BLOCK_LEN, BlockCount, BlockIndex, ConnectionState, DiskState, NodeId, Segment, VolumeId,
     VolumeRow,
 };
-use serde_json::json;
 use twinblk_host::config::{Config, ResourceConfig, layout_text, size_text};
 use twinblk_host::wait::{Timeout, Wait};
 use twinblk_host::{rpc, wait};
 
+use super::pool::{Place, places_beside};
 use super::{disk_order, request_disks};
+use crate::cli::Pool;
 use crate::cli::selector::Selector;
 use crate::client;
 use crate::client::orders::snapshot;
-use crate::context::{Context, Failure, Output};
+use crate::context::{Context, Failure};
 use crate::operations::config::apply;
 use crate::operations::config::edit::{ConfigFile, Table};
 use crate::operations::resource::{is_primary, status_of};
@@ -70,6 +71,10 @@ impl Mirrored {
 
     pub(crate) fn nodes(&self) -> [&str; 2] {
         [NodeId::A, NodeId::B].map(|node| self.config.node_name(node))
+    }
+
+    pub(super) fn places(&self, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
+        places_beside(&self.config, pools, Some(&self.resource))
     }
 
     pub(crate) fn refuse(&self, id: ErrorId, why: impl Into<String>) -> ErrorReport {
@@ -349,12 +354,6 @@ pub(crate) fn put_done(
     changed: bool,
     message: &str,
 ) -> Result<u8, Failure> {
-    match context.output {
-        Output::Plain => context.tell(message),
-        Output::Json => {
-            let done = json!({ "resource": name, "changed": changed, "message": message });
-            context.put_json(&done, true)?;
-        }
-    }
-    Ok(exit::OK)
+    let message = message.to_owned();
+    context.tell_done("resource", name, &rpc::Done { changed, message })
 }

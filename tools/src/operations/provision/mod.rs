@@ -182,3 +182,10 @@ pub(crate) fn without_result(context: &Context) -> Context {
         ..context.clone()
     }
 }
+
+/// The path and the size of a resource's first disk.
+fn first_disk(status: &ResourceStatus) -> (Option<&str>, Option<u64>) {
+    let first = status.volumes.first();
+    let found = first.map(|volume| (volume.disk_path.as_deref(), volume.size_bytes));
+    found.unwrap_or_default()
+}

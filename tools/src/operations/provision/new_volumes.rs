@@ -6,7 +6,7 @@ use replicator::types::{VolumeId, VolumeRow};
 
 use super::add_volume::Addition;
 use super::mirrored::Mirrored;
-use super::pool::{Place, places_beside};
+use super::pool::Place;
 use super::request_disks;
 use crate::cli::Pool;
 use crate::context::{Context, Failure};
@@ -43,7 +43,7 @@ pub(crate) fn check_volumes(
     volumes: &[NewVolume],
 ) -> Result<Vec<String>, Failure> {
     let mirrored = read(context, name)?;
-    let places = places_beside(&mirrored.config, pools, &mirrored.resource)?;
+    let places = mirrored.places(pools)?;
     let mut missing = volumes.to_vec();
     missing.retain(|it| mirrored.size_of(VolumeId(it.number)) == 0);
     let Some(first) = missing.first() else {
@@ -82,7 +82,7 @@ pub(crate) fn ensure_volume(
     volume: NewVolume,
 ) -> Result<(), Failure> {
     let mirrored = read(context, name)?;
-    let places = places_beside(&mirrored.config, pools, &mirrored.resource)?;
+    let places = mirrored.places(pools)?;
     Ok(Addition::new(mirrored, Some(volume.number), volume.size_bytes, &places)?.make()?)
 }
 

@@ -27,7 +27,7 @@ use twinblk_host::libvirt::Libvirt;
 use super::file::ResourceFile;
 use super::space::check_room;
 use super::target::{Target, TargetState};
-use super::{known, metas};
+use super::{first_disk, known, metas};
 use crate::client::local;
 use crate::client::orders::give_one;
 use crate::context::{Context, Failure, Output};
@@ -222,9 +222,7 @@ impl Part<'_> {
         let Some(known) = self.known.as_ref().filter(|it| it.up) else {
             return Ok(());
         };
-        let volume = known.volumes.first();
-        let disk = volume.and_then(|it| it.disk_path.as_deref());
-        let size = volume.and_then(|it| it.size_bytes);
+        let (disk, size) = first_disk(known);
         if disk.map(Path::new) == Some(&self.disk.path) && size == Some(self.disk.size) {
             return Ok(());
         }

@@ -93,18 +93,7 @@ impl Place {
 
 /// The places of both data nodes. A pool for one node counts before one for both.
 pub(super) fn places(config: &Config, pools: &[Pool]) -> Result<[Place; 2], ErrorReport> {
-    choose(config, pools, |_| None)
-}
-
-/// Like [`places`], but a node without a pool uses the place of the resource's first disk.
-pub(super) fn places_beside(
-    config: &Config,
-    pools: &[Pool],
-    resource: &ResourceConfig,
-) -> Result<[Place; 2], ErrorReport> {
-    choose(config, pools, |node| {
-        Store::holding(&resource.volumes.first()?.replica(node).disk)
-    })
+    places_beside(config, pools, None)
 }
 
 /// The path of the first disk of a new `resource` in `pool`.
@@ -122,10 +111,11 @@ pub(crate) fn pool_of(config: &Config, resource: &str, node: &str) -> Option<Str
     })
 }
 
-fn choose(
+/// Like [`places`], but a node without a pool uses the place of the first disk of `resource`.
+pub(super) fn places_beside(
     config: &Config,
     pools: &[Pool],
-    otherwise: impl Fn(NodeId) -> Option<Store>,
+    resource: Option<&ResourceConfig>,
 ) -> Result<[Place; 2], ErrorReport> {
     for node in pools.iter().filter_map(|it| it.node.as_deref()) {
         local::data_node(config, node)?;
@@ -135,7 +125,8 @@ fn choose(
         let own = pools.iter().find(|it| it.node.as_deref() == Some(node));
         let pool = own.or_else(|| pools.iter().find(|it| it.node.is_none()));
         let store = pool.map(|it| Store::named(&it.place));
-        let store = store.or_else(|| otherwise(id)).ok_or_else(|| {
+        let beside = || Store::holding(&resource?.volumes.first()?.replica(id).disk);
+        let store = store.or_else(beside).ok_or_else(|| {
             let what = format!("it is not known where to create the disk of {node}");
             let why = match pools.is_empty() {
                 true => "the first disk there is neither a logical volume nor a file",

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use replicator::admin::{ErrorId, ErrorReport};
 use replicator::types::NodeId;
-use twinblk_host::config::{Config, ResourceConfig};
+use twinblk_host::config::{Config, ResourceConfig, VolumeConfig};
 
 use super::pool::Place;
 use crate::cli::Pool;
@@ -56,11 +56,7 @@ impl NodePool {
             1 => resource.name.clone(),
             _ => format!("{}.r{attempt}", resource.name),
         };
-        for moved in new
-            .volumes
-            .iter_mut()
-            .filter(|it| volume.is_none_or(|id| id == it.id.0))
-        {
+        for moved in new.volumes.iter_mut().filter(|own| is_meant(own, volume)) {
             let disk = self.place.disk(&stem, moved.id.0);
             let paths = &mut moved.replicas[self.node.index()];
             if moved.id.0 == 0 && paths.meta.is_some() {
@@ -85,19 +81,19 @@ impl NodePool {
 
     /// The paths of `new` that [`Self::relocated`] has set.
     pub(crate) fn paths(&self, new: &ResourceConfig, volume: Option<u16>) -> Vec<PathBuf> {
-        let moved = new
-            .volumes
-            .iter()
-            .filter(|it| volume.is_none_or(|id| id == it.id.0));
-        let paths = moved.flat_map(|it| {
-            let paths = it.replica(self.node);
-            [
-                Some(paths.disk.clone()),
-                paths.meta.clone().filter(|_| it.id.0 == 0),
-            ]
-        });
-        paths.flatten().collect()
+        let mut paths = Vec::new();
+        for moved in new.volumes.iter().filter(|own| is_meant(own, volume)) {
+            let replica = moved.replica(self.node);
+            paths.push(replica.disk.clone());
+            paths.extend(replica.meta.clone().filter(|_| moved.id.0 == 0));
+        }
+        paths
     }
+}
+
+/// `None` stands for all volumes.
+fn is_meant(volume: &VolumeConfig, number: Option<u16>) -> bool {
+    number.is_none_or(|number| number == volume.id.0)
 }
 
 /// The first attempt whose names are free.

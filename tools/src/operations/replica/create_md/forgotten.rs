@@ -1,10 +1,11 @@
 //! Which replica `create-md --force` forgets, and whether another node has its data.
 
 use replicator::admin::ErrorReport;
-use replicator::types::{NodeId, ReplicaId};
-use twinblk_host::config::{Config, ResourceConfig};
+use replicator::types::ReplicaId;
+use twinblk_host::config::ResourceConfig;
 use twinblk_host::disk_owner::replica_ids_in;
 
+use super::To;
 use super::decide::{Content, MetaFacts};
 use crate::cli;
 use crate::client::standing::Verdict;
@@ -23,12 +24,9 @@ pub(super) struct Forgotten<'c> {
 }
 
 impl<'c> Forgotten<'c> {
-    /// The replica whose metadata were `found` in the area for `wanted` on `node`.
-    pub(super) fn of(
-        config: &'c Config,
-        (wanted, node): (&'c ResourceConfig, NodeId),
-        found: &MetaFacts,
-    ) -> Self {
+    /// The replica whose metadata were `found` in the area of `to`.
+    pub(super) fn of(to: &To<'c>, found: &MetaFacts) -> Self {
+        let (config, wanted, node) = (to.config, to.resource, to.wanted.node);
         let Content::Ours {
             resource,
             node: made_for,
@@ -57,10 +55,10 @@ impl<'c> Forgotten<'c> {
     pub(super) fn check(
         &self,
         context: &Context,
-        config: &Config,
-        (wanted, node): (&str, NodeId),
+        to: &To<'_>,
         arguments: &cli::CreateMd,
     ) -> Result<(), ErrorReport> {
+        let (config, wanted, node) = (to.config, &to.resource.name, to.wanted.node);
         let Some(resource) = self.resource.filter(|_| self.is_here) else {
             return Ok(());
         };

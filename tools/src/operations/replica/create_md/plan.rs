@@ -3,7 +3,7 @@
 
 use replicator::admin::ErrorReport;
 
-use super::decide::{DiskFacts, MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
+use super::decide::{MetaFacts, Recipe, Sizes, check_founded, decide, sizes};
 use super::forgotten::Forgotten;
 use super::overwritten::{Fate, check_disks, check_new_if_internal, holds_data};
 use super::probe::{Disk, Meta};
@@ -14,7 +14,6 @@ use crate::context::Context;
 /// The disks of a replica and its metadata area. They stay locked while this exists.
 pub(super) struct Found {
     pub(super) disks: Vec<Disk>,
-    facts: Vec<DiskFacts>,
     sizes: Sizes,
     pub(super) meta: Meta,
     pub(super) area: MetaFacts,
@@ -45,7 +44,6 @@ impl Found {
         let area = meta.facts(sizes.meta)?;
         Ok(Self {
             disks,
-            facts,
             sizes,
             meta,
             area,
@@ -70,9 +68,8 @@ impl<'c> Plan<'c> {
         found: &Found,
     ) -> Result<Self, ErrorReport> {
         let (config, resource, wanted) = (to.config, to.resource, &to.wanted);
-        let Found {
-            disks, facts, area, ..
-        } = found;
+        let Found { disks, area, .. } = found;
+        let facts = &Vec::from_iter(disks.iter().map(Disk::facts));
         // Before `decide`, whose advice for an area that is not empty is to erase it.
         if let Some(typed) = terms.typed.filter(|_| !area.has_ours()) {
             let replica = (resource, wanted.node);
@@ -81,11 +78,9 @@ impl<'c> Plan<'c> {
             }
         }
         let mut recipe = decide(wanted, found.sizes, facts, area, terms.may_forget)?;
-        let forgotten = recipe
-            .forget
-            .then(|| Forgotten::of(config, (resource, wanted.node), area));
+        let forgotten = recipe.forget.then(|| Forgotten::of(to, area));
         if let (Some(forgotten), Some(typed)) = (&forgotten, terms.typed) {
-            forgotten.check(context, config, (&resource.name, wanted.node), typed)?;
+            forgotten.check(context, to, typed)?;
         }
         let fate = match terms.holds {
             // Nothing is copied to a disk that is said to hold the same already.

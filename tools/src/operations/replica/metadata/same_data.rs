@@ -7,7 +7,6 @@
 use std::io;
 
 use replicator::admin::{ErrorId, ErrorReport, text};
-use replicator::meta::inspect::Contents;
 use replicator::meta::{Inspection, NewReplica, ReplicaState, Superblock, format};
 use replicator::types::BLOCK_LEN;
 use twinblk_host::meta_area::MetaArea;
@@ -24,43 +23,32 @@ pub(crate) fn lost<'s>(
     standing: Option<&'s Standing>,
     seen: &Inspection,
 ) -> Result<Option<&'s Standing>, ErrorReport> {
-    let new = |contents: &Contents| {
-        let it = &contents.superblock;
-        let size = it.size.0;
-        (wanted.fits(it) && it.is_new()).then_some((it.replica, it.zero_proven, size))
+    let (Some(contents), Some(now)) = (&seen.contents, standing) else {
+        return Ok(None);
     };
-    let Some((replica, zero_proven, size)) = seen.contents.as_ref().and_then(new) else {
-        let put_back = seen.contents.as_ref().filter(|it| it.superblock.put_back);
-        let size = put_back.map(|it| it.superblock.size.0);
-        return match standing.zip(size) {
-            Some((now, size)) if now.size_blocks.is_some_and(|it| it > size) => {
-                Err(too_short(wanted, now, size))
-            }
-            _ => Ok(None),
-        };
-    };
-    let lost = standing.filter(|it| it.counts && it.replica != replica);
-    match lost {
-        Some(lost) if zero_proven && lost.alone => {
-            let (label, node) = (wanted.label(), &wanted.node_name);
-            let what = format!(
-                "the disk of {label} on {node} is not the one that belongs to view {}",
-                lost.view
-            );
-            let why = "every byte of it was zero when its metadata was created";
-            let name = &wanted.resource_name;
-            Err(ErrorReport::new(ErrorId::NoDataHere, what, why)
-                .next("write the old disk as `disk` into the file again, and check that disk")
-                .next(format!(
-                    "if the old disk is lost permanently, see on the other node what force would lose: twinadm \
-                     primary {name} --force"
-                )))
-        }
-        Some(lost) if !zero_proven && lost.size_blocks.is_some_and(|it| it > size) => {
-            Err(too_short(wanted, lost, size))
-        }
-        lost => Ok(lost.filter(|_| !zero_proven)),
+    let own = &contents.superblock;
+    let is_new = wanted.fits(own) && own.is_new();
+    let is_lost = is_new && now.counts && now.replica != own.replica;
+    let returns = is_lost && !own.zero_proven;
+    if (returns || !is_new && own.put_back) && now.size_blocks > Some(own.size.0) {
+        return Err(too_short(wanted, now, own.size.0));
     }
+    if is_lost && own.zero_proven && now.alone {
+        let (label, node) = (wanted.label(), &wanted.node_name);
+        let what = format!(
+            "the disk of {label} on {node} is not the one that belongs to view {}",
+            now.view
+        );
+        let why = "every byte of it was zero when its metadata was created";
+        let name = &wanted.resource_name;
+        return Err(ErrorReport::new(ErrorId::NoDataHere, what, why)
+            .next("write the old disk as `disk` into the file again, and check that disk")
+            .next(format!(
+                "if the old disk is lost permanently, see on the other node what force \
+                 would lose: twinadm primary {name} --force"
+            )));
+    }
+    Ok(returns.then_some(now))
 }
 
 /// The volume grew after `size` was written into the file: beyond that size the other node's old data would be
