@@ -80,11 +80,13 @@ impl Domain {
     /// QEMU leaves them inactive until the guest is resumed. Meanwhile it aborts if a disk is resized, and before 10.0 also
     /// if the guest is migrated again, as by the failback after a drain.
     pub fn activate_disks(&self) -> Result<()> {
-        match self.monitor("blockdev-set-active", &json!({ "active": true })) {
+        let Err(error) = self.monitor("blockdev-set-active", &json!({ "active": true })) else {
+            return Ok(());
+        };
+        match self.condition()? {
             // An older QEMU lacks that command, so the guest runs for some milliseconds.
-            Err(_) if self.condition()? == Condition::Paused => {
-                self.run_each(["resume", "suspend"]).map(drop)
-            }
+            Condition::Paused => self.run_each(["resume", "suspend"]).map(drop),
+            condition if may_have_inactive_disks(condition) => Err(error),
             _ => Ok(()),
         }
     }
@@ -174,4 +176,32 @@ fn sync_definitions() {
     File::open("/etc/libvirt/qemu")
         .and_then(|it| it.sync_all())
         .ok();
+}
+
+/// A guest that somebody has resumed has activated its disks, and one that has ended needs none.
+fn may_have_inactive_disks(condition: Condition) -> bool {
+    !matches!(
+        condition,
+        Condition::Running | Condition::ShuttingDown | Condition::Exiting | Condition::Off
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_activation_is_harmless_only_if_the_guest_runs_or_has_ended() {
+        use Condition::{Crashed, Exiting, IoError, Off, Paused, Running, Suspended};
+        assert!(
+            [Paused, IoError, Suspended, Crashed]
+                .into_iter()
+                .all(may_have_inactive_disks)
+        );
+        assert!(
+            ![Running, Exiting, Off]
+                .into_iter()
+                .any(may_have_inactive_disks)
+        );
+    }
 }
