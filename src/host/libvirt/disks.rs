@@ -4,12 +4,13 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::{Domain, Libvirt, LibvirtError, Result, field, reply, script, words};
-use crate::program::{NO_TIMEOUT, Program};
-use crate::wait::Timeout;
+use crate::program::Program;
+use crate::wait::{Timeout, Unknown, Wait};
 use twinblk_control::guests::condition::Condition;
 use twinblk_control::guests::definition::without_address;
 
@@ -122,8 +123,8 @@ impl Domain {
     /// new disk before its definition durably names that, and leaves all old disks at one point in time. It stays
     /// paused if the command `before_resume` fails.
     ///
-    /// This goes on if the program is killed, and keeps `lock` open until it has ended. It has no timeout, since killing it
-    /// would leave the guest paused.
+    /// This goes on if the program is killed, and keeps `lock` open until it has ended. After a timeout the guest
+    /// may be paused, and QEMU may still complete the pivot.
     pub fn pivot(
         &self,
         targets: &[String],
@@ -146,11 +147,13 @@ impl Domain {
             .stdin(lock.map_or_else(Stdio::null, Stdio::from))
             .stdout(Stdio::null())
             .process_group();
-        reply("blockjob", shell.run(NO_TIMEOUT)).map(drop)
+        // A pivot waits for the queued I/O of its disk.
+        let pivots: Duration = targets.iter().map(|_| Timeout::Storage.get()).sum();
+        reply("blockjob", shell.run(pivots + Timeout::Guest)).map(drop)
     }
 
     /// Copies the disk of a running guest to `disk`, then lets the guest go on with that. If `spawn` lets SIGINT reach
-    /// `virsh`, that cancels the copy, and the guest stays on its old disk.
+    /// `virsh`, that cancels the copy, and the guest stays on its old disk. A copy that stalls is cancelled, too.
     pub fn copy_and_pivot(
         &self,
         target: &str,
@@ -158,7 +161,7 @@ impl Domain {
         progress: Option<Stdio>,
         spawn: fn(&mut Command) -> io::Result<Child>,
     ) -> Result<()> {
-        let running = self
+        let mut virsh = self
             .libvirt
             .program(&["blockcopy", "--xml", "/dev/stdin", "--reuse-external"])
             .args(["--transient-job", "--wait", "--pivot"])
@@ -166,8 +169,40 @@ impl Domain {
             .args(["--", self.name(), target])
             .input(disk)
             .stdout(progress.unwrap_or_else(Stdio::null))
-            .spawn_with(spawn);
-        reply("blockcopy", running.and_then(|it| it.finish(NO_TIMEOUT))).map(drop)
+            .spawn_with(spawn)
+            .map_err(LibvirtError::NotRun)?;
+        let mut job = None;
+        let watched = Self::watch_copies(|| {
+            if virsh.ends_within(Timeout::Brief.get()) {
+                return None;
+            }
+            // A query that fails is no progress, and no reason to give hours of copying up.
+            job = self.block_job(target).unwrap_or(None).or(job);
+            Some(Vec::from_iter(job))
+        });
+        // First, so that it requests no pivot any more.
+        let result = virsh.finish(Duration::ZERO);
+        if let Err(stall) = watched {
+            self.cancel_block_job(target).ok();
+            return Err(LibvirtError::refused("blockjob", stall.to_string()));
+        }
+        reply("blockcopy", result).map(drop)
+    }
+
+    /// Calls `jobs` for the bytes done and in total of some block jobs, until it returns `None` or they stall.
+    pub fn watch_copies(mut jobs: impl FnMut() -> Option<Vec<(u64, u64)>>) -> Result<(), Unknown> {
+        let mut wait = Wait::new(Timeout::Storage).slow();
+        while let Some(mut jobs) = jobs() {
+            // QEMU reports no progress while it zeroes the target of a mirror, which may take hours.
+            if jobs.iter().any(|(done, _)| *done == 0) {
+                wait.progress(u64::MAX);
+            }
+            // The guest's writes advance a mirror that is ready, and raise the total of one that hangs.
+            jobs.retain(|(done, total)| done < total);
+            wait.progress(jobs.iter().map(|(done, _)| done).sum());
+            wait.pause()?;
+        }
+        Ok(())
     }
 }
 
@@ -203,5 +238,49 @@ mod tests {
                 .into_iter()
                 .any(may_have_inactive_disks)
         );
+    }
+}
+
+#[cfg(test)]
+mod stall_tests {
+    use std::os::unix::net::UnixListener;
+
+    use test_common::{TestDir, require, skip};
+
+    use super::*;
+    use crate::program::is_installed;
+    use crate::wait::simulated;
+
+    /// Whether jobs that report this in each second are given up within seven hours.
+    fn stalls(jobs: fn(u64) -> Vec<(u64, u64)>) -> bool {
+        let mut seconds = 0..7 * 3600;
+        simulated(|| Domain::watch_copies(|| seconds.next().map(jobs))).is_err()
+    }
+
+    #[test]
+    fn a_slow_copy_may_take_hours_and_so_may_zeroing_its_target() {
+        assert!(!stalls(|second| vec![(1 + second / 100, 1000)]));
+        assert!(!stalls(|_| vec![(0, 1), (5, 5)]));
+    }
+
+    #[test]
+    fn a_copy_that_stands_still_fails_even_while_the_guest_writes() {
+        assert!(stalls(|_| vec![(999, 1000)]));
+        assert!(stalls(|second| vec![(5, 1000 + second)]));
+        assert!(stalls(|second| vec![(5, 1000), (second, second)]));
+    }
+
+    #[test]
+    fn neither_a_copy_nor_a_pivot_waits_forever_for_a_hung_libvirt() {
+        require!(is_installed("virsh") || skip("virsh is not installed"));
+        let dir = TestDir::new("hung");
+        let socket = dir.join("socket");
+        let _never_accepts = UnixListener::bind(&socket).unwrap();
+        let uri = format!("test+unix:///default?socket={}", socket.display());
+        let domain = Libvirt::new(&uri).domain("web");
+        let copy = simulated(|| domain.copy_and_pivot("vda", "<disk/>", None, Command::spawn));
+        assert!(copy.unwrap_err().to_string().starts_with("no progress"));
+        let pivot = simulated(|| domain.pivot(&["vda".to_owned()], true, None, &[]));
+        assert!(matches!(pivot, Err(LibvirtError::TimedOut { .. })));
     }
 }

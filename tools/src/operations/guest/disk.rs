@@ -193,10 +193,13 @@ impl<'a> Found<'a> {
             return Ok(());
         };
         // Ctrl-C in the last moment, for example, ends `virsh` but not the change that it has requested.
-        match domain.xml(Xml::Live).map(|xml| behind(&xml, target)) {
-        Ok(now) if now.is_some() && now != self.behind() => Ok(()),
-        Ok(_) => Err(report.next(if_incomplete)),
-        Err(_) => Err(report.next(format!(
+        // While a mirror is left, a pivot that was requested may still happen.
+        let is_settled = |xml: &String| !disk_with(xml, target).unwrap_or("").contains("<mirror");
+        let settled = domain.xml(Xml::Live).ok().filter(is_settled);
+        match settled.map(|xml| behind(&xml, target)) {
+        Some(now) if now.is_some() && now != self.behind() => Ok(()),
+        Some(_) => Err(report.next(if_incomplete)),
+        None => Err(report.next(format!(
             "keep both disks, since the guest may already use the copy; once libvirt answers: virsh domblklist {}",
             quoted(domain.name())
         ))),

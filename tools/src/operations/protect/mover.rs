@@ -159,6 +159,7 @@ impl<'a> Mover<'a> {
                 match hold {
                     _ if !matches!(domain.condition, Condition::Paused | Condition::IoError) => {}
                     Hold::Paused => {
+                        self.check_no_pivot(domain)?;
                         self.handoff.map_or(Ok(()), Handoff::allow_resume)?;
                         self.guest().resume()?;
                     }
@@ -168,6 +169,22 @@ impl<'a> Mover<'a> {
                 self.note(None)
             }
         }
+    }
+
+    /// A pivot that has timed out may complete later. The guest would then write to a disk that the peer's definition
+    /// does not name.
+    fn check_no_pivot(&self, domain: &Domain) -> Result<(), ErrorReport> {
+        let Some(disk) = domain.disks().iter().find(|disk| disk.mirror.is_some()) else {
+            return Ok(());
+        };
+        // libvirt answers this only after QEMU has answered the request for the pivot.
+        self.guest().block_job(&disk.target)?;
+        if !block_jobs::is_pivoting(&self.guest().xml(libvirt::Xml::Live)?) {
+            return Ok(());
+        }
+        let what = format!("{} stays paused", domain.name());
+        let why = "QEMU has not finished the switch to its new disks";
+        Err(ErrorReport::new(ErrorId::TimedOut, what, why).next("check the old and the new disks"))
     }
 
     fn inform_peer(&self) -> Result<(), ErrorReport> {
@@ -301,13 +318,21 @@ impl<'a> Mover<'a> {
         Ok(started?)
     }
 
-    /// Returns when all mirrors have caught up, or one is gone.
+    /// Returns when all mirrors are ready, or one is gone.
     fn wait(&mut self, targets: &[String]) -> Result<(), ErrorReport> {
         block_jobs::follow(&self.guest(), targets, |done, total| {
             if done < total {
                 self.show(done, total);
             }
-            done < total
+            done < total || self.has_unready_mirror(targets)
+        })
+    }
+
+    /// A mirror can have all data and still never become ready, or never finish its pivot.
+    fn has_unready_mirror(&self, targets: &[String]) -> bool {
+        Domain::read(self.libvirt, self.uuid).is_ok_and(|now| {
+            let mirror = |target: &String| now.disk(target)?.mirror.as_ref();
+            targets.iter().filter_map(mirror).any(|job| !job.is_ready)
         })
     }
 
