@@ -12,16 +12,19 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use benches::flags;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::stat::{major, minor};
 use serde_json::Value;
-use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE, Setup, peer_replica};
+use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE, Setup};
 use testkit::nbd::Nbd;
+use testkit::report::figures::percentile;
+use testkit::scratch::system;
 
 const MIB: u64 = 1 << 20;
 const LEN: u64 = 1 << 30;
@@ -30,17 +33,16 @@ const CHAIN_LEN: u64 = 200;
 const ROUNDS: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
+#[derive(clap::Parser)]
+struct Options {
+    #[arg(default_value = "/var/tmp")]
+    dir: PathBuf,
+    #[arg(long, value_parser = flags::directory)]
+    programs: PathBuf,
+}
+
 fn main() -> Result<()> {
-    let (mut dir, mut programs) = (PathBuf::from("/var/tmp"), None);
-    // `cargo bench` adds `--bench`.
-    let mut words = std::env::args().skip(1).filter(|it| it != "--bench");
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--programs" => programs = words.next(),
-            _ => dir = word.into(),
-        }
-    }
-    let programs = std::path::absolute(programs.context("name the programs: --programs DIR")?)?;
+    let Options { dir, programs } = flags::parse();
 
     // First, since the kernel reports only the largest of all children that have ended.
     let pair = serving(&dir, &programs, LARGE_LEN)?;
@@ -58,34 +60,27 @@ fn main() -> Result<()> {
     write(&pair, LEN / MIB, MIB, LEN)?;
     let (disk, image) = (pair.disk(A), pair.dir().join("converted.qcow2"));
     let speed = |work: &dyn Fn() -> Result<()>| -> Result<f64> {
-        posix_fadvise(
-            File::open(&disk)?,
-            0,
-            0,
-            PosixFadviseAdvice::POSIX_FADV_DONTNEED,
-        )?;
-        nix::unistd::syncfs(File::open(&disk)?)?;
+        let file = File::open(&disk)?;
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        nix::unistd::syncfs(file)?;
         let began = Instant::now();
         work()?;
         Ok((LEN / MIB) as f64 / began.elapsed().as_secs_f64())
     };
     let convert = || {
-        let mut command = Command::new("qemu-img");
-        command.args(["convert", "-f", "raw", "-O", "qcow2"]);
-        ensure!(command.args([&disk, &image]).status()?.success());
+        system("qemu-img convert -f raw -O qcow2", &[&disk, &image])?;
         Ok(File::open(&image)?.sync_all()?)
     };
     let mut ratios = Vec::new();
     for _ in 0..ROUNDS {
-        fs::remove_dir_all(pair.dir().join("backups")).ok();
+        fs::remove_dir_all(backups(&pair)).ok();
         let theirs = speed(&convert)?;
         fs::remove_file(&image)?;
         let ours = speed(&|| backup(&pair).map(drop))?;
         println!("full backup of 1 GiB: {ours:.0} MiB/s; qemu-img convert: {theirs:.0} MiB/s");
         ratios.push(ours / theirs);
     }
-    ratios.sort_by(f64::total_cmp);
-    let ratio = ratios[ROUNDS / 2];
+    let ratio = percentile(&ratios, 50);
     println!("median ratio: {ratio:.2} (goal: 0.8)");
 
     write(&pair, (LEN >> 16).div_ceil(100), 64 << 10, LEN)?;
@@ -112,31 +107,15 @@ impl Xfs {
         let image = xfs.0.with_extension("img");
         fs::create_dir(&xfs.0)?;
         File::create_new(&image)?.set_len(LARGE_LEN / 2 * 3)?;
-        ensure!(
-            Command::new("mkfs.xfs")
-                .args(["-q", "-l", "size=64m"])
-                .arg(&image)
-                .status()?
-                .success()
-        );
-        ensure!(
-            Command::new("mount")
-                .args(["-o", "loop"])
-                .args([&image, &xfs.0])
-                .status()?
-                .success()
-        );
+        system("mkfs.xfs -q -l size=64m", &[&image])?;
+        system("mount -o loop", &[&image, &xfs.0])?;
         Ok(xfs)
     }
 }
 
 impl Drop for Xfs {
     fn drop(&mut self) {
-        Command::new("umount")
-            .arg("--lazy")
-            .arg(&self.0)
-            .status()
-            .ok();
+        system("umount --lazy", &[&self.0]).ok();
         fs::remove_file(self.0.with_extension("img")).ok();
         fs::remove_dir(&self.0).ok();
     }
@@ -152,25 +131,15 @@ fn prune(dir: &Path, programs: &Path) -> Result<f64> {
         size += backup(&pair)?;
     }
     let device = dir.metadata()?.dev();
+    let stat = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
     let written = || -> Result<u64> {
         nix::unistd::syncfs(File::open(dir)?)?;
-        let counters = fs::read_to_string(format!(
-            "/sys/dev/block/{}:{}/stat",
-            major(device),
-            minor(device)
-        ))?;
-        Ok(512
-            * counters
-                .split_whitespace()
-                .nth(6)
-                .context("no sectors")?
-                .parse::<u64>()?)
+        let counters = fs::read_to_string(&stat)?;
+        let sectors = counters.split_whitespace().nth(6).context("no sectors")?;
+        Ok(512 * sectors.parse::<u64>()?)
     };
-    let (before, backups) = (written()?, pair.dir().join("backups"));
-    let seconds = timed(
-        &pair,
-        &["backup", "prune", &backups.to_string_lossy(), "--keep", "1"],
-    )?;
+    let before = written()?;
+    let seconds = timed(&pair, "backup prune --keep 1", &[&backups(&pair)])?;
     let ratio = (written()? - before) as f64 / size as f64;
     println!(
         "prune of {CHAIN_LEN} backups of {} MiB to one: {seconds:.1} s, writes {ratio:.2} times their size (goal: 2)",
@@ -194,44 +163,23 @@ fn sparse(dir: &Path, programs: &Path) -> Result<f64> {
         pauses[ROUNDS - 1]
     );
 
-    let (backups, agreed) = (
-        pair.dir().join("backups").display().to_string(),
-        format!("--yes-lose={RESOURCE}"),
-    );
+    let agreed = format!("{RESOURCE} --yes-lose={RESOURCE}");
     let pool = |node: usize| {
         let pool = pair.dir().join(format!("pool{node}"));
         fs::create_dir(&pool).map(|()| format!("--pool={}:{}", NAMES[node], pool.display()))
     };
-    let commands: [(_, &[&str]); 3] = [
-        (
-            "restore",
-            &["restore", &backups, "--into", RESOURCE, &agreed],
-        ),
-        (
-            "rollback",
-            &["snapshot", "rollback", RESOURCE, "s0", &agreed],
-        ),
-        (
-            "clone",
-            &[
-                "snapshot",
-                "clone",
-                RESOURCE,
-                "s0",
-                "copy",
-                &pool(A)?,
-                &pool(B)?,
-            ],
-        ),
-    ];
-    let mut slowest = 0.0;
-    for (name, words) in commands {
+    let measure = |name: &str, line: &str, paths: &[&str]| {
         write(&pair, 2, MIB, LARGE_LEN)?;
-        let seconds = timed(&pair, words)?;
+        let seconds = timed(&pair, line, paths)?;
         println!("{name} of 10 TiB that hold 2 MiB: {seconds:.1} s (goal: 60)");
-        slowest = seconds.max(slowest);
-    }
-    Ok(slowest)
+        anyhow::Ok(seconds)
+    };
+    let (backups, pools) = (backups(&pair), [pool(A)?, pool(B)?]);
+    let restore = measure("restore", &format!("restore --into {agreed}"), &[&backups])?;
+    let rollback = measure("rollback", &format!("snapshot rollback {agreed} s0"), &[])?;
+    let line = format!("snapshot clone {RESOURCE} s0 copy");
+    let clone = measure("clone", &line, &[&pools[0], &pools[1]])?;
+    Ok(restore.max(rollback).max(clone))
 }
 
 /// The longest that a client waits for a write while this snapshot is taken.
@@ -252,32 +200,25 @@ fn pause(pair: &Cluster, name: &str) -> Result<Duration> {
     Ok(longest)
 }
 
-fn timed(pair: &Cluster, words: &[&str]) -> Result<f64> {
+/// Returns the seconds that twinadm takes for the words of `line`, followed by `paths`.
+fn timed(pair: &Cluster, line: &str, paths: &[&str]) -> Result<f64> {
     let began = Instant::now();
-    pair.run(A, words)?;
+    pair.run(A, &[&Vec::from_iter(line.split(' ')), paths].concat())?;
     Ok(began.elapsed().as_secs_f64())
 }
 
-fn serving(dir: &Path, programs: &Path, len: u64) -> Result<Cluster> {
-    let dir = dir.join(format!("backup-{}", std::process::id()));
-    fs::create_dir(&dir).with_context(|| dir.display().to_string())?;
-    let mut pair = Cluster::prepare(&Setup {
-        programs: programs.to_owned(),
-        dir: Some(dir),
-        shields_daemons: false,
+fn backups(pair: &Cluster) -> String {
+    pair.dir().join("backups").display().to_string()
+}
+
+fn serving(dir: &Path, programs: &Path, disk_len: u64) -> Result<Cluster> {
+    let setup = Setup {
         timing: "relaxed",
-        disk_len: len,
+        disk_len,
         timeout: TIMEOUT,
         ..Setup::default()
-    })?;
-    pair.start_resources(&[RESOURCE])?;
-    // The handshake of a large volume may take longer than `primary` waits.
-    pair.wait_resource(TIMEOUT, A, "the peer is met", |status| {
-        peer_replica(status)["disk"] == "Inconsistent"
-    })?;
-    pair.run(A, &["primary", RESOURCE])?;
-    pair.wait_mirrored(A)?;
-    Ok(pair)
+    };
+    benches::pair::serving(dir, programs, setup)
 }
 
 /// Writes `count` pieces of random data, evenly spread over the volume.
@@ -294,15 +235,7 @@ fn write(pair: &Cluster, count: u64, piece_len: u64, volume_len: u64) -> Result<
 
 /// Returns the bytes written.
 fn backup(pair: &Cluster) -> Result<u64> {
-    let dir = pair.dir().join("backups");
-    let words = [
-        "backup",
-        RESOURCE,
-        "--to",
-        &dir.to_string_lossy(),
-        "-o",
-        "json",
-    ];
+    let words = ["backup", RESOURCE, "--to", &backups(pair), "-o", "json"];
     let report: Value = serde_json::from_str(&pair.run(A, &words)?)?;
     let written = report["backup"]["volumes"][0]["written_bytes"].as_u64();
     written.context("the report lacks written_bytes")

@@ -1,10 +1,12 @@
-//! The pure parts of the benchmarks. They are a library because a benchmark without a harness cannot have tests.
+//! The shared and the pure parts of the benchmarks. They are a library because a benchmark without a harness cannot have tests.
 //!
 //! The benchmarks have a package of their own, so that the fast tier does not compile their dependencies.
 
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
 #![allow(missing_docs, reason = "only this package uses it")]
 
+pub mod flags;
+pub mod pair;
 pub mod pattern;
 pub mod rootfs;
 pub mod trace;

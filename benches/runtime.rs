@@ -1,9 +1,6 @@
 //! Repeats the measurement behind docs/dev/design.md#event-loop: random 4 KiB direct writes to one disk, by the event
 //! loop of this project and by tokio-uring. The two take turns. Only figures that hardly depend on the
 //! machine are worth comparing: CPU time and context switches per write, and the ratio of rates.
-//!
-//! Options: `--depth D` (32), `--passes N` (5), `--seconds S` (1), `--file PATH`: a disk or a file of at
-//! least 64 MiB to overwrite; by default a file below /var/tmp.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 #![allow(clippy::cast_precision_loss, reason = "figures for people")]
@@ -19,19 +16,29 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
+use benches::flags;
 use nix::libc::O_DIRECT;
 use nix::sys::resource::{Usage, UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
 use replicator::io::{Backend, BufferPool, Disk, Op, Token, Wait, open_backend};
 use replicator::types::Payload;
+use testkit::Random;
+use testkit::report::figures::Quartiles;
 
 const BLOCK: usize = 4096;
 const LEN: u64 = 64 << 20;
 
+#[derive(clap::Parser)]
 struct Options {
+    #[arg(long, default_value_t = 32)]
     depth: usize,
-    passes: usize,
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    passes: u16,
+    #[arg(long = "seconds", default_value = "1", value_parser = flags::seconds)]
     time: Duration,
+    /// A disk or a file of at least 64 MiB to overwrite; by default a file below /var/tmp
+    #[arg(long)]
     file: Option<PathBuf>,
 }
 
@@ -46,25 +53,23 @@ struct Row {
 }
 
 fn main() -> Result<()> {
-    let options = options()?;
-    let made = PathBuf::from(format!("/var/tmp/twinblk-runtime-{}", std::process::id()));
-    let path = options.file.clone().unwrap_or_else(|| made.clone());
-    if options.file.is_none() {
-        // Written completely, so that overwriting is measured and not allocation.
-        std::fs::write(&made, vec![1u8; usize::try_from(LEN)?])?;
-        File::open(&made)?.sync_all()?;
+    let options: Options = flags::parse();
+    if let Some(path) = &options.file {
+        return compare(path, &options);
     }
+    let path = PathBuf::from(format!("/var/tmp/twinblk-runtime-{}", std::process::id()));
+    // Written completely, so that overwriting is measured and not allocation.
+    std::fs::write(&path, vec![1u8; usize::try_from(LEN)?])?;
+    File::open(&path)?.sync_all()?;
     let result = compare(&path, &options);
-    if options.file.is_none() {
-        std::fs::remove_file(&made)?;
-    }
+    std::fs::remove_file(&path)?;
     result
 }
 
 fn compare(path: &Path, options: &Options) -> Result<()> {
     let systems: [(&str, Run); 2] = [("own loop", own_loop), ("tokio-uring", tokio_loop)];
     let mut rows: [Vec<Row>; 2] = [Vec::new(), Vec::new()];
-    for pass in 0..options.passes {
+    for pass in 0..usize::from(options.passes) {
         for nr in 0..2 {
             let which = (nr + pass) % 2;
             rows[which].push(measure(|| systems[which].1(path, options), options)?);
@@ -74,7 +79,7 @@ fn compare(path: &Path, options: &Options) -> Result<()> {
     println!("| loop | writes/s | CPU µs/write | context switches/write |");
     println!("|---|---|---|---|");
     for (which, (name, _)) in systems.iter().enumerate() {
-        let of = |field: fn(&Row) -> f64| median(rows[which].iter().map(field));
+        let of = |field: fn(&Row) -> f64| Quartiles::of(rows[which].iter().map(field)).median;
         println!(
             "| {name} | {:.0} | {:.2} | {:.3} |",
             of(|row| row.rate),
@@ -85,18 +90,14 @@ fn compare(path: &Path, options: &Options) -> Result<()> {
     let pairs = || rows[0].iter().zip(&rows[1]);
     println!(
         "own / tokio-uring per pass, median: rate {:.2}×, CPU per write {:.2}×",
-        median(pairs().map(|(own, other)| own.rate / other.rate)),
-        median(pairs().map(|(own, other)| own.cpu_us / other.cpu_us)),
+        Quartiles::of(pairs().map(|(own, other)| own.rate / other.rate)).median,
+        Quartiles::of(pairs().map(|(own, other)| own.cpu_us / other.cpu_us)).median,
     );
     Ok(())
 }
 
 fn measure(run: impl FnOnce() -> Result<u64>, options: &Options) -> Result<Row> {
-    let cpu = |usage: &Usage| {
-        let micros =
-            |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e6 + time.tv_usec() as f64;
-        micros(usage.user_time()) + micros(usage.system_time())
-    };
+    let cpu = |usage: &Usage| (usage.user_time() + usage.system_time()).num_microseconds() as f64;
     let before = getrusage(UsageWho::RUSAGE_SELF)?;
     let writes = run()? as f64;
     let after = getrusage(UsageWho::RUSAGE_SELF)?;
@@ -108,28 +109,19 @@ fn measure(run: impl FnOnce() -> Result<u64>, options: &Options) -> Result<Row> 
     })
 }
 
-/// Random offsets, the same for both loops.
-struct Offsets(u64);
-
-impl Offsets {
-    fn next(&mut self) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % (LEN / BLOCK as u64) * BLOCK as u64
-    }
+fn random_offset(random: &mut Random) -> u64 {
+    random.next_u64() % (LEN / BLOCK as u64) * BLOCK as u64
 }
 
 fn own_loop(path: &Path, options: &Options) -> Result<u64> {
     let mut backend: Box<dyn Backend> = open_backend()?;
     let disk = Disk::open(path)?;
     let payload = BufferPool::new().copy_of(&[7; BLOCK]);
-    let mut offsets = Offsets(1);
+    let mut random = Random::new(1);
     let mut submit = |backend: &mut dyn Backend| {
         let op = Op::Write {
             file: disk.file().clone(),
-            offset: offsets.next(),
+            offset: random_offset(&mut random),
             payload: payload.clone(),
             durable: false,
         };
@@ -186,11 +178,12 @@ fn tokio_loop(path: &Path, options: &Options) -> Result<u64> {
             .map(|nr| {
                 let (file, payload) = (Rc::clone(&file), payload.clone());
                 tokio_uring::spawn(async move {
-                    let mut offsets = Offsets(nr as u64);
+                    let mut random = Random::new(nr as u64);
                     let mut writes = 0;
                     while Instant::now() < end {
                         let block = Block(payload.clone());
-                        let (result, _) = file.write_at(block, offsets.next()).submit().await;
+                        let offset = random_offset(&mut random);
+                        let (result, _) = file.write_at(block, offset).submit().await;
                         ensure!(result? == BLOCK, "a short write");
                         writes += 1;
                     }
@@ -204,37 +197,4 @@ fn tokio_loop(path: &Path, options: &Options) -> Result<u64> {
         }
         Ok(writes)
     })
-}
-
-fn median(values: impl IntoIterator<Item = f64>) -> f64 {
-    let mut values: Vec<f64> = values.into_iter().collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
-}
-
-fn options() -> Result<Options> {
-    let mut options = Options {
-        depth: 32,
-        passes: 5,
-        time: Duration::from_secs(1),
-        file: None,
-    };
-    let mut words = std::env::args().skip(1);
-    while let Some(word) = words.next() {
-        let mut value = || {
-            words
-                .next()
-                .with_context(|| format!("{word} needs a value"))
-        };
-        match word.as_str() {
-            "--depth" => options.depth = value()?.parse()?,
-            "--passes" => options.passes = value()?.parse()?,
-            "--seconds" => options.time = Duration::from_secs_f64(value()?.parse()?),
-            "--file" => options.file = Some(value()?.into()),
-            // `cargo bench` adds this.
-            "--bench" => {}
-            other => bail!("unknown option {other}"),
-        }
-    }
-    Ok(options)
 }

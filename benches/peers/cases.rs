@@ -18,6 +18,10 @@ pub(crate) enum Server {
     Compressing,
     /// QEMU's write-blocking mirror.
     Mirror,
+    /// The kernel's DRBD, in an emulated host.
+    Drbd,
+    /// DRBD with checksums on the wire.
+    DrbdCrc,
 }
 
 impl Server {
@@ -26,11 +30,12 @@ impl Server {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(crate) enum Client {
     /// QEMU's block layer: on a server, its NBD client. `qemu-img bench` drives it, or on a link our vhost-user client.
     Qemu,
     /// The vhost-user driver of libblkio.
+    #[value(name = "vhost-user")]
     Vhost,
     /// Our own NBD client, which copies no payload and has no limit on its queue depth.
     Lean,
@@ -43,6 +48,8 @@ impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let server = match self.0 {
             Server::Local => return f.write_str("local disk, QEMU"),
+            Server::Drbd => return f.write_str("DRBD"),
+            Server::DrbdCrc => return f.write_str("DRBD with crc32c"),
             Server::Twinblk => "twinblk",
             Server::Plaintext => "twinblk without TLS",
             Server::Compressing => "twinblk with LZ4",
@@ -64,11 +71,13 @@ pub(crate) const QEMU: Route = Route(Server::Twinblk, Client::Qemu);
 const MIRROR_QEMU: Route = Route(Server::Mirror, Client::Qemu);
 pub(crate) const LEAN: Route = Route(Server::Twinblk, Client::Lean);
 pub(crate) const MIRROR_LEAN: Route = Route(Server::Mirror, Client::Lean);
+pub(crate) const DRBD: Route = Route(Server::Drbd, Client::Qemu);
+pub(crate) const DRBD_CRC: Route = Route(Server::DrbdCrc, Client::Qemu);
 const PLAINTEXT: Route = Route(Server::Plaintext, Client::Lean);
 
 /// The columns of the table of rates.
 #[rustfmt::skip]
-pub(crate) const ROUTES: [Route; 8] = [LOCAL, VHOST, MIRROR_VHOST, QEMU, MIRROR_QEMU, LEAN, MIRROR_LEAN, PLAINTEXT];
+pub(crate) const ROUTES: [Route; 10] = [LOCAL, VHOST, MIRROR_VHOST, QEMU, MIRROR_QEMU, LEAN, MIRROR_LEAN, PLAINTEXT, DRBD, DRBD_CRC];
 const USUAL: &[Route] = ROUTES.split_at(7).0;
 const BOTH: &[Route] = &[VHOST, MIRROR_VHOST, LEAN, MIRROR_LEAN];
 const NBD: &[Route] = &[LEAN, MIRROR_LEAN];
@@ -197,19 +206,19 @@ pub(crate) struct Target {
 }
 
 const fn nbd(name: &'static str) -> Target {
-    Target {
-        name,
-        title: "NBD ÷ mirror",
-        cells: [(name, LEAN), (name, MIRROR_LEAN)],
-        bound: Bound::Open,
-    }
+    compare(name, "NBD ÷ mirror", LEAN, MIRROR_LEAN)
 }
 
 const fn vhost(name: &'static str) -> Target {
+    compare(name, "vhost-user ÷ mirror", VHOST, MIRROR_VHOST)
+}
+
+/// The ratio of two routes in the case `name`.
+pub(crate) const fn compare(name: &'static str, title: &'static str, a: Route, b: Route) -> Target {
     Target {
         name,
-        title: "vhost-user ÷ mirror",
-        cells: [(name, VHOST), (name, MIRROR_VHOST)],
+        title,
+        cells: [(name, a), (name, b)],
         bound: Bound::Open,
     }
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::measure::cpu_time;
 use crate::replicas::Storage;
 use crate::twinblk::{self, Settings};
 
@@ -27,18 +26,12 @@ pub(crate) fn measure(dir: &Path, programs: &Path) -> Result<f64> {
         size: SIZE,
         loops: None,
     };
-    let (_, systems) = twinblk::start(&[&storage; RESOURCES], Settings::new(programs))?;
-    let used = || -> Result<Vec<Duration>> {
-        let daemons = systems[0].servers.iter();
-        daemons.map(|pid| cpu_time(*pid)).collect()
-    };
+    let systems = twinblk::start(&[&storage; RESOURCES], Settings::new(programs))?;
+    let used = || systems[0].cpu_times();
     std::thread::sleep(SETTLE);
     let (before, begun) = (used()?, Instant::now());
     std::thread::sleep(TIME);
     let each = used()?.into_iter().zip(before).map(|it| it.0 - it.1);
-    Ok(100.0
-        * each
-            .max()
-            .unwrap_or_default()
-            .div_duration_f64(begun.elapsed()))
+    let most = each.max().unwrap_or_default();
+    Ok(100.0 * most.div_duration_f64(begun.elapsed()))
 }

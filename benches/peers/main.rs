@@ -24,7 +24,6 @@ mod idle;
 mod ledger;
 mod link;
 mod load;
-mod measure;
 mod memory;
 mod nbd;
 mod options;
@@ -33,6 +32,7 @@ mod replicas;
 mod report;
 mod resync;
 mod sampling;
+mod series;
 mod systems;
 mod twinblk;
 mod vhost;
@@ -41,7 +41,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
+use testkit::report::machine;
 use testkit::wait;
 
 use cases::{CASES, Client, Server, Setting};
@@ -62,10 +63,11 @@ fn main() -> Result<()> {
     }
     // Ctrl-C ends the run between two measurements, so that it removes its loop devices and files.
     wait::catch_signals()?;
-    testkit::report::machine::go_first();
+    machine::go_first();
+    let busy = machine::busy_percent(Duration::from_millis(200));
     let report = match options.link_rates.is_empty() {
-        true => measure_all(&options).map(|it| report::of(&it, &options)),
-        false => link::measure_all(&options),
+        true => measure_all(&options).map(|results| report::of(&results, busy, &options)),
+        false => link::measure_all(busy, &options),
     };
     // After a failure, the daemons' logs may explain it.
     if report.is_ok() || !options.keep {
@@ -93,7 +95,6 @@ fn measure_all(options: &Options) -> Result<Results> {
         options.storage(Medium::Memory, &format!("{name}-{build}"), size)
     };
     let mut results = Results {
-        busy: measure::busy(Duration::from_millis(200)),
         series: measure_rates(options)?,
         ..Results::default()
     };
@@ -121,60 +122,25 @@ fn measure_all(options: &Options) -> Result<Results> {
     }
     for (build, programs) in builds().filter(|_| options.has_case(idle::CASE)) {
         eprintln!("{} idle resources", idle::RESOURCES);
-        let dir = options
-            .root(Medium::Memory)
-            .join(format!("{}-{build}", idle::CASE));
+        let dir = storage(idle::CASE, build, 0).dir;
         results.idle_percent.push(idle::measure(&dir, programs)?);
     }
     Ok(results)
 }
 
-/// An empty series for each case, route and build that is asked for, in the order of the cases.
-fn plan(options: &Options) -> Vec<Series> {
-    let mut all = Vec::new();
-    for case in CASES
-        .iter()
-        .filter(|it| options.loops || it.medium != Medium::WriteThrough)
-    {
-        for &route in case.routes {
-            let builds = match route.0.is_twinblk() {
-                _ if !options.has_cell((case.name, route)) => 0,
-                true => options.builds.len(),
-                false => 1,
-            };
-            all.extend((0..builds).map(|build| Series {
-                case,
-                route,
-                build,
-                samples: Vec::new(),
-            }));
-        }
-    }
-    all
-}
-
 fn measure_rates(options: &Options) -> Result<Vec<Series>> {
-    let mut all = plan(options);
+    let plan = |case: &'static cases::Case| Series::plan(case, case.name, case.routes, options);
+    let mut all = Vec::from_iter(CASES.iter().flat_map(plan));
+    all.retain(|series| !options.files || series.case.medium != Medium::WriteThrough);
     let mut systems = BTreeMap::new();
     for key in BTreeSet::from_iter(all.iter().map(Series::system)) {
         let system = start(key, &all, options).with_context(|| format!("starting {key:?}"))?;
         systems.insert(key, system);
     }
-    let passes = if all.is_empty() { 0 } else { options.passes };
-    let mut random = options.seed;
-    for pass in 1..=passes {
-        eprintln!("pass {pass} of {passes}");
-        for of_case in all.chunk_by_mut(|a, b| a.case.name == b.case.name) {
-            for index in shuffled(of_case.len(), &mut random) {
-                wait::sleep(Duration::ZERO)?;
-                let series = &mut of_case[index];
-                let system = systems.get_mut(&series.system());
-                let sample = sample(system.context("no such system")?, series, options.time)
-                    .with_context(|| format!("{}: {}", series.route, series.case))?;
-                series.samples.push(sample);
-            }
-        }
-    }
+    series::take_turns(&mut all, options, |series| {
+        let system = systems.get_mut(&series.system());
+        sample(system.context("no such system")?, series, options.time)
+    })?;
     eprintln!("comparing the disks");
     systems.values().try_for_each(System::check)?;
     Ok(all)
@@ -190,18 +156,18 @@ fn start(key: (Medium, Server, usize), all: &[Series], options: &Options) -> Res
     let mut system = match server {
         Server::Local => return qemu::local(&storage),
         Server::Mirror => qemu::mirror(&storage, None)?,
+        Server::Drbd | Server::DrbdCrc => bail!("DRBD needs `cargo xtask bench drbd`"),
         Server::Twinblk | Server::Plaintext | Server::Compressing => {
             let settings = twinblk::Settings {
                 vhost_user: own().any(|it| it.route.1 == Client::Vhost),
-                ..twinblk::Settings::of(server, &options.builds[build])
+                server,
+                ..twinblk::Settings::new(&options.builds[build])
             };
             let mut storages = vec![&storage];
-            storages.extend(
-                own()
-                    .any(|it| it.case.setting == Setting::Neighbour)
-                    .then_some(&in_memory),
-            );
-            let mut systems = twinblk::start(&storages, settings)?.1;
+            if own().any(|series| series.case.setting == Setting::Neighbour) {
+                storages.push(&in_memory);
+            }
+            let mut systems = twinblk::start(&storages, settings)?;
             let mut system = systems.remove(0);
             system.neighbour = systems.pop().map(Box::new);
             system
@@ -211,17 +177,4 @@ fn start(key: (Medium, Server, usize), all: &[Series], options: &Options) -> Res
     // Touches the ledger's pages, so that no pass pays for their faults.
     system.ledger.record_holes(RESIDENT);
     Ok(system)
-}
-
-/// All numbers below `count`, in a new random order.
-fn shuffled(count: usize, random: &mut u64) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..count).collect();
-    for last in (1..count).rev() {
-        *random = testkit::Random::first(*random);
-        order.swap(
-            last,
-            usize::try_from(*random >> 33).unwrap_or(0) % (last + 1),
-        );
-    }
-    order
 }

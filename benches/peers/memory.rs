@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
+use benches::pair::memory_kib;
 
 use crate::cases::{Client, LARGE, MANY};
 use crate::load;
-use crate::measure::anonymous_memory_mib;
 use crate::replicas::Storage;
 use crate::systems::System;
 use crate::twinblk::{self, Settings};
@@ -32,7 +32,7 @@ pub(crate) fn measure(storage: &Storage, programs: &Path) -> Result<f64> {
             vhost_user: true,
             ..Settings::new(programs)
         };
-        peak_under_load_mib(&mut twinblk::start(&vec![&storage; resources], settings)?.1)
+        peak_under_load_mib(&mut twinblk::start(&vec![&storage; resources], settings)?)
     };
     Ok((peak(1 + MORE_DISKS)? - peak(1)?) / MORE_DISKS as f64)
 }
@@ -42,21 +42,14 @@ fn peak_under_load_mib(systems: &mut [System]) -> Result<f64> {
     let primary = systems[0].servers[0];
     let peak = std::thread::scope(|scope| {
         let mut guests = Vec::new();
-        for System {
-            sockets, ledger, ..
-        } in systems.iter_mut()
-        {
-            let sockets = sockets.as_ref().ok_or_else(|| anyhow!("no server"))?;
-            guests.push(scope.spawn(move || {
-                [MANY, LARGE].into_iter().try_for_each(|load| {
-                    let mut queue = sockets.connect(Client::Vhost, load)?;
-                    load::run(&mut *queue, load, ledger, load::during(TIME)).map(drop)
-                })
-            }));
+        for system in systems.iter_mut() {
+            let mut run = move |load| system.run(Client::Vhost, load, load::during(TIME));
+            guests.push(scope.spawn(move || run(MANY).and_then(|_| run(LARGE))));
         }
         let mut peak: f64 = 0.0;
         while !guests.iter().all(|it| it.is_finished()) {
-            peak = peak.max(anonymous_memory_mib(primary)?);
+            // This is neither its program nor what it shares with a guest.
+            peak = peak.max(memory_kib(primary, "RssAnon:")? as f64 / 1024.0);
             std::thread::sleep(Duration::from_millis(20));
         }
         for guest in guests {

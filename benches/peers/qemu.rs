@@ -4,46 +4,23 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::rc::Rc;
+use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use testkit::cluster::command_behind;
 use testkit::network::{Cable, tethered};
 use testkit::ports::Ports;
+use testkit::process::Background;
 
 use crate::cases::LARGE;
-use crate::ledger::Ledger;
 use crate::load::{BLOCK, Kind, Load, Run, WORKING_SET};
 use crate::replicas::{Replicas, Storage};
-use crate::systems::{RESIDENT, Sockets, System, wait_until};
+use crate::systems::{RESIDENT, Sockets, System};
 
 /// `qemu-img bench` has no random order. A prime stride, in blocks, visits the whole working set without locality.
 const STRIDE: usize = 10_007;
-
-/// Processes that are killed when this is dropped.
-#[derive(Default)]
-pub(crate) struct Children(Vec<Child>);
-
-impl Children {
-    fn start(&mut self, command: &mut Command) -> Result<u32> {
-        let program = command.get_program().to_string_lossy().into_owned();
-        let child = command.stdin(Stdio::null()).spawn().context(program)?;
-        let pid = child.id();
-        self.0.push(child);
-        Ok(pid)
-    }
-}
-
-impl Drop for Children {
-    fn drop(&mut self) {
-        for child in self.0.iter_mut().rev() {
-            let _killed = child.kill();
-            let _reaped = child.wait();
-        }
-    }
-}
 
 /// The options of QEMU's block node for the first replica.
 fn disk_options(replicas: &Replicas, prefix: &str) -> String {
@@ -57,15 +34,7 @@ fn disk_options(replicas: &Replicas, prefix: &str) -> String {
 
 /// One disk without a server, with the working set of [`bench`] written once.
 pub(crate) fn local(storage: &Storage) -> Result<System> {
-    let mut system = System {
-        sockets: None,
-        ledger: Ledger::new(usize::try_from(storage.size)? / BLOCK),
-        servers: Vec::new(),
-        neighbour: None,
-        _metadata: None,
-        processes: Rc::new(()),
-        replicas: Replicas::make(storage, "local", 1)?,
-    };
+    let mut system = System::new(Replicas::make(storage, "local", 1)?, storage.size)?;
     bench(&mut system, LARGE, (WORKING_SET * BLOCK / LARGE.len) as u64)?;
     Ok(system)
 }
@@ -74,7 +43,6 @@ pub(crate) fn local(storage: &Storage) -> Result<System> {
 /// before the mirror starts: attached afterwards they sit below the mirror's filter, and nothing is replicated.
 pub(crate) fn mirror(storage: &Storage, cable: Option<&Cable>) -> Result<System> {
     let replicas = Replicas::make(storage, "mirror", 2)?;
-    let mut children = Children::default();
     let ports = Ports::take()?;
     let port = ports.all[0];
     let host = cable.map_or(IpAddr::from(Ipv4Addr::LOCALHOST), |_| Cable::address(1));
@@ -85,19 +53,11 @@ pub(crate) fn mirror(storage: &Storage, cable: Option<&Cable>) -> Result<System>
     let mut secondary = on_host(1, "qemu-nbd");
     secondary
         .args(["-t", "-e", "8", "-f", "raw", "--cache=none", "--aio=native"])
-        .args([
-            "-b",
-            &host.to_string(),
-            "-p",
-            &port.to_string(),
-            "-x",
-            "dst",
-        ])
-        .arg("--pid-file")
+        .args(["-b", &host.to_string(), "-p", &port.to_string()])
+        .args(["-x", "dst", "--pid-file"])
         .arg(&pid)
         .arg(&replicas.devices[1]);
-    let secondary = children.start(&mut secondary)?;
-    wait_until("qemu-nbd listens", || pid.exists())?;
+    let mut secondary = start_server(secondary, &pid)?;
     let address = |path: &Path| format!("addr.type=unix,addr.path={}", path.display());
     let mut primary = on_host(0, "qemu-storage-daemon");
     primary
@@ -110,31 +70,23 @@ pub(crate) fn mirror(storage: &Storage, cable: Option<&Cable>) -> Result<System>
         .args(["--export", &format!("vhost-user-blk,id=vhost,{},node-name=src,writable=on", address(&vhost))])
         .args(["--chardev", &format!("socket,id=m,path={},server=on,wait=off", monitor.display())])
         .args(["--monitor", "chardev=m"]);
-    let primary = children.start(&mut primary)?;
-    wait_until("qemu-storage-daemon listens", || monitor.exists())?;
-    let mut qmp = Qmp::connect(&monitor)?;
-    qmp.execute(r#"{"execute":"qmp_capabilities"}"#)?;
-    qmp.execute(
-        r#"{"execute":"blockdev-mirror","arguments":{"job-id":"m","device":"src","target":"dst","sync":"none","copy-mode":"write-blocking"}}"#,
-    )?;
+    let mut primary = start_server(primary, &monitor)?;
+    start_mirror(&monitor)?;
     Ok(System {
         sockets: Some(Sockets {
             nbd,
             export: "vol".to_owned(),
             vhost,
         }),
-        ledger: Ledger::new(usize::try_from(storage.size)? / BLOCK),
-        servers: vec![primary, secondary],
-        neighbour: None,
-        _metadata: None,
-        processes: Rc::new((children, ports)),
-        replicas,
+        servers: primary.id().into_iter().chain(secondary.id()).collect(),
+        processes: Arc::new((primary, secondary, ports)),
+        ..System::new(replicas, storage.size)?
     })
 }
 
 /// Serves a volume's NBD export by vhost-user, so that our own client can drive QEMU's NBD client as a guest does.
 /// Returns the process and its socket.
-pub(crate) fn front(sockets: &Sockets) -> Result<(Children, PathBuf)> {
+pub(crate) fn front(sockets: &Sockets) -> Result<(Background, PathBuf)> {
     let [socket, pid] = ["qemu", "pid"].map(|it| sockets.nbd.with_extension(it));
     // The last one was killed.
     let _removed = std::fs::remove_file(&pid);
@@ -147,10 +99,9 @@ pub(crate) fn front(sockets: &Sockets) -> Result<(Children, PathBuf)> {
     );
     let mut daemon = tethered("qemu-storage-daemon");
     daemon.args(["--blockdev", &disk, "--export", &device, "--pidfile"]);
-    let mut children = Children::default();
-    children.start(daemon.arg(&pid))?;
-    wait_until("qemu-storage-daemon listens", || pid.exists())?;
-    Ok((children, socket))
+
+    daemon.arg(&pid);
+    Ok((start_server(daemon, &pid)?, socket))
 }
 
 /// Makes `requests` requests with `qemu-img bench`. It cannot stamp its writes, so it has a working set of its own.
@@ -190,31 +141,24 @@ pub(crate) fn bench(system: &mut System, load: Load, requests: u64) -> Result<Ru
     })
 }
 
-struct Qmp(BufReader<UnixStream>);
+/// Starts a server that creates the file `ready` once it listens.
+fn start_server(command: Command, ready: &Path) -> Result<Background> {
+    let program = format!("{command:?}");
+    let server = Background::start(command, &ready.with_file_name(""), true).context(program)?;
+    let listens = testkit::wait::holds_within(Duration::from_secs(60), || ready.exists());
+    ensure!(listens, "no {}: {}", ready.display(), server.output()?);
+    Ok(server)
+}
 
-impl Qmp {
-    fn connect(path: &Path) -> Result<Self> {
-        let stream = UnixStream::connect(path)?;
-        stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-        let mut qmp = Self(BufReader::new(stream));
-        let mut greeting = String::new();
-        qmp.0.read_line(&mut greeting)?;
-        Ok(qmp)
-    }
-
-    fn execute(&mut self, command: &str) -> Result<()> {
-        self.0
-            .get_mut()
-            .write_all(format!("{command}\n").as_bytes())?;
-        loop {
-            let mut line = String::new();
-            self.0.read_line(&mut line)?;
-            if line.contains("\"return\"") {
-                return Ok(());
-            }
-            if line.is_empty() || line.contains("\"error\"") {
-                bail!("{command}: {line}");
-            }
-        }
-    }
+fn start_mirror(monitor: &Path) -> Result<()> {
+    const COMMANDS: &str = r#"{"execute":"qmp_capabilities"}
+        {"execute":"blockdev-mirror","id":"last","arguments":{"job-id":"m","device":"src","target":"dst","sync":"none","copy-mode":"write-blocking"}}"#;
+    let mut stream = UnixStream::connect(monitor)?;
+    stream.set_read_timeout(Some(Duration::from_secs(20)))?;
+    writeln!(stream, "{COMMANDS}")?;
+    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+    let reply = lines.find(|line| line.contains("\"last\""));
+    let reply = reply.context("QEMU does not answer")?;
+    ensure!(reply.contains("\"return\""), "blockdev-mirror: {reply}");
+    Ok(())
 }

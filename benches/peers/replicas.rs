@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, bail};
 use nix::fcntl::{FallocateFlags, fallocate};
 
 /// The kind of device that holds data and metadata.
@@ -82,18 +82,10 @@ impl Replicas {
     }
 
     /// Fails unless all sides begin with these bytes.
-    pub(crate) fn check_holds(&self, image: &[u8]) -> Result<()> {
-        let mut buffer = vec![0; 1 << 20];
+    pub(crate) fn check_holds(&self, image: &[u8], after: &str) -> Result<()> {
         for path in &self.files {
-            let file = File::open(path)?;
-            for (nr, expected) in (0..).zip(image.chunks(buffer.len())) {
-                let found = &mut buffer[..expected.len()];
-                file.read_exact_at(found, nr << 20)?;
-                ensure!(
-                    found == expected,
-                    "MiB {nr} of {} is not what was written",
-                    path.display()
-                );
+            if !std::fs::read(path)?.starts_with(image) {
+                bail!("after {after}, {} is not what was written", path.display());
             }
         }
         Ok(())
@@ -144,4 +136,19 @@ fn set_cache(device: &Path, mode: &str) -> Result<()> {
         std::fs::write(&path, mode).with_context(|| path.display().to_string())?;
     }
     Ok(())
+}
+
+/// What a disk holds where a resync has not written.
+pub(crate) const MARKER: [u8; 8] = *b"UNCOPIED";
+
+/// Overwrites a disk's file with the marker; returns its size in MiB.
+pub(crate) fn spoil(path: &Path) -> Result<u64> {
+    let file = File::options().write(true).open(path)?;
+    let markers = MARKER.repeat((1 << 20) / MARKER.len());
+    let mib = file.metadata()?.len() >> 20;
+    for nr in 0..mib {
+        file.write_all_at(&markers, nr << 20)?;
+    }
+    file.sync_all()?;
+    Ok(mib)
 }

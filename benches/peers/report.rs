@@ -1,20 +1,22 @@
-//! The results as values, and the text of the report. Pure, except for [`machine`].
+//! The results as values, and the text of the report. Pure, except for [`conditions`].
 
 use std::process::Command;
 
+use testkit::process::Ran;
 use testkit::report::figures::{Quartiles, grouped, ratio};
 use testkit::report::machine::describe;
 use testkit::report::plot::{self, Bar, Colour, Panel};
 use testkit::report::{section, verdict};
 
 use crate::cases::{Bound, Case, Cell, ROUTES, Route, Server, Setting, TARGETS, Target};
+use crate::load::Run;
 use crate::options::Options;
 use crate::replicas::Medium;
 use crate::resync::{self, Round};
 use crate::{idle, memory};
 
-/// If other programs use more than this part of the machine, the figures only show how the kernel shares the cores.
-const BUSY_MAX: f64 = 0.1;
+/// If other programs use more than this percentage of the machine, the figures only show how the kernel shares the cores.
+const BUSY_MAX: u64 = 10;
 
 /// One pass of a series. What is unknown is NaN.
 #[derive(Clone, Copy, Debug)]
@@ -27,15 +29,17 @@ pub(crate) struct Sample {
     pub(crate) cpu_us: [f64; 2],
 }
 
-/// All passes of one case on one route.
-#[derive(Debug)]
-pub(crate) struct Series {
-    pub(crate) case: &'static Case,
-    pub(crate) route: Route,
-    /// Index into [`Options::builds`]; 0 for what is not twinblk.
-    pub(crate) build: usize,
-    pub(crate) samples: Vec<Sample>,
+impl Sample {
+    pub(crate) fn of(run: &Run) -> Self {
+        Self {
+            rate: run.rate(),
+            latency_us: [500, 990].map(|per_mille| run.latency_us(per_mille)),
+            cpu_us: [f64::NAN; 2],
+        }
+    }
 }
+
+pub(crate) type Series = crate::series::Series<Case, Sample>;
 
 impl Series {
     /// The system on which it is measured.
@@ -61,14 +65,6 @@ impl Series {
         }
     }
 
-    fn cell(&self) -> Cell {
-        (self.case.name, self.route)
-    }
-
-    fn quartiles(&self, figure: impl Fn(&Sample) -> f64) -> Quartiles {
-        Quartiles::of(self.samples.iter().map(figure))
-    }
-
     /// The ratios of the speeds within each pass.
     fn over(&self, other: &Self) -> Quartiles {
         let passes = self.samples.iter().zip(&other.samples);
@@ -79,8 +75,6 @@ impl Series {
 /// Except for the series, each list has an entry for each build, or none.
 #[derive(Debug, Default)]
 pub(crate) struct Results {
-    /// The part of the machine that other programs used before the run.
-    pub(crate) busy: f64,
     pub(crate) series: Vec<Series>,
     pub(crate) memory_mib: Vec<f64>,
     pub(crate) resyncs: Vec<Vec<Round>>,
@@ -91,7 +85,7 @@ impl Results {
     fn find(&self, cell: Cell, build: usize) -> Option<&Series> {
         let build = if cell.1.0.is_twinblk() { build } else { 0 };
         let mut all = self.series.iter();
-        all.find(|it| it.cell() == cell && it.build == build)
+        all.find(|it| (it.name, it.route) == cell && it.build == build)
     }
 }
 
@@ -102,10 +96,24 @@ pub(crate) struct Report {
     pub(crate) svg: String,
 }
 
-pub(crate) fn of(results: &Results, options: &Options) -> Report {
+pub(crate) fn of(results: &Results, busy: u64, options: &Options) -> Report {
+    let builds = options.build_names();
+    let note = "Medians. twinblk has its default settings, so its nodes speak TLS. The mirror is QEMU's, in \
+        write-blocking mode, without TLS.";
+    let markdown = format!(
+        "# Benchmarks\n{}{}{}{}{}\nClient and both replicas share the machine. Volumes are sparse and have 32 GiB; on \
+         the real disk they are image files in {}. Metadata are on the same kind of device. Loads stay within 128 MiB \
+         unless they say otherwise; scattered writes at depth 32 hit holes.\n",
+        targets(results, &TARGETS, &builds),
+        rates(results, note),
+        background(results, &builds),
+        details(results, &builds),
+        conditions(busy, options),
+        options.disk_dir.display(),
+    );
     Report {
         name: "benchmarks",
-        markdown: markdown(results, options),
+        markdown,
         svg: plot::svg(&[against_mirror(results)]),
     }
 }
@@ -133,46 +141,9 @@ fn against_mirror(results: &Results) -> Panel {
     }
 }
 
-/// Says how much of the machine, from 0 to 1, other programs used before the run.
-pub(crate) fn disturbance(busy: f64) -> String {
-    let warning = match busy > BUSY_MAX {
-        true => " **These figures are not reliable.**",
-        false => "",
-    };
-    format!(
-        "Other programs used {:.0} % of the machine.{warning}",
-        100.0 * busy
-    )
-}
-
-fn markdown(results: &Results, options: &Options) -> String {
-    let builds = options.build_names();
-    let disks = if options.loops {
-        "loop devices over files"
-    } else {
-        "files"
-    };
-    format!(
-        "# Benchmarks\n{}{}{}{}\n## Conditions\n\n{}. Client and both replicas share the machine. Sparse volumes of \
-         32 GiB: image files in {} (real disk), or {disks} in {}. Metadata are on the same kind of device. Loads stay \
-         within 128 MiB unless they say otherwise; scattered writes at depth 32 hit holes. {} passes of at least {} s, each \
-         in a new order. Afterwards every disk was compared with what was written. {}\n",
-        targets(results, &builds),
-        rates(results),
-        background(results, &builds),
-        details(results, &builds),
-        machine(),
-        options.disk_dir.display(),
-        options.dir.display(),
-        options.passes,
-        options.time.as_secs_f64(),
-        disturbance(results.busy),
-    )
-}
-
-fn targets(results: &Results, builds: &[String]) -> String {
+pub(crate) fn targets(results: &Results, targets: &[Target], builds: &[String]) -> String {
     let mut rows = Vec::new();
-    for target in &TARGETS {
+    for target in targets {
         let of_build = |build| {
             let [ours, theirs] = target.cells.map(|cell| results.find(cell, build));
             Some(ours?.over(theirs?))
@@ -217,27 +188,21 @@ fn targets(results: &Results, builds: &[String]) -> String {
     section("Targets", note, &head, 2, rows)
 }
 
-fn rates(results: &Results) -> String {
+pub(crate) fn rates(results: &Results, note: &str) -> String {
     let is_measured = |route: &Route| results.series.iter().any(|it| it.route == *route);
     let routes = Vec::from_iter(ROUTES.into_iter().filter(is_measured));
     let row = |of_case: &[Series]| {
-        let case = of_case[0].case;
-        let rate = |route: &Route| match results.find((case.name, *route), 0) {
-            Some(series) => series.figure(),
-            None => String::new(),
-        };
-        Vec::from_iter(
-            [case.to_string()]
-                .into_iter()
-                .chain(routes.iter().map(rate)),
-        )
+        let find = |route: &Route| results.find((of_case[0].name, *route), 0);
+        let rate = |route| find(route).map_or_else(String::new, Series::figure);
+        labelled(of_case[0].case, routes.iter().map(rate))
     };
-    let cases = results.series.chunk_by(|a, b| a.case.name == b.case.name);
-    let mut head = vec!["load".to_owned()];
-    head.extend(routes.iter().map(Route::to_string));
-    let note = "Medians. twinblk has its default settings, so its nodes speak TLS. The mirror is QEMU's, in \
-        write-blocking mode, without TLS.";
+    let cases = results.series.chunk_by(|a, b| a.name == b.name);
+    let head = labelled("load", routes.iter().map(Route::to_string));
     section("Rates", note, &head, 1, cases.map(row))
+}
+
+fn labelled(label: impl ToString, cells: impl Iterator<Item = String>) -> Vec<String> {
+    [label.to_string()].into_iter().chain(cells).collect()
 }
 
 fn background(results: &Results, builds: &[String]) -> String {
@@ -256,10 +221,7 @@ fn background(results: &Results, builds: &[String]) -> String {
     let mut rows = Vec::new();
     for (title, figure, number) in figures {
         let median = |rounds: &Vec<Round>| number(Quartiles::of(rounds.iter().map(figure)).median);
-        let medians = results.resyncs.iter().map(median);
-        rows.push(Vec::from_iter(
-            [title.to_owned()].into_iter().chain(medians),
-        ));
+        rows.push(labelled(title, results.resyncs.iter().map(median)));
     }
     let mut idle = vec![format!("{} idle resources, % of a core", idle::RESOURCES)];
     idle.extend(results.idle_percent.iter().copied().map(ratio));
@@ -284,16 +246,14 @@ fn details(results: &Results, builds: &[String]) -> String {
         };
         let mut row = vec![
             series.case.name.to_owned(),
-            match series.build {
-                0 => series.route.to_string(),
-                other => format!("{} ({})", series.route, builds[other]),
-            },
+            series.label(builds),
             series.quartiles(|it| it.rate).show(grouped),
             pair(|it| it.latency_us, ", "),
             pair(|it| it.cpu_us, " + "),
         ];
         if compares {
-            let ours = results.find(series.cell(), 0).filter(|_| series.build > 0);
+            let ours = results.find((series.name, series.route), 0);
+            let ours = ours.filter(|_| series.build > 0);
             row.push(ours.map_or_else(String::new, |it| it.over(series).show(ratio)));
         }
         row
@@ -311,16 +271,22 @@ fn details(results: &Results, builds: &[String]) -> String {
     section("Details", note, &head, 2, results.series.iter().map(row))
 }
 
-/// Describes the machine on which this runs.
-pub(crate) fn machine() -> String {
+/// Describes the machine and the method. Other programs used `busy` percent of the machine before the run.
+pub(crate) fn conditions(busy: u64, options: &Options) -> String {
     let qemu = Command::new("qemu-img").arg("--version").output();
-    let qemu = qemu.map(|it| String::from_utf8_lossy(&it.stdout).into_owned());
+    let qemu = qemu.map_or(String::new(), |output| Ran::of(&output).stdout);
+    let loops = (!options.files).then_some("loop devices over ");
+    let warning = (busy > BUSY_MAX).then_some(" **These figures are not reliable.**");
     format!(
-        "{}, QEMU {}",
+        "\n## Conditions\n\n{}, QEMU {}. The disks in memory are {}files in {}. Figures are medians of {} passes of at \
+         least {} s, each in a new order, with the quartiles in brackets. Afterwards every disk was compared with what \
+         was written. Other programs used {busy} % of the machine.{}\n",
         describe(),
-        qemu.unwrap_or_default()
-            .split_whitespace()
-            .nth(2)
-            .unwrap_or("–"),
+        qemu.split_whitespace().nth(2).unwrap_or("–"),
+        loops.unwrap_or_default(),
+        options.dir.display(),
+        options.passes,
+        options.time.as_secs_f64(),
+        warning.unwrap_or_default(),
     )
 }

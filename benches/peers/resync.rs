@@ -1,25 +1,24 @@
 //! What a full resync costs: how fast it is, alone and beside a busy guest, and what that guest loses.
 //!
 //! ```text
-//! zero the second disk ─▶ invalidate-remote ─▶ read `last_resync` of the Primary ─▶ compare both disks
+//! spoil the second disk ─▶ invalidate-remote ─▶ read `last_resync` of the Primary ─▶ compare both disks
 //! ```
 //!
-//! The second disk is zeroed without its daemon's knowledge, because it would otherwise hold the right data even if
+//! The second disk is overwritten without its daemon's knowledge, because it would otherwise hold the right data even if
 //! nothing was copied.
 
-use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail};
-use serde_json::{Value, json};
-use testkit::cluster::{A, B, Cluster, NAMES, ask_socket};
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+use testkit::cluster::{A, B, Cluster, NAMES, peer_replica};
 
 use crate::cases::{Client, MANY};
 use crate::load::{self, Load, Run};
-use crate::replicas::Storage;
+use crate::replicas::{Storage, spoil};
+use crate::series::beside;
 use crate::systems::System;
 use crate::twinblk::{self, Settings};
 
@@ -36,6 +35,7 @@ const BEFORE: Duration = Duration::from_secs(1);
 /// take minutes.
 const DURING_MAX: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+
 /// A resync that takes longer than this has failed.
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -54,29 +54,24 @@ pub(crate) struct Round {
 
 /// Two daemons with one volume, which is full of data.
 pub(crate) struct Pair {
-    control: PathBuf,
-    cluster: Rc<Cluster>,
+    cluster: Arc<Cluster>,
     system: System,
 }
 
 impl Pair {
     pub(crate) fn start(storage: &Storage, programs: &Path) -> Result<Self> {
-        let (cluster, mut systems) = twinblk::start(&[storage], Settings::new(programs))?;
-        let mut system = systems.remove(0);
+        let mut system = twinblk::start(&[storage], Settings::new(programs))?.remove(0);
         system.fill(system.ledger.blocks())?;
-        Ok(Self {
-            control: cluster.control_socket(A),
-            cluster,
-            system,
-        })
+        let cluster = system.cluster().context("only twinblk resyncs")?;
+        Ok(Self { cluster, system })
     }
 
     pub(crate) fn round(&mut self) -> Result<Round> {
-        self.zero_second_disk()?;
+        spoil(&self.system.replicas.files[1])?;
         self.begin_resync()?;
         let alone = self.end_resync()?;
-        // Zeroed first: after a second without writes the guest would have to fill the activity log again.
-        self.zero_second_disk()?;
+        // Spoilt first: after a second without writes the guest would have to fill the activity log again.
+        spoil(&self.system.replicas.files[1])?;
         self.write(load::during(crate::sampling::WARM_UP))?;
         let before = self.write(load::during(BEFORE))?;
         self.begin_resync()?;
@@ -99,38 +94,19 @@ impl Pair {
         Ok(SIZE as f64 / f64::from(1 << 30) / begun.elapsed().as_secs_f64())
     }
 
-    /// Writes the zeroes: into a hole, the resync would pay for allocating memory.
-    fn zero_second_disk(&self) -> Result<()> {
-        let mut file = File::options()
-            .write(true)
-            .open(&self.system.replicas.files[1])?;
-        let zeroes = vec![0; 1 << 20];
-        for _ in 0..SIZE >> 20 {
-            file.write_all(&zeroes)?;
-        }
-        Ok(file.sync_all()?)
-    }
-
     fn write(&mut self, goes_on: impl FnMut(u64) -> bool) -> Result<Run> {
-        let mut queue = self.system.connect(Client::Lean, GUEST)?;
-        load::run(&mut *queue, GUEST, &mut self.system.ledger, goes_on)
+        self.system.run(Client::Lean, GUEST, goes_on)
     }
 
     /// Writes until the resync is over, but not for ever; returns that run, and how fast was copied meanwhile.
     fn write_during_resync(&mut self) -> Result<(Run, f64)> {
-        let control = self.control.clone();
         let begun = Instant::now();
-        let (run, seen) = std::thread::scope(|scope| {
-            let watch = scope.spawn(|| {
-                wait(&control, |replica| {
-                    is_over(replica) || begun.elapsed() >= DURING_MAX
-                })
-            });
-            let run = self.write(|_| !watch.is_finished());
-            (run, watch.join())
-        });
-        let seen = seen.map_err(|_| anyhow!("the thread that watches the resync panicked"))??;
-        Ok((run?, speed(&seen)))
+        let is_enough = |replica: &Value| is_over(replica) || begun.elapsed() >= DURING_MAX;
+        let (run, seen) = beside(
+            |goes_on| self.system.run(Client::Lean, GUEST, |_| goes_on()),
+            || wait(&self.cluster, is_enough),
+        )?;
+        Ok((run, speed(&seen)))
     }
 
     /// Gives the second replica's data up, and waits until it is copied again.
@@ -138,7 +114,7 @@ impl Pair {
         let resource = twinblk::resource(0);
         let order = ["invalidate-remote", &resource, "--peer", NAMES[B]];
         self.cluster.run(A, &order)?;
-        wait(&self.control, |replica| {
+        wait(&self.cluster, |replica| {
             let state = &replica["replication"];
             state == "WFBitMapS" || state == "SyncSource"
         })?;
@@ -147,7 +123,7 @@ impl Pair {
 
     /// Waits until both replicas are up to date, and compares them; returns how fast was copied.
     fn end_resync(&self) -> Result<f64> {
-        let replica = wait(&self.control, is_over)?;
+        let replica = wait(&self.cluster, is_over)?;
         if replica["last_resync"]["copied_bytes"].as_u64() < Some(SIZE) {
             bail!("not everything was copied in one go: {replica}");
         }
@@ -158,13 +134,11 @@ impl Pair {
 
 /// Waits until the Primary's status of the second replica is as wanted, and returns that status. Asks the daemon
 /// directly: a process for each question would take time from what is measured.
-fn wait(control: &Path, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
+fn wait(cluster: &Cluster, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     let begun = Instant::now();
     loop {
-        let status = ask_socket(control, &json!({ "verb": "status" }));
-        let status = status.context("the daemon does not answer")?;
-        let replica = status.pointer("/resources/0/peers/0/volumes/0");
-        let replica = replica.with_context(|| format!("the daemon answers {status}"))?;
+        let status = cluster.resource_status(A, &twinblk::resource(0));
+        let replica = peer_replica(status.as_ref().context("the daemon does not answer")?);
         if is_wanted(replica) {
             return Ok(replica.clone());
         }

@@ -1,16 +1,16 @@
 //! One measurement: it brings a system into the setting of a case, and runs the load.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 
 use crate::cases::{Case, Client, LARGE, Setting};
 use crate::load::{self, Load, Run};
 use crate::replicas::Medium;
 use crate::report::{Sample, Series};
+use crate::series::beside;
 use crate::systems::{RESIDENT, System};
-use crate::{measure, qemu, twinblk};
+use crate::{qemu, twinblk};
 
 /// The idle time of [`Setting::WarmLog`].
 const IDLE_TIME: Duration = Duration::from_secs(2);
@@ -64,36 +64,20 @@ pub(crate) fn sample(system: &mut System, series: &Series, time: Duration) -> Re
             twinblk::empty_logs(system)?;
             measure(system, Duration::ZERO)
         }
-        Setting::Neighbour => beside_stream(system, |system| measure(system, WARM_UP)),
+        Setting::Neighbour => {
+            let mut neighbour = system.neighbour.take().context("no neighbour")?;
+            let both = beside(
+                |goes_on| neighbour.run(Client::Lean, LARGE, |_| goes_on()),
+                || measure(system, WARM_UP),
+            );
+            system.neighbour = Some(neighbour);
+            Ok(both?.1)
+        }
     }?;
     if load.span > RESIDENT && medium != Medium::Disk {
         system.check_and_release()?;
     }
     Ok(sample)
-}
-
-/// Measures while the system's neighbour writes as fast as it can.
-fn beside_stream(
-    system: &mut System,
-    measure: impl FnOnce(&mut System) -> Result<Sample>,
-) -> Result<Sample> {
-    let mut neighbour = system.neighbour.take().context("no neighbour")?;
-    let sockets = neighbour.sockets.as_ref().context("no server")?;
-    let (ledger, goes_on) = (&mut neighbour.ledger, AtomicBool::new(true));
-    let sample = std::thread::scope(|scope| {
-        let stream = scope.spawn(|| {
-            let mut queue = sockets.connect(Client::Lean, LARGE)?;
-            load::run(&mut *queue, LARGE, ledger, |_| {
-                goes_on.load(Ordering::Relaxed)
-            })
-        });
-        let sample = measure(system);
-        goes_on.store(false, Ordering::Relaxed);
-        stream.join().map_err(|_| anyhow!("a client panicked"))??;
-        sample
-    });
-    system.neighbour = Some(neighbour);
-    sample
 }
 
 /// QEMU's client takes a number of requests, not a time: a run that was too short gives the number for the next.
@@ -120,22 +104,11 @@ fn with_cpu_time(
     system: &mut System,
     run: impl FnOnce(&mut System) -> Result<Run>,
 ) -> Result<Sample> {
-    let cpu_times = |system: &System| -> Result<Vec<Duration>> {
-        system
-            .servers
-            .iter()
-            .map(|it| measure::cpu_time(*it))
-            .collect()
-    };
-    let before = cpu_times(system)?;
+    let before = system.cpu_times()?;
     let run = run(system)?;
-    let mut cpu_us = [f64::NAN; 2];
-    for (server, after) in cpu_times(system)?.into_iter().enumerate() {
-        cpu_us[server] = (after - before[server]).as_secs_f64() * 1e6 / run.requests as f64;
+    let mut sample = Sample::of(&run);
+    for (server, after) in system.cpu_times()?.into_iter().enumerate() {
+        sample.cpu_us[server] = (after - before[server]).as_secs_f64() * 1e6 / run.requests as f64;
     }
-    Ok(Sample {
-        rate: run.rate(),
-        latency_us: [500, 990].map(|it| run.latency_us(it)),
-        cpu_us,
-    })
+    Ok(sample)
 }

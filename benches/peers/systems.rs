@@ -2,15 +2,17 @@
 
 use std::any::Any;
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use testkit::wait;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+use testkit::cluster::Cluster;
 
 use crate::cases::{Client, LARGE};
 use crate::ledger::Ledger;
-use crate::load::{self, BLOCK, Load, Queue, WORKING_SET};
+use crate::load::{self, BLOCK, Load, Queue, Run, WORKING_SET};
 use crate::nbd::NbdQueue;
 use crate::replicas::Replicas;
 use crate::vhost::VhostQueue;
@@ -26,16 +28,6 @@ pub(crate) struct Sockets {
     pub(crate) vhost: PathBuf,
 }
 
-impl Sockets {
-    /// Connects one of the clients that run in this process.
-    pub(crate) fn connect(&self, client: Client, load: Load) -> Result<Box<dyn Queue>> {
-        Ok(match client {
-            Client::Vhost => Box::new(VhostQueue::connect(&self.vhost, load)?),
-            _ => Box::new(NbdQueue::connect(&self.nbd, &self.export, load)?),
-        })
-    }
-}
-
 pub(crate) struct System {
     /// `None` for a local disk.
     pub(crate) sockets: Option<Sockets>,
@@ -43,7 +35,7 @@ pub(crate) struct System {
     /// Process ids of the servers on the write path: the primary, then the secondary.
     pub(crate) servers: Vec<u32>,
     /// Ends the processes when it is dropped.
-    pub(crate) processes: Rc<dyn Any>,
+    pub(crate) processes: Arc<dyn Any + Send + Sync>,
     /// Another resource of the same daemons, on other devices.
     pub(crate) neighbour: Option<Box<System>>,
     /// Dropped last, since the processes hold the devices.
@@ -52,10 +44,49 @@ pub(crate) struct System {
 }
 
 impl System {
+    /// Empty disks of `size` bytes, without a server.
+    pub(crate) fn new(replicas: Replicas, size: u64) -> Result<Self> {
+        Ok(Self {
+            sockets: None,
+            ledger: Ledger::new(usize::try_from(size)? / BLOCK),
+            servers: Vec::new(),
+            processes: Arc::new(()),
+            neighbour: None,
+            replicas,
+            _metadata: None,
+        })
+    }
+
+    /// Connects one of the clients that run in this process.
     pub(crate) fn connect(&self, client: Client, load: Load) -> Result<Box<dyn Queue>> {
-        let sockets = self.sockets.as_ref();
-        let sockets = sockets.context("a local disk has no server")?;
-        sockets.connect(client, load)
+        let Sockets { nbd, export, vhost } = self.sockets.as_ref().context("no server")?;
+        Ok(match client {
+            Client::Vhost => Box::new(VhostQueue::connect(vhost, load)?),
+            _ => Box::new(NbdQueue::connect(nbd, export, load)?),
+        })
+    }
+
+    /// Runs a load on a new connection: see [`load::run`].
+    pub(crate) fn run(
+        &mut self,
+        client: Client,
+        load: Load,
+        goes_on: impl FnMut(u64) -> bool,
+    ) -> Result<Run> {
+        let mut queue = self.connect(client, load)?;
+        load::run(&mut *queue, load, &mut self.ledger, goes_on)
+    }
+
+    /// `None` unless twinblk serves it.
+    pub(crate) fn cluster(&self) -> Option<Arc<Cluster>> {
+        self.processes.clone().downcast().ok()
+    }
+
+    /// The CPU time that each server has used so far, with all its threads and the kernel's work for them.
+    pub(crate) fn cpu_times(&self) -> Result<Vec<Duration>> {
+        let clock = |pid: &u32| clock_getcpuclockid(Pid::from_raw(pid.cast_signed()));
+        let used = |pid| Ok(clock(pid)?.now()?.into());
+        self.servers.iter().map(used).collect()
     }
 
     /// Users have volumes in use, not new ones: see [`fill`].
@@ -81,8 +112,4 @@ impl System {
 pub(crate) fn fill(queue: &mut dyn Queue, span: usize, ledger: &mut Ledger) -> Result<()> {
     let all = (span * BLOCK / LARGE.len) as u64;
     load::run(queue, Load { span, ..LARGE }, ledger, |issued| issued < all).map(drop)
-}
-
-pub(crate) fn wait_until(what: &str, ready: impl Fn() -> bool) -> Result<()> {
-    Ok(wait::wait_until(what, Duration::from_secs(60), ready)?)
 }

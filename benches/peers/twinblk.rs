@@ -1,15 +1,13 @@
 //! Starts twinblk with default settings: two daemons and an arbitrator.
 
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::Result;
 use testkit::cluster::{self, A, B, Cluster, Topology, resource_table};
 use testkit::network::Cable;
 
 use crate::cases::Server;
-use crate::ledger::Ledger;
-use crate::load::BLOCK;
 use crate::replicas::{Replicas, Storage};
 use crate::systems::{Sockets, System};
 
@@ -21,10 +19,9 @@ const HOSTS: [usize; cluster::NODES] = [0, 1, 0];
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings<'a> {
     pub(crate) programs: &'a Path,
-    pub(crate) tls: bool,
+    pub(crate) server: Server,
     /// Set only where it is needed: older builds do not know the key.
     pub(crate) vhost_user: bool,
-    pub(crate) compression: bool,
     /// Joins the data nodes; `None`: loopback does.
     pub(crate) cable: Option<&'a Cable>,
 }
@@ -34,18 +31,9 @@ impl<'a> Settings<'a> {
     pub(crate) fn new(programs: &'a Path) -> Self {
         Self {
             programs,
-            tls: true,
+            server: Server::Twinblk,
             vhost_user: false,
-            compression: false,
             cable: None,
-        }
-    }
-
-    pub(crate) fn of(server: Server, programs: &'a Path) -> Self {
-        Self {
-            tls: server != Server::Plaintext,
-            compression: server == Server::Compressing,
-            ..Self::new(programs)
         }
     }
 }
@@ -55,13 +43,15 @@ pub(crate) fn resource(nr: usize) -> String {
     format!("vol-{nr}")
 }
 
-/// Returns the cluster, and a system for each of `storages`, in sync and served by the first node.
-pub(crate) fn start(
-    storages: &[&Storage],
-    settings: Settings<'_>,
-) -> Result<(Rc<Cluster>, Vec<System>)> {
+/// Returns a system for each of `storages`, in sync and served by the first node.
+pub(crate) fn start(storages: &[&Storage], settings: Settings<'_>) -> Result<Vec<System>> {
     let storage = storages[0];
     std::fs::create_dir_all(&storage.dir)?;
+    let (tls, net) = match settings.server {
+        Server::Plaintext => ("off", ""),
+        Server::Compressing => ("required", "compression = \"lz4\"\n"),
+        _ => ("required", ""),
+    };
     let mut cluster = Cluster::prepare(&cluster::Setup {
         programs: settings.programs.into(),
         dir: Some(storage.dir.clone()),
@@ -69,12 +59,8 @@ pub(crate) fn start(
         shields_daemons: false,
         cluster_name: "bench",
         timing: "default",
-        tls: if settings.tls { "required" } else { "off" },
-        net: if settings.compression {
-            "compression = \"lz4\"\n"
-        } else {
-            ""
-        },
+        tls,
+        net,
         topology: match settings.cable {
             Some(_) => Topology::At(HOSTS.map(Cable::address)),
             None => Topology::Loopback,
@@ -86,38 +72,23 @@ pub(crate) fn start(
         cluster.wrappers = HOSTS.map(|host| cable.prefix(host));
     }
     cluster.make_keys()?;
-    let names = Vec::from_iter((0..storages.len()).map(resource));
-    let create = |(name, storage): (&String, &&Storage)| create(&cluster, name, storage, settings);
-    let replicas = names
-        .iter()
-        .zip(storages)
-        .map(create)
-        .collect::<Result<Vec<_>>>()?;
+    let mut systems = Vec::new();
+    for (nr, storage) in storages.iter().enumerate() {
+        systems.push(create(&cluster, &resource(nr), storage, settings)?);
+    }
     cluster.start_nodes()?;
     serve(&cluster)?;
-    let cluster = Rc::new(cluster);
-    let blocks = usize::try_from(storage.size)? / BLOCK;
-    let system = |(name, [replicas, metadata]): (String, [Replicas; 2])| System {
-        sockets: Some(Sockets {
-            nbd: cluster.export_socket(A, &name),
-            vhost: cluster.run_dir(A).join(format!("vhost/{name}.sock")),
-            export: name,
-        }),
-        ledger: Ledger::new(blocks),
-        servers: Vec::from_iter([A, B].into_iter().filter_map(|it| cluster.process_id(it))),
-        neighbour: None,
-        processes: cluster.clone(),
-        replicas,
-        _metadata: Some(metadata),
-    };
-    let systems = names.into_iter().zip(replicas).map(system).collect();
-    Ok((cluster, systems))
+    let cluster = Arc::new(cluster);
+    for system in &mut systems {
+        let servers = [A, B].map(|node| cluster.process_id(node));
+        system.servers.extend(servers.into_iter().flatten());
+        system.processes = cluster.clone();
+    }
+    Ok(systems)
 }
 
 fn serve(cluster: &Cluster) -> Result<()> {
-    for node in [A, B] {
-        cluster.run(node, &["up", "all"])?;
-    }
+    cluster.run_for_all(&[A, B], "up", &["all"])?;
     cluster.run(A, &["primary", "all"])?;
     cluster.run(A, &["wait-sync", "all", "--timeout", "60s"])?;
     Ok(())
@@ -125,14 +96,12 @@ fn serve(cluster: &Cluster) -> Result<()> {
 
 /// Empties the activity logs of a system that has any, by a clean stop.
 pub(crate) fn empty_logs(system: &System) -> Result<()> {
-    let Some(cluster) = system.processes.downcast_ref::<Cluster>() else {
+    let Some(cluster) = system.cluster() else {
         return Ok(());
     };
     cluster.run(A, &["secondary", "all"])?;
-    for node in [A, B] {
-        cluster.run(node, &["down", "all"])?;
-    }
-    serve(cluster)
+    cluster.run_for_all(&[A, B], "down", &["all"])?;
+    serve(&cluster)
 }
 
 /// Makes the disks, the configuration and the metadata of a resource.
@@ -141,7 +110,7 @@ fn create(
     name: &str,
     storage: &Storage,
     settings: Settings<'_>,
-) -> Result<[Replicas; 2]> {
+) -> Result<System> {
     let replicas = Replicas::files(storage, name, 2)?;
     let small = Storage {
         size: storage.size.min(METADATA_SIZE),
@@ -161,10 +130,16 @@ fn create(
     };
     // `create-md` sees that a sparse file is empty, but not that a loop device is. The first sync would fill memory.
     configure(&replicas.files)?;
-    for node in [A, B] {
-        cluster.run(node, &["create-md", name])?;
-    }
+    cluster.run_for_all(&[A, B], "create-md", &[name])?;
     let replicas = replicas.attach(storage)?;
     configure(&replicas.devices)?;
-    Ok([replicas, metadata])
+    Ok(System {
+        sockets: Some(Sockets {
+            nbd: cluster.export_socket(A, name),
+            vhost: cluster.run_dir(A).join(format!("vhost/{name}.sock")),
+            export: name.to_owned(),
+        }),
+        _metadata: Some(metadata),
+        ..System::new(replicas, storage.size)?
+    })
 }

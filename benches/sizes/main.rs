@@ -15,24 +15,26 @@
 
 mod marks;
 mod options;
-mod pair;
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use benches::{flags, pair};
+use clap::ValueEnum;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::statvfs;
 use serde_json::Value;
-use testkit::cluster::{A, B, Cluster, RESOURCE, peer_replica as peer};
+use testkit::cluster::{A, B, Cluster, RESOURCE, Setup, peer_replica as peer};
+use testkit::scratch::system;
 use testkit::writer::{Plan, Recovery, Writer};
 
 use options::{Metadata, Options};
-use pair::{TIMEOUT, wait};
 
+/// A step that takes longer has failed.
+const TIMEOUT: Duration = Duration::from_secs(120);
 const GOAL: Duration = Duration::from_millis(100);
 /// Bytes that a resize adds. They are zeroed in pieces; the steps that depend on the size come after that.
 const GROWTH: u64 = 64 << 30;
@@ -50,6 +52,7 @@ const COLUMNS: [&str; 7] = [
 /// What is measured for one size with one choice of metadata.
 struct Case<'a> {
     options: &'a Options,
+    dir: &'a Path,
     len: u64,
     metadata: Metadata,
     /// The longest wait in each of [`COLUMNS`], as far as they have been measured.
@@ -61,11 +64,9 @@ struct Case<'a> {
 }
 
 fn main() -> Result<()> {
-    let options = options::read()?;
-    fs::create_dir_all(&options.dir)?;
-    if options.mounts {
-        mount_tmpfs(&options.dir)?;
-    }
+    let options: Options = flags::parse();
+    let dir = options.dir.clone().map_or_else(mount_tmpfs, Ok)?;
+    fs::create_dir_all(&dir)?;
     println!(
         "Longest wait of a guest's write or flush in ms (goal: {}), with {} scattered marks.\n",
         GOAL.as_millis(),
@@ -80,9 +81,9 @@ fn main() -> Result<()> {
     let mut missed = 0;
     for &tib in &options.sizes {
         for &metadata in &options.metadata {
-            let needed_gib = 2 * tib * metadata.gib_per_tib;
-            if needed_gib > free_gib(&options.dir)? {
-                let name = metadata.name;
+            let value = metadata.to_possible_value().unwrap_or_default();
+            let (name, needed_gib) = (value.get_name(), 2 * tib);
+            if metadata == Metadata::Integrity && needed_gib > free_gib(&dir)? {
                 println!(
                     "| {tib} | {name} | not run: its metadata need {needed_gib} GiB in --dir |"
                 );
@@ -90,6 +91,7 @@ fn main() -> Result<()> {
             }
             let mut case = Case {
                 options: &options,
+                dir: &dir,
                 len: tib << 40,
                 metadata,
                 waits: Vec::new(),
@@ -97,9 +99,9 @@ fn main() -> Result<()> {
                 memory_kib: 0,
             };
             let result = case.in_sync().and_then(|()| case.with_marks());
-            println!("| {tib} | {} | {} |", metadata.name, case.cells());
+            println!("| {tib} | {name} | {} |", case.cells());
             if let Err(error) = &result {
-                eprintln!("{tib} TiB, {}: {error:#}", metadata.name);
+                eprintln!("{tib} TiB, {name}: {error:#}");
             }
             missed += usize::from(result.is_err() || case.waits.iter().any(|it| *it > GOAL));
         }
@@ -114,21 +116,31 @@ fn free_gib(dir: &Path) -> Result<u64> {
 }
 
 /// Mounts a tmpfs that only this process and its children see, so it ends with them. ext4 has no files of 64 TiB.
-fn mount_tmpfs(dir: &Path) -> Result<()> {
+fn mount_tmpfs() -> Result<PathBuf> {
+    let program = std::env::current_exe()?;
+    let target = program.ancestors().nth(3).context("no target directory")?;
+    let dir = target.join("bench-sizes");
     unshare(CloneFlags::CLONE_NEWNS)
         .context("mounting a tmpfs needs root; `--dir /dev/shm` does without")?;
-    let mount = |words: &[&str], at: &Path| -> Result<()> {
-        let status = Command::new("mount").args(words).arg(at).status()?;
-        ensure!(status.success(), "mount {words:?}: {status}");
-        Ok(())
-    };
-    mount(&["--make-rprivate"], Path::new("/"))?;
-    mount(&["-t", "tmpfs", "bench-sizes"], dir)
+    system("mount --make-rprivate /", &[])?;
+    system("mount --mkdir -t tmpfs bench-sizes", &[&dir])?;
+    Ok(dir)
 }
 
 impl Case<'_> {
+    /// A pair whose volume uses `len` bytes of its disks.
+    fn serving(&self, len: u64) -> Result<Cluster> {
+        let setup = Setup {
+            prefers_a: false,
+            volume: Some(format!("size = \"{len}B\"\n{}\n", self.metadata.line())),
+            disk_len: self.len,
+            ..Setup::default()
+        };
+        pair::serving(self.dir, &self.options.programs, setup)
+    }
+
     fn in_sync(&mut self) -> Result<()> {
-        let mut pair = pair::serving(self.options, self.metadata, self.len - GROWTH, self.len)?;
+        let mut pair = self.serving(self.len - GROWTH)?;
         let guest = self.start_guest(&pair, A)?;
         self.measure(&guest)?;
 
@@ -155,7 +167,7 @@ impl Case<'_> {
     }
 
     fn with_marks(&mut self) -> Result<()> {
-        let mut pair = pair::serving(self.options, self.metadata, self.len, self.len)?;
+        let mut pair = self.serving(self.len)?;
         pair.stop(B, TIMEOUT)?;
         // The write is answered once the view leaves the Secondary out.
         self.start_guest(&pair, A)?.take_longest_wait()?;
@@ -204,7 +216,9 @@ impl Case<'_> {
     }
 
     fn note_memory(&mut self, pair: &Cluster) -> Result<()> {
-        self.memory_kib = self.memory_kib.max(pair::peak_memory_kib(pair)?);
+        for pid in [A, B].into_iter().filter_map(|node| pair.process_id(node)) {
+            self.memory_kib = self.memory_kib.max(pair::memory_kib(pid, "VmHWM:")?);
+        }
         Ok(())
     }
 
@@ -228,4 +242,10 @@ impl Case<'_> {
 fn has_exchanged_marks(status: &Value) -> bool {
     let state = &peer(status)["replication"];
     state == "SyncSource" || state == "Established"
+}
+
+/// Waits until the resource's status on `node` is as wanted, and returns that status.
+fn wait(pair: &Cluster, node: usize, what: &str, is_wanted: fn(&Value) -> bool) -> Result<Value> {
+    let found = pair.wait_resource(TIMEOUT, node, what, is_wanted);
+    found.with_context(|| pair.logs())
 }

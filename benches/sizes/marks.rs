@@ -20,8 +20,9 @@ pub(crate) fn scatter(path: &Path, count: u64) -> Result<()> {
     }
     let mut bitmap = loader.finish()?.bitmap;
     let part = bitmap.size().0 / count.max(1);
+    let mut random = SplitMix64::new(0);
     for nr in 0..count {
-        let block = BlockIndex(nr * part + random(nr) % part);
+        let block = BlockIndex(nr * part + random.next_u64() % part);
         bitmap.set(BlockRange::new(block, BlockCount(1)));
     }
     for nr in Vec::from_iter(bitmap.grown_pages()) {
@@ -29,9 +30,4 @@ pub(crate) fn scatter(path: &Path, count: u64) -> Result<()> {
         file.write_all_at(&page.bytes, page.offset.0)?;
     }
     Ok(file.sync_all()?)
-}
-
-/// Number `nr` of the stream of seed 0.
-pub(crate) fn random(nr: u64) -> u64 {
-    SplitMix64::first(nr.wrapping_mul(SplitMix64::STEP))
 }

@@ -408,6 +408,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         "benches/Cargo.toml",
         &[
             "anyhow",
+            "clap",
             "criterion",
             "nbd-frontend",
             "nix",

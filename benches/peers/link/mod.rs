@@ -22,61 +22,31 @@ mod sampling;
 mod site;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use testkit::network::Cable;
-use testkit::wait;
 
 pub(crate) use self::cases::CASES;
 use self::cases::{Content, Work};
 use self::report::{Link, Series};
 use self::sampling::Bench;
 use self::site::Site;
-use crate::cases::Server;
-use crate::measure;
 use crate::options::Options;
 use crate::report::Report;
+use crate::series::take_turns;
 
 /// Bounds of a volume's size in MiB. It must hold more than a stream has in flight, and all volumes are in memory.
 const VOLUME_MIB_MIN: usize = 48;
 const VOLUME_MIB_MAX: usize = 256;
 
-pub(crate) fn measure_all(options: &Options) -> Result<Report> {
-    let busy = measure::busy(Duration::from_millis(200));
-    let links = options
-        .link_rates
-        .iter()
-        .map(|&mbit| measure_link(mbit, options).with_context(|| format!("at {mbit} Mbit/s")));
-    Ok(report::of(
-        &links.collect::<Result<Vec<_>>>()?,
-        busy,
-        options,
-    ))
-}
-
-/// An empty series for each case, route and build that is asked for, in the order of the cases.
-fn plan(options: &Options) -> Vec<Series> {
-    let mut all = Vec::new();
-    for case in &CASES {
-        for &route in case
-            .routes
-            .iter()
-            .filter(|it| options.has_cell((case.name, **it)))
-        {
-            let builds = match route.0 {
-                Server::Twinblk => options.builds.len(),
-                _ => 1,
-            };
-            all.extend((0..builds).map(|build| Series {
-                case,
-                route,
-                build,
-                samples: Vec::new(),
-            }));
-        }
+pub(crate) fn measure_all(busy: u64, options: &Options) -> Result<Report> {
+    let mut links = Vec::new();
+    for &mbit in &options.link_rates {
+        eprintln!("{mbit} Mbit/s");
+        links.push(measure_link(mbit, options).with_context(|| format!("at {mbit} Mbit/s"))?);
     }
-    all
+    Ok(report::of(&links, busy, options))
 }
 
 /// What the link carries in the time of one measurement, so that a resync takes about as long.
@@ -87,20 +57,17 @@ fn volume_mib(mbit: u64, time: Duration) -> usize {
 }
 
 fn measure_link(mbit: u64, options: &Options) -> Result<Link> {
-    let mut all = plan(options);
+    let plan = |case: &'static cases::Case| Series::plan(case, case.name, case.routes, options);
+    let mut all = Vec::from_iter(CASES.iter().flat_map(plan));
     ensure!(!all.is_empty(), "none of these cases has that client");
     let volume_mib = volume_mib(mbit, options.time);
-    let has_rootfs = all
-        .iter()
-        .any(|it| it.case.work == Work::Image(Content::Rootfs));
-    let rootfs = has_rootfs.then(|| benches::rootfs::sample(&options.rootfs, volume_mib));
-    let rootfs = rootfs
-        .transpose()
-        .with_context(|| options.rootfs.display().to_string())?;
-    let bench = Bench {
-        time: options.time,
-        rootfs: rootfs.unwrap_or_default(),
-    };
+    let (time, mut rootfs) = (options.time, Vec::new());
+    let needs_rootfs = |series: &Series| series.case.work == Work::Image(Content::Rootfs);
+    if all.iter().any(needs_rootfs) {
+        let sample = benches::rootfs::sample(&options.rootfs, volume_mib);
+        rootfs = sample.with_context(|| options.rootfs.display().to_string())?;
+    }
+    let bench = Bench { time, rootfs };
     let cable = Cable::new().context("making network namespaces, which needs root, ip and tc")?;
     let mut sites = BTreeMap::new();
     for key in BTreeSet::from_iter(all.iter().map(Series::site)) {
@@ -109,23 +76,17 @@ fn measure_link(mbit: u64, options: &Options) -> Result<Link> {
         sites.insert(key, site.with_context(|| format!("starting {name}"))?);
     }
     cable.set_rate(mbit).context("tc")?;
-    let mut random = options.seed;
-    for pass in 1..=options.passes {
-        eprintln!("{mbit} Mbit/s: pass {pass} of {}", options.passes);
-        for of_case in all.chunk_by_mut(|a, b| a.case.name == b.case.name) {
-            for index in crate::shuffled(of_case.len(), &mut random) {
-                wait::sleep(Duration::ZERO)?;
-                let series = &mut of_case[index];
-                let site = sites.get_mut(&series.site()).context("no such system")?;
-                let sample = bench.sample(site, series.case.work, series.route.1);
-                let sample =
-                    sample.with_context(|| format!("{}: {}", series.route, series.case.name))?;
-                series.samples.push(sample);
-            }
+    take_turns(&mut all, options, |series| {
+        let site = sites.get_mut(&series.site()).context("no such system")?;
+        let sample = bench.sample(site, series.case.work, series.route.1)?;
+        if !sample.commit_ms.is_empty() {
+            site.flushed = Instant::now();
         }
-    }
+        Ok(sample)
+    })?;
     sites.values().try_for_each(Site::check)?;
     Ok(Link {
+        name: format!("{} Gbit/s", mbit as f64 / 1e3),
         mbit,
         volume_mib,
         series: all,

@@ -6,9 +6,9 @@ use testkit::report::section;
 
 use super::cases::{Case, Content, Work};
 use super::guest::COMMIT_PAUSE;
-use crate::cases::{Route, Server};
+use crate::cases::Server;
 use crate::options::Options;
-use crate::report::{Report, disturbance, machine};
+use crate::report::{Report, conditions};
 
 /// One pass of a series.
 #[derive(Clone, Debug, Default)]
@@ -23,15 +23,7 @@ pub(super) struct Sample {
 type Rate = fn(&Sample) -> Option<f64>;
 const RATES: [(&str, Rate); 2] = [("large writes", |it| it.writes), ("resync", |it| it.resync)];
 
-/// All passes of one case on one route.
-#[derive(Debug)]
-pub(super) struct Series {
-    pub(super) case: &'static Case,
-    pub(super) route: Route,
-    /// Index into [`Options::builds`].
-    pub(super) build: usize,
-    pub(super) samples: Vec<Sample>,
-}
+pub(super) type Series = crate::series::Series<Case, Sample>;
 
 impl Series {
     pub(super) fn site(&self) -> (Server, usize) {
@@ -44,19 +36,11 @@ impl Series {
 
     /// The percentile of each pass.
     fn commit_ms(&self, percent: usize) -> Quartiles {
-        Quartiles::of(
-            self.samples
-                .iter()
-                .map(|it| percentile(&it.commit_ms, percent)),
-        )
+        self.quartiles(|sample| percentile(&sample.commit_ms, percent))
     }
 
     fn labels(&self, builds: &[String]) -> Vec<String> {
-        let route = match self.build {
-            0 => self.route.to_string(),
-            other => format!("{} ({})", self.route, builds[other]),
-        };
-        vec![self.case.name.to_owned(), self.case.title.to_owned(), route]
+        vec![self.name.into(), self.case.title.into(), self.label(builds)]
     }
 
     fn bar(&self, label: &str, value: f64) -> Bar {
@@ -74,16 +58,13 @@ impl Series {
 
 /// Everything that was measured at one rate.
 pub(super) struct Link {
+    pub(super) name: String,
     pub(super) mbit: u64,
     pub(super) volume_mib: usize,
     pub(super) series: Vec<Series>,
 }
 
 impl Link {
-    fn name(&self) -> String {
-        format!("{} Gbit/s", self.mbit as f64 / 1e3)
-    }
-
     /// The series with commits, or those without.
     fn with_commits(&self, has_commits: bool) -> impl Iterator<Item = &Series> {
         self.series
@@ -117,13 +98,7 @@ impl Link {
             self.volume_mib
         );
         let rows = self.with_commits(false).map(row);
-        section(
-            &format!("{}: throughput", self.name()),
-            &note,
-            &head,
-            3,
-            rows,
-        )
+        section(&format!("{}: throughput", self.name), &note, &head, 3, rows)
     }
 
     fn commits(&self, builds: &[String]) -> String {
@@ -153,7 +128,7 @@ impl Link {
             COMMIT_PAUSE.as_millis()
         );
         let rows = self.with_commits(true).map(row);
-        section(&format!("{}: commits", self.name()), &note, &head, 3, rows)
+        section(&format!("{}: commits", self.name), &note, &head, 3, rows)
     }
 
     fn panels(&self) -> [Panel; 2] {
@@ -172,10 +147,7 @@ impl Link {
         let p99 = |it: &Series| it.bar(it.case.title, percentile(&it.commits(), 99));
         [
             Panel {
-                title: format!(
-                    "Throughput as a share of {} (longer is better)",
-                    self.name()
-                ),
+                title: format!("Throughput as a share of {} (longer is better)", self.name),
                 number: ratio,
                 marks_one: true,
                 bars: shares,
@@ -183,7 +155,7 @@ impl Link {
             Panel {
                 title: format!(
                     "99th percentile of a commit at {}, in ms (shorter is better)",
-                    self.name()
+                    self.name
                 ),
                 number: short,
                 marks_one: false,
@@ -198,28 +170,17 @@ pub(super) fn mib_per_second(mbit: u64) -> f64 {
 }
 
 /// The plot is of the first link.
-pub(super) fn of(links: &[Link], busy: f64, options: &Options) -> Report {
+pub(super) fn of(links: &[Link], busy: u64, options: &Options) -> Report {
     let builds = options.build_names();
     let tables = links
         .iter()
         .flat_map(|it| [it.throughput(&builds), it.commits(&builds)]);
     let markdown = format!(
-        "# Benchmarks on a link\n{}\n## Conditions\n\n{}. The hosts are network namespaces, joined by veth and \
-         shaped by tbf, with CUBIC and no added delay. The disks are {} in {}. twinblk uses TLS, and the mirror does \
-         not. The root filesystem is a sample of {}. Figures are medians of {} passes of {} s, each in a new order, \
-         with the quartiles in brackets. Afterwards every disk was compared with what was written. {}\n",
+        "# Benchmarks on a link\n{}{}\nThe hosts are network namespaces, joined by veth and shaped by tbf, with CUBIC \
+         and no added delay. twinblk uses TLS, and the mirror does not. The root filesystem is a sample of {}.\n",
         String::from_iter(tables),
-        machine(),
-        if options.loops {
-            "loop devices over files"
-        } else {
-            "files"
-        },
-        options.dir.display(),
+        conditions(busy, options),
         options.rootfs.display(),
-        options.passes,
-        options.time.as_secs_f64(),
-        disturbance(busy),
     );
     Report {
         name: "link",

@@ -13,27 +13,12 @@ use anyhow::{Result, anyhow, ensure};
 use benches::trace::Trace;
 use testkit::cluster::{A, B, Cluster, NAMES};
 
-use super::guest::MIB;
+use crate::replicas::{MARKER, spoil};
 use crate::twinblk;
 
-const MARKER: [u8; 8] = *b"UNCOPIED";
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// A resync that copies no MiB for this long has failed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Overwrites a disk's file with the marker; returns its size in MiB.
-pub(super) fn spoil(path: &Path) -> Result<u64> {
-    let file = File::options().write(true).open(path)?;
-    let (markers, mib) = (
-        MARKER.repeat(MIB / MARKER.len()),
-        file.metadata()?.len() >> 20,
-    );
-    for nr in 0..mib {
-        file.write_all_at(&markers, nr << 20)?;
-    }
-    file.sync_all()?;
-    Ok(mib)
-}
 
 /// Resyncs all of resource `nr` to the disk whose file is `target`, and runs `beside` once that is under way. `beside`
 /// can ask whether the resync still runs.

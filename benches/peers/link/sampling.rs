@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use benches::pattern;
 use benches::trace::Trace;
 
@@ -17,6 +16,8 @@ use super::site::{IMAGE, NEIGHBOUR, OWN, Site};
 use crate::cases::{Client, LARGE};
 use crate::load::BLOCK;
 use crate::qemu;
+use crate::replicas::spoil;
+use crate::series::beside;
 use crate::systems::System;
 use crate::vhost::VhostQueue;
 
@@ -27,15 +28,12 @@ const QUIET_TIME: Duration = Duration::from_secs(3);
 /// How long the stream runs before the first commit.
 const BEFORE_FIRST_COMMIT: Duration = Duration::from_millis(500);
 
-const COMMITTER: Guest = Guest {
-    stream_mib: 0,
-    commits_after: Some(Duration::ZERO),
-};
+const COMMITTER: Guest = guest(0, Some(Duration::ZERO));
 
-const fn streamer(stream_mib: usize) -> Guest {
+const fn guest(stream_mib: usize, commits_after: Option<Duration>) -> Guest {
     Guest {
         stream_mib,
-        commits_after: None,
+        commits_after,
     }
 }
 
@@ -48,36 +46,19 @@ pub(super) struct Bench {
 
 impl Bench {
     pub(super) fn sample(&self, site: &mut Site, work: Work, client: Client) -> Result<Sample> {
-        let sample = self.run(site, work, client)?;
-        if !sample.commit_ms.is_empty() {
-            site.flushed = Instant::now();
-        }
-        Ok(sample)
-    }
-
-    fn run(&self, site: &mut Site, work: Work, client: Client) -> Result<Sample> {
         let own = &mut site.volumes[OWN];
         match work {
             Work::Stream => {
                 let volume = &mut site.volumes[NEIGHBOUR];
-                Ok(measure(volume, client, streamer(LARGE.depth), self.time)?.0)
+                Ok(measure(volume, client, guest(LARGE.depth, None), self.time)?.0)
             }
-            Work::Commits { stream_mib } => Ok(measure(
-                own,
-                client,
-                Guest {
-                    stream_mib,
-                    ..COMMITTER
-                },
-                self.time,
-            )?
-            .0),
+            Work::Commits { stream_mib } => {
+                let guest = guest(stream_mib, COMMITTER.commits_after);
+                Ok(measure(own, client, guest, self.time)?.0)
+            }
             Work::FirstCommit => {
                 std::thread::sleep(QUIET_TIME.saturating_sub(site.flushed.elapsed()));
-                let guest = Guest {
-                    commits_after: Some(BEFORE_FIRST_COMMIT),
-                    ..streamer(32)
-                };
+                let guest = guest(32, Some(BEFORE_FIRST_COMMIT));
                 Ok(measure(own, client, guest, Duration::ZERO)?.0)
             }
             Work::BesideNeighbour => self.beside_neighbour(site, client),
@@ -96,29 +77,21 @@ impl Bench {
 
     fn beside_neighbour(&self, site: &mut Site, client: Client) -> Result<Sample> {
         let [own, neighbour] = site.volumes.get_disjoint_mut([OWN, NEIGHBOUR])?;
-        let sockets = neighbour.sockets.as_ref().context("no server")?;
-        let (ledger, goes_on) = (&mut neighbour.ledger, AtomicBool::new(true));
-        std::thread::scope(|scope| {
-            let stream = scope.spawn(|| {
-                let guest = streamer(32);
-                let mut queue = sockets.connect(client, guest.load())?;
-                guest.run(&mut *queue, ledger, |_| goes_on.load(Ordering::Relaxed))
-            });
-            let commits = measure(own, client, COMMITTER, self.time);
-            goes_on.store(false, Ordering::Relaxed);
-            let stream = stream.join().map_err(|_| anyhow!("a client panicked"))??;
-            let (sample, window) = commits?;
-            Ok(Sample {
-                writes: Some(stream.mib_per_second(&window)),
-                ..sample
-            })
-        })
+        let stream = |goes_on: &dyn Fn() -> bool| {
+            let guest = guest(32, None);
+            let mut queue = neighbour.connect(client, guest.load())?;
+            guest.run(&mut *queue, &mut neighbour.ledger, |_| goes_on())
+        };
+        let commits = || measure(own, client, COMMITTER, self.time);
+        let (stream, (sample, window)) = beside(stream, commits)?;
+        let writes = Some(stream.mib_per_second(&window));
+        Ok(Sample { writes, ..sample })
     }
 
     /// Commits from the start of a resync to its end, but not for ever: beside a guest it may be throttled.
     fn beside_resync(&self, site: &mut Site, whose: Whose, client: Client) -> Result<Sample> {
         let nr = if whose == Whose::Own { OWN } else { NEIGHBOUR };
-        let cluster = site.cluster.as_ref().context("only twinblk resyncs")?;
+        let cluster = &site.volumes[nr].cluster().context("only twinblk resyncs")?;
         let target = site.volumes[nr].replicas.files[1].clone();
         let own = &mut site.volumes[OWN];
         let mut queue = own.connect(client, COMMITTER.load())?;
@@ -153,18 +126,12 @@ impl Bench {
         };
         // Else the disks would hold the image even if it was never written.
         for file in &volume.replicas.files {
-            resync::spoil(file)?;
+            spoil(file)?;
         }
         let trace = guest::write_image(&mut *volume.connect(client, LARGE)?, &image)?;
-        volume
-            .replicas
-            .check_holds(&image)
-            .context("after the writes")?;
+        volume.replicas.check_holds(&image, "the writes")?;
         let resync = resync_alone(site, IMAGE)?;
-        volume
-            .replicas
-            .check_holds(&image)
-            .context("after the resync")?;
+        volume.replicas.check_holds(&image, "the resync")?;
         Ok(Sample {
             writes: steady_rate(&trace),
             resync,
@@ -186,7 +153,7 @@ fn measure(
         .transpose()?;
     let mut queue = match &front {
         Some((_, socket)) => Box::new(VhostQueue::connect(socket, guest.load())?),
-        None => sockets.connect(client, guest.load())?,
+        None => volume.connect(client, guest.load())?,
     };
     let start = Instant::now() + WARM_UP;
     let trace = guest.run(&mut *queue, &mut volume.ledger, |trace| {
@@ -205,7 +172,7 @@ fn measure(
 
 /// Resyncs a volume, and returns its MiB/s.
 fn resync_alone(site: &Site, nr: usize) -> Result<Option<f64>> {
-    let cluster = site.cluster.as_ref().context("only twinblk resyncs")?;
+    let cluster = &site.volumes[nr].cluster().context("only twinblk resyncs")?;
     let target = &site.volumes[nr].replicas.files[1];
     Ok(steady_rate(
         &resync::follow(cluster, nr, target, |_| Ok(()))?.0,

@@ -1,10 +1,8 @@
 //! One server with its volumes, on both ends of the cable.
 
-use std::rc::Rc;
 use std::time::Instant;
 
 use anyhow::Result;
-use testkit::cluster::Cluster;
 use testkit::network::Cable;
 
 use crate::cases::Server;
@@ -21,8 +19,6 @@ pub(super) const NEIGHBOUR: usize = 1;
 pub(super) const IMAGE: usize = 2;
 
 pub(super) struct Site {
-    /// `None` for the mirror.
-    pub(super) cluster: Option<Rc<Cluster>>,
     pub(super) volumes: Vec<System>,
     /// The last flush of [`OWN`] was no later than this.
     pub(super) flushed: Instant,
@@ -37,23 +33,22 @@ impl Site {
         options: &Options,
     ) -> Result<Self> {
         let storage = |name: &str| options.storage(Medium::Memory, name, (volume_mib as u64) << 20);
-        let (cluster, mut volumes) = if server.is_twinblk() {
+        let mut volumes = if server.is_twinblk() {
             let settings = Settings {
                 vhost_user: true,
                 cable: Some(cable),
-                ..Settings::of(server, &options.builds[build])
+                server,
+                ..Settings::new(&options.builds[build])
             };
-            let (cluster, volumes) = twinblk::start(&[&storage(name); IMAGE + 1], settings)?;
-            (Some(cluster), volumes)
+            twinblk::start(&[&storage(name); IMAGE + 1], settings)?
         } else {
             let mirror = |nr| qemu::mirror(&storage(&format!("{name}-{nr}")), Some(cable));
-            (None, vec![mirror(OWN)?, mirror(NEIGHBOUR)?])
+            vec![mirror(OWN)?, mirror(NEIGHBOUR)?]
         };
         for volume in &mut volumes[..IMAGE] {
             volume.fill(volume.ledger.blocks())?;
         }
         Ok(Self {
-            cluster,
             volumes,
             flushed: Instant::now(),
         })
