@@ -450,7 +450,7 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         ],
         &["xtask"],
     ),
-    ("tests/nbd_conformance/Cargo.toml", &["rustls"], &[]),
+    ("tests/nbd_conformance/Cargo.toml", &["clap", "rustls"], &[]),
 ];
 
 #[test]

@@ -2,8 +2,7 @@
 //! sentence with MUST or SHOULD, cited by the heading it stands under.
 //!
 //! Builds the messages of the protocol itself and uses no code of this project, so that it cannot share its
-//! mistakes. Writes to the export: point it at one that may be lost. Std, and rustls for servers that demand
-//! TLS.
+//! mistakes. Writes to the export: point it at one that may be lost. Only TLS is a library's.
 //!
 //! ```text
 //! main ─▶ Target::probe (what the server offers) ─▶ cases::all(), each in its reply styles ─▶ report
@@ -24,37 +23,36 @@ mod wire;
 
 use std::process::ExitCode;
 
+use clap::Parser;
+
 use report::Report;
 use target::Target;
 use uri::Uri;
 
-const USAGE: &str = "\
-usage: nbd-conformance --uri URI [--strict] [--only WORD] [--skip WORD] [--quiet]
-                       [--refused-uri URI] [--stop-command COMMAND]
-
-Judges the NBD server at URI (nbd://HOST[:PORT]/EXPORT, nbd+unix:///EXPORT?socket=PATH, or
-nbds://HOST[:PORT]/EXPORT?tls-certificates=DIR with ca-cert.pem, client-cert.pem and client-key.pem
-in DIR) by its specification. WRITES TO THE EXPORT. Exits 1 if a MUST is breached.
-
-  --strict     exit 1 for a breached SHOULD too
-  --only WORD  only cases with WORD in their name
-  --skip WORD  none of these, for a server that does not survive them (may be repeated)
-  --quiet      only failed cases and the totals
-
-Some cases need help, and are skipped without it:
-
-  --refused-uri URI       an export that exists, and that its server refuses by policy
-  --stop-command COMMAND  for sh: shuts the server or the export down; run by the last case
-";
-
-/// What the command line said.
+/// Judges an NBD server by its specification. WRITES TO THE EXPORT. Exits 1 if a MUST is breached.
+#[derive(Parser)]
 struct Arguments {
+    /// `nbd://HOST[:PORT]/EXPORT`, `nbd+unix:///EXPORT?socket=PATH`, or `nbds://HOST[:PORT]/EXPORT?tls-certificates=DIR`
+    /// with ca-cert.pem, client-cert.pem and client-key.pem in DIR
+    #[arg(long, value_parser = Uri::parse)]
     uri: Uri,
+    /// An export that exists, and that its server refuses by policy. Some cases are skipped without it
+    #[arg(long = "refused-uri", value_parser = Uri::parse)]
     refused: Option<Uri>,
+    /// For sh: shuts the server or the export down. The last case is skipped without it
+    #[arg(long)]
     stop_command: Option<String>,
+    /// Exit 1 for a breached SHOULD, too
+    #[arg(long)]
     strict: bool,
+    /// Only the cases with this word in their name
+    #[arg(long, default_value = "")]
     only: String,
+    /// None with this word, for a server that does not survive them; may be repeated
+    #[arg(long)]
     skip: Vec<String>,
+    /// Print only failed cases and the totals
+    #[arg(long)]
     quiet: bool,
 }
 
@@ -66,14 +64,7 @@ impl Arguments {
 }
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let arguments = match parse(&words) {
-        Ok(arguments) => arguments,
-        Err(why) => {
-            eprintln!("nbd-conformance: {why}\n\n{USAGE}");
-            return ExitCode::from(2);
-        }
-    };
+    let arguments = Arguments::parse();
     let target = match Target::probe(
         arguments.uri.clone(),
         arguments.refused.clone(),
@@ -101,32 +92,4 @@ fn main() -> ExitCode {
     } else {
         ExitCode::FAILURE
     }
-}
-
-fn parse(words: &[String]) -> Result<Arguments, String> {
-    let (mut uri, mut strict, mut only, mut quiet) = (None, false, String::new(), false);
-    let (mut skip, mut refused, mut stop_command) = (Vec::new(), None, None);
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().ok_or(format!("{word} needs a value"));
-        match word.as_str() {
-            "--uri" => uri = Some(Uri::parse(value()?)?),
-            "--refused-uri" => refused = Some(Uri::parse(value()?)?),
-            "--stop-command" => stop_command = Some(value()?.clone()),
-            "--only" => only.clone_from(value()?),
-            "--skip" => skip.push(value()?.clone()),
-            "--strict" => strict = true,
-            "--quiet" => quiet = true,
-            other => return Err(format!("unknown argument {other}")),
-        }
-    }
-    Ok(Arguments {
-        uri: uri.ok_or("--uri is missing")?,
-        refused,
-        stop_command,
-        strict,
-        only,
-        skip,
-        quiet,
-    })
 }
