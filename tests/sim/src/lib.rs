@@ -8,6 +8,7 @@ pub mod checkers;
 pub mod clock;
 pub mod disk;
 pub mod draws;
+pub mod flags;
 pub mod marks;
 pub mod net;
 pub mod plan;

@@ -2,6 +2,7 @@
 
 use std::{fs, io};
 
+use crate::flags::Flags;
 use crate::plan::Plan;
 use crate::run::run_plan;
 use crate::shrink::shrink;
@@ -17,6 +18,18 @@ pub struct How {
     pub keep: bool,
     /// Run it a second time, which must go the same way.
     pub twice: bool,
+}
+
+impl How {
+    /// Takes its options from a command line.
+    pub fn take(flags: &mut Flags) -> Self {
+        Self {
+            verbose: flags.has("-v"),
+            shrink: flags.has("--shrink"),
+            keep: false,
+            twice: flags.has("--twice"),
+        }
+    }
 }
 
 /// Where shrunk plans are written, from the top of the tree.

@@ -2,7 +2,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::checkers::Violation;
 use crate::plan::Plan;
@@ -91,37 +90,41 @@ pub fn run_seed_twice(seed: u64) -> Outcome {
     second
 }
 
-/// Runs seeds given by `next` with `run`, on `threads` threads, until it gives none; `found` is called for
-/// each violation at once.
-#[must_use]
+/// Does `work` for each item on `threads` threads, and returns the results in the order of the items. An item is drawn only
+/// when a thread is free, so the iterator can end the run.
+pub fn parallel<T, R: Send>(
+    threads: usize,
+    items: impl Iterator<Item = T> + Send,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let items = Mutex::new(items.enumerate().fuse());
+    let next = || items.lock().expect("runs do not panic").next();
+    let drain = || Vec::from_iter(std::iter::from_fn(next).map(|(nr, item)| (nr, work(item))));
+    let mut results = std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..threads.max(1)).map(|_| scope.spawn(drain)));
+        let results = threads.into_iter().map(|thread| thread.join());
+        Vec::from_iter(results.flat_map(|own| own.expect("runs do not panic")))
+    });
+    results.sort_by_key(|(nr, _)| *nr);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// Runs the seeds until `failures_max` of them have failed.
 pub fn campaign(
     threads: usize,
+    seeds: impl Iterator<Item = u64> + Send,
+    failures_max: usize,
     run: impl Fn(u64) -> Outcome + Sync,
-    next: impl Fn(u64) -> Option<u64> + Sync,
-    found: impl Fn(u64, &Violation) + Sync,
 ) -> Summary {
     let summary = Mutex::new(Summary::default());
-    let ordinal = AtomicU64::new(0);
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| {
-                while let Some(seed) = next(ordinal.fetch_add(1, Ordering::Relaxed)) {
-                    let outcome = run(seed);
-                    if let Some(violation) = &outcome.violation {
-                        found(seed, violation);
-                    }
-                    let mut summary = summary.lock().expect("runs do not panic");
-                    summary.add(seed, outcome);
-                    if summary.failures.len() >= FAILURES_MAX {
-                        return;
-                    }
-                }
-            });
-        }
+    let lock = || summary.lock().expect("runs do not panic");
+    let seeds = seeds.take_while(|_| lock().failures.len() < failures_max);
+    parallel(threads, seeds, |seed| {
+        let outcome = run(seed);
+        lock().add(seed, outcome);
     });
-    let mut summary = summary.into_inner().expect("runs do not panic");
-    summary.failures.sort_by_key(|(seed, _)| *seed);
-    summary
+    lock().failures.sort_by_key(|(seed, _)| *seed);
+    lock().clone()
 }
 
 /// The seeds of a corpus file: one a line, `#` begins a comment.
@@ -140,26 +143,13 @@ pub fn parse_corpus(text: &str) -> Result<Vec<u64>, String> {
         .collect()
 }
 
-/// Wall time of a campaign; no simulation sees it.
-#[derive(Clone, Copy, Debug)]
-pub struct Stopwatch(std::time::Instant);
+/// Runs at once, unless `--threads` says otherwise: CI has two cores.
+pub const THREADS: usize = 2;
 
-impl Stopwatch {
-    /// Starts now.
-    #[must_use]
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "measures the simulator, not the simulated"
-    )]
-    pub fn start() -> Self {
-        Self(std::time::Instant::now())
-    }
-
-    /// Time since the start.
-    #[must_use]
-    pub fn elapsed(&self) -> std::time::Duration {
-        self.0.elapsed()
-    }
+/// Wall time; no simulation sees it.
+#[allow(clippy::disallowed_methods, reason = "only says how long it took")]
+pub fn now() -> std::time::Instant {
+    std::time::Instant::now()
 }
 
 #[cfg(test)]

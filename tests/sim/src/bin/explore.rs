@@ -13,9 +13,9 @@
 //! The last line is the verdict; exit 1 if a promise was broken or a mutant was not noticed.
 
 use std::process::ExitCode;
-use std::sync::Mutex;
-use std::time::Instant;
 
+use sim::flags::{self, Flags};
+use sim::run::{THREADS, now, parallel};
 use twinblk_control::explorer::{
     Mutant, ReplicationProtocol, Report, Rules, Scope, Start, compare, run_with, walk,
 };
@@ -23,66 +23,114 @@ use twinblk_control::explorer::{
 /// Most states searched for one mutant, which is a set of rules with one removed. Enough for all of them.
 const MUTANT_STATES_MAX: usize = 20_000_000;
 const WALK_LEN: usize = 120;
-/// Searches at once: CI has two cores, and each search uses one.
-const WORKERS: usize = 2;
 /// End of the text of a scope with [`Scope::io`].
 const IO: &str = "+io";
 
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    match ask(&arguments) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(complaint) => {
-            eprintln!("explore: {complaint}");
-            ExitCode::from(2)
+    flags::main(run)
+}
+
+enum Search {
+    Complete(Scope),
+    /// With and without shortcuts.
+    Compared(Scope),
+    /// From this seed, so many.
+    Walks(Scope, u64, usize),
+    Mutant(Mutant),
+}
+
+impl Search {
+    fn name(&self) -> String {
+        match self {
+            Self::Complete(scope) => scope_text(scope),
+            Self::Compared(scope) => format!("{} without shortcuts", scope_text(scope)),
+            Self::Walks(..) => "random walks".to_owned(),
+            Self::Mutant(mutant) => mutant.name().to_owned(),
+        }
+    }
+
+    fn run(&self) -> Report {
+        match self {
+            Self::Complete(scope) => run_with(*scope, Rules::ALL, usize::MAX),
+            Self::Compared(scope) => compare(*scope),
+            Self::Walks(scope, seed, count) => walk(*scope, Rules::ALL, *seed, *count, WALK_LEN),
+            // Both searches have to notice it: the shortcuts allow more than real nodes do, so a violation might be theirs.
+            // The trace is that of the plain search, which has every step.
+            Self::Mutant(mutant) => match mutant.run(MUTANT_STATES_MAX) {
+                report if report.found.is_some() => mutant.run_plain(MUTANT_STATES_MAX),
+                report => report,
+            },
         }
     }
 }
 
-fn ask(arguments: &[String]) -> Result<bool, String> {
-    let mut scope = None;
-    let mut walks = None;
-    let mut seed = 1;
-    match arguments {
-        [only] if only == "--small" => return everything(&Scope::SMALL, &[Scope::COMPARED], None),
-        [only, path] if only == "--report" => {
-            return everything(&Scope::LARGE, &Scope::SMALL, Some(path));
-        }
-        [only] if only == "--mutants" => return Ok(mutants_noticed("")),
-        [only, word] if only == "--mutants" => return Ok(mutants_noticed(word)),
-        [only, text] if only == "--compare" => {
-            let scope = parse_scope(text)?;
-            return Ok(clean(&compared_text(&scope), || compare(scope)));
-        }
-        _ => {}
+/// The searches that the command line asks for.
+fn select(flags: &mut Flags) -> flags::Result<Vec<Search>> {
+    let mutants = Mutant::all().into_iter().map(Search::Mutant);
+    if flags.has("--mutants") {
+        let word = flags.0.pop().unwrap_or_default();
+        return Ok(mutants.filter(|one| one.name().contains(&word)).collect());
     }
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let value = rest.next().ok_or(format!("{argument} needs a value"))?;
-        let number = || {
-            value
-                .parse::<u64>()
-                .map_err(|_| format!("{value} is no number"))
+    if let Some(text) = flags.value::<String>("--compare")? {
+        return Ok(vec![Search::Compared(parse_scope(&text)?)]);
+    }
+    let (scope, seed) = (flags.value::<String>("--scope")?, flags.value("--seed")?);
+    let scope = scope.as_deref().map(parse_scope).transpose()?;
+    if let Some(count) = flags.value("--walks")? {
+        let scope = scope.unwrap_or(Scope::of(Start::Both, [7, 3, 3, 2, 0, 1]));
+        return Ok(vec![Search::Walks(scope, seed.unwrap_or(1), count)]);
+    }
+    let (complete, compared): (&[Scope], &[Scope]) = match scope {
+        Some(scope) => return Ok(vec![Search::Complete(scope)]),
+        None if flags.has("--small") => (&Scope::SMALL, &[Scope::COMPARED]),
+        None => (&Scope::LARGE, &Scope::SMALL),
+    };
+    let complete = complete.iter().copied().map(Search::Complete);
+    let compared = compared.iter().copied().map(Search::Compared);
+    Ok(complete.chain(compared).chain(mutants).collect())
+}
+
+fn run(mut flags: Flags) -> flags::Result<bool> {
+    let (path, searches) = (flags.value::<String>("--report")?, select(&mut flags)?);
+    flags.finish()?;
+    searches.first().ok_or("no mutant has such a name")?;
+    let reports = parallel(THREADS, searches.iter(), |search| {
+        let began = now();
+        (search.run(), began.elapsed().as_secs_f64())
+    });
+    let (mut figures, mut failures) = (String::new(), Vec::new());
+    for (search, (report, seconds)) in searches.iter().zip(reports) {
+        let (name, states, steps) = (search.name(), report.states, report.steps);
+        let (depth, is_found) = (report.depth, report.found.is_some());
+        let end = if report.exhausted { ", exhausted" } else { "" };
+        println!("{name}: {states} states, {steps} steps, depth {depth}{end}, {seconds:.1} s");
+        if let Some(found) = &report.found {
+            println!("  {}:", found.violation);
+            for (nr, step) in (1..).zip(&found.trace) {
+                println!("  {nr:3} {step}");
+            }
+        }
+        let [found, exhausted] = [is_found, report.exhausted].map(u8::from);
+        figures += &match search {
+            Search::Complete(_) => format!(
+                "{name} count={states} steps={steps} violations={found} exhausted={exhausted}\n"
+            ),
+            Search::Mutant(_) => format!("rules-taken-away count=1 noticed={found}\n"),
+            Search::Compared(_) | Search::Walks(..) => String::new(),
         };
-        match argument.as_str() {
-            "--scope" => scope = Some(parse_scope(value)?),
-            "--walks" => walks = Some(number()?),
-            "--seed" => seed = number()?,
-            _ => return Err(format!("unknown argument {argument}")),
-        }
+        failures.extend(match search {
+            Search::Mutant(_) => (!is_found).then(|| format!("NOT NOTICED: {name}")),
+            _ => is_found.then(|| format!("VIOLATION in {name}")),
+        });
     }
-    Ok(match (scope, walks) {
-        (scope, Some(walks)) => {
-            let scope = scope.unwrap_or(Scope::of(Start::Both, [7, 3, 3, 2, 0, 1]));
-            let walks = usize::try_from(walks).map_err(|error| error.to_string())?;
-            clean("random walks", || {
-                walk(scope, Rules::ALL, seed, walks, WALK_LEN)
-            })
-        }
-        (Some(scope), None) => exhausted(scope),
-        (None, None) => everything(&Scope::LARGE, &Scope::SMALL, None)?,
-    })
+    match failures.is_empty() {
+        true => println!("explore: no violation, and no mutant was missed"),
+        false => println!("explore: {}", failures.join("; ")),
+    }
+    if let Some(path) = path {
+        std::fs::write(&path, figures).map_err(|error| format!("{path}: {error}"))?;
+    }
+    Ok(failures.is_empty())
 }
 
 /// `3,1,0,0,0,0`. Before it, `solo:` begins with only A in sync, `took-over:` after a takeover, and `answered:` after
@@ -160,122 +208,6 @@ fn parse_limit(text: &str) -> Result<usize, std::num::ParseIntError> {
     }
 }
 
-fn exhausted(scope: Scope) -> bool {
-    clean(&scope_text(&scope), || {
-        run_with(scope, Rules::ALL, usize::MAX)
-    })
-}
-
-fn clean(what: &str, search: impl FnOnce() -> Report) -> bool {
-    let (report, text) = timed(what, search);
-    print!("{text}");
-    is_clean(&report)
-}
-
-fn is_clean(report: &Report) -> bool {
-    let clean = report.found.is_none();
-    let verdict = if clean { "no violation" } else { "VIOLATION" };
-    println!("explore: {verdict}");
-    clean
-}
-
-/// Runs a search, and returns its report, also as text for people.
-fn timed(what: &str, search: impl FnOnce() -> Report) -> (Report, String) {
-    let began = now();
-    let report = search();
-    let seconds = began.elapsed().as_secs_f64();
-    let end = if report.exhausted { ", exhausted" } else { "" };
-    let mut text = format!(
-        "{what}: {} states, {} steps, depth {}{end}, {seconds:.1} s\n",
-        report.states, report.steps, report.depth
-    );
-    if let Some(found) = &report.found {
-        text.push_str(&format!("  {}:\n", found.violation));
-        for (index, step) in found.trace.iter().enumerate() {
-            text.push_str(&format!("  {:3} {step}\n", index + 1));
-        }
-    }
-    (report, text)
-}
-
-/// One search, by its name.
-type Search = (String, Box<dyn FnOnce() -> Report + Send>);
-
-fn complete(scopes: &[Scope]) -> Vec<Search> {
-    let search = |scope: Scope| -> Search {
-        let run = move || run_with(scope, Rules::ALL, usize::MAX);
-        (scope_text(&scope), Box::new(run))
-    };
-    scopes.iter().copied().map(search).collect()
-}
-
-fn compared(scopes: &[Scope]) -> Vec<Search> {
-    let search =
-        |scope: Scope| -> Search { (compared_text(&scope), Box::new(move || compare(scope))) };
-    scopes.iter().copied().map(search).collect()
-}
-
-/// A mutant counts as noticed only if both searches notice it: the shortcuts allow more than real nodes do, so a
-/// violation might be theirs. The trace is that of the plain search, which has every step.
-fn planted() -> Vec<Search> {
-    let search = |mutant: Mutant| -> Search {
-        let run = move || {
-            let report = mutant.run(MUTANT_STATES_MAX);
-            match report.found {
-                Some(_) => mutant.run_plain(MUTANT_STATES_MAX),
-                None => report,
-            }
-        };
-        (mutant.name().to_owned(), Box::new(run))
-    };
-    Mutant::all().into_iter().map(search).collect()
-}
-
-/// Searches `scopes`, checks the shortcuts in `small` ones, and tries all mutants.
-fn everything(scopes: &[Scope], small: &[Scope], figures: Option<&str>) -> Result<bool, String> {
-    let mut searches = complete(scopes);
-    searches.extend(compared(small));
-    searches.extend(planted());
-    let mut reports = run_all(searches);
-    let of_mutants = reports.split_off(scopes.len() + small.len());
-    if let Some(path) = figures {
-        std::fs::write(path, figure_lines(scopes, &reports, &of_mutants))
-            .map_err(|error| format!("{path}: {error}"))?;
-    }
-    let mut clean = true;
-    for (_, report, text) in reports {
-        print!("{text}");
-        clean &= is_clean(&report);
-    }
-    Ok(clean & noticed(of_mutants))
-}
-
-type Reported = (String, Report, String);
-
-/// Lines for programs: a name, and then figures as `key=value`.
-fn figure_lines(scopes: &[Scope], reports: &[Reported], mutants: &[Reported]) -> String {
-    let mut text = String::new();
-    for (scope, (_, report, _)) in scopes.iter().zip(reports) {
-        text.push_str(&format!(
-            "{} count={} steps={} violations={} exhausted={}\n",
-            scope_text(scope),
-            report.states,
-            report.steps,
-            u64::from(report.found.is_some()),
-            u64::from(report.exhausted),
-        ));
-    }
-    let noticed = mutants
-        .iter()
-        .filter(|(_, report, _)| report.found.is_some());
-    text.push_str(&format!(
-        "rules-taken-away count={} noticed={} exhausted=1\n",
-        mutants.len(),
-        noticed.count(),
-    ));
-    text
-}
-
 /// As `--scope` takes it.
 fn scope_text(scope: &Scope) -> String {
     let start = match scope.start {
@@ -304,57 +236,4 @@ fn scope_text(scope: &Scope) -> String {
     };
     let io = if scope.io { IO } else { "" };
     format!("{start}{rounds},{writes},{crashes},{cuts},{wipes},{orders},{forces}{more}{io}")
-}
-
-fn compared_text(scope: &Scope) -> String {
-    format!("{} without shortcuts", scope_text(scope))
-}
-
-fn mutants_noticed(word: &str) -> bool {
-    let mut searches = planted();
-    searches.retain(|(name, _)| name.contains(word));
-    noticed(run_all(searches))
-}
-
-fn noticed(reports: Vec<Reported>) -> bool {
-    let mut missed = Vec::new();
-    for (name, report, text) in reports {
-        print!("{text}");
-        if report.found.is_none() {
-            missed.push(name);
-        }
-    }
-    if missed.is_empty() {
-        println!("explore: every removed rule was noticed");
-    } else {
-        println!("explore: NOT NOTICED: {}", missed.join(", "));
-    }
-    missed.is_empty()
-}
-
-/// Runs searches in parallel; their reports come in the order of the searches.
-fn run_all(searches: Vec<Search>) -> Vec<Reported> {
-    let waiting = Mutex::new(searches.into_iter().enumerate());
-    let done = Mutex::new(Vec::new());
-    let next = || waiting.lock().expect("nobody panicked").next();
-    let work = || {
-        while let Some((nr, (name, search))) = next() {
-            let (report, text) = timed(&name, search);
-            let mut done = done.lock().expect("nobody panicked");
-            done.push((nr, (name, report, text)));
-        }
-    };
-    std::thread::scope(|threads| {
-        for _ in 0..WORKERS {
-            threads.spawn(work);
-        }
-    });
-    let mut done = done.into_inner().expect("nobody panicked");
-    done.sort_by_key(|(nr, _)| *nr);
-    done.into_iter().map(|(_, one)| one).collect()
-}
-
-#[allow(clippy::disallowed_methods, reason = "only says how long it took")]
-fn now() -> Instant {
-    Instant::now()
 }

@@ -11,11 +11,11 @@
 //!
 //! A bug counts as found only if the seed that shows it passes without it.
 
+use std::fs::File;
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
+use sim::flags::{self, Flags};
 use sim::plan::{
     COMPLETE_FROM, FAST_PATHS_FROM, HASTE_FROM, IMPAIRED_FROM, PACKING_FROM, Plan, SAMPLES_FROM,
     SEGMENTS_FROM, STREAMS_FROM,
@@ -23,131 +23,57 @@ use sim::plan::{
 use sim::planted;
 use sim::replay::{How, replay};
 use sim::rows::{TABLE, run_story, story};
-use sim::run::{Stopwatch, campaign, run_plan, run_seed};
+use sim::run::{THREADS, campaign, now, run_plan, run_seed};
 use sim::shrink::shrink;
 
 /// The first seed for most bugs. The plans from here on stay as they are, so a hunt does not change whenever a kind of
 /// fault is added; they lack the kinds that came with `COMPLETE_FROM`.
 const FIRST: u64 = HASTE_FROM;
-const THREADS: usize = 2;
 /// Number of seeds with which each story is played.
 const STORY_SEEDS: u64 = 20;
 
-struct Arguments {
-    seeds: u64,
-    seed: Option<u64>,
-    how: How,
-    /// Time after which no further bug is begun.
-    limit: Option<Duration>,
-    report: Option<String>,
-    /// Text of the file with known seeds; empty if none was given.
-    known: String,
-    names: Vec<String>,
-}
-
-fn parse(arguments: impl Iterator<Item = String>) -> Result<Arguments, String> {
-    let mut parsed = Arguments {
-        seeds: 0,
-        seed: None,
-        how: How::default(),
-        limit: None,
-        report: None,
-        known: String::new(),
-        names: Vec::new(),
-    };
-    let mut arguments = arguments;
-    while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
-        match argument.as_str() {
-            "--seeds" => parsed.seeds = number(&value()?)?,
-            "--seed" => parsed.seed = Some(number(&value()?)?),
-            "--shrink" => parsed.how.shrink = true,
-            "-v" => parsed.how.verbose = true,
-            "--minutes" => {
-                parsed.limit = Some(Duration::from_secs(number(&value()?)? * 60));
-            }
-            "--report" => parsed.report = Some(value()?),
-            "--known" => {
-                let path = value()?;
-                let told = |error| format!("{path}: {error}");
-                parsed.known = std::fs::read_to_string(&path).map_err(told)?;
-            }
-            name if planted::NAMES.contains(&name) => parsed.names.push(argument),
-            name => return Err(format!("{name} is not planted here")),
-        }
-    }
-    Ok(parsed)
-}
-
-fn number(text: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{text} is no number"))
-}
-
 fn main() -> ExitCode {
-    let arguments = match parse(std::env::args().skip(1)) {
-        Ok(arguments) => arguments,
-        Err(error) => {
-            eprintln!("zoo: {error}");
-            return ExitCode::from(2);
-        }
-    };
+    flags::main(run)
+}
+
+fn run(mut flags: Flags) -> flags::Result<bool> {
+    let (seeds, seed) = (flags.value("--seeds")?.unwrap_or(0), flags.value("--seed")?);
+    let (how, minutes) = (How::take(&mut flags), flags.value::<u64>("--minutes")?);
+    let report = flags.value::<String>("--report")?;
+    let known = flags.value::<String>("--known")?;
+    let known = known.map_or(Ok(String::new()), |path| flags::read(&path, str::parse))?;
+    let mut bugs = Vec::from_iter(planted::NAMES.iter().enumerate());
+    if !flags.0.is_empty() {
+        bugs.retain(|(_, name)| flags.has(name));
+    }
+    flags.finish()?;
     // A panic of the code under test is a violation, and is reported as one.
     std::panic::set_hook(Box::new(|_| {}));
-    let clock = Stopwatch::start();
-    let (mut found, mut all) = (0, 0);
-    for (nr, name) in planted::NAMES.iter().enumerate() {
-        if !arguments.names.is_empty() && !arguments.names.iter().any(|one| one == name) {
-            continue;
-        }
-        if arguments
-            .limit
-            .is_some_and(|limit| clock.elapsed() >= limit)
-        {
+    let (clock, mut found, mut all) = (now(), 0, 0);
+    for (nr, name) in bugs {
+        if minutes.is_some_and(|minutes| clock.elapsed().as_secs() >= minutes * 60) {
             println!("zoo: more next time");
             break;
         }
         all += 1;
         planted::plant(Some(nr));
-        if let Some(seed) = arguments.seed {
-            return match replay(Plan::of_seed(seed), &arguments.how) {
-                true => ExitCode::SUCCESS,
-                false => ExitCode::FAILURE,
-            };
+        if let Some(seed) = seed {
+            return Ok(replay(Plan::of_seed(seed), &how));
         }
-        let known = known_seed(&arguments.known, name);
         let caught = match row_of(name) {
             Some(row) => hunt_in_row(nr, row),
-            None => hunt(&arguments, nr, first_seed(name), known),
+            None => hunt(nr, seeds, known_seed(&known, name), &how),
         };
-        let line = match caught {
-            Ok(catch) => {
-                found += 1;
-                catch
-            }
-            Err(why) => format!("{}\t-\t-\t-\t-\t{why}", arguments.seeds),
-        };
+        found += usize::from(caught.is_ok());
+        let line = caught.unwrap_or_else(|why| format!("{seeds}\t-\t-\t-\t-\t{why}"));
         println!("{name}\t{line}");
-        if let Some(path) = &arguments.report
-            && let Err(error) = add_line(path, &format!("{name}\t{line}"))
-        {
-            eprintln!("zoo: {path}: {error}");
-            return ExitCode::FAILURE;
+        if let Some(path) = &report {
+            let mut file = File::options().create(true).append(true).open(path)?;
+            writeln!(file, "{name}\t{line}")?;
         }
     }
     println!("zoo: {found} of {all} planted bugs found");
-    if found == all {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
-}
-
-fn add_line(path: &str, line: &str) -> std::io::Result<()> {
-    let mut file = std::fs::OpenOptions::new()
-        .create(true)
-        .append(true)
-        .open(path)?;
-    writeln!(file, "{line}")
+    Ok(found == all)
 }
 
 /// The seed that has shown the bug, from lines of `NAME SEED`.
@@ -167,28 +93,16 @@ fn first_seed(name: &str) -> u64 {
         "add-not-awaited",
         "wait-without-grant",
     ];
-    if name.starts_with("link-") {
-        IMPAIRED_FROM
-    } else if name.starts_with("paced-") {
-        STREAMS_FROM
-    } else if name.starts_with("sample-") {
-        SAMPLES_FROM
-    } else if name.starts_with("packing-") {
-        PACKING_FROM
-    } else if name.starts_with("segment-") {
-        SEGMENTS_FROM
-    } else if ["durable-", "prefetch-", "stream-"]
-        .iter()
-        .any(|it| name.starts_with(it))
-    {
-        FAST_PATHS_FROM
-    } else if name.starts_with("nbd-")
-        || name.starts_with("versions-")
-        || needs_a_story.contains(&name)
-    {
-        COMPLETE_FROM
-    } else {
-        FIRST
+    match name.split_once('-').unwrap_or_default().0 {
+        "link" => IMPAIRED_FROM,
+        "paced" => STREAMS_FROM,
+        "sample" => SAMPLES_FROM,
+        "packing" => PACKING_FROM,
+        "segment" => SEGMENTS_FROM,
+        "durable" | "prefetch" | "stream" => FAST_PATHS_FROM,
+        "nbd" | "versions" => COMPLETE_FROM,
+        _ if needs_a_story.contains(&name) => COMPLETE_FROM,
+        _ => FIRST,
     }
 }
 
@@ -239,13 +153,7 @@ fn passes_without(bug: usize, plan: &Plan) -> bool {
 }
 
 /// The first seed that shows the bug of this number, and what was seen; or why there is none.
-fn hunt(
-    arguments: &Arguments,
-    bug: usize,
-    first: u64,
-    known: Option<u64>,
-) -> Result<String, String> {
-    let over = AtomicBool::new(false);
+fn hunt(bug: usize, seeds: u64, known: Option<u64>, how: &How) -> Result<String, String> {
     if let Some(seed) = known
         && let Some(violation) = run_seed(seed, false).violation
         && passes_without(bug, &Plan::of_seed(seed))
@@ -255,19 +163,15 @@ fn hunt(
             violation.promise, violation.detail
         ));
     }
-    let next = |nr| (nr < arguments.seeds && !over.load(Ordering::Relaxed)).then_some(first + nr);
-    let summary = campaign(
-        THREADS,
-        |seed| run_seed(seed, false),
-        next,
-        |_, _| over.store(true, Ordering::Relaxed),
-    );
+    let first = first_seed(planted::NAMES[bug]);
+    let run = |seed| run_seed(seed, false);
+    let summary = campaign(THREADS, first..first + seeds, 1, run);
     let (seed, violation) = summary.failures.first().ok_or("no seed shows it")?;
     let plan = Plan::of_seed(*seed);
     if !passes_without(bug, &plan) {
         return Err(format!("seed {seed} fails without the bug, too"));
     }
-    let small = arguments.how.shrink.then(|| shrink(&plan).0);
+    let small = how.shrink.then(|| shrink(&plan).0);
     let small = small.filter(|it| passes_without(bug, it)).unwrap_or(plan);
     Ok(format!(
         "{}\t{seed}\t{}\t{}\t{}\t{}",

@@ -6,13 +6,15 @@ mod rows;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use sim::checkers::Violation;
 use sim::clock::MILLIS;
+use sim::flags::{self, Flags, Result};
 use sim::plan::{Plan, SAMPLES_FROM};
 use sim::replay::{How, replay};
-use sim::run::{Summary, campaign, run_seed, run_seed_twice};
+use sim::run::{
+    FAILURES_MAX, Summary, THREADS, campaign, now, parse_corpus, run_seed, run_seed_twice,
+};
 
-const USAGE: &str = "\
+const USAGE: &str = "name what to run:
 sim --seeds N [--base B] [--minutes M] [--threads T]   N seeds from B on (B is random by default)
     [--twice] [--report FILE]                          each twice; the figures into a file
 sim --seed S [-v] [--shrink] [--twice]                 one seed; -v prints the last events
@@ -25,139 +27,76 @@ sim --journal FILE                                     what a client of real nod
 /// After how many seeds a run says how far it is.
 const PROGRESS_EVERY: u64 = 2000;
 
-#[derive(Debug, Default)]
+/// The options of a run of seeds or stories.
 struct Arguments {
     seeds: Option<u64>,
     base: Option<u64>,
-    minutes: Option<u64>,
-    threads: Option<usize>,
     seed: Option<u64>,
-    plan: Option<String>,
-    corpus: Option<String>,
-    report: Option<String>,
-    journal: Option<String>,
-    rows: bool,
-    row: Option<u64>,
-    /// A file with other stories than those of `rows.txt`.
-    table: Option<String>,
-    hours: Option<u64>,
-    /// A coverage mark that no run reached is a failure.
-    marks: bool,
+    threads: usize,
     how: How,
 }
 
-fn parse(arguments: impl Iterator<Item = String>) -> Result<Arguments, String> {
-    let mut parsed = Arguments::default();
-    let mut arguments = arguments;
-    while let Some(argument) = arguments.next() {
-        let mut value = || arguments.next().ok_or(format!("{argument} needs a value"));
-        let number = |text: String| {
-            text.parse::<u64>()
-                .map_err(|_| format!("{argument}: {text} is not a number"))
-        };
-        match argument.as_str() {
-            "--seeds" => parsed.seeds = Some(number(value()?)?),
-            "--base" => parsed.base = Some(number(value()?)?),
-            "--minutes" => parsed.minutes = Some(number(value()?)?),
-            "--threads" => {
-                parsed.threads = Some(usize::try_from(number(value()?)?).unwrap_or(1).max(1));
-            }
-            "--seed" => parsed.seed = Some(number(value()?)?),
-            "--plan" => parsed.plan = Some(value()?),
-            "--corpus" => parsed.corpus = Some(value()?),
-            "--report" => parsed.report = Some(value()?),
-            "--journal" => parsed.journal = Some(value()?),
-            "--rows" => parsed.rows = true,
-            "--row" => parsed.row = Some(number(value()?)?),
-            "--table" => parsed.table = Some(value()?),
-            "--hours" => parsed.hours = Some(number(value()?)?),
-            "--marks" => parsed.marks = true,
-            "-v" => parsed.how.verbose = true,
-            "--shrink" => (parsed.how.shrink, parsed.how.keep) = (true, true),
-            "--twice" => parsed.how.twice = true,
-            _ => return Err(format!("unknown argument {argument}")),
-        }
-    }
-    Ok(parsed)
+fn main() -> ExitCode {
+    flags::main(run)
 }
 
-fn main() -> ExitCode {
-    let arguments = match parse(std::env::args().skip(1)) {
-        Ok(arguments) => arguments,
-        Err(error) => {
-            eprintln!("sim: {error}\n{USAGE}");
-            return ExitCode::from(2);
-        }
-    };
-    if let Some(path) = &arguments.journal {
-        return ExitCode::from(u8::from(!journal::judge(path)));
+fn run(mut flags: Flags) -> Result<bool> {
+    if let Some(path) = flags.value::<String>("--journal")? {
+        return flags.finish().map(|()| journal::judge(&path));
     }
+    let arguments = Arguments {
+        seeds: flags.value("--seeds")?,
+        base: flags.value("--base")?,
+        seed: flags.value("--seed")?,
+        threads: flags.value("--threads")?.unwrap_or(THREADS),
+        how: How {
+            keep: true,
+            ..How::take(&mut flags)
+        },
+    };
     // A panic of the code under test is reported as a violation, with its seed.
     if !arguments.how.verbose {
         std::panic::set_hook(Box::new(|_| {}));
     }
-    if arguments.rows || arguments.row.is_some() {
-        return ExitCode::from(u8::from(!rows::run(&arguments)));
+    let row = flags.value("--row")?;
+    if flags.has("--rows") || row.is_some() {
+        return rows::run(row, &arguments, flags);
     }
-    let (how, seed) = (&arguments.how, arguments.seed);
-    let good = match (&arguments.plan, seed, &arguments.corpus, arguments.seeds) {
-        (Some(path), ..) => planned(path, how),
-        (None, Some(seed), ..) => replay(Plan::of_seed(seed), how),
-        (None, None, Some(path), _) => corpus(path, &arguments),
-        (None, None, None, Some(seeds)) => many_seeds(seeds, &arguments),
-        (None, None, None, None) => {
-            eprintln!("{USAGE}");
-            return ExitCode::from(2);
-        }
-    };
-    if good {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
+    let path = flags.value::<String>("--plan")?;
+    let plan = path.map(|path| flags::read(&path, Plan::from_text));
+    if let Some(plan) = plan.transpose()?.or(arguments.seed.map(Plan::of_seed)) {
+        return flags.finish().map(|()| replay(plan, &arguments.how));
     }
+    if let Some(path) = flags.value::<String>("--corpus")? {
+        flags.finish()?;
+        let seeds = flags::read(&path, parse_corpus)?;
+        return Ok(report(&run_seeds(seeds.into_iter(), &arguments)));
+    }
+    many_seeds(arguments.seeds.ok_or(USAGE)?, &arguments, flags)
 }
 
-fn planned(path: &str, how: &How) -> bool {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-    match text.and_then(|text| Plan::from_text(&text)) {
-        Ok(plan) => replay(plan, how),
-        Err(error) => {
-            println!("FAILED: {path}: {}", error.trim_end());
-            false
+/// Prints each violation at once.
+fn run_seeds(seeds: impl Iterator<Item = u64> + Send, arguments: &Arguments) -> Summary {
+    campaign(arguments.threads, seeds, FAILURES_MAX, |seed| {
+        let outcome = match arguments.how.twice {
+            true => run_seed_twice(seed),
+            false => run_seed(seed, false),
+        };
+        if let Some(violation) = &outcome.violation {
+            println!("seed {seed}: {violation}\n  replay: cargo xtask sim --seed {seed} -v");
         }
-    }
+        outcome
+    })
 }
 
-fn corpus(path: &str, arguments: &Arguments) -> bool {
-    let text = match std::fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) => {
-            println!("FAILED: {path}: {error}");
-            return false;
-        }
-    };
-    let seeds: Vec<u64> = match sim::run::parse_corpus(&text) {
-        Ok(seeds) => seeds,
-        Err(error) => {
-            println!("FAILED: {path}: {error}");
-            return false;
-        }
-    };
-    let threads = arguments.threads.unwrap_or(2);
-    let next = |nr| seeds.get(usize::try_from(nr).ok()?).copied();
-    let run = |seed| run_seed(seed, false);
-    let summary = campaign(threads, run, next, tell);
-    report(&summary)
-}
-
-fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
+fn many_seeds(seeds: u64, arguments: &Arguments, mut flags: Flags) -> Result<bool> {
+    let minutes = flags.value::<u64>("--minutes")?;
+    let (path, needs_all_marks) = (flags.value::<String>("--report")?, flags.has("--marks"));
+    flags.finish()?;
     let base = arguments.base.unwrap_or_else(fresh_base);
     println!("sim: {seeds} seeds from base {base}");
-    let limit = arguments
-        .minutes
-        .map(|minutes| Duration::from_secs(minutes * 60));
-    let clock = sim::run::Stopwatch::start();
-    let threads = arguments.threads.unwrap_or(2);
+    let limit = minutes.map(|minutes| Duration::from_secs(minutes * 60));
+    let clock = now();
     let next = |nr: u64| {
         let elapsed = clock.elapsed();
         let is_due = nr < seeds && limit.is_none_or(|limit| elapsed < limit);
@@ -166,11 +105,7 @@ fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
         }
         is_due.then_some(base + nr)
     };
-    let run = |seed| match arguments.how.twice {
-        true => run_seed_twice(seed),
-        false => run_seed(seed, false),
-    };
-    let summary = campaign(threads, run, next, tell);
+    let summary = run_seeds((0..).map_while(next), arguments);
     let seconds = clock.elapsed().as_secs_f64().max(0.001);
     let core_seconds = processor_seconds().unwrap_or(seconds);
     println!(
@@ -178,17 +113,15 @@ fn many_seeds(seeds: u64, arguments: &Arguments) -> bool {
         per_second(summary.seeds, seconds),
         per_second(summary.figures.writes, core_seconds)
     );
-    let written = match &arguments.report {
-        Some(path) => sim::marks::figures_line().and_then(|marks| {
-            std::fs::write(path, figures_line(base, core_seconds, &summary) + &marks)
-        }),
-        None => Ok(()),
-    };
-    if let Err(error) = &written {
-        println!("FAILED: no report: {error}");
+    let marked = tell_marks() || !needs_all_marks;
+    let has_passed = report(&summary);
+    if let Some(path) = path {
+        let (sums, marks) = (figures_line(&summary), sim::marks::figures_line()?);
+        let core_ms = core_seconds * 1000.0;
+        let text = format!("seeds base={base} {sums} core_ms={core_ms:.0}\n{marks}");
+        std::fs::write(&path, text).map_err(|error| format!("{path}: {error}"))?;
     }
-    let marked = tell_marks() || !arguments.marks;
-    report(&summary) & written.is_ok() & marked
+    Ok(has_passed && marked)
 }
 
 /// How far a run is that ends after `seeds` or at the `limit`, whichever comes first.
@@ -242,17 +175,13 @@ fn fresh_base() -> u64 {
     SAMPLES_FROM + hasher.finish() % 1_000_000_000
 }
 
-fn tell(seed: u64, violation: &Violation) {
-    println!("seed {seed}: {violation}");
-    println!("  replay: cargo xtask sim --seed {seed} -v");
-}
-
-/// A line for programs: a name, and then figures as `key=value`.
-fn figures_line(base: u64, core_seconds: f64, summary: &Summary) -> String {
+/// The sums, as `key=value`.
+fn figures_line(summary: &Summary) -> String {
     let figures = &summary.figures;
     format!(
-        "seeds base={base} count={} violations={} events={} writes={} reads={} flushes={} faults={} failovers={} \
-         takeovers={} lossless={} losing={} losing_c={} forced={} over_budget={} core_ms={:.0}\n",
+        "count={} violations={} events={} writes={} reads={} flushes={} faults={} failovers={} \
+         takeovers={} lossless={} losing={} losing_c={} forced={} over_budget={} deadlines={} failbacks={} grown={} \
+         joined={} mended={}",
         summary.seeds,
         summary.failures.len(),
         figures.events,
@@ -267,12 +196,15 @@ fn figures_line(base: u64, core_seconds: f64, summary: &Summary) -> String {
         figures.losing_c,
         figures.forced,
         figures.over_budget,
-        core_seconds * 1000.0,
+        figures.deadlines,
+        figures.failbacks,
+        figures.grown,
+        figures.joined,
+        figures.mended,
     )
 }
 
 fn report(summary: &Summary) -> bool {
-    let figures = &summary.figures;
     if let Some((seed, _)) = summary.failures.first() {
         let outcome = run_seed(*seed, true);
         let lines: Vec<_> = outcome.trace.lines().collect();
@@ -281,29 +213,8 @@ fn report(summary: &Summary) -> bool {
             println!("  {line}");
         }
     }
-    println!(
-        "sim: {} seeds, {} events, {} writes, {} reads, {} flushes, {} faults, {} failovers, \
-         {} of them takeovers ({} lossless, {} losing, {} ms at most in a series), {} deadlines after a single fault, \
-         {} forced, {} failbacks, {} grown, {} joined, {} mended, {} over budget",
-        summary.seeds,
-        figures.events,
-        figures.writes,
-        figures.reads,
-        figures.flushes,
-        figures.faults,
-        figures.failovers,
-        figures.takeovers,
-        figures.lossless,
-        figures.losing,
-        figures.unserved / MILLIS,
-        figures.deadlines,
-        figures.forced,
-        figures.failbacks,
-        figures.grown,
-        figures.joined,
-        figures.mended,
-        figures.over_budget,
-    );
+    let (sums, ms) = (figures_line(summary), summary.figures.unserved / MILLIS);
+    println!("sim: {sums}; a takeover in a series took at most {ms} ms");
     let failed = summary.failures.len();
     let verdict = if failed == 0 { "OK" } else { "FAILED" };
     println!(

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use sim::clock::SECS;
+use sim::flags::{self, Flags, Result};
 use sim::rows::story::{Story, parse};
 use sim::rows::{Played, TABLE, run_story};
-use sim::run::Stopwatch;
+use sim::run::{now, parallel};
 
 use super::Arguments;
 
@@ -16,18 +15,23 @@ use super::Arguments;
 const SEEDS: u64 = 5;
 
 /// Returns whether every story that was asked for holds.
-pub(crate) fn run(arguments: &Arguments) -> bool {
-    let stories = match chosen(arguments) {
-        Ok(stories) => stories,
-        Err(error) => {
-            println!("FAILED: {error}");
-            return false;
-        }
+pub(crate) fn run(row: Option<u64>, arguments: &Arguments, mut flags: Flags) -> Result<bool> {
+    let mut stories = match flags.value::<String>("--table")? {
+        Some(path) => flags::read(&path, parse)?,
+        None => parse(TABLE).map_err(|error| format!("rows.txt: {error}"))?,
     };
-    let is_single = arguments.how.verbose || arguments.hours.is_some() || arguments.seed.is_some();
+    let hours = flags.value::<u64>("--hours")?;
+    flags.finish()?;
+    stories.retain(|story| story.row().is_some() && (row.is_none() || story.row() == row));
+    stories.first().ok_or("the table has no such row")?;
+    if let Some(hours) = hours {
+        (stories.iter_mut()).for_each(|it| it.soak_for(hours.max(1) * 3600 * SECS));
+    }
+    let is_single = arguments.how.verbose || hours.is_some() || arguments.seed.is_some();
     let count = (arguments.seeds).unwrap_or(if is_single { 1 } else { SEEDS });
     let first = arguments.seed.or(arguments.base).unwrap_or(1);
-    let told = play_all(&stories, first..first + count, arguments);
+    let play = |story| play_one(story, first..first + count, hours, arguments.how.verbose);
+    let told = parallel(arguments.threads, stories.iter(), play);
     println!(" row  verdict   runs     ms  story");
     told.iter().for_each(|(lines, _)| println!("{lines}"));
     let rows = |is_it: &dyn Fn(&Story, bool) -> bool| {
@@ -43,61 +47,23 @@ pub(crate) fn run(arguments: &Arguments) -> bool {
         "{}: {whole} rows run, {in_part} only in part, {not_run} not at all; {count} seeds from {first}; {failed} rows failed",
         if failed == 0 { "OK" } else { "FAILED" },
     );
-    failed == 0
+    Ok(failed == 0)
 }
 
-fn chosen(arguments: &Arguments) -> Result<Vec<Story>, String> {
-    let mut stories = match &arguments.table {
-        Some(path) => (std::fs::read_to_string(path).map_err(|error| error.to_string()))
-            .and_then(|text| parse(&text))
-            .map_err(|error| format!("{path}: {error}"))?,
-        None => parse(TABLE).map_err(|error| format!("rows.txt: {error}"))?,
-    };
-    stories
-        .retain(|it| it.row().is_some() && arguments.row.is_none_or(|row| it.row() == Some(row)));
-    if let Some(hours) = arguments.hours {
-        (stories.iter_mut()).for_each(|it| it.soak_for(hours.max(1) * 3600 * SECS));
-    }
-    match stories.is_empty() {
-        true => Err("the table has no such row".into()),
-        false => Ok(stories),
-    }
-}
-
-/// For each story: what to print, and whether it holds.
-fn play_all(stories: &[Story], seeds: Range<u64>, arguments: &Arguments) -> Vec<(String, bool)> {
-    let (next, told) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..arguments.threads.unwrap_or(2) {
-            scope.spawn(|| {
-                loop {
-                    let nr = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(story) = stories.get(nr) else { return };
-                    let one = play_one(story, seeds.clone(), arguments);
-                    told.lock().expect("runs do not panic").push((nr, one));
-                }
-            });
-        }
-    });
-    let mut told = told.into_inner().expect("runs do not panic");
-    told.sort();
-    told.into_iter().map(|(_, one)| one).collect()
-}
-
-fn play_one(story: &Story, seeds: Range<u64>, arguments: &Arguments) -> (String, bool) {
-    let (clock, row) = (Stopwatch::start(), &story.name);
+fn play_one(story: &Story, seeds: Range<u64>, hours: Option<u64>, verbose: bool) -> (String, bool) {
+    let (clock, row) = (now(), &story.name);
     let (mut runs, mut notes, mut trace, mut holds) = (0, Vec::new(), String::new(), true);
     for seed in seeds.filter(|_| !story.steps.is_empty()) {
         let Played {
             outcome,
             runs: more,
             counts,
-        } = run_story(story, seed, arguments.how.verbose);
+        } = run_story(story, seed, verbose);
         runs += more;
         trace = outcome.trace;
         notes.extend(counts.map(|counts| format!("seed {seed}: {counts}")));
         if let Some(violation) = outcome.violation {
-            let hours = (arguments.hours).map_or_else(String::new, |it| format!(" --hours {it}"));
+            let hours = hours.map_or_else(String::new, |it| format!(" --hours {it}"));
             notes.push(format!("seed {seed}: {violation}"));
             notes.push(format!(
                 "replay: cargo xtask sim --row {row} --seed {seed}{hours} -v"
