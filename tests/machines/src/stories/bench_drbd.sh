@@ -2,17 +2,9 @@
 # Both hosts run this. kvm-a is the Primary of four volumes and has the client; kvm-b also has the arbitrator.
 . /common.sh
 : "${host:?}" "${passes:?}" "${seconds:?}" "${cases:?}"
+# The other host may still be booting.
+export await_seconds=300
 
-await() { # WHAT COMMAND...
-  what=$1
-  shift
-  for _ in $(seq 600); do
-    "$@" > /dev/null 2>&1 && return
-    sleep 0.5
-  done
-  cat /proc/drbd
-  fail "never: $what"
-}
 adm() { twinadm --node "$host" --run-dir "/run/$host" "$@"; }
 both_drbd_are() { [ "$(grep -c "cs:Connected.*ds:$1/$1" /proc/drbd)" = 2 ]; } # DISK-STATE
 

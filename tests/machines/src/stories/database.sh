@@ -2,7 +2,6 @@
 # the host dies under it: the daemon, and all that the kernel still held of the filesystem. The other host takes over,
 # the filesystem and the database recover there, and every number that was noted has to be in it.
 . /common.sh
-export DM_DISABLE_UDEV=1
 # A disk that is gone under its filesystem makes the kernel say a lot.
 dmesg -n 1
 
@@ -52,10 +51,7 @@ echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 
 configure
 
 chapter a database on a replicated volume
-try pvcreate -q /dev/vda /dev/vdb
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
-for node in kvm-a kvm-b arb; do start $node; done
+start_with_volume_groups
 try adm kvm-a create vm-db --size 64MiB --pool kvm-a:vg-a --pool kvm-b:vg-b
 try adm kvm-a wait-sync vm-db
 death=0

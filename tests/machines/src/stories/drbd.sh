@@ -2,7 +2,6 @@
 # Two hosts in one machine. Each has its own name, /etc, /run and /var/lib, so that the commands of the page run as they
 # are written. There is no libvirt: the story mounts the volume in place of a guest.
 . /common.sh
-export DM_DISABLE_UDEV=1
 
 mkdir -p /etc/lvm /mnt /var/lock /var/run
 echo 'devices { global_filter = [ "r|^/dev/nbd|", "r|^/dev/drbd|" ] }  activation { monitoring = 0 }' > /etc/lvm/lvm.conf
@@ -46,16 +45,6 @@ attempt() { # HOST NAME [ARGUMENT]
 }
 step() { attempt "$@" || fail "step $2 on $1"; }
 
-await() { # WHAT COMMAND...
-  what=$1
-  shift
-  for _ in $(seq 120); do
-    "$@" > /dev/null 2>&1 && return
-    sleep 1
-  done
-  cat /proc/drbd
-  fail "never: $what"
-}
 drbd_is_in_sync() { [ "$(grep -c 'cs:Connected.*ds:UpToDate/UpToDate' /proc/drbd)" = 2 ]; }
 drbd_has_verified() { dmesg | grep -q 'Online verify  *done'; }
 

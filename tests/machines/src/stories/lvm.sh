@@ -1,12 +1,7 @@
 # What an administrator types on two hosts with LVM, here side by side in one machine: volume group vg-a is
 # kvm-a's, vg-b is kvm-b's.
 . /common.sh
-export DM_DISABLE_UDEV=1
 
-refused() {
-  echo "\$ $*"
-  "$@" 2>&1 && fail "this should have been refused: $*"
-}
 # The volume as a block device of this machine: RES.
 open() {
   try nbd-client -unix /run/kvm-a/nbd/$1.sock -name $1 -block-size 512 /dev/nbd0
@@ -34,10 +29,7 @@ echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 
 configure
 
 chapter two hosts with a volume group each, and an arbitrator
-try pvcreate -q /dev/vda /dev/vdb
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
-for node in kvm-a kvm-b arb; do start $node; done
+start_with_volume_groups
 
 chapter a new resource
 try a create vm-web --size 64MiB --pool kvm-a:vg-a --pool kvm-b:vg-b
@@ -179,9 +171,9 @@ is() { # COLUMN VOLUME VALUE
   [ "$(lv $1 $2)" = "$3" ] || fail "$1 of $2 is $(lv $1 $2), not $3"
 }
 open_db() { try nbd-client -unix /run/kvm-a/nbd/vm-db.sock -name vm-db/$1 -block-size 512 /dev/nbd1; }
-refused a create vm-db --size 8MiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b/pool
-refused a create vm-db --size 8MiB --pool kvm-a:vg-a/vm-web --pool kvm-b:vg-b
-refused a create vm-db --size 1GiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b
+refused '' a create vm-db --size 8MiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b/pool
+refused '' a create vm-db --size 8MiB --pool kvm-a:vg-a/vm-web --pool kvm-b:vg-b
+refused '' a create vm-db --size 1GiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b
 try a create vm-db --size 8MiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b
 try a wait-sync vm-db
 try a volume add vm-db --size 8MiB
@@ -190,7 +182,7 @@ is pool_lv vg-a/vm-db pool
 is pool_lv vg-a/vm-db.1 pool
 is pool_lv vg-b/vm-db.1 ""
 is lv_tags vg-b/vm-db.2 ""
-refused a resize vm-db/0 --size 1TiB --extend
+refused '' a resize vm-db/0 --size 1TiB --extend
 is lv_size vg-a/vm-db 8.00
 try a resize vm-db/0 --size 16MiB --extend
 try b volume del vm-db/1 --yes
@@ -231,11 +223,11 @@ try umount /mnt
 close
 
 chapter larger, after its disks
-refused a resize vm-web --size 96MiB
+refused '' a resize vm-web --size 96MiB
 try lvextend -q -L 96M vg-a/vm-web
 try lvextend -q -L 96M vg-b/vm-web
 try a resize vm-web --size 96MiB
-refused b replace-disk vm-web kvm-b:/dev/vg-b/vm-web
+refused '' b replace-disk vm-web kvm-b:/dev/vg-b/vm-web
 try sed -i 's/"64MiB"/"96MiB"/' /etc/twinblk/resources.d/vm-web.toml
 open vm-web
 try e2fsck -fp /dev/nbd0
@@ -258,7 +250,7 @@ try mke2fs -q -t ext4 /dev/vg-a/old
 try mount /dev/vg-a/old /mnt
 head -c 4000000 /dev/urandom > /mnt/mail
 mail=$(sum /mnt/mail)
-refused a adopt vm-mail --source kvm-a:/dev/vg-a/old --peer-disk /dev/vg-b/vm-mail
+refused '' a adopt vm-mail --source kvm-a:/dev/vg-a/old --peer-disk /dev/vg-b/vm-mail
 try umount /mnt
 whole=$(sum /dev/vg-a/old)
 try a adopt vm-mail --source kvm-a:/dev/vg-a/old --peer-disk /dev/vg-b/vm-mail
@@ -345,11 +337,11 @@ kill -9 $(cat /run/kvm-a/pid)
 sleep 12
 try lvs -o vg_name,lv_name,lv_size,data_percent
 try b status vm-web
-refused b undo-resync vm-web
+refused '' b undo-resync vm-web
 word=$(b undo-resync vm-web 2>&1 | grep -o -m 1 'yes-lose=[^ ]*')
 # Somebody looks at the snapshot: LVM would go back at the next boot, whatever was written until then.
 exec 8< /dev/vg-b/web-new.before-resync
-refused b undo-resync vm-web --$word
+refused '' b undo-resync vm-web --$word
 exec 8<&-
 lvs -a --noheadings -o lv_merging vg-b | grep merging && fail "a merge was put off"
 # What happens just before the merge of the second volume.
@@ -364,7 +356,7 @@ chmod +x /between/lvconvert
 PATH=/between:$PATH
 # The order is killed, and the daemon looks at what is left.
 echo 'kill -9 $PPID; exit' > /run/between
-refused b undo-resync vm-web --$word
+refused '' b undo-resync vm-web --$word
 sleep 15
 # Somebody activates the volume and opens it: LVM puts the merge off, and calls that a success.
 cat > /run/between << 'EOF'
@@ -383,7 +375,7 @@ try b undo-resync vm-web --$word
 [ "$(sum /dev/vg-b/web-new)" = "$old" ] || fail "it is not what it was"
 lvs -a --noheadings -o lv_merging vg-b | grep merging && fail "a merge is left"
 try b status vm-web
-refused b primary vm-web --force
+refused '' b primary vm-web --force
 word=$(b primary vm-web --force 2>&1 | grep -o -m 1 'yes-lose=[^ ]*')
 try b primary vm-web --force --$word
 try nbd-client -d /dev/nbd0

@@ -2,19 +2,7 @@
 # mount.
 # shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
-export DM_DISABLE_UDEV=1
 
-refused() {
-  echo "\$ $*"
-  "$@" 2>&1 && fail "this should have been refused: $*"
-}
-eventually() {
-  for _ in $(seq 120); do
-    "$@" > /dev/null 2>&1 && return
-    sleep 1
-  done
-  fail "never: $*"
-}
 # Overwrites COUNT clusters of 64 KiB, in the volume and in its model.
 write() { # NODE RES FIRST COUNT
   dd if=/dev/urandom of=/tmp/piece bs=64K count="$4" 2> /dev/null
@@ -55,11 +43,8 @@ is_primary() { [ "$(b role "$1")" = Primary ]; }
 mkdir -p /etc/lvm /backup /slow /var/tmp
 echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 0 }  global { thin_check_executable = "" }' > /etc/lvm/lvm.conf
 configure
-try pvcreate -q /dev/vda /dev/vdb
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
+start_with_volume_groups
 for group in vg-a vg-b; do try lvcreate -q -y -T -L 300M --chunksize 64k $group/pool; done
-for node in kvm-a kvm-b arb; do start $node; done
 try a create thin --size 128MiB --pool kvm-a:vg-a/pool --pool kvm-b:vg-b/pool
 try a create thick --size 128MiB --pool kvm-a:vg-a --pool kvm-b:vg-b
 
@@ -76,7 +61,7 @@ done
 chapter the Primary dies, another half changes, and the survivor backs up
 kill -9 "$(cat /run/kvm-a/pid)"
 for name in thin thick; do
-  eventually is_primary $name
+  await "kvm-b takes over" is_primary $name
   write b $name 1000 10
   backup b $name
   at_most written_bytes 15
@@ -87,7 +72,7 @@ done
 chapter the host that returns goes on with the chain, and both hosts have a base
 start kvm-a
 for name in thin thick; do
-  eventually a status
+  await "kvm-a answers" a status
   try b wait-sync $name
   write b $name 50 20
   backup a $name --keep 2
@@ -112,13 +97,13 @@ chmod +x /slow/thin_delta
 interrupt() {
   rm -f /tmp/waiting
   PATH=/slow:$PATH twinadm --node kvm-b --run-dir /run/kvm-b backup thin --to /backup/thin &
-  eventually test -s /tmp/waiting
+  await "the backup waits" test -s /tmp/waiting
   is_released && fail "nothing is reserved"
   kill -9 $!
 }
 interrupt
 echo > /tmp/go
-eventually is_released
+await "the pool's metadata snapshot is released" is_released
 interrupt
 read -r shell waiting < /tmp/waiting
 kill -9 "$shell" "$waiting"
@@ -137,7 +122,7 @@ try dmsetup message vg--b-pool-tpool 0 release_metadata_snap
 chapter a thick snapshot overflows
 a backup thick --to /backup/thick --snapshot-size 4MiB --max-rate 4MiB/s > /tmp/overflow 2>&1 &
 slow=$!
-eventually grep -q eta /tmp/overflow
+await "the backup shows progress" grep -q eta /tmp/overflow
 write b thick 0 128
 wait $slow && fail "a backup of an invalid snapshot"
 try grep -A3 overflowed /tmp/overflow
@@ -146,7 +131,7 @@ try grep -A3 overflowed /tmp/overflow
 chapter restore
 for name in thin thick; do
   whole $name
-  refused b restore /backup/$name --into $name --at 2
+  refused '' b restore /backup/$name --into $name --at 2
   try b restore /backup/$name --into $name --at 2 --yes-lose=$name
   for group in vg-a vg-b; do try qemu-img compare -f raw -F raw /dev/$group/$name /tmp/$name.2; done
   copy /tmp/$name.2 /tmp/$name

@@ -2,7 +2,6 @@
 # FUA is used only while all layers honour it.
 # shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
-export DM_DISABLE_UDEV=1
 
 sum() { dd if="$1" bs=1M count=2 iflag=direct 2> /dev/null | md5sum; }
 # Each call also writes to a new extent, and so to the metadata.
@@ -50,9 +49,7 @@ echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 
 configure
 try uname -r
 echo "write through" > /sys/block/vda/cache_type
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
-for node in kvm-a kvm-b arb; do start $node; done
+start_with_volume_groups
 for group in vg-a vg-b; do try lvcreate -q -y -T -L 64M $group/pool; done
 try a create vm --size 32MiB --pool kvm-a:vg-a --pool kvm-b:vg-b
 try a wait-sync vm

@@ -1,16 +1,7 @@
 # `twinadm snapshot` on thin and thick logical volumes. Volume group vg-a is kvm-a's, vg-b is kvm-b's.
 # shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
-export DM_DISABLE_UDEV=1
 
-refused() { # WORDS COMMAND...
-  words=$1
-  shift
-  echo "\$ $*"
-  "$@" > /said 2>&1 && fail "this should have been refused: $*"
-  cat /said
-  grep -q "$words" /said || fail "it does not say: $words"
-}
 write_kib() { # EXPORT KIB FIRST-KIB
   try nbd-client -unix "/run/kvm-a/nbd/${1%/*}.sock" -name "$1" -block-size 512 /dev/nbd0
   try dd if=/dev/urandom of=/dev/nbd0 bs=32K count=$(($2 / 32)) seek=$(($3 / 32)) conv=fsync
@@ -36,11 +27,8 @@ reports() { # WORDS
 mkdir -p /etc/lvm
 echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 0 }  global { thin_check_executable = "" }' > /etc/lvm/lvm.conf
 configure
-try pvcreate -q /dev/vda /dev/vdb
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
+start_with_volume_groups
 for group in vg-a vg-b; do try lvcreate -q -y -T -L 64M $group/pool; done
-for node in kvm-a kvm-b arb; do start $node; done
 
 chapter a resource with a thick and a thin volume is rolled back
 try a create vm --size 16MiB --pool kvm-a:vg-a --pool kvm-b:vg-b

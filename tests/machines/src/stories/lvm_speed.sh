@@ -1,15 +1,12 @@
 # Measures 4 KiB writes at depth 32 on provisioned thin and thick volumes, each beside a raw volume of its kind.
 # shellcheck shell=dash source=tests/machines/src/machine/common.sh
 . /common.sh
-export DM_DISABLE_UDEV=1
 
 mkdir -p /etc/lvm
 echo 'devices { global_filter = [ "r|^/dev/nbd|" ] }  activation { monitoring = 0 }
   global { thin_check_executable = "" }' > /etc/lvm/lvm.conf
 configure
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
-for node in kvm-a kvm-b arb; do start $node; done
+start_with_volume_groups
 for group in vg-a vg-b; do try lvcreate -q -y -T -L 256M $group/pool; done
 try lvcreate -q -y -L 32M -n rawthick vg-a
 try lvcreate -q -y -V 32M -n rawthin -T vg-a/pool

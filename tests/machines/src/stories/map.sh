@@ -1,28 +1,11 @@
 # shellcheck shell=dash source=/dev/null
 # Both hosts share this kernel, so each may have a device for the same volume.
 . /common.sh
-export DM_DISABLE_UDEV=1
 # A disk that is gone under its filesystem makes the kernel say a lot.
 dmesg -n 1
 
 disk=/dev/twinblk/data/0
 
-refused() { # TEXT COMMAND...
-  text=$1; shift
-  echo "\$ $*"
-  "$@" > /run/said 2>&1 && fail "not refused: $*"
-  cat /run/said
-  grep -q -- "$text" /run/said || fail "the refusal does not say: $text"
-}
-await() { # WHAT COMMAND...
-  what=$1; shift
-  for _ in $(seq 600); do
-    "$@" > /dev/null 2>&1 && return
-    sleep 0.2
-  done
-  a status; b status
-  fail "never: $what"
-}
 shows() { $1 status data | grep -q -- "$2"; } # HOST TEXT
 pid() { cat "/run/$1/pid"; }
 serves() { [ "$($1 role data)" = Primary ]; }
@@ -55,10 +38,7 @@ mkdir -p /etc/lvm /mnt /other
 # What udev starts does not see DM_DISABLE_UDEV, and would wait for rules that this machine lacks.
 echo 'activation { monitoring = 0 udev_sync = 0 udev_rules = 0 }' > /etc/lvm/lvm.conf
 configure
-try pvcreate -q /dev/vda /dev/vdb
-try vgcreate -q vg-a /dev/vda
-try vgcreate -q vg-b /dev/vdb
-for node in kvm-a kvm-b arb; do start $node; done
+start_with_volume_groups
 try a create data --size 400MiB --pool kvm-a:vg-a --pool kvm-b:vg-b
 in_sync a
 
