@@ -403,7 +403,11 @@ const DEPENDENCIES: &[(&str, &[&str], &[&str])] = &[
         &["test-common"],
     ),
     ("tests/architecture/Cargo.toml", &[], &["xtask"]),
-    ("tools/xtask/Cargo.toml", &["serde_json"], &["test-common"]),
+    (
+        "tools/xtask/Cargo.toml",
+        &["anyhow", "serde_json"],
+        &["test-common"],
+    ),
     (
         "benches/Cargo.toml",
         &[

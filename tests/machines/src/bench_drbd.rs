@@ -8,22 +8,17 @@
 //!
 //! The client stands for a guest's driver, and the storage daemon for the block layer of that guest's QEMU.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read;
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use xtask::{Error, Outcome, Result, at, kernel, plan, run};
+use anyhow::{Context, bail, ensure};
+use xtask::synopsis::{choose, take, take_number};
+use xtask::{Outcome, Result, at, files, kernel, plan, run};
 
 use crate::machine::{self, Ended, Image, Machine};
-
-const HELP: &str = "\
-cargo xtask bench-drbd [OPTIONS]
-  --programs DIR  measure the programs in DIR, and build none
-  --passes N      how often everything is measured (5)
-  --seconds S     how long each time (2)
-  --case NAMES    only these loads, such as write-1,flush: read-1 read-32 write-1 flush write-32
-A run of all loads also writes target/reports/drbd.md.";
 
 const CASES: [&str; 5] = ["read-1", "read-32", "write-1", "flush", "write-32"];
 /// Bytes at the start of each disk that the client writes, all of them.
@@ -69,66 +64,44 @@ struct Options {
 
 impl Options {
     fn parse(arguments: &[String]) -> Result<Self> {
-        let mut options = Self {
-            programs: None,
-            passes: 5,
-            time: Duration::from_secs(2),
-            cases: CASES.join(","),
-        };
-        for pair in arguments.chunks(2) {
-            let wrong = || format!("cannot use `{}`\n{HELP}", pair.join(" "));
-            let [flag, value] = pair else {
-                return Err(wrong().into());
-            };
-            match flag.as_str() {
-                "--programs" => options.programs = Some(value.into()),
-                "--passes" => {
-                    options.passes = value.parse().ok().filter(|it| *it > 0).ok_or_else(wrong)?
-                }
-                "--seconds" => {
-                    let seconds = value.parse().ok().filter(|it| (0.01..=3600.0).contains(it));
-                    options.time = Duration::from_secs_f64(seconds.ok_or_else(wrong)?);
-                }
-                "--case" if value.split(',').all(|it| CASES.contains(&it)) => {
-                    options.cases.clone_from(value)
-                }
-                _ => return Err(wrong().into()),
-            }
+        let words = &mut arguments.to_vec();
+        let seconds = take_number(words, "--seconds")?.unwrap_or(2.0);
+        if !(0.01..=3600.0).contains(&seconds) {
+            bail!("--seconds {seconds} is not from 0.01 to 3600");
         }
+        let options = Self {
+            programs: take(words, "--programs").map(PathBuf::from),
+            passes: take_number(words, "--passes")?.map_or(5, NonZeroU16::get),
+            time: Duration::from_secs_f64(seconds),
+            cases: take(words, "--case").unwrap_or(CASES.join(",")),
+        };
+        for name in options.cases.split(',') {
+            choose(name, &CASES, |case| case).context(format!("--case {name}"))?;
+        }
+        ensure!(words.is_empty(), "cannot use `{}`", words.join(" "));
         Ok(options)
     }
 }
 
 pub(crate) fn bench(arguments: &[String]) -> Outcome {
-    if arguments.iter().any(|it| it == "--help") {
-        println!("{HELP}");
-        return Ok(true);
-    }
     let options = Options::parse(arguments)?;
     let storage_daemon = "qemu-storage-daemon";
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut places = std::env::split_paths(&path).map(|it| it.join(storage_daemon));
-    let found = places.find(|it| it.is_file());
-    let found = found.ok_or("qemu-storage-daemon is missing: apt-get install qemu-utils")?;
+    let found = run::find_program(storage_daemon);
+    let found = found.context("qemu-storage-daemon is missing: apt-get install qemu-utils")?;
     let programs = match &options.programs {
         Some(programs) => programs.clone(),
-        None if plan::build_release()? => run::target_dir().join("release"),
-        None => return Ok(false),
+        None => plan::build_release()?,
     };
     let more = [(storage_daemon, found), ("client", build_client()?)];
     let image = Image::make(&HOST, &programs, &more)?;
-    let Some(tables) = measure(&image, &options)? else {
-        return Ok(false);
-    };
+    let tables = measure(&image, &options)?;
     for disk in HOST.disks {
         compare(&image.disk("kvm-a", disk), &image.disk("kvm-b", disk))?;
     }
     let text = report(&tables, &options);
     print!("\n{text}");
     if options.cases == CASES.join(",") {
-        let dir = run::target_dir().join("reports");
-        let written = fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join("drbd.md"), text));
-        written.map_err(at(&dir))?;
+        files::write(run::reports_dir()?.join("drbd.md"), text)?;
     }
     Ok(true)
 }
@@ -141,11 +114,11 @@ fn build_client() -> Result<PathBuf> {
     let path = messages
         .iter()
         .find_map(|message| message["executable"].as_str());
-    Ok(path.ok_or("the client cannot be built")?.into())
+    Ok(path.context("the client cannot be built")?.into())
 }
 
-/// Runs both hosts; returns the client's tables, or `None` if the story failed.
-fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>> {
+/// Runs both hosts; returns the client's tables.
+fn measure(image: &Image<'_>, options: &Options) -> Result<String> {
     let Options { passes, cases, .. } = options;
     let variables = format!(
         "passes={passes} seconds={} cases={cases}",
@@ -153,44 +126,22 @@ fn measure(image: &Image<'_>, options: &Options) -> Result<Option<String>> {
     );
     let host = |name: &str, nr: u8, end: &str| {
         let mut qemu = image.qemu(name, &variables)?;
-        qemu.args([
-            "-netdev",
-            &format!("stream,id=link,addr.type=unix,addr.path={LINK},{end}"),
-        ]);
-        qemu.args([
-            "-device",
-            &format!("virtio-net-pci,netdev=link,mac=52:54:00:00:00:0{nr},romfile="),
-        ]);
-        Ok::<_, Error>(qemu)
+        let cable = format!("stream,id=link,addr.type=unix,addr.path={LINK},{end}");
+        let card = format!("virtio-net-pci,netdev=link,mac=52:54:00:00:00:0{nr},romfile=");
+        qemu.args(["-netdev", &cable, "-device", &card]);
+        anyhow::Ok(qemu)
     };
     let log = image.dir.join("kvm-b.console");
     let mut secondary = host("kvm-b", 2, "server=off,reconnect=1")?;
-    secondary.stdout(File::create(&log).map_err(at(&log))?);
-    let _secondary = Ended(
-        secondary
-            .spawn()
-            .map_err(|error| format!("QEMU: {error}"))?,
-    );
+    let _secondary = Ended(secondary.stdout(files::create(&log)?).spawn()?);
     let turns = u32::from(*passes) * u32::try_from(CASES.len() * HOST.disks.len()).unwrap_or(1);
     let limit = HOST.limit + (options.time + Duration::from_secs(2)) * turns;
-    let mut console = String::new();
-    let passed = machine::listen(&mut host("kvm-a", 1, "server=on")?, limit, |line| {
-        console.extend([line, "\n"]);
-    });
-    if !matches!(passed, Ok(true)) {
-        let said = fs::read(&log).map_err(at(&log))?;
-        println!("--- kvm-b\n{}", String::from_utf8_lossy(&said));
-        return passed.map(|_| None);
-    }
+    let console = machine::listen(&mut host("kvm-a", 1, "server=on")?, limit)
+        .inspect_err(|_| println!("--- kvm-b\n{}", files::text(&log).unwrap_or_default()))?;
     let tables = console.split_once(TABLES_BEGIN);
     let tables = tables.and_then(|it| it.1.split_once(TABLES_END));
-    Ok(Some(
-        tables
-            .ok_or("the client printed no tables")?
-            .0
-            .trim()
-            .to_owned(),
-    ))
+    let (tables, _) = tables.context("the client printed no tables")?;
+    Ok(tables.trim().to_owned())
 }
 
 /// Fails unless both replicas are equal, and every block of them was written.
@@ -202,12 +153,7 @@ fn compare(primary: &Path, secondary: &Path) -> Result<()> {
     };
     match first_wrong_block(&read(primary)?, &read(secondary)?) {
         None => Ok(()),
-        Some(block) => Err(format!(
-            "block {block} of {} is empty, or differs from that of {}",
-            primary.display(),
-            secondary.display()
-        )
-        .into()),
+        Some(block) => bail!("block {block} of {primary:?} is empty, or differs in {secondary:?}"),
     }
 }
 

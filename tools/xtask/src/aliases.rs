@@ -1,5 +1,7 @@
 //! Commands of earlier releases that are now a selection of jobs or tests.
 
+use anyhow::bail;
+
 use crate::synopsis::{take, words};
 use crate::testing::Session;
 use crate::{Outcome, fuzz, jobs, run, testing};
@@ -25,7 +27,7 @@ pub(crate) fn release(arguments: &[String]) -> Outcome {
 
 pub(crate) fn build(sets: &[String]) -> Outcome {
     if sets.is_empty() {
-        return Err("name the programs to build; `--help` lists them".into());
+        bail!("name the programs to build; `--help` lists them");
     }
     let names = Vec::from_iter(sets.iter().map(|set| format!("build-{set}")));
     jobs::repeat(&names, Session::default())

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::deb::{self, Profile, Programs};
-use crate::{Outcome, Result, at, run};
+use crate::{Outcome, Result, files, run};
 
 pub(crate) const TARGET: &str = "aarch64-unknown-linux-gnu";
 const LINKER: &str = "aarch64-linux-gnu-gcc";
@@ -15,7 +15,8 @@ const EMULATOR: &str = "qemu-aarch64";
 /// Where Debian's cross compiler has the C library.
 const LIBRARIES: &str = "/usr/aarch64-linux-gnu";
 
-const PROGRAMS: [&str; 2] = ["twinblk-arbitrator", "twinadm"];
+/// What the third machine runs.
+pub(crate) const PROGRAMS: [&str; 2] = ["twinblk-arbitrator", "twinadm"];
 
 /// The process tests that run in the mixed cluster: keys, `join`, `apply`, votes over TLS, and the voter store.
 const TESTS: [&str; 2] = [
@@ -23,64 +24,48 @@ const TESTS: [&str; 2] = [
     "failover::replacement::an_arbitrator",
 ];
 
-/// Gives a cargo command the linker for [`TARGET`].
-pub(crate) fn cross_compile(build: &mut Command) -> Result<()> {
-    if let Some(missing) = [LINKER, EMULATOR]
-        .into_iter()
-        .find(|it| !run::has_program(it))
-    {
-        return Err(format!(
-            "{missing} is missing: apt-get install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user; \
-             rustup target add {TARGET}"
-        ).into());
+/// Whether the programs in `dir` start in an emulator that is shown no libraries.
+pub(crate) fn run_without_libraries(dir: &Path) -> Outcome {
+    for name in PROGRAMS {
+        run::tool(EMULATOR, &[&dir.join(name), &"--help"])?;
     }
-    build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
-    Ok(())
+    Ok(true)
 }
 
-/// Whether these programs of `dir` start in an emulator that is shown no libraries.
-pub(crate) fn run_without_libraries(dir: &Path, programs: &[&str]) -> Outcome {
-    programs.iter().try_fold(true, |well, name| {
-        let mut emulator = Command::new(EMULATOR);
-        Ok(run::passes(emulator.arg(dir.join(name)).arg("--help"))? && well)
-    })
+/// The command that builds [`PROGRAMS`] for a processor, as small as possible.
+pub(crate) fn build_small(target: &str) -> Result<Command> {
+    let mut build = run::cargo("build --locked --profile small -p twinblk -p twinblk-tools");
+    build.args(PROGRAMS.map(|name| format!("--bin={name}")));
+    build.args(["--target", target]);
+    if target == TARGET {
+        let all = "gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user";
+        let advice = format!("{all}; rustup target add {TARGET}");
+        run::require(&[(LINKER, &advice), (EMULATOR, &advice)])?;
+        build.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", LINKER);
+    }
+    Ok(build)
 }
 
 pub(crate) fn arm64(_arguments: &[String]) -> Outcome {
-    let mut build = run::cargo(&format!(
-        "build --locked --profile small --target {TARGET} -p twinblk -p twinblk-tools"
-    ));
-    build.args(PROGRAMS.into_iter().flat_map(|it| ["--bin", it]));
-    cross_compile(&mut build)?;
-    if !run::passes(&mut build)? {
-        return Ok(false);
-    }
+    run::succeed(&mut build_small(TARGET)?)?;
     let dir = run::target_dir().join(TARGET).join("small");
+    // Scripts that run these programs in the emulator, and the native daemon.
     let mixed = dir.join("mixed");
-    write_launchers(&dir, &mixed).map_err(at(&mixed))?;
+    let launcher = |name: &str, prefix: &str, from: &Path| {
+        let path = from.join(name).display().to_string().replace('\'', r"'\''");
+        let script = format!("#!/bin/sh\nexec {prefix} '{path}' \"$@\"\n");
+        files::install(mixed.join(name), script)
+    };
+    for name in PROGRAMS {
+        launcher(name, &format!("{EMULATOR} -L {LIBRARIES}"), &dir)?;
+    }
+    launcher("twinblkd", "", &run::target_dir().join("debug"))?;
     let programs = Programs {
         dir,
         twinadm: mixed.join("twinadm"),
         architecture: "arm64".to_owned(),
     };
+    deb::pack_programs(Profile::Arm64, &programs)?;
     let mut tests = run::xtask("test");
-    tests.args(TESTS).env("TWINBLK_TEST_PROGRAMS", &mixed);
-    Ok(deb::pack_programs(Profile::Arm64, &programs)? && run::passes(&mut tests)?)
-}
-
-/// Fills `mixed` with scripts that run the programs of `dir` in the emulator, and the native daemon.
-fn write_launchers(dir: &Path, mixed: &Path) -> std::io::Result<()> {
-    let launch = |name: &str, prefix: &str, from: &Path| {
-        let path = from.join(name).display().to_string().replace('\'', r"'\''");
-        deb::write(
-            &mixed.join(name),
-            &format!("#!/bin/sh\nexec {prefix} '{path}' \"$@\"\n"),
-            0o755,
-        )
-    };
-    let emulator = format!("{EMULATOR} -L {LIBRARIES}");
-    PROGRAMS
-        .iter()
-        .try_for_each(|it| launch(it, &emulator, dir))?;
-    launch("twinblkd", "", &run::target_dir().join("debug"))
+    run::passes(tests.args(TESTS).env("TWINBLK_TEST_PROGRAMS", &mixed))
 }

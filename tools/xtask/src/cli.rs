@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use crate::synopsis::Request;
 use crate::{
-    Outcome, aliases, arm64, conditions, deb, exit_code, fuzz, jobs, mixed, oci, plan, searches,
+    Outcome, aliases, arm64, conditions, deb, exit_code, fuzz, jobs, oci, plan, released, searches,
     synopsis, testing, verbs, zoo,
 };
 
@@ -166,7 +166,7 @@ const RIGS: &[Verb] = &[
         name: "mixed",
         synopsis: "[--released DIR]",
         summary: "the last release's programs beside this tree's, in both roles",
-        run: mixed::mixed,
+        run: released::mixed,
     },
     Verb {
         name: "nbd-conformance",
@@ -230,7 +230,7 @@ const BENCHMARKS: &[Verb] = &[
     },
     Verb {
         name: "drbd",
-        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case NAMES] [-- WORD...]",
+        synopsis: "[--programs DIR] [--passes N] [--seconds N] [--case read-1,read-32,write-1,flush,write-32]",
         summary: "twinblk beside the kernel's DRBD in two emulated hosts; writes target/reports",
         run: |words| plan::machines("bench-drbd", words),
     },
@@ -238,13 +238,13 @@ const BENCHMARKS: &[Verb] = &[
         name: "sizes",
         synopsis: "[--sizes SIZES] [--metadata KIND] [--marks N] [--seconds N] [--programs DIR] [--dir DIR] [-- WORD...]",
         summary: "the longest wait of a guest's write on sparse volumes of 1, 10 and 64 TiB",
-        run: plan::bench_sizes,
+        run: |words| plan::bench("sizes", words),
     },
     Verb {
         name: "backup",
         synopsis: "[DIR] [--programs DIR]",
         summary: "a backup's speed beside qemu-img convert, what it writes, and its memory for 10 TiB",
-        run: plan::bench_backup,
+        run: |words| plan::bench("backup", words),
     },
 ];
 

@@ -1,12 +1,11 @@
 //! Builds and tests the console of `tools/cockpit`. npm works in a copy, so that the tree is only read.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::plan::is_ci;
-use crate::{Outcome, copy, run, unpacked};
+use crate::{Outcome, Result, copy, debian, files, run};
 
 /// The oldest major versions of Node.js with which esbuild and Playwright run.
 const NODE_BUILD_MIN: u32 = 18;
@@ -26,7 +25,7 @@ pub(crate) fn missing_for_build() -> Option<String> {
 }
 
 fn missing_node(least: u32) -> Option<String> {
-    let version = run::output(Command::new("node").arg("--version"));
+    let version = run::tool("node --version", &[]).ok();
     let major = version.as_deref().and_then(major_version);
     (major < Some(least) || !run::has_program("npm"))
         .then(|| format!("npm and Node.js {least} or newer"))
@@ -44,11 +43,9 @@ fn missing_for_browser() -> Option<String> {
     if !server_dir().join(SERVER).exists() {
         return Some("cockpit-ws, which `cargo xtask packages` fetches".to_owned());
     }
-    let mut unshare = Command::new("unshare");
-    unshare.args(["--net", "--pid", "--fork", "--mount-proc", "true"]);
-    match run::output(&mut unshare) {
-        Some(_) => missing_node(NODE_TEST_MIN),
-        None => Some("root, for namespaces".to_owned()),
+    match run::tool("unshare --net --pid --fork --mount-proc true", &[]) {
+        Ok(_) => missing_node(NODE_TEST_MIN),
+        Err(_) => Some("root, for namespaces".to_owned()),
     }
 }
 
@@ -57,9 +54,11 @@ fn server_dir() -> PathBuf {
 }
 
 /// Unpacks Cockpit's web server unless it is there. Installing it would open port 9090 on every address.
-pub(crate) fn fetch_server() -> Outcome {
-    Ok(server_dir().join(SERVER).exists()
-        || run::has_program("apt-get") && unpacked::fetch("cockpit-ws", &server_dir(), &[])?)
+pub(crate) fn fetch_server() -> Result<()> {
+    match server_dir().join(SERVER).exists() {
+        true => Ok(()),
+        false => debian::unpack(&["cockpit-ws"], &server_dir(), &[]),
+    }
 }
 
 pub(crate) fn build() -> Outcome {
@@ -100,7 +99,7 @@ fn drive(scenario: &str) -> Outcome {
     }
     let screenshots = run::target_dir().join("reports/console");
     // One of an earlier failure would mislead.
-    fs::remove_dir_all(&screenshots).ok();
+    files::remove(&screenshots)?;
     let file = format!("test/browser/{scenario}.test.ts");
     let mut tests = npm(&["run", "test:browser", "--", &file]);
     tests.env("TWINBLK_TEST_PROGRAMS", run::target_dir().join("debug"));
@@ -133,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_lock_file_works_with_any_registry() {
-        let lock = copy::text_of(&run::root(), "tools/cockpit/package-lock.json").unwrap();
+        let lock = files::text(run::root().join("tools/cockpit/package-lock.json")).unwrap();
         assert!(lock.contains("\"integrity\"") && !lock.contains("\"resolved\""));
     }
 }

@@ -1,10 +1,9 @@
 //! A copy of the tree in which some files are changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::{Outcome, Result, at};
+use crate::{Result, files, run};
 
 /// Directories that are not copied.
 const LEFT_OUT: &[&str] = &["target", ".git", "corpora", "node_modules"];
@@ -16,56 +15,44 @@ pub(crate) fn update(
     copy: &Path,
     changed: &BTreeMap<String, String>,
 ) -> Result<Vec<String>> {
-    let (mut there, mut written) = (BTreeSet::new(), Vec::new());
-    for path in files(root) {
-        let bytes = match changed.get(&path) {
+    let (paths, mut written) = (files(root), Vec::new());
+    for path in &paths {
+        let bytes = match changed.get(path) {
             Some(text) => text.clone().into_bytes(),
-            None => fs::read(root.join(&path)).map_err(at(&path))?,
+            None => files::read(root.join(path))?,
         };
-        if write_if_new(&copy.join(&path), &bytes)? {
+        if !files::read(copy.join(path)).is_ok_and(|old| old == bytes) {
+            files::write(copy.join(path), bytes)?;
             written.push(path.clone());
         }
-        there.insert(path);
     }
-    for path in files(copy).into_iter().filter(|path| !there.contains(path)) {
-        fs::remove_file(copy.join(&path)).map_err(at(&path))?;
+    for path in files(copy).difference(&paths) {
+        files::remove(&copy.join(path))?;
     }
     Ok(written)
 }
 
-/// The text of a file of the tree.
-pub(crate) fn text_of(root: &Path, path: &str) -> Result<String> {
-    fs::read_to_string(root.join(path)).map_err(at(&path))
-}
-
-fn write_if_new(path: &Path, bytes: &[u8]) -> Outcome {
-    if fs::read(path).is_ok_and(|old| old == bytes) {
-        return Ok(false);
-    }
-    let dir = path.parent().unwrap_or(path);
-    fs::create_dir_all(dir)
-        .and_then(|()| fs::write(path, bytes))
-        .map_err(at(&path))?;
-    Ok(true)
+/// Runs the cargo command `line` in a copy of this tree, and returns the copy's target directory. In the common one, its
+/// programs would take the place of the real ones.
+pub(crate) fn build(name: &str, changed: &BTreeMap<String, String>, line: &str) -> Result<PathBuf> {
+    let [tree, target] = ["tree", "target"].map(|dir| run::target_dir().join(name).join(dir));
+    update(&run::root(), &tree, changed)?;
+    let mut cargo = run::cargo(line);
+    run::succeed(cargo.current_dir(tree).env("CARGO_TARGET_DIR", &target))?;
+    Ok(target)
 }
 
 /// Every file below `top`, as a path relative to it.
-pub(crate) fn files(top: &Path) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut waiting = vec![PathBuf::from(top)];
-    while let Some(dir) = waiting.pop() {
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let path = entry.path();
-            if LEFT_OUT.iter().any(|name| entry.file_name() == *name) {
-                continue;
+pub(crate) fn files(top: &Path) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for path in files::list(top, "", "") {
+        match files::name(&path) {
+            name if LEFT_OUT.contains(&name) => {}
+            name if path.is_dir() => {
+                found.extend(files(&path).iter().map(|below| format!("{name}/{below}")))
             }
-            if path.is_dir() {
-                waiting.push(path);
-            } else if let Ok(path) = path.strip_prefix(top) {
-                found.push(path.to_string_lossy().into_owned());
-            }
+            name => found.extend([name.to_owned()]),
         }
     }
-    found.sort();
     found
 }

@@ -11,25 +11,12 @@ pub(crate) struct Counts {
 impl Counts {
     /// Adds the counts from a line of output, if it is one that ends a test run.
     pub(crate) fn note_line(&mut self, line: &str) {
-        let Some((_, numbers)) = line
-            .trim()
-            .strip_prefix("test result:")
-            .and_then(|rest| rest.split_once(". "))
-        else {
-            return;
-        };
-        for part in numbers.split(';') {
-            let mut words = part.split_whitespace();
-            let (Some(number), Some(what)) = (words.next(), words.next()) else {
-                continue;
-            };
-            let Ok(number) = number.parse::<u64>() else {
-                continue;
-            };
-            match what {
-                "passed" => self.passed += number,
-                "failed" => self.failed += number,
-                "ignored" => self.skipped += number,
+        let result = line.trim().strip_prefix("test result:").unwrap_or_default();
+        for pair in Vec::from_iter(result.split([' ', ';'])).windows(2) {
+            match (pair[0].parse::<u64>(), pair[1]) {
+                (Ok(count), "passed") => self.passed += count,
+                (Ok(count), "failed") => self.failed += count,
+                (Ok(count), "ignored") => self.skipped += count,
                 _ => {}
             }
         }

@@ -5,12 +5,14 @@
 //! itself. Nothing is stripped, so that a crash report has line numbers.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use crate::{Outcome, Result, cockpit, copy, run, version};
+use anyhow::{Context, ensure};
+
+use crate::synopsis::has_flag;
+use crate::{Outcome, Result, cockpit, copy, files, plan, run, version};
 
 /// One package.
 struct Package {
@@ -20,9 +22,14 @@ struct Package {
     programs: &'static [(&'static str, &'static str)],
     /// Its service, and the command that restarts it after an upgrade.
     service: Option<(&'static str, &'static str)>,
-    depends: &'static str,
+    /// Files of `tools/packaging`, and their places. A place that ends with a slash is a directory. Once installed, files in
+    /// `/etc` belong to the administrator.
+    files: &'static [(&'static str, &'static str)],
     recommends: &'static str,
 }
+
+const UNITS: &str = "lib/systemd/system/";
+const EXAMPLES: &str = "usr/share/doc/twinblk-tools/examples/";
 
 const PACKAGES: &[Package] = &[
     Package {
@@ -34,7 +41,24 @@ const PACKAGES: &[Package] = &[
             ("twinblk-arbitrator", "usr/libexec/twinblk"),
         ],
         service: Some(("twinblkd.service", "twinadm reexec")),
-        depends: "twinblk-tools",
+        files: &[
+            (
+                "debian/needrestart.conf",
+                "etc/needrestart/conf.d/twinblk.conf",
+            ),
+            ("libvirt/twinblk", "etc/libvirt/hooks/qemu.d/"),
+            ("systemd/twinblkd.service", UNITS),
+            ("systemd/twinblk-drain.service", UNITS),
+            ("systemd/twinblk-backup@.service", UNITS),
+            ("systemd/twinblk-backup@.timer", UNITS),
+            ("ocf/twinblk", "usr/lib/ocf/resource.d/twinblk/"),
+            (
+                "ocf/pacemaker-after-twinblk.conf",
+                "lib/systemd/system/resource-agents-deps.target.d/twinblk.conf",
+            ),
+            ("udev/61-twinblk.rules", "lib/udev/rules.d/"),
+            ("fence/twinblk-fence", "usr/sbin/"),
+        ],
         recommends: "lvm2, thin-provisioning-tools, libvirt-clients, qemu-utils, curl",
     },
     Package {
@@ -45,7 +69,11 @@ const PACKAGES: &[Package] = &[
             "twinblk-arbitrator.service",
             "systemctl try-restart twinblk-arbitrator",
         )),
-        depends: "twinblk-tools",
+        files: &[
+            ("systemd/twinblk-arbitrator.service", UNITS),
+            ("systemd/twinblk-sendmail.socket", UNITS),
+            ("systemd/twinblk-sendmail@.service", UNITS),
+        ],
         recommends: "curl",
     },
     Package {
@@ -53,99 +81,20 @@ const PACKAGES: &[Package] = &[
         summary: "replicated volumes for KVM guests: the command line",
         programs: &[("twinadm", "usr/bin")],
         service: None,
-        depends: "",
+        files: &[
+            ("prometheus/twinblk.rules.yml", EXAMPLES),
+            ("prometheus/twinblk.dashboard.json", EXAMPLES),
+            // In this package, since both daemons need it. A trigger of Debian's systemd loads it.
+            ("systemd/twinblk.catalog", "usr/lib/systemd/catalog/"),
+        ],
         // Its rules of summer time are newer than the built-in ones.
         recommends: "tzdata",
     },
 ];
 
-impl Package {
-    fn units(&self) -> impl Iterator<Item = &'static str> {
-        self.service.map(|(unit, _)| unit).into_iter()
-    }
-}
-
-/// Configuration files of a package: its name, the file here, its place in `/etc`, and its mode. Once installed, they
-/// belong to the administrator.
-const SETTINGS: &[(&str, &str, &str, u32)] = &[
-    (
-        "twinblk",
-        "debian/needrestart.conf",
-        "etc/needrestart/conf.d/twinblk.conf",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "libvirt/twinblk",
-        "etc/libvirt/hooks/qemu.d/twinblk",
-        0o755,
-    ),
-];
-
-/// Other files of a package: its name, the file here, its place, and its mode.
-const FILES: &[(&str, &str, &str, u32)] = &[
-    (
-        "twinblk-arbitrator",
-        "systemd/twinblk-sendmail.socket",
-        "lib/systemd/system/twinblk-sendmail.socket",
-        0o644,
-    ),
-    (
-        "twinblk-arbitrator",
-        "systemd/twinblk-sendmail@.service",
-        "lib/systemd/system/twinblk-sendmail@.service",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "systemd/twinblk-drain.service",
-        "lib/systemd/system/twinblk-drain.service",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "systemd/twinblk-backup@.service",
-        "lib/systemd/system/twinblk-backup@.service",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "systemd/twinblk-backup@.timer",
-        "lib/systemd/system/twinblk-backup@.timer",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "ocf/twinblk",
-        "usr/lib/ocf/resource.d/twinblk/twinblk",
-        0o755,
-    ),
-    (
-        "twinblk",
-        "ocf/pacemaker-after-twinblk.conf",
-        "lib/systemd/system/resource-agents-deps.target.d/twinblk.conf",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "udev/61-twinblk.rules",
-        "lib/udev/rules.d/61-twinblk.rules",
-        0o644,
-    ),
-    (
-        "twinblk",
-        "fence/twinblk-fence",
-        "usr/sbin/twinblk-fence",
-        0o755,
-    ),
-];
-
-/// Example configurations, by their path in `docs/examples`.
-const EXAMPLES: [&str; 2] = ["twinblk.toml", "resources.d/vm-web.toml"];
-
 /// Which programs are packed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Profile {
+pub(crate) enum Profile {
     Release,
     /// Those that are built already, for tests.
     Debug,
@@ -164,10 +113,11 @@ pub(crate) struct Programs {
 
 impl Programs {
     fn native(dir: PathBuf) -> Result<Self> {
+        let said = run::tool("dpkg --print-architecture", &[]).context("packages need Debian")?;
         Ok(Self {
             twinadm: dir.join("twinadm"),
             dir,
-            architecture: architecture()?,
+            architecture: said.trim().to_owned(),
         })
     }
 }
@@ -186,67 +136,55 @@ impl Profile {
 /// `cargo xtask deb`: builds the programs and the console, and packs them. `--debug` packs the programs that are built
 /// already.
 pub(crate) fn deb(arguments: &[String]) -> Outcome {
-    let profile = match arguments.iter().any(|it| it == "--debug") {
+    let profile = match has_flag(arguments, "--debug") {
         true => Profile::Debug,
         false => Profile::Release,
     };
-    Ok(programs(profile)? && console(profile)?)
-}
-
-/// Makes the packages of [`PACKAGES`], which need no Node.js.
-pub fn programs(profile: Profile) -> Outcome {
-    let debug = profile == Profile::Debug;
-    if !debug && !crate::plan::build_release()? {
-        return Ok(false);
+    if profile == Profile::Debug {
+        pack_programs(profile, &Programs::native(run::target_dir().join("debug"))?)?;
+        check(&profile.out())?;
+    } else {
+        release()?;
     }
-    let programs =
-        Programs::native(run::target_dir().join(if debug { "debug" } else { "release" }))?;
-    if debug {
-        return Ok(pack_programs(profile, &programs)? && check(&profile.out())?);
-    }
-    // Each story of the emulated machines asks for them, and compressing takes a while.
-    let (stamp, commit) = (profile.out().join("commit"), version::committed());
-    let file = |it: &Package| file_of(profile, it.name, &programs.architecture);
-    if commit.is_some()
-        && fs::read_to_string(&stamp).ok() == commit
-        && PACKAGES.iter().all(|it| file(it).exists())
-    {
-        println!(
-            "{} has the packages of this commit",
-            profile.out().display()
-        );
-        return Ok(true);
-    }
-    fs::remove_file(&stamp).ok();
-    Ok(pack_programs(profile, &programs)? && fs::write(stamp, commit.unwrap_or_default()).is_ok())
-}
-
-fn file_of(profile: Profile, name: &str, architecture: &str) -> PathBuf {
-    let version = &*VERSION;
-    profile
-        .out()
-        .join(format!("{name}_{version}_{architecture}.deb"))
-}
-
-pub(crate) fn pack_programs(profile: Profile, programs: &Programs) -> Outcome {
-    // Data hosts are x86-64 machines.
-    let is_wanted = |it: &&Package| profile != Profile::Arm64 || it.name != "twinblk";
-    for package in PACKAGES.iter().filter(is_wanted) {
-        let fill = |tree: &Path| lay_out(package, programs, tree);
-        if !pack(profile, package.name, &programs.architecture, fill)? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn console(profile: Profile) -> Outcome {
     if let Some(missing) = cockpit::missing_for_build() {
         println!("skipped: {CONSOLE} is not made: it needs {missing}");
         return Ok(true);
     }
+    ensure!(cockpit::build()?, "the console cannot be built");
     let fill = |tree: &Path| lay_out_console(&cockpit::dir().join("dist"), tree);
-    Ok(cockpit::build()? && pack(profile, CONSOLE, "all", fill)?)
+    pack(profile, CONSOLE, "all", fill).map(|()| true)
+}
+
+/// Makes the packages of [`PACKAGES`], which need no Node.js, and returns their directory.
+pub fn release() -> Result<PathBuf> {
+    let (programs, out) = (
+        Programs::native(plan::build_release()?)?,
+        Profile::Release.out(),
+    );
+    // Each story of the emulated machines asks for them, and compressing takes a while.
+    let (stamp, commit) = (out.join("commit"), version::committed());
+    let exists = |package: &Package| file_of(&out, package.name, &programs.architecture).exists();
+    if commit.is_some() && files::text(&stamp).ok() == commit && PACKAGES.iter().all(exists) {
+        println!("{} has the packages of this commit", out.display());
+        return Ok(out);
+    }
+    files::remove(&stamp)?;
+    pack_programs(Profile::Release, &programs)?;
+    files::write(stamp, commit.unwrap_or_default()).map(|()| out)
+}
+
+fn file_of(out: &Path, name: &str, architecture: &str) -> PathBuf {
+    out.join(format!("{name}_{}_{architecture}.deb", *VERSION))
+}
+
+pub(crate) fn pack_programs(profile: Profile, programs: &Programs) -> Result<()> {
+    // Data hosts are x86-64 machines.
+    let is_wanted = |it: &&Package| profile != Profile::Arm64 || it.name != "twinblk";
+    for package in PACKAGES.iter().filter(is_wanted) {
+        let fill = |tree: &Path| lay_out(package, programs, tree);
+        pack(profile, package.name, &programs.architecture, fill)?;
+    }
+    Ok(())
 }
 
 /// Has `fill` lay out a package in an empty directory, packs that, and prints the path of the file.
@@ -254,38 +192,23 @@ fn pack(
     profile: Profile,
     name: &str,
     architecture: &str,
-    fill: impl FnOnce(&Path) -> std::io::Result<()>,
-) -> Outcome {
-    let tree = profile.out().join(name);
-    if tree.exists() {
-        fs::remove_dir_all(&tree).map_err(|error| error.to_string())?;
+    fill: impl FnOnce(&Path) -> Result<()>,
+) -> Result<()> {
+    let out = profile.out();
+    let (tree, file) = (out.join(name), file_of(&out, name, architecture));
+    files::remove(&tree)?;
+    fill(&tree)?;
+    // `NAME_*.deb` has to name only one file.
+    for earlier in files::list(&out, &format!("{name}_"), ".deb") {
+        files::remove(&earlier)?;
     }
-    fill(&tree).map_err(|error| format!("{name}: {error}"))?;
-    remove_earlier(&profile.out(), name).map_err(|error| format!("{name}: {error}"))?;
-    let file = file_of(profile, name, architecture);
-    let mut pack = Command::new("dpkg-deb");
     // Packages for tests are not kept, so packing must only be fast.
-    pack.args(match profile {
-        Profile::Debug => ["-Zgzip", "-z1"],
-        Profile::Release | Profile::Arm64 => ["-Zxz", "-z3"],
-    });
-    pack.args(["--root-owner-group", "--build"]);
-    let is_made = run::passes(pack.arg(&tree).arg(&file))?;
-    if is_made {
-        println!("{}", file.display());
-    }
-    Ok(is_made)
-}
-
-/// Removes the files of a package from earlier builds, so that `NAME_*.deb` names only one.
-fn remove_earlier(out: &Path, name: &str) -> std::io::Result<()> {
-    for entry in fs::read_dir(out)? {
-        let path = entry?.path();
-        let file = path.file_name().unwrap_or_default().to_string_lossy();
-        if file.starts_with(&format!("{name}_")) && file.ends_with(".deb") {
-            fs::remove_file(&path)?;
-        }
-    }
+    let line = match profile {
+        Profile::Debug => "dpkg-deb -Zgzip -z1",
+        Profile::Release | Profile::Arm64 => "dpkg-deb -Zxz -z3",
+    };
+    run::tool(line, &[&"--root-owner-group", &"--build", &tree, &file])?;
+    println!("{}", file.display());
     Ok(())
 }
 
@@ -295,133 +218,109 @@ const MAINTAINER: &str = "twinblk maintainers <maintainers@twinblk.invalid>";
 
 static VERSION: LazyLock<String> = LazyLock::new(|| version::of_packages(&run::root()));
 
-fn lay_out(package: &Package, programs: &Programs, tree: &Path) -> std::io::Result<()> {
-    let from = run::root().join("tools/packaging");
-    for (program, directory) in package.programs {
-        put(
-            &programs.dir.join(program),
-            &tree.join(directory).join(program),
-            0o755,
-        )?;
+fn lay_out(package: &Package, programs: &Programs, tree: &Path) -> Result<()> {
+    let [from, docs] = ["tools/packaging", "docs"].map(|dir| run::root().join(dir));
+    for (name, dir) in package.programs {
+        files::copy(programs.dir.join(name), tree.join(dir).join(name))?;
     }
-    let documents = tree.join("usr/share/doc").join(package.name);
-    lay_out_licenses(&documents)?;
+    let mut kept = String::new();
+    for (file, place) in package.files {
+        let name = place.ends_with('/').then(|| files::name(file.as_ref()));
+        let place = format!("{place}{}", name.unwrap_or_default());
+        files::copy(from.join(file), tree.join(&place))?;
+        kept.extend(place.starts_with("etc/").then(|| format!("/{place}\n")));
+    }
+    if !kept.is_empty() {
+        files::install(tree.join("DEBIAN/conffiles"), kept)?;
+    }
+    // The version that it was linked with is the oldest one that certainly has everything.
+    let libc = run::tool("getconf GNU_LIBC_VERSION", &[]).unwrap_or_default();
+    let libc = libc.split_whitespace().last().unwrap_or("2.36");
+    let mut fields = format!("Depends: libc6 (>= {libc}), libgcc-s1");
     if let Some((unit, again)) = package.service {
-        let units = tree.join("lib/systemd/system");
-        put(&from.join("systemd").join(unit), &units.join(unit), 0o644)?;
+        fields += &format!(", twinblk-tools (= {})", *VERSION);
         for script in ["postinst", "prerm", "postrm"] {
-            let text = fs::read_to_string(from.join("debian").join(script))?;
-            let text = text.replace("@UNIT@", unit);
-            let text = text.replace("@AGAIN@", again);
-            write(&tree.join("DEBIAN").join(script), &text, 0o755)?;
+            let text = files::text(from.join("debian").join(script))?;
+            let text = text.replace("@UNIT@", unit).replace("@AGAIN@", again);
+            files::install(tree.join("DEBIAN").join(script), text)?;
         }
     } else {
         lay_out_help(&programs.twinadm, tree)?;
-        lay_out_manual(&run::root().join("docs"), tree)?;
-        let examples = documents.join("examples");
-        let rules = from.join("prometheus/twinblk.rules.yml");
-        put(&rules, &examples.join("twinblk.rules.yml"), 0o644)?;
-        let dashboard = "twinblk.dashboard.json";
-        put(
-            &rules.with_file_name(dashboard),
-            &examples.join(dashboard),
-            0o644,
-        )?;
-        for example in EXAMPLES {
-            let file = run::root().join("docs/examples").join(example);
-            put(&file, &examples.join(example), 0o644)?;
+        lay_out_manual(&docs, tree)?;
+        for name in ["twinblk.toml", "resources.d/vm-web.toml"] {
+            let example = docs.join("examples").join(name);
+            files::copy(example, tree.join(EXAMPLES).join(name))?;
         }
         // Editors do not create a missing directory.
-        fs::create_dir_all(tree.join("etc/twinblk/resources.d"))?;
-        // In this package, since both daemons need it. A trigger of Debian's systemd loads it.
-        let catalogue = "systemd/twinblk.catalog";
-        let place = tree.join("usr/lib/systemd/catalog/twinblk.catalog");
-        put(&from.join(catalogue), &place, 0o644)?;
+        files::dir(tree.join("etc/twinblk/resources.d"))?;
     }
-    for (_, file, place, mode) in FILES.iter().filter(|it| it.0 == package.name) {
-        put(&from.join(file), &tree.join(place), *mode)?;
-    }
-    let settings = SETTINGS.iter().filter(|it| it.0 == package.name);
-    let mut kept = String::new();
-    for (_, file, place, mode) in settings {
-        put(&from.join(file), &tree.join(place), *mode)?;
-        kept += &format!("/{place}\n");
-    }
-    if !kept.is_empty() {
-        write(&tree.join("DEBIAN/conffiles"), &kept, 0o644)?;
-    }
-    write(
-        &tree.join("DEBIAN/control"),
-        &control(package, &programs.architecture, tree)?,
-        0o644,
-    )
+    fields += &format!(
+        "\nRecommends: {}\nDescription: {}\n \
+         Mirrors block volumes between two hosts in userspace, serves them to guests over\n \
+         NBD, and fails guests over when a host dies.\n",
+        package.recommends, package.summary,
+    );
+    describe(tree, package.name, &programs.architecture, &fields)
 }
 
-pub(crate) fn lay_out_licenses(documents: &Path) -> std::io::Result<()> {
-    let copyright = run::root().join("tools/packaging/debian/copyright");
-    put(&copyright, &documents.join("copyright"), 0o644)?;
-    ["LICENSE-MIT", "LICENSE-APACHE"]
-        .into_iter()
-        .try_for_each(|name| put(&run::root().join(name), &documents.join(name), 0o644))
+/// Adds the licences, and the control file with these further fields.
+fn describe(tree: &Path, name: &str, architecture: &str, fields: &str) -> Result<()> {
+    lay_out_licenses(&tree.join("usr/share/doc").join(name))?;
+    let (version, mut kibibytes) = (&*VERSION, 0);
+    for path in copy::files(tree) {
+        kibibytes += tree.join(path).metadata()?.len().div_ceil(1024);
+    }
+    let control = format!(
+        "Package: {name}\nVersion: {version}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
+         Maintainer: {MAINTAINER}\nInstalled-Size: {kibibytes}\n{fields}"
+    );
+    files::install(tree.join("DEBIAN/control"), control)
+}
+
+pub(crate) fn lay_out_licenses(documents: &Path) -> Result<()> {
+    let copyright = "tools/packaging/debian/copyright";
+    for file in [copyright, "LICENSE-MIT", "LICENSE-APACHE"].map(|path| run::root().join(path)) {
+        files::copy(&file, documents.join(files::name(&file)))?;
+    }
+    Ok(())
 }
 
 /// The package of the console. It does not pull in Cockpit's web server: opening a port is the administrator's choice.
-fn lay_out_console(page: &Path, tree: &Path) -> std::io::Result<()> {
+fn lay_out_console(page: &Path, tree: &Path) -> Result<()> {
     let installed = tree.join("usr/share/cockpit/twinblk");
     for path in copy::files(page) {
-        put(&page.join(&path), &installed.join(&path), 0o644)?;
+        files::copy(page.join(&path), installed.join(&path))?;
     }
-    lay_out_licenses(&tree.join("usr/share/doc").join(CONSOLE))?;
     let version = &*VERSION;
-    let control = format!(
-        "Package: {CONSOLE}\nVersion: {version}\nArchitecture: all\nSection: admin\nPriority: optional\n\
-         Maintainer: {MAINTAINER}\nInstalled-Size: {}\n\
-         Depends: cockpit-system (>= 287), twinblk-tools (= {version})\nSuggests: cockpit-ws\n\
+    let fields = format!(
+        "Depends: cockpit-system (>= 287), twinblk-tools (= {version})\nSuggests: cockpit-ws\n\
          Description: replicated volumes for KVM guests: the page for Cockpit\n \
          Shows nodes, resources and problems, and runs the daily commands.\n \
          It includes Preact and PatternFly: see licenses.txt beside the page.\n",
-        kibibytes(tree)?,
     );
-    write(&tree.join("DEBIAN/control"), &control, 0o644)
+    describe(tree, CONSOLE, "all", &fields)
 }
 
 /// Adds the administrators' pages and the examples that they link to. Messages name these paths, so the pages come
 /// with `twinadm`, and are not compressed.
-fn lay_out_manual(docs: &Path, tree: &Path) -> std::io::Result<()> {
+fn lay_out_manual(docs: &Path, tree: &Path) -> Result<()> {
     let is_installed = |path: &String| match path.split_once('/') {
         Some((directory, _)) => directory == "examples",
         None => path != "console.png",
     };
     let manual = tree.join("usr/share/doc/twinblk");
     let mut paths = copy::files(docs).into_iter().filter(is_installed);
-    paths.try_for_each(|path| put(&docs.join(&path), &manual.join(&path), 0o644))
+    paths.try_for_each(|path| files::copy(docs.join(&path), manual.join(&path)))
 }
 
 /// Adds manual pages and completions, which `twinadm` writes itself.
-fn lay_out_help(twinadm: &Path, tree: &Path) -> std::io::Result<()> {
-    let said = |words: &[&str]| {
-        let output = Command::new(twinadm).args(words).output()?;
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(std::io::Error::other(format!(
-                "twinadm {} failed",
-                words.join(" ")
-            ))),
-        }
-    };
-    let pages = tree.join("usr/share/man");
-    fs::create_dir_all(&pages)?;
-    said(&["man", &pages.display().to_string()])?;
-    for page in fs::read_dir(&pages)?.flatten() {
-        let (path, name) = (page.path(), page.file_name());
-        let section = path
-            .extension()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        let directory = pages.join(format!("man{section}"));
-        fs::create_dir_all(&directory)?;
-        fs::rename(&path, directory.join(name))?;
+fn lay_out_help(twinadm: &Path, tree: &Path) -> Result<()> {
+    let pages = files::dir(tree.join("usr/share/man"))?;
+    run::output(Command::new(twinadm).arg("man").arg(&pages))?;
+    for page in files::list(&pages, "", "") {
+        let section = format!("man{}", page.extension().unwrap_or_default().display());
+        let section = files::dir(pages.join(section))?;
+        fs::rename(&page, section.join(files::name(&page)))?;
     }
     let shells = [
         ("bash", "bash-completion/completions/twinadm"),
@@ -429,104 +328,34 @@ fn lay_out_help(twinadm: &Path, tree: &Path) -> std::io::Result<()> {
         ("fish", "fish/vendor_completions.d/twinadm.fish"),
     ];
     for (shell, place) in shells {
-        let text = said(&["completions", shell])?;
-        write(&tree.join("usr/share").join(place), &text, 0o644)?;
+        let text = run::output(Command::new(twinadm).args(["completions", shell]))?;
+        files::install(tree.join("usr/share").join(place), text)?;
     }
     Ok(())
 }
 
-fn control(package: &Package, architecture: &str, tree: &Path) -> std::io::Result<String> {
-    // The version that it was linked with is the oldest one that certainly has everything.
-    let libc = run::output(Command::new("getconf").arg("GNU_LIBC_VERSION"));
-    let libc = libc
-        .as_deref()
-        .and_then(|it| it.trim().rsplit(' ').next())
-        .unwrap_or("2.36")
-        .to_owned();
-    let version = &*VERSION;
-    let own = match package.depends {
-        "" => String::new(),
-        name => format!(", {name} (= {version})"),
-    };
-    let recommends = match package.recommends {
-        "" => String::new(),
-        names => format!("Recommends: {names}\n"),
-    };
-    Ok(format!(
-        "Package: {}\nVersion: {version}\nArchitecture: {architecture}\nSection: admin\nPriority: optional\n\
-         Maintainer: {MAINTAINER}\nInstalled-Size: {}\n\
-         Depends: libc6 (>= {libc}), libgcc-s1{own}\n{recommends}Description: {}\n \
-         Mirrors block volumes between two hosts in userspace, serves them to guests over\n \
-         NBD, and fails guests over when a host dies.\n",
-        package.name,
-        kibibytes(tree)?,
-        package.summary,
-    ))
-}
-
-fn architecture() -> Result<String> {
-    let said = run::output(Command::new("dpkg").arg("--print-architecture"));
-    let said = said.ok_or("needs dpkg: packages are made on Debian")?;
-    Ok(said.trim().to_owned())
-}
-
-fn kibibytes(path: &Path) -> std::io::Result<u64> {
-    let mut sum = 0;
-    for entry in fs::read_dir(path)? {
-        let entry = entry?;
-        sum += match entry.file_type()?.is_dir() {
-            true => kibibytes(&entry.path())?,
-            false => entry.metadata()?.len().div_ceil(1024),
-        };
-    }
-    Ok(sum)
-}
-
 /// Checks the packages as far as that is possible without installing them: systemd must accept the units.
-fn check(out: &Path) -> Outcome {
-    let mut well = true;
-    let mut units: Vec<PathBuf> = Vec::new();
+fn check(out: &Path) -> Result<()> {
     for package in PACKAGES {
-        let units_of = out.join(package.name).join("lib/systemd/system");
-        units.extend(package.units().map(|unit| units_of.join(unit)));
-    }
-    if run::has_program("systemd-analyze") {
-        for unit in &units {
+        if let Some((unit, _)) = package.service
+            && run::has_program("systemd-analyze")
+        {
             // The units name programs where they will be installed, so they are checked with paths in the
             // package's directory.
-            let text = fs::read_to_string(unit).map_err(|error| error.to_string())?;
-            let tree = unit.ancestors().nth(4).unwrap_or(out).display().to_string();
-            let trial = out.join(unit.file_name().unwrap_or_default());
-            let text = text.replace("=/usr/sbin/", &format!("={tree}/usr/sbin/"));
-            fs::write(&trial, text).map_err(|error| error.to_string())?;
-            let mut verify = Command::new("systemd-analyze");
-            verify
-                .args(["verify", "--man=no", "--recursive-errors=no"])
-                .arg(&trial);
-            well &= run::passes(&mut verify)?;
+            let (tree, trial) = (out.join(package.name), out.join(unit));
+            let text = files::text(tree.join(UNITS).join(unit))?;
+            let programs = format!("={}/usr/sbin/", tree.display());
+            files::write(&trial, text.replace("=/usr/sbin/", &programs))?;
+            let line = "systemd-analyze verify --man=no --recursive-errors=no";
+            run::succeed(&mut run::command(line, &[&trial]))?;
         }
     }
-    Ok(well)
-}
-
-pub(crate) fn put(from: &Path, to: &Path, mode: u32) -> std::io::Result<()> {
-    make_parent(to)?;
-    fs::copy(from, to)?;
-    fs::set_permissions(to, fs::Permissions::from_mode(mode))
-}
-
-pub(crate) fn write(to: &Path, text: &str, mode: u32) -> std::io::Result<()> {
-    make_parent(to)?;
-    fs::write(to, text)?;
-    fs::set_permissions(to, fs::Permissions::from_mode(mode))
-}
-
-fn make_parent(path: &Path) -> std::io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
     use std::os::unix::net::{UnixListener, UnixStream};
 
     use super::*;
@@ -540,7 +369,7 @@ mod tests {
     fn laid_out(package: &Package, dir: &Path) -> PathBuf {
         let (programs, tree) = (dir.join("programs"), dir.join("tree"));
         for (program, _) in package.programs {
-            write(&programs.join(program), "", 0o755).unwrap();
+            files::install(programs.join(program), "").unwrap();
         }
         lay_out(package, &Programs::native(programs).unwrap(), &tree).unwrap();
         tree
@@ -564,7 +393,7 @@ mod tests {
             "#!/bin/sh\necho \"$@\" > '{}'\n",
             dir.join("called").display()
         );
-        write(&dir.join("bin").join(name), &text, 0o755).unwrap();
+        files::install(dir.join("bin").join(name), &text).unwrap();
         format!(
             "{}:/usr/sbin:/usr/bin:/sbin:/bin",
             dir.join("bin").display()
@@ -604,7 +433,10 @@ mod tests {
     fn the_console_is_where_cockpit_looks_and_brings_no_web_server() {
         let dir = TestDir::new("deb-console");
         let (page, tree) = (dir.join("dist"), dir.join("tree"));
-        write(&page.join("manifest.json"), "{}", 0o600).unwrap();
+        let source = files::create(page.join("manifest.json")).unwrap();
+        source
+            .set_permissions(fs::Permissions::from_mode(0o600))
+            .unwrap();
         lay_out_console(&page, &tree).unwrap();
         let manifest = tree.join("usr/share/cockpit/twinblk/manifest.json");
         assert_eq!(
@@ -624,7 +456,7 @@ mod tests {
         let dir = TestDir::new("deb-ocf");
         let agent = data_host(&dir).join("usr/lib/ocf/resource.d/twinblk/twinblk");
         let described = run::output(Command::new(agent).arg("meta-data"));
-        assert!(described.is_some_and(|it| it.contains("<resource-agent name=\"twinblk\"")));
+        assert!(described.is_ok_and(|it| it.contains("<resource-agent name=\"twinblk\"")));
     }
 
     /// dpkg leaves the hook behind at a removal and at a downgrade.
@@ -644,7 +476,7 @@ mod tests {
         assert!(passes("restore"), "without the program");
         for (end, allows) in [("exit 2", true), ("kill -9 $$", true), ("exit 4", false)] {
             let text = format!("#!/bin/sh\necho text; {end}\n");
-            write(&dir.join("twinblkd"), &text, 0o755).unwrap();
+            files::install(dir.join("twinblkd"), &text).unwrap();
             assert!(passes("reconnect"), "{end}");
             assert_eq!(passes("restore"), allows, "{end}");
         }
@@ -669,7 +501,7 @@ mod tests {
         run::output(pack.arg(data_host(&dir)).arg(&file)).expect("a package");
         fs::create_dir_all(root.join("var/lib/dpkg/info")).unwrap();
         fs::create_dir_all(root.join("var/lib/dpkg/updates")).unwrap();
-        write(&root.join("var/lib/dpkg/status"), "", 0o644).unwrap();
+        files::install(root.join("var/lib/dpkg/status"), "").unwrap();
         let dpkg = |order: &str, what: &Path| {
             let mut dpkg = Command::new("dpkg");
             dpkg.arg(format!("--root={}", root.display()))
@@ -770,15 +602,14 @@ mod tests {
     /// `doctor` said that each had its own.
     #[test]
     fn an_arbitrator_may_ask_which_interfaces_have_its_addresses() {
-        for unit in PACKAGES[1].units() {
-            let file = run::root().join("tools/packaging/systemd").join(unit);
-            let text = fs::read_to_string(file).unwrap();
-            let mut lines = text.lines();
-            let families = lines.find_map(|line| line.strip_prefix("RestrictAddressFamilies="));
-            let mut families = families.unwrap().split(' ');
-            // getifaddrs(3) needs it.
-            assert!(families.any(|it| it == "AF_NETLINK"), "{unit}");
-        }
+        let (unit, _) = PACKAGES[1].service.unwrap();
+        let file = run::root().join("tools/packaging/systemd").join(unit);
+        let text = fs::read_to_string(file).unwrap();
+        let mut lines = text.lines();
+        let families = lines.find_map(|line| line.strip_prefix("RestrictAddressFamilies="));
+        let mut families = families.unwrap().split(' ');
+        // getifaddrs(3) needs it.
+        assert!(families.any(|it| it == "AF_NETLINK"), "{unit}");
     }
 
     /// Both daemons have their sockets in `/run/twinblk`, and a machine may have both packages.

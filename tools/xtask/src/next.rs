@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::{Result, copy, run};
+use anyhow::Context;
+
+use crate::{Result, copy, files, run};
 
 /// Each file that says which versions are spoken, and the field that has the newest one.
 const NEWEST: [(&str, &str); 2] = [
@@ -19,23 +21,16 @@ const OURS: &str = "pub const OURS: Self";
 /// Builds daemon and arbitrator, and returns their directory. They are not optimised: nobody waits for them but the
 /// one who builds them.
 pub(crate) fn build() -> Result<PathBuf> {
-    let (root, dir) = (run::root(), run::target_dir().join("next"));
-    let (tree, target) = (dir.join("tree"), dir.join("target"));
-    copy::update(&root, &tree, &bumped(&root)?)?;
-    let mut build =
-        run::cargo("build --locked --workspace --bin twinblkd --bin twinblk-arbitrator");
-    // In the common directory they would take the place of the real programs.
-    build.current_dir(tree).env("CARGO_TARGET_DIR", &target);
-    run::succeed(&mut build)?;
-    Ok(target.join("debug"))
+    let line = "build --locked --workspace --bin twinblkd --bin twinblk-arbitrator";
+    Ok(copy::build("next", &bumped(&run::root())?, line)?.join("debug"))
 }
 
 /// The files of [`NEWEST`], each with a version more.
 fn bumped(root: &Path) -> Result<BTreeMap<String, String>> {
     let bump = |(path, field): (&str, &str)| {
-        let text = copy::text_of(root, path)?;
+        let text = files::text(root.join(path))?;
         let parts = text.split_once(OURS).filter(|it| it.1.contains(field));
-        let (before, after) = parts.ok_or(format!("{path} has no `{OURS}` with `{field}`"))?;
+        let (before, after) = parts.context(format!("{path} has no `{OURS}` with `{field}`"))?;
         let after = after.replacen(field, &format!("{field}1 + "), 1);
         Ok((path.to_owned(), format!("{before}{OURS}{after}")))
     };

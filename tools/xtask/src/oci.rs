@@ -4,18 +4,18 @@
 //! `manifest.json`, so that is there too, and names the same blobs.
 
 use std::fs;
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::synopsis::take;
-use crate::{Outcome, Result, arm64, deb, run, version};
+use anyhow::Context;
+
+use crate::arm64::PROGRAMS;
+use crate::synopsis::{choose, take};
+use crate::{Outcome, Result, arm64, deb, files, run, version};
 
 /// With `localhost`, no engine looks for an image of this name in a public registry.
 const NAME: &str = "localhost/twinblk-arbitrator:latest";
-
-const PROGRAMS: [&str; 2] = ["twinblk-arbitrator", "twinadm"];
 
 /// The image has no `Volumes`: an engine would make up a volume, and leave it behind at an upgrade. `twinadm container`
 /// refuses to start without one. The variables are listed even if empty, so that the form of a NAS shows them.
@@ -29,22 +29,18 @@ const ARCHITECTURES: [(&str, &str); 2] = [
 
 pub(crate) fn image(arguments: &[String]) -> Outcome {
     let mut words = arguments.to_vec();
-    let (architecture, target) = match take(&mut words, "--arch") {
-        None => ARCHITECTURES[0],
-        Some(name) => (ARCHITECTURES.into_iter().find(|it| it.0 == name))
-            .ok_or(format!("{name} is neither amd64 nor arm64"))?,
-    };
+    let name = take(&mut words, "--arch").unwrap_or("amd64".into());
+    let &(architecture, target) = choose(&name, &ARCHITECTURES, |known| known.0)?;
     // An image for tests takes the place of no other.
     let (programs, out) = match take(&mut words, "--programs") {
         Some(dir) => (PathBuf::from(dir), "image-debug"),
         None => (build(target)?, "image"),
     };
-    let archive = pack(&programs, architecture, &run::target_dir().join(out));
-    let archive = archive.map_err(|error| format!("packing {}: {error}", programs.display()))?;
+    let archive = pack(&programs, architecture, &run::target_dir().join(out))?;
     println!("{}", archive.display());
     match words.iter().any(|it| it == "--test") {
         false => Ok(true),
-        true if target == arm64::TARGET => arm64::run_without_libraries(&programs, &PROGRAMS),
+        true if target == arm64::TARGET => arm64::run_without_libraries(&programs),
         true => {
             let mut test = run::xtask("test failover::container:: --ignored");
             run::passes(test.env("TWINBLK_TEST_IMAGE", archive))
@@ -61,33 +57,26 @@ pub(crate) fn build_native() -> Result<PathBuf> {
 fn build(target: &str) -> Result<PathBuf> {
     // In the common directory they would take the place of the programs of the arm64 packages.
     let dir = run::target_dir().join("static");
-    let mut build = run::cargo(&format!(
-        "build --locked --profile small --target {target} -p twinblk -p twinblk-tools"
-    ));
-    build.args(PROGRAMS.into_iter().flat_map(|it| ["--bin", it]));
+    let mut build = arm64::build_small(target)?;
     build.env("RUSTFLAGS", "-C target-feature=+crt-static");
-    if target == arm64::TARGET {
-        arm64::cross_compile(&mut build)?;
-    }
     run::succeed(build.env("CARGO_TARGET_DIR", &dir))?;
     Ok(dir.join(target).join("small"))
 }
 
 /// Returns the archive, which is in `out`. The same commit and programs give the same bytes.
-fn pack(programs: &Path, architecture: &str, out: &Path) -> io::Result<PathBuf> {
+fn pack(programs: &Path, architecture: &str, out: &Path) -> Result<PathBuf> {
     let work = out.join(architecture);
-    if work.exists() {
-        fs::remove_dir_all(&work)?;
-    }
+    files::remove(&work)?;
     let (root, layout) = (work.join("root"), work.join("layout"));
     lay_out(programs, &root)?;
     let new = layout.join("blobs/sha256/new");
-    fs::create_dir_all(new.with_file_name(""))?;
-    let json = |text: String| fs::write(&new, text).and_then(|()| Blob::adopt(&new));
+    let json = |text: String| files::write(&new, text).and_then(|()| Blob::adopt(&new));
 
     tar(&root, &["."], &new)?;
     let layer = Blob::adopt(&new)?;
-    let (created, version) = (created(), version::of_packages(&run::root()));
+    let version = version::of_packages(&run::root());
+    let created = version::git(&run::root(), "log -1 --no-show-signature --format=%cI");
+    let created = created.unwrap_or("1970-01-01T00:00:00Z".into());
     let config = json(format!(
         r#"{{"created":"{created}","architecture":"{architecture}","os":"linux","config":{{{SETTINGS},"Labels":{{"org.opencontainers.image.version":"{version}"}}}},"rootfs":{{"type":"layers","diff_ids":["sha256:{}"]}}}}"#,
         layer.digest
@@ -105,9 +94,9 @@ fn pack(programs: &Path, architecture: &str, out: &Path) -> io::Result<PathBuf> 
         r#"[{{"Config":"blobs/sha256/{}","RepoTags":["{NAME}"],"Layers":["blobs/sha256/{}"]}}]"#,
         config.digest, layer.digest
     );
-    fs::write(layout.join("index.json"), index)?;
-    fs::write(layout.join("manifest.json"), for_docker)?;
-    fs::write(
+    files::write(layout.join("index.json"), index)?;
+    files::write(layout.join("manifest.json"), for_docker)?;
+    files::write(
         layout.join("oci-layout"),
         r#"{"imageLayoutVersion":"1.0.0"}"#,
     )?;
@@ -115,47 +104,34 @@ fn pack(programs: &Path, architecture: &str, out: &Path) -> io::Result<PathBuf> 
     let archive = out.join(format!("twinblk-arbitrator_{architecture}.tar"));
     let members = ["blobs", "index.json", "manifest.json", "oci-layout"];
     tar(&layout, &members, &archive)?;
-    fs::remove_dir_all(&work).map(|()| archive)
+    files::remove(&work).map(|()| archive)
 }
 
 /// Fills the container's root directory.
-fn lay_out(programs: &Path, root: &Path) -> io::Result<()> {
+fn lay_out(programs: &Path, root: &Path) -> Result<()> {
     for name in PROGRAMS {
         let program = programs.join(name);
-        deb::put(&program, &root.join("usr/bin").join(name), 0o755)?;
+        files::copy(&program, root.join("usr/bin").join(name))?;
         // Only programs of `--programs` have libraries.
-        let listed = run::output(Command::new("ldd").arg(&program)).unwrap_or_default();
+        let listed = run::tool("ldd", &[&program]).unwrap_or_default();
         for library in listed.split_whitespace() {
             if let Some(relative) = library.strip_prefix('/') {
-                deb::put(library.as_ref(), &root.join(relative), 0o755)?;
+                files::copy(library, root.join(relative))?;
             }
         }
     }
     deb::lay_out_licenses(&root.join("usr/share/doc/twinblk-arbitrator"))?;
     // A NAS may run the container as any user.
     for dir in ["run/twinblk", "tmp"].map(|it| root.join(it)) {
-        fs::create_dir_all(&dir)?;
-        fs::set_permissions(dir, fs::Permissions::from_mode(0o1777))?;
+        fs::set_permissions(files::dir(dir)?, fs::Permissions::from_mode(0o1777))?;
     }
-    fs::create_dir_all(root.join("var/lib/twinblk"))
+    files::dir(root.join("var/lib/twinblk")).map(drop)
 }
 
-/// The time of the commit.
-fn created() -> String {
-    let mut git = Command::new("git");
-    git.args(["log", "-1", "--no-show-signature", "--format=%cI"]);
-    let time = run::output(git.current_dir(run::root()));
-    time.map_or("1970-01-01T00:00:00Z".into(), |it| it.trim().to_owned())
-}
-
-fn tar(dir: &Path, members: &[&str], archive: &Path) -> io::Result<()> {
-    let options = "--create --format=ustar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --mode=go+rX";
-    let mut tar = Command::new("tar");
-    tar.args(options.split(' ')).args(members).current_dir(dir);
-    match tar.stdout(fs::File::create(archive)?).status()?.success() {
-        true => Ok(()),
-        false => Err(io::Error::other("tar has failed")),
-    }
+fn tar(dir: &Path, members: &[&str], archive: &Path) -> Result<()> {
+    let line = "tar --create --format=ustar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --mode=go+rX";
+    let mut tar = run::command(line, &[&"-C", &dir]);
+    run::succeed(tar.args(members).stdout(files::create(archive)?))
 }
 
 /// A file of the image, which is named after its content.
@@ -166,16 +142,11 @@ struct Blob {
 
 impl Blob {
     /// Gives the file that name.
-    fn adopt(path: &Path) -> io::Result<Self> {
-        let mut sum = Command::new("sha256sum");
-        let said = sum.stdin(fs::File::open(path)?).output()?.stdout;
-        let said = String::from_utf8_lossy(&said);
-        let digest = said
-            .get(..64)
-            .ok_or(io::Error::other("sha256sum has failed"))?;
+    fn adopt(path: &Path) -> Result<Self> {
+        let said = run::output(Command::new("sha256sum").stdin(fs::File::open(path)?))?;
+        let digest = said.get(..64).context("no checksum")?.to_owned();
         let size = path.metadata()?.len();
-        fs::rename(path, path.with_file_name(digest))?;
-        let digest = digest.to_owned();
+        fs::rename(path, path.with_file_name(&digest))?;
         Ok(Self { digest, size })
     }
 
@@ -199,7 +170,7 @@ mod tests {
         let dir = TestDir::new("image");
         let archive_of = |text| {
             for name in PROGRAMS {
-                deb::write(&dir.join("programs").join(name), text, 0o700).unwrap();
+                files::write(dir.join("programs").join(name), text).unwrap();
             }
             let archive = pack(&dir.join("programs"), "arm64", &dir.join("out"));
             fs::read(archive.unwrap()).unwrap()

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::synopsis::take_flag;
+use crate::synopsis::{has_flag, take, take_flag};
 use crate::testing::Session;
-use crate::{Outcome, cockpit, kernel, next, packages, run, targets};
+use crate::{Outcome, Result, cockpit, kernel, next, packages, run, targets};
 
 /// The profile of the simulator and the explorer: optimised, with assertions.
 const SIM_PROFILE: &str = "--profile sim";
@@ -17,9 +17,7 @@ const HEAVY_ROW: u32 = 76;
 
 pub(crate) fn demo(arguments: &[String]) -> Outcome {
     println!("building the programs as the tests do, then: twinadm demo");
-    if !run::passes(&mut targets::build_product())? {
-        return Ok(false);
-    }
+    run::succeed(&mut targets::build_product())?;
     let program = run::target_dir().join("debug").join("twinadm");
     let mut command = std::process::Command::new(program);
     // The demo suggests commands that begin with this.
@@ -38,19 +36,11 @@ pub fn benchmark(name: &str) -> std::process::Command {
 }
 
 /// Runs a benchmark with the programs of the packages, unless `arguments` name others.
-fn bench(name: &str, arguments: &[String]) -> Outcome {
+pub(crate) fn bench(name: &str, arguments: &[String]) -> Outcome {
     let mut command = benchmark(name);
     command.arg("--").args(arguments);
-    if !arguments
-        .iter()
-        .any(|it| it == "--programs" || it == "--help")
-    {
-        if !build_release()? {
-            return Ok(false);
-        }
-        command
-            .arg("--programs")
-            .arg(run::target_dir().join("release"));
+    if !has_flag(arguments, "--programs") && !has_flag(arguments, "--help") {
+        command.arg("--programs").arg(build_release()?);
     }
     run::passes(&mut command)
 }
@@ -63,19 +53,11 @@ pub(crate) fn bench_peers(arguments: &[String]) -> Outcome {
     )
 }
 
-pub(crate) fn bench_sizes(arguments: &[String]) -> Outcome {
-    bench("sizes", arguments)
-}
-
-pub(crate) fn bench_backup(arguments: &[String]) -> Outcome {
-    bench("backup", arguments)
-}
-
-/// The programs of the packages. Whatever needs optimised programs takes these, so they are built once.
-pub fn build_release() -> Outcome {
-    run::passes(&mut run::cargo(
-        "build --release --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon,twinblk/aws-lc",
-    ))
+/// Builds the programs of the packages, and returns their directory. Whatever needs optimised programs takes these.
+pub fn build_release() -> Result<PathBuf> {
+    let line = "build --release --locked -p twinblk -p twinblk-tools --bins --no-default-features --features twinblk/daemon,twinblk/aws-lc";
+    run::succeed(&mut run::cargo(line))?;
+    Ok(run::target_dir().join("release"))
 }
 
 /// Optimised, and with assertions: for the model test of the verbs and for emulated machines. The programs end up in
@@ -100,53 +82,51 @@ pub(crate) fn build_tests() -> Outcome {
 
 pub(crate) fn failover(arguments: &[String]) -> Outcome {
     let mut trials = run::cargo(&format!("run {FAILOVER_DRIVER} --"));
-    Ok(build_release()? && run::passes(trials.args(arguments))?)
+    build_release()?;
+    run::passes(trials.args(arguments))
 }
 
-/// With the programs of the tests: these have assertions, and marks by which a node can be killed or stopped in a rare
-/// branch.
-pub(crate) fn chaos(arguments: &[String]) -> Outcome {
-    checked_trials("chaos", arguments, None)
-}
-
-/// With the programs of chaos. Two rows need others, which are only built if that row is to run.
+/// Two rows need other programs than those of the tests, which are only built if that row is to run.
 pub(crate) fn scenarios(arguments: &[String]) -> Outcome {
-    let mut words = arguments.to_vec();
-    if runs_row(arguments, UPGRADE_ROW) {
-        words.extend(["--next".to_owned(), next::build()?.display().to_string()]);
-    }
-    let optimised = runs_row(arguments, HEAVY_ROW).then(|| run::target_dir().join("release"));
-    if optimised.is_some() && !build_release()? {
-        return Ok(false);
-    }
-    checked_trials("scenarios", &words, optimised)
+    let next = runs_row(arguments, UPGRADE_ROW)
+        .then(next::build)
+        .transpose()?;
+    let optimised = runs_row(arguments, HEAVY_ROW)
+        .then(build_release)
+        .transpose()?;
+    let mut trials = checked_trials("scenarios")?;
+    trials.args(next.map(|dir| ["--next".into(), dir]).iter().flatten());
+    trials.envs(optimised.map(|dir| ("TWINBLK_TEST_OPTIMISED", dir)));
+    run::passes(trials.args(arguments))
+}
+
+pub(crate) fn chaos(arguments: &[String]) -> Outcome {
+    run::passes(checked_trials("chaos")?.args(arguments))
+}
+
+/// Builds a driver of trials in which the simulator's checker judges what the clients saw. It runs the programs of the
+/// tests: these have assertions, and marks by which a node can be killed or stopped in a rare branch.
+fn checked_trials(name: &str) -> Result<std::process::Command> {
+    run::succeed(&mut targets::build_example(name))?;
+    write_back()?;
+    let programs = run::target_dir().join("debug");
+    let mut trials = std::process::Command::new(programs.join("examples").join(name));
+    trials.arg("--checker").arg(programs.join("sim"));
+    Ok(trials)
 }
 
 /// Whether these arguments of `scenarios` name `row`, or no row at all.
 fn runs_row(arguments: &[String], row: u32) -> bool {
-    let before = std::iter::once("").chain(arguments.iter().map(String::as_str));
-    let words = before
-        .zip(arguments)
-        .filter(|(before, _)| *before != "--jobs");
-    let rows: Vec<u32> = words.filter_map(|(_, word)| word.parse().ok()).collect();
+    let mut words = arguments.to_vec();
+    take(&mut words, "--jobs");
+    let rows = Vec::from_iter(words.iter().flat_map(|word| word.parse::<u32>()));
     let is_help = arguments.iter().any(|it| it == "--help" || it == "-h");
     !is_help && (rows.is_empty() || rows.contains(&row))
 }
 
-/// Runs trials in which the simulator's checker judges what the clients saw.
-fn checked_trials(name: &str, arguments: &[String], optimised: Option<PathBuf>) -> Outcome {
-    let programs = run::target_dir().join("debug");
-    let mut trials = std::process::Command::new(programs.join("examples").join(name));
-    trials.arg("--checker").arg(programs.join("sim"));
-    trials.envs(optimised.map(|dir| ("TWINBLK_TEST_OPTIMISED", dir)));
-    Ok(run::passes(&mut targets::build_example(name))?
-        && write_back()?
-        && run::passes(trials.args(arguments))?)
-}
-
 /// Writes what was just built to disk, or the syncs of the tests would wait for it.
-pub(crate) fn write_back() -> Outcome {
-    run::passes(&mut std::process::Command::new("sync"))
+pub(crate) fn write_back() -> Result<()> {
+    run::tool("sync", &[]).map(drop)
 }
 
 /// Lints all targets; with `--rest` only those that no test needs, by a build. `--rest-in-ci` is for the slow tier, whose
@@ -197,10 +177,10 @@ pub(crate) fn nbd_conformance(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn console(arguments: &[String]) -> Outcome {
-    if arguments.iter().any(|it| it == "--no-browser") {
+    if has_flag(arguments, "--no-browser") {
         return cockpit::check();
     }
-    let tests = match arguments.iter().any(|it| it == "--guest") {
+    let tests = match has_flag(arguments, "--guest") {
         true => cockpit::guest_tests,
         false => cockpit::browser_tests,
     };
@@ -208,7 +188,10 @@ pub(crate) fn console(arguments: &[String]) -> Outcome {
 }
 
 pub(crate) fn packages(_arguments: &[String]) -> Outcome {
-    Ok(packages::install()? & kernel::SMALL.fetch()? & cockpit::fetch_server()?)
+    let is_installed = packages::install()?;
+    let fetched = kernel::SMALL.fetch().and(cockpit::fetch_server());
+    let fetched = fetched.inspect_err(|error| println!("{error:#}; its tests are skipped"));
+    Ok(is_installed && fetched.is_ok())
 }
 
 /// Tests whose packages are missing skip themselves, so only CI insists on all of them.

@@ -1,12 +1,11 @@
 //! The packages and programs of earlier releases, built from their commits.
 
-use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
-use crate::cache::cached;
+use anyhow::Context;
+
 use crate::run::succeed;
-use crate::{Error, Result, at, run, version};
+use crate::{Outcome, Result, files, run, version};
 
 /// The versions from which an upgrade can start, and their commits; the latest first.
 pub const RELEASES: [(&str, &str); 4] = [
@@ -34,18 +33,14 @@ pub(crate) fn programs() -> Result<PathBuf> {
 pub fn packages(commit: &str) -> Result<PathBuf> {
     let source = run::target_dir().join(format!("released-{commit}"));
     let target = source.join("target");
-    cached(&source, commit, || {
+    files::cached(&source, commit, || {
         println!("building the packages of commit {commit}");
-        fs::create_dir_all(&source).map_err(at(&source))?;
-        let archive = source.join("source.tar");
-        let mut git = Command::new("git");
-        git.current_dir(run::root()).args(["archive", "-o"]);
-        succeed(git.arg(&archive).arg(commit)).map_err(|_| {
-            let what = "this clone lacks the released commit: `git fetch --unshallow`, or pass --released DIR";
-            Error::Unexpected(what.to_owned())
-        })?;
-        let mut tar = Command::new("tar");
-        succeed(tar.current_dir(&source).arg("-xf").arg(&archive))?;
+        let archive = files::dir(&source)?.join("source.tar");
+        let hint =
+            "this clone lacks the released commit: `git fetch --unshallow`, or pass --released DIR";
+        let mut git = run::command("git archive -o", &[&archive, &commit]);
+        succeed(git.current_dir(run::root())).context(hint)?;
+        run::tool("tar -xf", &[&archive, &"-C", &source])?;
         let mut cargo = run::cargo("run --quiet --locked --package xtask -- deb");
         cargo.env(version::COMMIT_VARIABLE, commit);
         if commit != RELEASES[0].1 {
@@ -54,4 +49,14 @@ pub fn packages(commit: &str) -> Result<PathBuf> {
         succeed(cargo.current_dir(&source).env("CARGO_TARGET_DIR", &target))
     })?;
     Ok(target.join("deb"))
+}
+
+/// `cargo xtask mixed`: the programs of the last release beside those of this tree, in one cluster.
+pub(crate) fn mixed(arguments: &[String]) -> Outcome {
+    let dir = match arguments {
+        [_, dir] => std::path::absolute(dir)?,
+        _ => programs()?,
+    };
+    let mut tests = run::xtask("test released:: --ignored");
+    run::passes(tests.env("TWINBLK_TEST_RELEASED", dir).env("CI", "true"))
 }

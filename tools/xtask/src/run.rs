@@ -1,16 +1,17 @@
 //! Runs child processes, and knows where the tree and the target directory are.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, ScopedJoinHandle};
 
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-use crate::{Error, Outcome, Result, at, version};
+use crate::{Outcome, Result, at, files, version};
 
 /// The top of the work tree.
 pub fn root() -> PathBuf {
@@ -28,9 +29,7 @@ pub fn target_dir() -> PathBuf {
 
 /// Creates the directory for reports, and returns it.
 pub fn reports_dir() -> Result<PathBuf> {
-    let dir = target_dir().join("reports");
-    fs::create_dir_all(&dir).map_err(at(&dir))?;
-    Ok(dir)
+    files::dir(target_dir().join("reports"))
 }
 
 /// Appends with one write, so that the lines of several writers do not mix.
@@ -42,9 +41,7 @@ pub fn append_line(path: &Path, line: &str) -> Result<()> {
 
 /// A number that depends only on the committed tree: the first 40 bits of its hash, or 1 without git.
 pub fn tree_number() -> u64 {
-    let mut git = Command::new("git");
-    git.args(["rev-parse", "HEAD^{tree}"]).current_dir(root());
-    let name = output(&mut git).unwrap_or_default();
+    let name = version::git(&root(), "rev-parse HEAD^{tree}").unwrap_or_default();
     let digits = name.get(..10).map(|it| u64::from_str_radix(it, 16));
     digits.and_then(Result::ok).unwrap_or(1)
 }
@@ -69,10 +66,9 @@ pub fn cargo_messages(mut cargo: Command) -> Result<Vec<Value>> {
     cargo.arg("--message-format=json-render-diagnostics");
     let mut messages = Vec::new();
     // A procedural macro may print other lines.
-    match by_lines(&mut cargo, |line| messages.extend(line.parse::<Value>()))? {
-        true => Ok(messages),
-        false => Err(Error::Program(shown(&cargo))),
-    }
+    let is_built = by_lines(&mut cargo, |line| messages.extend(line.parse::<Value>()))?;
+    ensure!(is_built, "`{}` failed", shown(&cargo));
+    Ok(messages)
 }
 
 /// Tells the compiler, or a test of the programs' version, which commit is built.
@@ -104,39 +100,41 @@ pub fn passes(command: &mut Command) -> Outcome {
 
 /// Like [`passes`], for a command that has to succeed.
 pub fn succeed(command: &mut Command) -> Result<()> {
-    match passes(command.stdin(Stdio::null()))? {
-        true => Ok(()),
-        false => Err(Error::Program(shown(command))),
-    }
+    let has_passed = passes(command.stdin(Stdio::null()))?;
+    ensure!(has_passed, "`{}` failed", shown(command));
+    Ok(())
 }
 
 /// Runs the command, and hands each line of its stdout to `on_line`; returns whether it exited with 0.
 pub fn by_lines(command: &mut Command, mut on_line: impl FnMut(&str)) -> Outcome {
-    let mut child = command
-        .stdout(Stdio::piped())
-        .spawn()
-        .map_err(at(command.get_program()))?;
-    if let Some(stdout) = child.stdout.take() {
-        for line in BufReader::new(stdout).split(b'\n') {
-            let line = line.map_err(at(command.get_program()))?;
-            on_line(&String::from_utf8_lossy(&line));
-        }
+    let child = command.stdout(Stdio::piped()).spawn();
+    let mut child = child.map_err(at(command.get_program()))?;
+    for line in BufReader::new(child.stdout.take().context("no pipe")?).split(b'\n') {
+        on_line(&String::from_utf8_lossy(&line?));
     }
-    let status = child.wait().map_err(at(command.get_program()))?;
-    Ok(status.success())
+    Ok(child.wait()?.success())
 }
 
-/// Runs the command silently; returns its stdout if it exited with 0.
-pub fn output(command: &mut Command) -> Option<String> {
-    let output = command
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .output()
-        .ok()?;
-    output
-        .status
-        .success()
-        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+/// Runs a command that has to succeed, and returns its stdout. Its stderr appears only in the error.
+pub fn output(command: &mut Command) -> Result<String> {
+    let output = command.output().map_err(at(command.get_program()))?;
+    let [text, errors] = [&output.stdout, &output.stderr].map(|all| String::from_utf8_lossy(all));
+    let line = shown(command);
+    ensure!(output.status.success(), "`{line}` failed: {errors}");
+    Ok(text.into_owned())
+}
+
+/// The words of `line` as a command, followed by arguments that may contain blanks.
+pub fn command(line: &str, arguments: &[&dyn AsRef<OsStr>]) -> Command {
+    let mut words = line.split_whitespace();
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.args(words).args(arguments);
+    command
+}
+
+/// The [`output`] of such a [`command`].
+pub fn tool(line: &str, arguments: &[&dyn AsRef<OsStr>]) -> Result<String> {
+    output(&mut command(line, arguments))
 }
 
 /// Like [`output`], but all that the command prints also appears on our own output, as it comes.
@@ -146,28 +144,39 @@ pub fn echoed_output(command: &mut Command) -> Result<String> {
         println!("{line}");
         all.extend([line, "\n"]);
     })?;
-    has_passed
-        .then_some(all)
-        .ok_or_else(|| Error::Program(shown(command)))
+    ensure!(has_passed, "`{}` failed", shown(command));
+    Ok(all)
 }
 
-/// Whether `program` is on PATH, or in a directory that only root has on PATH.
-pub fn has_program(program: &str) -> bool {
+/// Looks on PATH, and in the directories that only root has on PATH. An absolute path stands for itself.
+pub fn find_program(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path)
-        .chain([PathBuf::from("/usr/sbin"), PathBuf::from("/sbin")])
-        .any(|dir| dir.join(program).is_file())
+    let dirs = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    dirs.map(|dir| dir.join(program))
+        .find(|file| file.is_file())
+}
+
+pub fn has_program(program: &str) -> bool {
+    find_program(program).is_some()
+}
+
+/// Fails unless these programs are installed. Each is named with its Debian packages.
+pub fn require(programs: &[(&str, &str)]) -> Result<()> {
+    match programs.iter().find(|(program, _)| !has_program(program)) {
+        Some((program, packages)) => bail!("{program} is missing: apt-get install {packages}"),
+        None => Ok(()),
+    }
+}
+
+pub fn is_root() -> bool {
+    tool("id -u", &[]).is_ok_and(|id| id.trim() == "0")
 }
 
 /// The command as it would be typed, for messages.
-pub fn shown(command: &Command) -> String {
-    let program = Path::new(command.get_program());
-    let name = program.file_name().unwrap_or(command.get_program());
-    std::iter::once(name)
-        .chain(command.get_args())
-        .map(OsStr::to_string_lossy)
-        .collect::<Vec<_>>()
-        .join(" ")
+fn shown(command: &Command) -> String {
+    let words = Vec::from_iter(command.get_args()).join(OsStr::new(" "));
+    let program = files::name(command.get_program().as_ref());
+    format!("{program} {}", words.display())
 }
 
 /// Calls `work` on two threads for each item that `next` yields; returns whether all have passed.
@@ -212,7 +221,7 @@ mod tests {
             let both_run = std::sync::Barrier::new(2);
             let work = |item: Option<bool>| {
                 both_run.wait();
-                item.ok_or("missing".into())
+                item.context("missing")
             };
             assert_eq!(two_at_a_time(|| lock(&items).pop(), work).ok(), second);
         }

@@ -1,5 +1,7 @@
 //! Searches that are tests of other crates. These commands run them at full size, and report their figures.
 
+use anyhow::{Context, bail};
+
 use crate::report::now;
 use crate::synopsis::{take, take_number};
 use crate::{Outcome, jobs, run};
@@ -20,14 +22,14 @@ pub(crate) fn meet(arguments: &[String]) -> Outcome {
         let line = output
             .lines()
             .rfind(|line| line.split(' ').next() == Some(check));
-        let line = line.ok_or_else(|| format!("the check `{check}` has printed no figures"))?;
+        let line = line.with_context(|| format!("the check `{check}` has printed no figures"))?;
         jobs::report(report.as_deref(), line)?;
     }
     let output = test("--test crash_images -- --show-output")?;
     let count = |line: &str| line.split_once(" crash images")?.0.parse::<u64>().ok();
     let images: u64 = output.lines().filter_map(count).sum();
     if images == 0 {
-        return Err("the tests do not say how many crash images they opened".into());
+        bail!("the tests do not say how many crash images they opened");
     }
     jobs::report(report.as_deref(), &format!("images count={images}"))?;
     Ok(true)

@@ -40,7 +40,7 @@ fn check_tree(root: &Path) -> Outcome {
 }
 
 fn scripts(root: &Path) -> Vec<String> {
-    let mut files = copy::files(root);
+    let mut files = Vec::from_iter(copy::files(root));
     files.retain(|path| !EXEMPT.contains(&path.as_str()) && is_script(&root.join(path)));
     files
 }

@@ -4,6 +4,8 @@
 
 use std::str::FromStr;
 
+use anyhow::{Context, anyhow};
+
 use crate::Result;
 
 /// What a command line asks for.
@@ -54,17 +56,22 @@ pub(crate) fn parse(synopsis: &str, arguments: &[String]) -> Request {
 }
 
 /// Removes an option from `words`, and returns its value.
-pub(crate) fn take(words: &mut Vec<String>, option: &str) -> Option<String> {
+pub fn take(words: &mut Vec<String>, option: &str) -> Option<String> {
     let at = words.windows(2).position(|it| it[0] == option)?;
     words.drain(at..at + 2).next_back()
 }
 
-pub(crate) fn take_number<T: FromStr>(words: &mut Vec<String>, option: &str) -> Result<Option<T>> {
-    let parse = |text: String| {
-        text.parse()
-            .or(Err(format!("{option} needs a whole number, not `{text}`")))
-    };
-    Ok(take(words, option).map(parse).transpose()?)
+pub fn take_number<T: FromStr>(words: &mut Vec<String>, option: &str) -> Result<Option<T>> {
+    let wrong = |text| anyhow!("`{option} {text}` is no valid number");
+    let parse = |text: String| text.parse().map_err(|_| wrong(text));
+    take(words, option).map(parse).transpose()
+}
+
+/// The one of the `choices` that has this `name`.
+pub fn choose<'a, T>(name: &str, choices: &'a [T], name_of: fn(&T) -> &str) -> Result<&'a T> {
+    let names = Vec::from_iter(choices.iter().map(name_of)).join(" ");
+    let found = choices.iter().find(|choice| name_of(choice) == name);
+    found.with_context(|| format!("{name} is none of: {names}"))
 }
 
 /// Removes an option without a value from `words`, and returns whether it was there.
@@ -72,8 +79,12 @@ pub fn take_flag(words: &mut Vec<String>, flag: &str) -> bool {
     words.extract_if(.., |word| word == flag).count() > 0
 }
 
+pub(crate) fn has_flag(words: &[String], flag: &str) -> bool {
+    words.iter().any(|word| word == flag)
+}
+
 /// Splits a line at its blanks.
-pub(crate) fn words(line: &str) -> Vec<String> {
+pub fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::synopsis::take;
-use crate::{Outcome, Result, copy, plan, run};
+use anyhow::{bail, ensure};
+
+use crate::synopsis::{choose, take};
+use crate::{Outcome, Result, copy, files, plan, run};
 
 /// Names the bug that the programs of the copy have.
 const SWITCH_VARIABLE: &str = "TWINBLK_TEST_PLANTED";
@@ -41,50 +43,33 @@ pub(crate) const BUGS: &[Bug] = &[
 
 /// The files that get bugs.
 fn planted(root: &Path) -> Result<BTreeMap<String, String>> {
-    let mut files = BTreeMap::new();
+    let mut planted = BTreeMap::new();
     for bug in BUGS {
-        let Bug {
-            name, file, old, ..
-        } = bug;
-        let text = files
-            .remove(*file)
-            .map_or_else(|| copy::text_of(root, file), Ok)?;
-        let count = text.matches(old).count();
-        if count != 1 {
-            return Err(format!("{file} has `{old}` {count} times").into());
-        }
+        let (name, original) = (bug.name, files::text(root.join(bug.file))?);
+        let text = planted.entry(bug.file.to_owned()).or_insert(original);
+        let count = text.matches(bug.old).count();
+        ensure!(count == 1, "{} has `{}` {count} times", bug.file, bug.old);
         let switch = format!("std::env::var({SWITCH_VARIABLE:?}).is_ok_and(|it| it == {name:?})");
-        let new = bug.new.replace("PLANTED", &switch);
-        files.insert((*file).to_owned(), text.replace(old, &new));
+        *text = text.replace(bug.old, &bug.new.replace("PLANTED", &switch));
     }
-    Ok(files)
+    Ok(planted)
 }
 
 /// Builds the programs and the model test, and returns their directory.
 pub(crate) fn build() -> Result<PathBuf> {
-    let dir = run::target_dir().join("verbs");
-    // In the common directory they would take the place of the real programs.
-    let (tree, target) = (dir.join("tree"), dir.join("target"));
-    copy::update(&run::root(), &tree, &planted(&run::root())?)?;
-    let mut command = run::cargo(&format!("{} -p model-tests", plan::BUILD_CHECKED));
-    run::succeed(command.current_dir(tree).env("CARGO_TARGET_DIR", &target))?;
-    Ok(target.join("sim"))
+    let line = format!("{} -p model-tests", plan::BUILD_CHECKED);
+    Ok(copy::build("verbs", &planted(&run::root())?, &line)?.join("sim"))
 }
 
 pub(crate) fn verbs(arguments: &[String]) -> Outcome {
     let mut words = arguments.to_vec();
-    let find = |name: String| {
-        let names = Vec::from_iter(BUGS.iter().map(|it| it.name)).join(" ");
-        BUGS.iter()
-            .find(|it| it.name == name)
-            .ok_or(format!("{name} is none of: {names}"))
-    };
+    let find = |name: String| choose(&name, BUGS, |bug| bug.name);
     let bug = take(&mut words, "--plant").map(find).transpose()?;
     let (mut command, programs) = match take(&mut words, "--programs") {
-        Some(_) if bug.is_some() => return Err("--plant builds its own programs".into()),
+        Some(_) if bug.is_some() => bail!("--plant builds its own programs"),
         Some(dir) => (
             run::cargo("run --quiet --locked --profile sim -p model-tests --bin verb-model --"),
-            std::path::absolute(dir).map_err(|error| error.to_string())?,
+            std::path::absolute(dir)?,
         ),
         None => build().map(|dir| (Command::new(dir.join("verb-model")), dir))?,
     };

@@ -1,7 +1,8 @@
 //! The commit that is built, and the version of its packages.
 
 use std::path::Path;
-use std::process::Command;
+
+use anyhow::Context;
 
 use crate::{Result, run};
 
@@ -43,21 +44,21 @@ pub(crate) fn history(root: &Path, since: &str) -> Result<Vec<String>> {
     );
     let commits = git(root, &format!("merge-base --is-ancestor {since} HEAD"))
         .and_then(|_| git(root, &line))
-        .ok_or_else(|| format!("{since} is no commit before this one"))?;
+        .with_context(|| format!("{since} is no commit before this one"))?;
     Ok(commits.lines().map(str::to_owned).collect())
 }
 
-fn git(root: &Path, line: &str) -> Option<String> {
-    let mut git = Command::new("git");
+pub(crate) fn git(root: &Path, line: &str) -> Option<String> {
     // Not the repository of a directory above an unpacked archive.
-    git.arg("--git-dir=.git").args(line.split(' '));
-    let said = run::output(git.current_dir(root).env("TZ", "UTC"))?;
+    let mut git = run::command(&format!("git --git-dir=.git {line}"), &[]);
+    let said = run::output(git.current_dir(root).env("TZ", "UTC")).ok()?;
     Some(said.trim().to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::process::Command;
     use test_common::TestDir;
 
     #[test]
@@ -80,7 +81,7 @@ mod tests {
             assert!(newer.ends_with(&commit(&dir).unwrap()), "{newer}");
             let words = ["--compare-versions", &older, "lt", &newer];
             assert!(
-                run::output(Command::new("dpkg").args(words)).is_some(),
+                run::output(Command::new("dpkg").args(words)).is_ok(),
                 "{words:?}"
             );
             older = newer;

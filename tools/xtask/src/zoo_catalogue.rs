@@ -17,8 +17,11 @@
 //! It and the wrong code (`+`) are whole expressions or whole statements. `for` names the known mistakes that the
 //! bug stands for, if any (`known.rs`).
 
-use std::fs;
 use std::path::Path;
+
+use anyhow::{Context, bail, ensure};
+
+use crate::{Result, files};
 
 /// The directory of the catalogue, from the top of the tree.
 pub const PLACE: &str = "tests/zoo";
@@ -47,81 +50,49 @@ pub struct Edit {
 }
 
 /// Reads all bugs of the tree at `root`, in the order of the files.
-pub fn read(root: &Path) -> Result<Vec<Bug>, String> {
-    let dir = root.join(PLACE);
-    let entries = fs::read_dir(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let mut files: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
-    files.retain(|path| path.extension().is_some_and(|end| end == "txt"));
-    files.sort();
-    let mut bugs: Vec<Bug> = Vec::new();
-    for path in files {
-        let told = |error: String| format!("{}: {error}", path.display());
-        let text = fs::read_to_string(&path).map_err(|error| told(error.to_string()))?;
-        bugs.extend(parse(&text).map_err(told)?);
+pub fn read(root: &Path) -> Result<Vec<Bug>> {
+    let mut bugs = Vec::new();
+    for path in files::list(root.join(PLACE), "", ".txt") {
+        let mut own = Vec::new();
+        for (number, line) in (1..).zip(files::text(&path)?.lines()) {
+            add_line(&mut own, line).with_context(|| format!("{}:{number}", path.display()))?;
+        }
+        bugs.extend(own);
     }
-    match bugs
-        .iter()
-        .enumerate()
-        .find(|(nr, bug)| bugs[..*nr].iter().any(|other| other.name == bug.name))
-    {
-        Some((_, twice)) => Err(format!("there are two bugs named {}", twice.name)),
-        None => Ok(bugs),
+    ensure!(!bugs.is_empty(), "{PLACE} has no bugs");
+    for (nr, bug) in bugs.iter().enumerate() {
+        let is_bare = bug.class.is_empty() || bug.does.is_empty() || bug.edits.is_empty();
+        ensure!(!is_bare, "{} lacks class, does or in", bug.name);
+        let is_new = bugs[..nr].iter().all(|other| other.name != bug.name);
+        ensure!(is_new, "there are two bugs named {}", bug.name);
     }
+    Ok(bugs)
 }
 
-pub fn parse(text: &str) -> Result<Vec<Bug>, String> {
-    let mut bugs: Vec<Bug> = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-        let rest = rest.trim();
-        if word.is_empty() || word.starts_with('#') {
-            continue;
-        }
-        if word == "bug" {
-            bugs.push(Bug {
-                name: rest.to_owned(),
-                ..Bug::default()
-            });
-            continue;
-        }
-        let bug = bugs
-            .last_mut()
-            .ok_or(format!("line {number}: no `bug` before it"))?;
-        match word {
-            "class" => bug.class = rest.to_owned(),
-            "for" => bug.stands_for = rest.split_whitespace().map(str::to_owned).collect(),
-            "seen" => bug.seen = rest.to_owned(),
-            "does" => join(&mut bug.does, rest),
-            "in" => {
-                let (file, function) = rest
-                    .split_once(' ')
-                    .ok_or(format!("line {number}: a file and a function"))?;
-                bug.edits.push(Edit {
-                    file: file.to_owned(),
-                    function: function.trim().to_owned(),
-                    ..Edit::default()
-                });
-            }
-            "-" | "+" => {
-                let edit = bug
-                    .edits
-                    .last_mut()
-                    .ok_or(format!("line {number}: no `in` before it"))?;
-                let side = if word == "-" {
-                    &mut edit.right
-                } else {
-                    &mut edit.wrong
-                };
-                join(side, rest);
-            }
-            _ => return Err(format!("line {number}: what is `{word}`?")),
-        }
+fn add_line(bugs: &mut Vec<Bug>, line: &str) -> Result<()> {
+    let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
+    let rest = rest.trim();
+    if word.is_empty() || word.starts_with('#') {
+        return Ok(());
     }
-    let bare = |bug: &&Bug| bug.class.is_empty() || bug.does.is_empty() || bug.edits.is_empty();
-    match bugs.iter().find(bare) {
-        Some(bug) => Err(format!("{} lacks class, does or in", bug.name)),
-        None => Ok(bugs),
+    bugs.extend((word == "bug").then(Bug::default));
+    let bug = bugs.last_mut().context("no `bug` before it")?;
+    bug.edits.extend((word == "in").then(Edit::default));
+    match (word, bug.edits.last_mut()) {
+        ("bug", _) => bug.name = rest.to_owned(),
+        ("class", _) => bug.class = rest.to_owned(),
+        ("for", _) => bug.stands_for = rest.split_whitespace().map(str::to_owned).collect(),
+        ("seen", _) => bug.seen = rest.to_owned(),
+        ("does", _) => join(&mut bug.does, rest),
+        ("in", Some(edit)) => {
+            let (file, function) = rest.split_once(' ').context("a file and a function")?;
+            (edit.file, edit.function) = (file.to_owned(), function.trim().to_owned());
+        }
+        ("-", Some(edit)) => join(&mut edit.right, rest),
+        ("+", Some(edit)) => join(&mut edit.wrong, rest),
+        _ => bail!("`{word}` is unknown, or lacks its `in`"),
     }
+    Ok(())
 }
 
 fn join(text: &mut String, more: &str) {

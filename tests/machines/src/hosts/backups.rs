@@ -1,7 +1,8 @@
 //! The story `backup-lvm`: the commands of docs/backup.md and docs/snapshots.md, on a thin and a thick resource, across
 //! power cuts. The backups go to an SMB share of the arbitrator's machine.
 
-use super::error::{Error, Result};
+use anyhow::{Result, anyhow};
+
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA};
@@ -41,7 +42,13 @@ fn export(resource: &str) -> String {
 }
 
 /// `range` is an offset and a length.
-fn write(lab: &Lab, primary: Node, resource: &str, pattern: u8, range: &str) -> Result<()> {
+pub(super) fn write(
+    lab: &Lab,
+    primary: Node,
+    resource: &str,
+    pattern: u8,
+    range: &str,
+) -> Result<()> {
     let export = export(resource);
     let script = format!("qemu-io -f raw {export} -c 'write -P {pattern} {range}' -c flush");
     lab.retry(primary, &script)
@@ -63,31 +70,17 @@ fn expect_on_both_disks(lab: &Lab, resource: &str, number: u8) -> Result<()> {
     lab.run_on(&HOSTS, &script)
 }
 
-fn primary_of(lab: &Lab, resource: &str) -> Result<Node> {
-    let role = lab.run(KvmA, &format!("twinadm role {resource}"))?;
-    Ok(match role.trim() {
-        "Primary" => KvmA,
-        _ => KvmA.peer(),
-    })
-}
-
-fn settle(lab: &Lab) -> Result<()> {
-    each(&HOSTS, |host| {
-        lab.retry(host, "twinadm wait-sync all; twinadm status --check")
-    })
-}
-
 fn power_on(lab: &Lab, host: Node) -> Result<()> {
     lab.power_on(&[host])?;
     lab.run(host, MOUNT)?;
-    settle(lab)
+    lab.wait_in_sync()
 }
 
 /// A number of the first volume in the JSON of `twinadm backup`.
 fn field(report: &str, name: &str) -> Result<u64> {
     let json: serde_json::Value = report.parse().unwrap_or_default();
     let number = json["backup"]["volumes"][0][name].as_u64();
-    number.ok_or_else(|| Error::Unexpected(format!("no {name} in {report}")))
+    number.ok_or_else(|| anyhow!("no {name} in {report}"))
 }
 
 pub(super) fn full(lab: &Lab) -> Result<()> {
@@ -100,7 +93,7 @@ pub(super) fn full(lab: &Lab) -> Result<()> {
         write(lab, KvmA, resource, 1, "0 16M")?;
         remember(lab, KvmA, resource, 1)?;
     }
-    settle(lab)?;
+    lab.wait_in_sync()?;
     for resource in RESOURCES {
         let commands = BACKUP.block("twinadm backup list")?;
         lab.run(KvmA.peer(), &commands.replace(THIN, resource))?;
@@ -142,7 +135,7 @@ pub(super) fn incremental(lab: &Lab) -> Result<()> {
 pub(super) fn restore(lab: &Lab) -> Result<()> {
     for resource in RESOURCES {
         let restore = BACKUP.block("twinadm restore")?.replace(THIN, resource);
-        let primary = primary_of(lab, resource)?;
+        let primary = lab.primary_of(resource)?;
         lab.run(primary, &format!("{restore} --yes-lose={resource}"))?;
         expect_on_both_disks(lab, resource, 1)?;
     }
@@ -177,8 +170,8 @@ pub(super) fn schedule(lab: &Lab) -> Result<()> {
 /// The Primary loses its power when the first blocks are back, and the last ones are not.
 pub(super) fn roll_back(lab: &Lab) -> Result<()> {
     for resource in RESOURCES {
-        let command = |words| Ok::<_, Error>(SNAPSHOTS.block(words)?.replace(THIN, resource));
-        let primary = primary_of(lab, resource)?;
+        let command = |words| anyhow::Ok(SNAPSHOTS.block(words)?.replace(THIN, resource));
+        let primary = lab.primary_of(resource)?;
         let survivor = primary.peer();
         // A thick snapshot of the default size has room for these writes.
         print!("{}", lab.run(survivor, &command("snapshot create")?)?);

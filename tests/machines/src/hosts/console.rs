@@ -9,9 +9,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use xtask::report::now;
 
-use super::error::{self, Error};
 use super::network::Node;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -56,15 +56,11 @@ fn request(tag: &str, script: &str) -> String {
 
 impl Reply {
     /// The output of a script that succeeded.
-    pub(super) fn into_output(self, node: Node, script: &str) -> error::Result<String> {
+    pub(super) fn into_output(self, node: Node, script: &str) -> Result<String> {
         match self.exit {
             Some(0) => Ok(self.output),
-            exit => Err(Error::Command {
-                node,
-                script: script.to_owned(),
-                exit,
-                output: self.output,
-            }),
+            Some(code) => bail!("exit code {code} on {node}: {script}\n{}", self.output),
+            None => bail!("no answer from {node}: {script}\n{}", self.output),
         }
     }
 

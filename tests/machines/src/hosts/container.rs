@@ -1,16 +1,11 @@
 //! A container as a service, with the table of docs/services.md.
 
-use super::error::Result;
+use anyhow::Result;
+
 use super::lab::Lab;
 use super::network::HOSTS;
 use super::network::Node::{self, KvmA, KvmB};
-use super::pages::Page;
-use super::services::{make_volume_group, signal_daemon};
-
-const MANUAL: Page = Page {
-    text: include_str!("../../../../docs/services.md"),
-    differences: &[],
-};
+use super::services::{MANUAL, make_volume_group, signal_daemon};
 
 const ROOT: &str = "/var/lib/machines/box";
 

@@ -1,7 +1,8 @@
 //! The second part of the story `recovery`: the commands of docs/guests.md and docs/migrating.md put a guest on a
 //! volume by hand, and take it off again.
 
-use super::error::Result;
+use anyhow::Result;
+
 use super::guest::{DOMAIN_HEAD, DOMAIN_TAIL};
 use super::lab::Lab;
 use super::network::HOSTS;
@@ -93,9 +94,7 @@ pub(super) fn virsh_migrate(lab: &Lab) -> Result<()> {
     );
     lab.run(KvmA, &script)?;
     start(lab)?;
-    without_guest_boot(lab, || {
-        lab.run(KvmA, &GUESTS.block("virsh migrate")?).map(drop)
-    })?;
+    without_guest_boot(lab, || lab.run(KvmA, &GUESTS.block("virsh migrate")?))?;
     lab.wait_for_writes(&[KvmB])?;
     lab.run(KvmB, STOP)?;
     lab.run(

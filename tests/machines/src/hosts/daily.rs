@@ -4,15 +4,15 @@
 //! Three of them install the packages, which the saved images have. The next four are the steps `init` and
 //! `defaults-protect`.
 
-use super::defaults::{expect_records, wait_healthy};
-use super::error::Result;
+use anyhow::Result;
+
+use super::defaults::{judge_volume, wait_healthy};
 use super::lab::{Lab, each};
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
 use super::payload::CURRENT;
 use super::recovery::replace_node;
-use super::steps::{install_on, without_guest_boot};
-use super::verdict;
+use super::steps::{install_on, move_live, without_guest_boot};
 
 const SITE: &str = include_str!("site.sh");
 
@@ -25,11 +25,7 @@ const CONFIGURE: &str = "twinadm set notify.mail ops@example.org backup.director
 
 /// Checks that the replica of `host` has every acknowledged write.
 pub(super) fn judge(lab: &Lab, host: Node) -> Result<()> {
-    let records = Vec::from_iter(verdict::acknowledged(&lab.journals()?)?);
-    let count = records.len();
-    expect_records(lab, host, "$(twinadm sh-ll-dev vm-web/0)", records)?;
-    println!("{host} has all {count} acknowledged writes");
-    Ok(())
+    judge_volume(lab, host, 0, &lab.acknowledged()?)
 }
 
 pub(super) fn settle(lab: &Lab) -> Result<()> {
@@ -83,10 +79,7 @@ pub(super) fn migrate(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     for target in [primary.peer(), primary] {
         wait_healthy(lab)?;
-        without_guest_boot(lab, || {
-            lab.run(primary, &format!("twinadm move vm-web {target}"))?;
-            lab.wait_for_writes(&[target]).map(drop)
-        })?;
+        move_live(lab, primary, target)?;
         lab.run(
             target,
             "grep '^libvirt-.*(enforce)' /proc/$(cat /run/libvirt/qemu/web.pid)/attr/current",

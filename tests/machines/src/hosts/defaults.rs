@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::error::{Error, Result};
+use anyhow::{Result, bail};
+
 use super::guest::{ADDED_SLOT, BLOCK_LEN, BLOCKS, record_offset};
-use super::lab::{Lab, each};
+use super::lab::Lab;
 use super::machine::DATA_DISK;
 use super::network::HOSTS;
 use super::network::Node::{self, KvmA, KvmB};
 use super::payload::GUEST;
-use super::steps::{expect, without_guest_boot};
-use super::verdict::{self, Violation};
+use super::steps::without_guest_boot;
+use super::verdict::check_records;
 use super::wait;
 
 const IMAGES: &str = "/var/lib/libvirt/images";
@@ -59,24 +60,18 @@ pub(super) fn guest(lab: &Lab) -> Result<()> {
 
 /// The seventh command.
 pub(super) fn protect(lab: &Lab) -> Result<()> {
-    without_guest_boot(lab, || {
-        lab.run(KvmA, "twinadm guest protect web --yes").map(drop)
-    })?;
+    without_guest_boot(lab, || lab.run(KvmA, "twinadm guest protect web --yes"))?;
     super::protection::restart_if_fragile(lab)?;
     wait_healthy(lab)
 }
 
 pub(super) fn refusals(lab: &Lab) -> Result<()> {
-    let refused = |host, command: &str, words: &str| {
+    let refused = |host, command: &str, words: &str| -> Result<()> {
         let reply = lab.attempt(host, command)?;
-        let otherwise = format!(
-            "`{command}` was not refused with `{words}`: {}",
-            reply.output
-        );
-        expect(
-            reply.exit == Some(1) && reply.output.contains(words),
-            &otherwise,
-        )
+        match (reply.exit, reply.output) {
+            (Some(1), output) if output.contains(words) => Ok(()),
+            (_, output) => bail!("`{command}` was not refused with `{words}`: {output}"),
+        }
     };
     lab.run_on(
         &HOSTS,
@@ -91,7 +86,6 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
             advice,
         )?;
         lab.run(KvmA, "systemctl restart libvirtd; virsh domstate web")
-            .map(drop)
     })?;
     let boot = "virsh start --force-boot web";
     lab.run(KvmA, &format!("virsh save web {IMAGES}/web.memory"))?;
@@ -151,9 +145,7 @@ pub(super) fn thin_pool(lab: &Lab) -> Result<()> {
 
 pub(super) fn wait_healthy(lab: &Lab) -> Result<()> {
     lab.wait_for_writes(&HOSTS)?;
-    each(&HOSTS, |host| {
-        lab.retry(host, "twinadm wait-sync all; twinadm status --check")
-    })
+    lab.wait_in_sync()
 }
 
 fn wait_for_added_disk(lab: &Lab, host: Node) -> Result<()> {
@@ -163,34 +155,23 @@ fn wait_for_added_disk(lab: &Lab, host: Node) -> Result<()> {
 
 /// Checks that both image files of `host` have every acknowledged write. They are in its filesystem, so it reads them.
 fn judge(lab: &Lab, host: Node) -> Result<()> {
-    let first = verdict::acknowledged(&lab.journals()?)?;
     let second = [lab.reports(KvmA, ADDED)?, lab.reports(KvmB, ADDED)?].concat();
-    for (volume, records) in [Vec::from_iter(first), second].into_iter().enumerate() {
-        let (count, file) = (
-            records.len(),
-            format!("$(twinadm sh-ll-dev vm-web/{volume})"),
-        );
-        expect_records(lab, host, &file, records)?;
-        println!("{host} has all {count} acknowledged writes of volume {volume}");
-    }
+    judge_volume(lab, host, 0, &lab.acknowledged()?)?;
+    judge_volume(lab, host, 1, &BTreeSet::from_iter(second))
+}
+
+/// Checks that the replica of `host` has these records.
+pub(super) fn judge_volume(lab: &Lab, host: Node, id: u8, records: &BTreeSet<u16>) -> Result<()> {
+    let (count, file) = (records.len(), format!("$(twinadm sh-ll-dev vm-web/{id})"));
+    expect_records(lab, host, &file, records)?;
+    println!("{host} has all {count} acknowledged writes of volume {id}");
     Ok(())
 }
 
 /// Checks that a raw image on `host` has these records.
-pub(super) fn expect_records(
-    lab: &Lab,
-    host: Node,
-    file: &str,
-    mut records: Vec<u16>,
-) -> Result<()> {
-    let found = lab.run(
-        host,
-        &format!("python3 -c '{LIST_RECORDS}' {file} {BLOCK_LEN}"),
-    )?;
-    let found: BTreeSet<&str> = found.split_whitespace().collect();
-    records.retain(|&it| !found.contains(format!("{it}@{}", record_offset(it)).as_str()));
-    match records.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Violation(Violation::Missing { host, records })),
-    }
+pub(super) fn expect_records(lab: &Lab, host: Node, file: &str, all: &BTreeSet<u16>) -> Result<()> {
+    let script = format!("python3 -c '{LIST_RECORDS}' {file} {BLOCK_LEN}");
+    let found = BTreeSet::from_iter(xtask::synopsis::words(&lab.run(host, &script)?));
+    let has = |record| found.contains(&format!("{record}@{}", record_offset(record)));
+    check_records(host, all, has)
 }

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Result;
+
 use super::defaults::expect_records;
-use super::error::Result;
 use super::lab::Lab;
 use super::network::HOSTS;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::payload::CURRENT;
 use super::steps::without_guest_boot;
-use super::verdict;
 
 /// Locks wait for the end of the grace period.
 const SHARE: &str = "mkdir -p /srv/backup
@@ -34,7 +34,7 @@ fn expect_in_backup(lab: &Lab, host: Node, dir: &str, records: &BTreeSet<u16>) -
         qemu-img convert -O raw $(ls {dir}/backup-*.vol0.qcow2 | tail -1) {RAW}"
     );
     lab.run(host, &script)?;
-    expect_records(lab, host, RAW, records.iter().copied().collect())?;
+    expect_records(lab, host, RAW, records)?;
     println!(
         "{dir} has all {} records from before the backup",
         records.len()
@@ -48,10 +48,10 @@ pub(super) fn back_up(lab: &Lab) -> Result<()> {
     let is_on_ext4 = "test $(findmnt -no FSTYPE -T $(twinadm sh-ll-dev vm-web/0)) = ext4";
     lab.run(KvmA, &format!("{is_on_ext4}; {MOUNT}"))?;
     for dir in [ON_EXT4, ON_NFS, ON_NFS, ON_NFS] {
-        let records = verdict::acknowledged(&lab.journals()?)?;
+        let records = lab.acknowledged()?;
         let last = records.last().unwrap_or(&0);
         let script = format!("twinadm backup vm-web --to {dir} --keep 2; seq {last} > {PROMISED}");
-        without_guest_boot(lab, || lab.run(KvmA, &script).map(drop))?;
+        without_guest_boot(lab, || lab.run(KvmA, &script))?;
         if dir == ON_EXT4 {
             expect_in_backup(lab, KvmA, dir, &records)?;
         }
@@ -99,12 +99,8 @@ pub(super) fn boot(lab: &Lab) -> Result<()> {
         {state} | cmp before"
     );
     lab.run(KvmB, &script)?;
-    let next = records.last().map(|it| it + 1);
-    expect_records(
-        lab,
-        KvmB,
-        RAW,
-        records.iter().copied().chain(next).collect(),
-    )?;
+    let mut continued = records.clone();
+    continued.extend(records.last().map(|last| last + 1));
+    expect_records(lab, KvmB, RAW, &continued)?;
     expect_in_backup(lab, KvmB, ON_NFS, &records)
 }

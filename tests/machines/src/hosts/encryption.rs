@@ -1,9 +1,10 @@
 //! The second part of the story `site`: docs/storage.md puts the guest's disks on LUKS, and they unlock by themselves
 //! although tang comes up last. kvm-a gets logical volumes, and kvm-b image files.
 
+use anyhow::Result;
+
 use super::daily::settle;
 use super::defaults::wait_healthy;
-use super::error::Result;
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::Node::{Arbitrator, KvmA, KvmB};

@@ -1,10 +1,9 @@
 //! The guest (`guest.s`, and `uefi_guest.c` for UEFI): its definition, the records that it writes, and the journal that it prints.
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use super::error::{Result, at, succeed};
+use anyhow::Result;
+use xtask::{files, run};
 
 pub(super) const BLOCK_LEN: u64 = 4096;
 
@@ -54,12 +53,10 @@ pub(super) fn assemble(dir: &Path) -> Result<()> {
         ".set BLOCK_LEN, {BLOCK_LEN}; .set BLOCKS, {BLOCKS}; .set STRIDE, {STRIDE}; .set ADDED_SLOT, {ADDED_SLOT}\n{}",
         include_str!("guest.s")
     );
-    fs::write(&source, text).map_err(at(&source))?;
-    let mut assembler = Command::new("as");
-    succeed(assembler.args(["--32", "-o"]).arg(&object).arg(&source))?;
-    let mut objcopy = Command::new("objcopy");
-    objcopy.args(["--output-target=binary", "--only-section=.text"]);
-    succeed(objcopy.arg(&object).arg(program(dir)))
+    files::write(&source, text)?;
+    run::tool("as --32 -o", &[&object, &source])?;
+    let objcopy = "objcopy --output-target=binary --only-section=.text";
+    run::tool(objcopy, &[&object, &program(dir)]).map(drop)
 }
 
 /// Makes `disk`: a FAT filesystem with the UEFI guest where firmware looks for a program without a boot entry.
@@ -69,18 +66,12 @@ pub(super) fn build_uefi_disk(dir: &Path, disk: &Path) -> Result<()> {
         "enum {{ BLOCK_LEN = {BLOCK_LEN}, BLOCKS = {BLOCKS}, STRIDE = {STRIDE}, BOOT_ENTRY = {BOOT_ENTRY} }};\n{}",
         include_str!("uefi_guest.c")
     );
-    fs::write(&source, text).map_err(at(&source))?;
-    let mut compiler = Command::new("cc");
-    compiler.args(UEFI_FLAGS.split_whitespace());
-    succeed(compiler.arg("-o").arg(&object).arg(&source))?;
-    let programs = dir.join("esp/EFI/BOOT");
-    fs::create_dir_all(&programs).map_err(at(&programs))?;
-    let mut linker = Command::new("ld");
-    linker.args("-m i386pep --subsystem 10 -e start -s -o".split(' '));
-    succeed(linker.arg(programs.join("BOOTX64.EFI")).arg(&object))?;
-    let mut convert = Command::new("qemu-img");
-    convert.args("convert -O raw fat:floppy:esp".split(' '));
-    succeed(convert.arg(disk).current_dir(dir))
+    files::write(&source, text)?;
+    run::tool(&format!("cc {UEFI_FLAGS} -o"), &[&object, &source])?;
+    let program = files::dir(dir.join("esp/EFI/BOOT"))?.join("BOOTX64.EFI");
+    let linker = "ld -m i386pep --subsystem 10 -e start -s -o";
+    run::tool(linker, &[&program, &object])?;
+    run::succeed(run::command("qemu-img convert -O raw fat:floppy:esp", &[&disk]).current_dir(dir))
 }
 
 /// The byte offset of a record on the guest's disk.
@@ -108,8 +99,7 @@ pub(super) struct Journal {
 
 impl Journal {
     pub(super) fn read(path: &Path) -> Result<Self> {
-        let bytes = fs::read(path).map_err(at(path))?;
-        Ok(Self::parse(&String::from_utf8_lossy(&bytes)))
+        Ok(Self::parse(&files::text(path)?))
     }
 
     /// Skips entries that a power cut or a migration has cut in two.

@@ -1,21 +1,15 @@
 //! The root image of a Debian release, with what a KVM host needs but without twinblk. It is built once, and again
 //! when its recipe changes.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use xtask::cache::{self, cached};
-use xtask::run;
+use anyhow::{Result, ensure};
+use xtask::{debian, files, run};
 
-use super::error::{Error, Result, at, succeed};
 use super::machine::Machine;
 use super::network::{self, Node};
 use super::qemu::Qemu;
 use super::wait;
-
-/// Debian 12 and 13.
-pub(super) const SUITES: [&str; 2] = ["bookworm", "trixie"];
 
 const BOOTSTRAP: &str = include_str!("bootstrap.sh");
 const CONFIGURE: &str = include_str!("configure.sh");
@@ -47,51 +41,23 @@ impl Image {
         self.dir.join("vmlinuz")
     }
 
-    fn tree(&self) -> PathBuf {
-        self.dir.join("tree")
-    }
-
     /// Builds what is missing or stale.
     pub(super) fn build(&self) -> Result<()> {
         let mut files = network::image_files();
         files.push(("usr/local/lib/agent.sh".to_owned(), AGENT.to_owned()));
         let recipe = format!("{BOOTSTRAP}{CONFIGURE}{FIRST_BOOT}{files:?}");
-        cached(&self.root_disk(), &recipe, || {
-            if run::output(Command::new("id").arg("-u")).is_none_or(|id| id.trim() != "0") {
-                return Err(Error::Unexpected("only root can build an image".into()));
+        files::cached(&self.root_disk(), &recipe, || {
+            ensure!(run::is_root(), "only root can build an image");
+            let tree = self.dir.join("tree");
+            debian::bootstrap(BOOTSTRAP, self.suite, &tree)?;
+            for (name, text) in &files {
+                files::write(tree.join(name), text)?;
             }
-            fs::create_dir_all(&self.dir).map_err(at(&self.dir))?;
-            cached(&self.tree(), BOOTSTRAP, || self.bootstrap())?;
-            self.configure(&files)?;
-            self.pack()?;
+            run::tool("chroot", &[&tree, &"sh", &"-c", &CONFIGURE])?;
+            files::copy(tree.join("vmlinuz"), self.kernel())?;
+            make_filesystem(&tree, &self.root_disk(), "4G")?;
             self.boot_once()
         })
-    }
-
-    fn bootstrap(&self) -> Result<()> {
-        let log = self.dir.join("bootstrap.log");
-        println!("installing Debian {}; see {}", self.suite, log.display());
-        let file = File::create(&log).map_err(at(&log))?;
-        let mut script = Command::new("sh");
-        script.args(["-c", BOOTSTRAP, "bootstrap.sh", self.suite]);
-        script.arg(self.tree()).arg(mirror()?);
-        script.stderr(file.try_clone().map_err(at(&log))?);
-        succeed(script.stdout(file)).map_err(|_| Error::Unexpected("bootstrap.sh failed".into()))
-    }
-
-    fn configure(&self, files: &[(String, String)]) -> Result<()> {
-        for (name, text) in files {
-            let path = self.tree().join(name);
-            fs::write(&path, text).map_err(at(&path))?;
-        }
-        let mut chroot = Command::new("chroot");
-        succeed(chroot.arg(self.tree()).args(["sh", "-c", CONFIGURE]))
-    }
-
-    fn pack(&self) -> Result<()> {
-        let link = self.tree().join("vmlinuz");
-        fs::copy(&link, self.kernel()).map_err(at(&link))?;
-        make_filesystem(&self.tree(), &self.root_disk(), "4G")
     }
 
     /// The first boot takes much longer than later ones. This pays for it once, not on each machine in each run.
@@ -110,29 +76,15 @@ impl Image {
         });
         Qemu::kill_all(&[&machine.qemu, &network::hub(&dir)])?;
         booted?;
-        let mut commit = Command::new("qemu-img");
-        succeed(commit.args(["commit", "-q"]).arg(machine.root_disk()))?;
-        Ok(cache::remove(&dir)?)
+        run::tool("qemu-img commit -q", &[&machine.root_disk()])?;
+        files::remove(&dir)
     }
 }
 
 /// Makes an ext4 image with the files of a directory.
 pub(super) fn make_filesystem(from: &Path, image: &Path, size: &str) -> Result<()> {
-    File::create(image).map_err(at(image))?;
-    let mut mke2fs = Command::new("mke2fs");
+    files::create(image)?;
     // Otherwise each machine would spend its time on the inode tables.
-    mke2fs.args(["-q", "-t", "ext4", "-E", "lazy_itable_init=0", "-d"]);
-    succeed(mke2fs.arg(from).arg(image).arg(size))
-}
-
-/// The Debian mirror that this machine's apt uses.
-fn mirror() -> Result<String> {
-    let mut apt = Command::new("apt-get");
-    apt.args(["indextargets", "--format", "$(LABEL)|$(REPO_URI)"]);
-    let targets = run::output(&mut apt).unwrap_or_default();
-    let mirror = targets.lines().find_map(|it| it.strip_prefix("Debian|"));
-    let hint = "apt knows no Debian mirror: add one to its sources, then run `apt-get update`";
-    mirror
-        .map(str::to_owned)
-        .ok_or_else(|| Error::Unexpected(hint.to_owned()))
+    let mke2fs = "mke2fs -q -t ext4 -E lazy_itable_init=0 -d";
+    run::tool(mke2fs, &[&from, &image, &size]).map(drop)
 }

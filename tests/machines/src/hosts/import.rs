@@ -1,7 +1,8 @@
 //! The last step of the story `kvm`: a machine's files are copied into a mapped volume by the commands of the manual, and
 //! a guest boots from it. It needs KVM, since Linux boots too slowly under two emulators.
 
-use super::error::Result;
+use anyhow::Result;
+
 use super::guest::{DOMAIN_HEAD, DOMAIN_TAIL};
 use super::lab::Lab;
 use super::linux::KERNEL_ARGUMENTS;

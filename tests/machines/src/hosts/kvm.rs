@@ -1,8 +1,9 @@
 //! The story `kvm`: a Linux guest with its agent runs under KVM, through a backup, a live migration, a fence and a power
 //! cut. The hosts' emulated processors have AMD's virtualisation, so the machine that runs the story needs none.
 
+use anyhow::Result;
+
 use super::defaults::wait_healthy;
-use super::error::Result;
 use super::guest::SHUT_DOWN;
 use super::lab::{Lab, Start};
 use super::linux::{self, FREEZE, MEMORY};
@@ -10,8 +11,7 @@ use super::machine::DATA_DISK;
 use super::network::Node::{self, KvmA};
 use super::network::{HOSTS, NODES};
 use super::services::filter_cluster;
-use super::steps::{expect, without_guest_boot};
-use super::verdict;
+use super::steps::{expect, move_live, without_guest_boot};
 
 /// QEMU has such a descriptor only for a processor that KVM runs.
 const USES_KVM: &str = "ls -l /proc/$(cat /run/libvirt/qemu/web.pid)/fd | grep kvm-vcpu";
@@ -41,7 +41,7 @@ pub(super) fn guest(lab: &Lab) -> Result<()> {
 
 pub(super) fn protect(lab: &Lab) -> Result<()> {
     let command = "twinadm guest protect web --pool vg0 --yes";
-    without_guest_boot(lab, || lab.run(KvmA, command).map(drop))?;
+    without_guest_boot(lab, || lab.run(KvmA, command))?;
     super::protection::restart_if_fragile(lab)?;
     lab.run_on(&NODES, "sync")?;
     settle(lab)
@@ -52,14 +52,14 @@ pub(super) fn back_up(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     let host = primary.peer();
     lab.retry(primary, HAS_AGENT)?;
-    let records = verdict::acknowledged(&lab.journals()?)?;
+    let records = lab.acknowledged()?;
     let freezes = lab.reports(primary, FREEZE)?.len();
     let script = format!(
         "twinadm backup vm-web --to {BACKUPS}
         twinadm backup list {BACKUPS} | grep filesystem-consistent
         twinadm backup verify {BACKUPS}"
     );
-    without_guest_boot(lab, || lab.run(host, &script).map(drop))?;
+    without_guest_boot(lab, || lab.run(host, &script))?;
     let was_frozen = lab.reports(primary, FREEZE)?.len() > freezes;
     expect(was_frozen, "the guest's agent was not asked to freeze")?;
     let script = format!(
@@ -82,10 +82,7 @@ pub(super) fn migrate(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     let before = memory_checksum(lab, primary)?;
     for target in [primary.peer(), primary] {
-        without_guest_boot(lab, || {
-            lab.run(primary, &format!("twinadm move vm-web {target}"))?;
-            lab.wait_for_writes(&[target]).map(drop)
-        })?;
+        move_live(lab, primary, target)?;
         let is_kept = memory_checksum(lab, target)? == before;
         expect(is_kept, &format!("the guest's memory differs on {target}"))?;
         lab.retry(target, HAS_AGENT)?;
@@ -150,7 +147,7 @@ fn settle(lab: &Lab) -> Result<()> {
 
 /// Checks that the disks of `hosts` have every write that was acknowledged so far.
 fn judge(lab: &Lab, hosts: &[Node]) -> Result<()> {
-    let records = verdict::acknowledged(&lab.journals()?)?;
+    let records = lab.acknowledged()?;
     for &host in hosts {
         linux::check_replica(host, &lab.data_disk(host), &records)?;
         println!("{host} has all {} acknowledged writes", records.len());

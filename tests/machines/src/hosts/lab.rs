@@ -1,15 +1,16 @@
 //! The three machines together, as steps use them. All state is in the lab's directory and in the machines, so that a
 //! later run can continue with them.
 
-use std::fs::{self, File};
+use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Result, anyhow};
 use xtask::report::now;
-use xtask::{cache, run};
+use xtask::{at, files, run};
 
 use super::console::Reply;
-use super::error::{Error, Result, at};
 use super::guest::{self, Journal};
 use super::image::Image;
 use super::machine::Machine;
@@ -74,7 +75,7 @@ impl Lab {
     /// Replaces the machines with new ones, which are off.
     pub(super) fn create(&self, start: Start) -> Result<()> {
         self.build_image()?;
-        cache::remove(&self.dir)?;
+        files::remove(&self.dir)?;
         let checksums = payload::pack(&self.dir, &self.packages)?;
         if start == Start::Installed {
             self.save_installation(&checksums)?;
@@ -107,7 +108,7 @@ impl Lab {
             "{checksums}{:?}{FORGET_IDENTITY}",
             built.map_err(at(&base))?
         );
-        cache::cached(&models.dir, &recipe, || {
+        files::cached(&models.dir, &recipe, || {
             println!(
                 "saving installed images; see {}",
                 models.transcript().display()
@@ -123,7 +124,7 @@ impl Lab {
                 models.machine(node).shut_down("poweroff")
             });
             self.stop()?;
-            cache::remove(&payload)?;
+            files::remove(&payload)?;
             installed
         })
     }
@@ -178,7 +179,7 @@ impl Lab {
     pub(super) fn wipe(&self, nodes: &[Node]) -> Result<()> {
         self.cut_power(nodes)?;
         each(nodes, |node| {
-            cache::remove(&self.machine(node).root_disk())?;
+            files::remove(&self.machine(node).root_disk())?;
             self.machine(node).create_disks(&self.image.root_disk())
         })
     }
@@ -221,10 +222,7 @@ impl Lab {
             last = self.attempt(node, script)?;
             Ok((last.exit == Some(0)).then_some(()))
         });
-        match waited {
-            Err(Error::Timeout(_)) => last.into_output(node, script).map(drop),
-            other => other,
-        }
+        waited.map_err(|error| anyhow!("{error:#}\nlast output on {node}:\n{}", last.output))
     }
 
     fn execute(&self, node: Node, script: &str, timeout: Duration) -> Result<Reply> {
@@ -240,7 +238,7 @@ impl Lab {
     }
 
     fn log(&self, text: &str) -> Result<()> {
-        Ok(run::append_line(&self.transcript(), &format!("{text}\n"))?)
+        run::append_line(&self.transcript(), &format!("{text}\n"))
     }
 
     /// Adds the status and the logs of the machines that still answer to the transcript.
@@ -255,6 +253,22 @@ impl Lab {
         Ok([a?, b?])
     }
 
+    /// The guest's records that were acknowledged so far.
+    pub(super) fn acknowledged(&self) -> Result<BTreeSet<u16>> {
+        verdict::acknowledged(&self.journals()?)
+    }
+
+    /// Waits until the replicas are in sync, and both hosts call the cluster healthy.
+    pub(super) fn wait_in_sync(&self) -> Result<()> {
+        let script = "twinadm wait-sync all; twinadm status --check";
+        each(&HOSTS, |host| self.retry(host, script))
+    }
+
+    pub(super) fn primary_of(&self, resource: &str) -> Result<Node> {
+        let role = self.run(Node::KvmA, &format!("twinadm role {resource}"))?;
+        Ok(HOSTS[usize::from(role.trim() != "Primary")])
+    }
+
     /// Grows with each report of the guest, and is much cheaper to get than its journals.
     pub(super) fn journal_len(&self) -> Result<u64> {
         let len = |host| {
@@ -267,8 +281,7 @@ impl Lab {
     /// Forgets the writes of an earlier guest.
     pub(super) fn clear_journals(&self) -> Result<()> {
         each(&HOSTS, |host| {
-            let path = self.machine(host).guest_log();
-            File::create(&path).map(drop).map_err(at(&path))
+            files::write(self.machine(host).guest_log(), "")
         })
     }
 
@@ -296,7 +309,7 @@ impl Lab {
 
     /// Waits until the guest gets new writes acknowledged on one of `hosts`, and returns that host.
     pub(super) fn wait_for_writes(&self, hosts: &[Node]) -> Result<Node> {
-        let counts = || Ok::<_, Error>(self.journals()?.map(|it| it.acknowledged.len()));
+        let counts = || anyhow::Ok(self.journals()?.map(|it| it.acknowledged.len()));
         let before: [usize; 2] = counts()?;
         let names: Vec<&str> = hosts.iter().map(|it| it.name()).collect();
         let what = format!("the guest writes on {}", names.join(" or "));
@@ -312,9 +325,8 @@ impl Lab {
 
     /// Checks that both disks have every write that was acknowledged so far. The replicas have to be in sync.
     pub(super) fn judge(&self) -> Result<()> {
-        let records = verdict::acknowledged(&self.journals()?)?;
-        let program = guest::program(&self.dir);
-        let boot_sector = fs::read(&program).map_err(at(&program))?;
+        let records = self.acknowledged()?;
+        let boot_sector = files::read(guest::program(&self.dir))?;
         for host in HOSTS {
             verdict::check_replica(host, &self.data_disk(host), &boot_sector, &records)?;
         }

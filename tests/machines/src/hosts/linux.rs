@@ -3,16 +3,15 @@
 //! Its records are lines in a file, so a replica has them only if ext4 can recover from what that replica holds.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::process::Command;
 
-use xtask::run;
+use anyhow::{Context, Result};
+use xtask::{at, files, run};
 
-use super::error::{Error, Result, at};
 use super::network::Node;
-use super::verdict::{VOLUME_ALIGNMENT, Violation};
+use super::verdict::{VOLUME_ALIGNMENT, Violation, check_records};
 use super::wait;
 
 const INIT: &str = include_str!("linux_init.sh");
@@ -56,24 +55,20 @@ pub(super) fn list_records(file: &str) -> String {
 
 /// Checks that the output of [`list_records`] on `host` has these records.
 pub(super) fn expect_records(host: Node, listing: &str, records: &BTreeSet<u16>) -> Result<()> {
-    let found = listing.lines().filter_map(|line| line.parse().ok());
-    let records = Vec::from_iter(records.difference(&found.collect()).copied());
-    match records.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Violation(Violation::Missing { host, records })),
-    }
+    let found = BTreeSet::from_iter(listing.lines().flat_map(str::parse::<u16>));
+    check_records(host, records, |record| found.contains(&record))
 }
 
 /// Checks that a host's data disk has these records, in a filesystem that is intact once its journal is replayed.
 pub(super) fn check_replica(host: Node, disk: &Path, records: &BTreeSet<u16>) -> Result<()> {
     let copy = disk.with_extension("ext4");
-    fs::write(&copy, read_volume(host, disk)?).map_err(at(&copy))?;
+    files::write(&copy, read_volume(host, disk)?)?;
     let script = format!(
         "e2fsck -p -E journal_only \"$0\" >&2 && {}",
         list_records("\"$0\"")
     );
-    let listing = run::output(Command::new("sh").args(["-c", &script]).arg(&copy));
-    let listing = listing.ok_or(Error::Violation(Violation::Damaged { host, copy }))?;
+    let listing = run::tool("sh -c", &[&script, &copy]);
+    let listing = listing.context(Violation::Damaged { host, copy })?;
     expect_records(host, &listing, records)
 }
 
@@ -89,7 +84,7 @@ fn read_volume(host: Node, disk: &Path) -> Result<Vec<u8>> {
         read(start + LABEL_OFFSET, LABEL.len()).is_ok_and(|it| it == LABEL.as_bytes())
     };
     let start = (0..len).step_by(VOLUME_ALIGNMENT).find(has_label);
-    let start = start.ok_or(Error::Violation(Violation::NoVolume { host }))?;
+    let start = start.ok_or(Violation::NoVolume { host })?;
     wait::until(&format!("{host}'s disk is read between two writes"), || {
         let [first, second] = [(); 2].map(|()| read(start, DISK_LEN).map_err(at(disk)));
         let (first, second) = (first?, second?);
@@ -108,7 +103,8 @@ mod tests {
             expect_records(Node::KvmB, listing, &records.iter().copied().collect())
         };
         check(&[1, 4]).unwrap();
-        let Err(Error::Violation(Violation::Missing { records, .. })) = check(&[2, 3, 5]) else {
+        let Ok(Violation::Missing { records, .. }) = check(&[2, 3, 5]).unwrap_err().downcast()
+        else {
             panic!("nothing is missing");
         };
         assert_eq!(records, [3, 5]);

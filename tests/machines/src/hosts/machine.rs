@@ -1,12 +1,12 @@
 //! One emulated machine: its hardware, its disks and its power switch.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
+use anyhow::{Result, bail};
+use xtask::{at, files, run};
+
 use super::console::{self, Reply};
-use super::error::{Error, Result, at, succeed};
 use super::image::Image;
 use super::network::{self, Node};
 use super::qemu::Qemu;
@@ -56,21 +56,16 @@ impl Machine {
 
     /// Gives it a processor whose virtualisation QEMU emulates. That serves guests with a BIOS; OVMF ends the machine.
     pub(super) fn enable_kvm(&self) -> Result<()> {
-        let mark = self.file("kvm");
-        File::create(&mark).map(drop).map_err(at(&mark))
+        files::write(self.file("kvm"), "")
     }
 
     /// Its root disk starts as `base`: the raw image, or the root disk of another machine.
     pub(super) fn create_disks(&self, base: &Path) -> Result<()> {
-        fs::create_dir_all(&self.dir).map_err(at(&self.dir))?;
-        let mut create = Command::new("qemu-img");
+        files::create(self.data_disk())?.set_len(DATA_DISK_LEN)?;
         let is_overlay = base.extension().is_some_and(|ending| ending == "qcow2");
         let format = if is_overlay { "qcow2" } else { "raw" };
-        create.args(["create", "-q", "-f", "qcow2", "-F", format, "-b"]);
-        succeed(create.arg(base).arg(self.root_disk()))?;
-        let data = self.data_disk();
-        let created = File::create(&data).and_then(|file| file.set_len(DATA_DISK_LEN));
-        created.map_err(at(&data))
+        let create = "qemu-img create -q -f qcow2 -F";
+        run::tool(create, &[&format, &"-b", &base, &self.root_disk()]).map(drop)
     }
 
     pub(super) fn power_on(&self, image: &Image) -> Result<()> {
@@ -131,7 +126,7 @@ impl Machine {
 
     pub(super) fn execute(&self, script: &str, timeout: Duration) -> Result<Reply> {
         if !self.qemu.is_running() {
-            return Err(Error::PoweredOff(self.node));
+            bail!("{} is off; the step `boot` starts anew", self.node);
         }
         let socket = self.file("agent");
         console::execute(&socket, script, timeout).map_err(at(&socket))

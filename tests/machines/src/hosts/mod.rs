@@ -16,7 +16,6 @@ mod daily;
 mod defaults;
 mod disaster;
 mod encryption;
-mod error;
 mod guest;
 mod image;
 mod import;
@@ -43,17 +42,17 @@ mod wait;
 
 use std::path::Path;
 
+use anyhow::{Context, Result, bail};
 use xtask::report::{Kind, Report, TestOutput, Verdict, now};
-use xtask::{Outcome, run};
+use xtask::{Outcome, at, run};
 
-use error::{Error, Result, at};
 use lab::Lab;
 use options::{Action, Options};
 use steps::Step;
 
 /// The programs that are needed here, and their Debian packages.
 const PROGRAMS: [(&str, &str); 6] = [
-    (qemu::PROGRAM, "qemu-system-x86"),
+    (crate::machine::QEMU, "qemu-system-x86"),
     ("qemu-img", "qemu-utils"),
     ("debootstrap", "debootstrap"),
     ("mke2fs", "e2fsprogs"),
@@ -69,11 +68,7 @@ pub(crate) fn hosts(arguments: &[String]) -> Outcome {
         print!("{}", options::usage());
         return Ok(true);
     }
-    let options = Options::parse(arguments).map_err(|error| error.to_string())?;
-    carry_out(options).map_err(|error| error.to_string().into())
-}
-
-fn carry_out(options: Options) -> Result<bool> {
+    let options = Options::parse(arguments).context("see `cargo xtask hosts --help`")?;
     let dir = options.dir.unwrap_or(run::target_dir().join("hosts"));
     let dir = std::path::absolute(dir.join(options.suite)).map_err(at(&dir))?;
     let lab = Lab::new(&dir, options.suite, options.packages);
@@ -91,17 +86,14 @@ fn carry_out(options: Options) -> Result<bool> {
 }
 
 fn check_requirements(dir: &Path) -> Result<()> {
-    if let Some((program, package)) = PROGRAMS.iter().find(|it| !run::has_program(it.0)) {
-        let what = format!("{program} is missing: apt-get install {package}");
-        return Err(Error::Unexpected(what));
-    }
+    run::require(&PROGRAMS)?;
     // QEMU splits its options at commas.
     match dir.to_str() {
         Some(text) if text.len() <= DIR_LEN_MAX && !text.contains(',') => Ok(()),
-        _ => Err(Error::Unexpected(format!(
+        _ => bail!(
             "{} cannot hold QEMU's sockets: it needs at most {DIR_LEN_MAX} bytes, and no comma; choose another --dir",
             dir.display()
-        ))),
+        ),
     }
 }
 
@@ -112,7 +104,7 @@ fn run_steps(lab: &Lab, steps: &[&Step], keep: bool) -> Result<bool> {
         println!("step {} of {}: {}", done + 1, steps.len(), step.summary);
         let begun = now();
         let result =
-            (step.run)(lab).inspect_err(|error| eprintln!("xtask: {}: {error}", step.name));
+            (step.run)(lab).inspect_err(|error| eprintln!("xtask: {}: {error:#}", step.name));
         let (verdict, took) = (Verdict::of(result.is_ok()), begun.elapsed());
         report.add(step.name, Kind::Check, verdict, took, String::new());
         if result.is_err() && step.is_vital {

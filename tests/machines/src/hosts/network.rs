@@ -9,7 +9,8 @@
 use std::fmt;
 use std::path::Path;
 
-use super::error::Result;
+use anyhow::Result;
+
 use super::qemu::Qemu;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

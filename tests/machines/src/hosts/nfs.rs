@@ -1,11 +1,12 @@
 //! The story `nfs`: the kernel's NFS server as docs/services.md sets it up. The arbitrator's machine holds a lock on one
 //! file, and writes to it through all that follows.
 
-use super::error::Result;
-use super::lab::{Lab, each};
+use anyhow::Result;
+
+use super::lab::Lab;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
-use super::services::{LAN, MANUAL, filter_cluster, make_volume_group};
+use super::services::{LAN, MANUAL, filter_cluster, make_volume_group, wait_for_service};
 
 /// Appends numbers, and journals those that were acknowledged. Linux fails each write after a lock was lost.
 const WRITER: &str = r#"
@@ -32,7 +33,7 @@ pub(super) fn set_up(lab: &Lab) -> Result<()> {
     lab.run_on(&HOSTS, &MANUAL.block("/etc/exports")?)?;
     let create = MANUAL.block("twinadm create nfs")?;
     lab.run(KvmA, &create.replace("eth0", interface.trim()))?;
-    wait_on(lab, KvmA)?;
+    wait_for_service(lab, "nfs", KvmA)?;
     // Not sticky: Debian 12's `fs.protected_regular` would refuse root the file that the server gives to nobody.
     lab.run(KvmA, "chmod 777 /srv/nfs/share")?;
     // A delegation would let the client keep its lock to itself.
@@ -48,25 +49,12 @@ pub(super) fn set_up(lab: &Lab) -> Result<()> {
     lab.run(Arbitrator, &client)?;
     lab.run_on(&NODES, "sync")?;
     judge(lab, KvmA)?;
-    settle(lab)
-}
-
-fn wait_on(lab: &Lab, host: Node) -> Result<()> {
-    lab.retry(
-        host,
-        &format!("(twinadm status nfs || true) | grep -E 'service:nfs@{host}( |$)'"),
-    )
-}
-
-fn settle(lab: &Lab) -> Result<()> {
-    each(&HOSTS, |host| {
-        lab.retry(host, "twinadm wait-sync all; twinadm status --check")
-    })
+    lab.wait_in_sync()
 }
 
 /// Checks that the client writes on, and that `host` has its lock and every acknowledged record.
 fn judge(lab: &Lab, host: Node) -> Result<()> {
-    wait_on(lab, host)?;
+    wait_for_service(lab, "nfs", host)?;
     // Two, since one may have been on its way.
     let continues = "known=$(wc -l < journal)
         for _ in $(seq 300); do
@@ -90,7 +78,7 @@ pub(super) fn move_away(lab: &Lab) -> Result<()> {
     lab.run(KvmA, "twinadm move nfs kvm-b")?;
     lab.run(KvmA, IS_CLEAN)?;
     judge(lab, KvmB)?;
-    settle(lab)
+    lab.wait_in_sync()
 }
 
 /// The server's host loses its lease while the client still reaches it.
@@ -99,7 +87,7 @@ pub(super) fn fence(lab: &Lab) -> Result<()> {
     judge(lab, KvmA)?;
     lab.retry(KvmB, IS_CLEAN)?;
     lab.run(KvmB, &filter_cluster("-D"))?;
-    settle(lab)
+    lab.wait_in_sync()
 }
 
 /// The host that was fenced has to take over.

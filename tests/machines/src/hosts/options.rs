@@ -1,11 +1,12 @@
 //! The command line of `cargo xtask hosts`.
 
-use std::fmt;
 use std::path::PathBuf;
 
+use anyhow::Result;
+use xtask::debian::SUITES;
 use xtask::released::RELEASES;
+use xtask::synopsis::{choose, take, take_flag};
 
-use super::image::SUITES;
 use super::network::{NODES, Node};
 use super::payload::Packages;
 use super::steps::{STEPS, STORIES, Step};
@@ -26,84 +27,40 @@ pub(super) enum Action {
     Script(Node, String),
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum UsageError {
-    MissingValue(String),
-    Unknown { kind: &'static str, word: String },
-}
-
-impl fmt::Display for UsageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::MissingValue(option) => write!(f, "{option} needs a value"),
-            Self::Unknown { kind, word } => write!(f, "no {kind} `{word}`"),
-        }?;
-        f.write_str("; see `cargo xtask hosts --help`")
-    }
-}
-
-fn unknown(kind: &'static str, word: &str) -> UsageError {
-    let word = word.to_owned();
-    UsageError::Unknown { kind, word }
-}
-
-fn step(name: &str) -> Result<&'static Step, UsageError> {
-    let step = STEPS.iter().find(|it| it.name == name);
-    step.ok_or_else(|| unknown("step or option", name))
-}
-
 impl Options {
-    pub(super) fn parse(arguments: &[String]) -> Result<Self, UsageError> {
-        let (mut suite, mut dir, mut packages) = (SUITES[0], None, Packages::default());
-        let (mut steps, mut keep, mut action) = (Vec::new(), false, None);
-        let mut story = STORIES[0];
-        let mut words = arguments.iter();
-        while let Some(word) = words.next() {
-            let mut value = || {
-                let value = words.next();
-                value.ok_or_else(|| UsageError::MissingValue(word.clone()))
-            };
-            match word.as_str() {
-                "--suite" => {
-                    let name = value()?;
-                    let known = SUITES.into_iter().find(|it| it == name);
-                    suite = known.ok_or_else(|| unknown("suite", name))?;
-                }
-                "--story" => {
-                    let name = value()?;
-                    let known = STORIES.iter().find(|it| it.0 == name);
-                    story = *known.ok_or_else(|| unknown("story", name))?;
-                }
-                "--dir" => dir = Some(value()?.into()),
-                "--packages" => packages.current = Some(value()?.into()),
-                "--released" => packages.released = Some(value()?.into()),
-                "--from" => {
-                    let name = value()?;
-                    let known = RELEASES.iter().position(|it| it.0 == name);
-                    packages.release = known.ok_or_else(|| unknown("release", name))?;
-                }
-                "--keep" => keep = true,
-                "--on" => {
-                    let name = value()?;
-                    let node = NODES.into_iter().find(|it| it.name() == name);
-                    let node = node.ok_or_else(|| unknown("machine", name))?;
-                    action = Some(Action::Script(node, value()?.clone()));
-                }
-                name => steps.push(step(name)?),
+    pub(super) fn parse(arguments: &[String]) -> Result<Self> {
+        let mut words = arguments.to_vec();
+        let on = words.windows(3).position(|three| three[0] == "--on");
+        let on = on.map(|at| Vec::from_iter(words.drain(at..at + 3)));
+        let mut value = |option, default: &str| take(&mut words, option).unwrap_or(default.into());
+        let suite = choose(&value("--suite", SUITES[0]), &SUITES, |suite| suite)?;
+        let story = choose(&value("--story", STORIES[0].0), STORIES, |story| story.0)?;
+        let release = choose(&value("--from", RELEASES[0].0), &RELEASES, |from| from.0)?;
+        let [dir, current, released] = ["--dir", "--packages", "--released"]
+            .map(|option| take(&mut words, option).map(PathBuf::from));
+        let keep = take_flag(&mut words, "--keep") || !words.is_empty();
+        if words.is_empty() {
+            words = xtask::synopsis::words(story.1);
+        }
+        let step = |name: &String| choose(name, STEPS, |step| step.name);
+        let steps = words.iter().map(step).collect::<Result<_>>()?;
+        let needs_released = words.iter().any(|name| name == "install-released");
+        let packages = Packages {
+            current,
+            released,
+            commit: needs_released.then_some(release.1),
+        };
+        let action = match on.as_deref() {
+            Some([_, name, script]) => {
+                Action::Script(*choose(name, &NODES, |node| node.name())?, script.clone())
             }
-        }
-        keep |= !steps.is_empty();
-        if steps.is_empty() {
-            let all = story.1.split_whitespace().map(step);
-            steps = all.collect::<Result<_, _>>()?;
-        }
-        packages.needs_released =
-            packages.released.is_some() || steps.iter().any(|it| it.name == "install-released");
+            _ => Action::Steps { steps, keep },
+        };
         Ok(Self {
             suite,
             dir,
             packages,
-            action: action.unwrap_or(Action::Steps { steps, keep }),
+            action,
         })
     }
 }
@@ -141,7 +98,7 @@ steps:
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Options, UsageError> {
+    fn parse(line: &str) -> Result<Options> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         Options::parse(&words)
     }
@@ -187,9 +144,13 @@ mod tests {
 
     #[test]
     fn mistakes_are_refused_before_anything_runs() {
-        let error = |line| parse(line).err().unwrap();
-        assert_eq!(error("boot kil"), unknown("step or option", "kil"));
-        assert_eq!(error("--suite sid"), unknown("suite", "sid"));
-        assert_eq!(error("--on arb"), UsageError::MissingValue("--on".into()));
+        for (line, word) in [
+            ("boot kil", "kil"),
+            ("--suite sid", "sid"),
+            ("--on arb", "--on"),
+        ] {
+            let error = parse(line).err().unwrap().to_string();
+            assert!(error.starts_with(&format!("{word} is none of")), "{error}");
+        }
     }
 }

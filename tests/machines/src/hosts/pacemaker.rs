@@ -1,10 +1,11 @@
 //! The story `pacemaker`: PostgreSQL on a mapped volume fails over under Pacemaker, by the commands of the manual.
 
-use super::error::Result;
+use anyhow::Result;
+
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::HOSTS;
-use super::network::Node::{self, Arbitrator, KvmA};
+use super::network::Node::{Arbitrator, KvmA};
 use super::pages::Page;
 use super::steps::expect;
 
@@ -91,18 +92,9 @@ fn check_rows(lab: &Lab) -> Result<()> {
     expect(verdict.trim().ends_with("missing: 0"), &verdict)
 }
 
-fn serving_host(lab: &Lab) -> Result<Node> {
-    let role = lab.run(KvmA, "twinadm role data")?;
-    Ok(if role.trim() == "Primary" {
-        KvmA
-    } else {
-        KvmA.peer()
-    })
-}
-
 /// PostgreSQL does not notice, and Pacemaker restarts nothing.
 pub(super) fn restart_daemon(lab: &Lab) -> Result<()> {
-    let host = serving_host(lab)?;
+    let host = lab.primary_of("data")?;
     let postmaster = "head -n 1 /var/lib/postgresql/*/main/postmaster.pid";
     let before = lab.run(host, postmaster)?;
     lab.run(host, "twinadm reexec")?;
@@ -114,7 +106,7 @@ pub(super) fn restart_daemon(lab: &Lab) -> Result<()> {
 }
 
 pub(super) fn cut_power(lab: &Lab) -> Result<()> {
-    let host = serving_host(lab)?;
+    let host = lab.primary_of("data")?;
     lab.run(host, "twinadm wait-sync data")?;
     lab.cut_power(&[host])?;
     lab.retry(host.peer(), "mountpoint /var/lib/postgresql")?;
@@ -126,7 +118,7 @@ pub(super) fn cut_power(lab: &Lab) -> Result<()> {
 
 /// Unmounts, unmaps and demotes in order, onto the replica that was resynced.
 pub(super) fn standby(lab: &Lab) -> Result<()> {
-    let host = serving_host(lab)?;
+    let host = lab.primary_of("data")?;
     lab.run(host, &format!("pcs node standby {host}"))?;
     lab.retry(host.peer(), "mountpoint /var/lib/postgresql")?;
     lab.run(

@@ -1,6 +1,6 @@
 //! The commands of the manual, for stories that run them as they are written.
 
-use super::error::{Error, Result};
+use anyhow::{Result, anyhow};
 
 /// A page of the manual, and where the machines differ from its examples.
 pub(super) struct Page {
@@ -14,8 +14,7 @@ impl Page {
     pub(super) fn block(&self, words: &str) -> Result<String> {
         let mut blocks = self.text.split("```").skip(1).step_by(2);
         let block = blocks.find(|it| it.contains(words));
-        let block =
-            block.ok_or_else(|| Error::Unexpected(format!("the manual has no `{words}`")))?;
+        let block = block.ok_or_else(|| anyhow!("the manual has no `{words}`"))?;
         // The first line names the language.
         let lines = block.trim_end().lines().skip(1).map(str::trim_start);
         let adapt = |text: String, (from, to): &(&str, &str)| text.replace(from, to);
@@ -30,7 +29,7 @@ impl Page {
             .lines()
             .map(|it| it.split(" #").next().unwrap_or(it).trim_end());
         let lines = Vec::from_iter(commands.map(str::to_owned)).try_into();
-        lines.map_err(|_| Error::Unexpected(format!("not {N} commands:\n{block}")))
+        lines.map_err(|_| anyhow!("not {N} commands:\n{block}"))
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use anyhow::Result;
 use xtask::report::now;
+use xtask::run;
 
-use super::error::Result;
 use super::lab::Lab;
 
 const RESOLUTION: Duration = Duration::from_millis(50);
@@ -35,8 +36,6 @@ pub(super) fn longest_pause<T: Send>(
                 (known, since) = (writes, now());
             }
         }
-        let result = action.join();
-        let value = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-        Ok((value, longest))
+        Ok((run::join(action)?, longest))
     })
 }

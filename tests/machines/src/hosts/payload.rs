@@ -1,13 +1,11 @@
 //! The read-only disk that brings the packages and the guest to the machines.
 
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
-use xtask::released::{self, RELEASES};
-use xtask::{cache, deb, run};
+use anyhow::{Result, bail};
+use xtask::released;
+use xtask::{deb, files, run};
 
-use super::error::{Error, Result, at, succeed};
 use super::{guest, image};
 
 /// Mounts the disk in a machine, whose agent may answer before udev has made the link.
@@ -27,10 +25,8 @@ pub(super) const UEFI_GUEST: &str = "/mnt/uefi-guest.img";
 pub(super) struct Packages {
     pub(super) current: Option<PathBuf>,
     pub(super) released: Option<PathBuf>,
-    /// The index in [`RELEASES`] of the one to build.
-    pub(super) release: usize,
-    /// Whether a step may install the released packages.
-    pub(super) needs_released: bool,
+    /// The commit of the released packages, if a step installs them.
+    pub(super) commit: Option<&'static str>,
 }
 
 pub(super) fn disk(dir: &Path) -> PathBuf {
@@ -39,66 +35,45 @@ pub(super) fn disk(dir: &Path) -> PathBuf {
 
 /// Makes the disk in `dir`, and returns the checksums of the current packages.
 pub(super) fn pack(dir: &Path, packages: &Packages) -> Result<String> {
-    let current = packages.current.clone().map_or_else(build_current, Ok)?;
+    let current = packages.current.clone().map_or_else(deb::release, Ok)?;
     let files = dir.join("payload");
-    copy_packages(&current, &files.join("shipped"), copy)?;
+    copy_packages(&current, &files.join("shipped"), |from, to| {
+        files::copy(from, to)
+    })?;
     copy_packages(&current, &files.join("current"), copy_lean)?;
-    if packages.needs_released {
-        let build = || released::packages(RELEASES[packages.release].1);
-        let released = packages.released.clone().map_or_else(build, Ok)?;
-        copy_packages(&released, &files.join("released"), copy_lean)?;
+    let build = || packages.commit.map(released::packages);
+    if let Some(released) = packages.released.clone().map(Ok).or_else(build) {
+        copy_packages(&released?, &files.join("released"), copy_lean)?;
     }
     guest::assemble(dir)?;
-    copy(&guest::program(dir), &files.join("guest.img"))?;
+    files::copy(guest::program(dir), files.join("guest.img"))?;
     guest::build_uefi_disk(dir, &files.join("uefi-guest.img"))?;
     image::make_filesystem(&files, &disk(dir), "1G")?;
-    let mut sum = Command::new("sh");
-    sum.args(["-c", "sha256sum shipped/*"]).current_dir(&files);
-    let checksums = run::echoed_output(&mut sum)?;
-    cache::remove(&files)?;
+    let mut sum = run::command("sh -c", &[&"sha256sum shipped/*"]);
+    let checksums = run::echoed_output(sum.current_dir(&files))?;
+    files::remove(&files)?;
     Ok(checksums)
-}
-
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::copy(from, to).map(drop).map_err(at(from))
 }
 
 /// Repacks a package without compression and line tables. An emulated machine then installs it in half the time.
 fn copy_lean(from: &Path, to: &Path) -> Result<()> {
     let tree = to.with_extension("tree");
-    let mut unpack = Command::new("dpkg-deb");
-    succeed(unpack.arg("--raw-extract").arg(from).arg(&tree))?;
+    run::tool("dpkg-deb --raw-extract", &[&from, &tree])?;
     // Smaller programs are scripts.
     let strip = "-type f -perm -100 -size +1M -exec strip --strip-debug {} +";
-    succeed(Command::new("find").arg(&tree).args(strip.split(' ')))?;
-    cache::remove(&tree.join("DEBIAN/md5sums"))?;
-    let mut pack = Command::new("dpkg-deb");
-    pack.args(["-Znone", "--root-owner-group", "--build"]);
-    succeed(pack.arg(&tree).arg(to).stdout(Stdio::null()))?;
-    Ok(cache::remove(&tree)?)
+    run::succeed(run::command("find", &[&tree]).args(strip.split(' ')))?;
+    files::remove(&tree.join("DEBIAN/md5sums"))?;
+    run::tool("dpkg-deb -Znone --root-owner-group --build", &[&tree, &to])?;
+    files::remove(&tree)
 }
 
 fn copy_packages(from: &Path, to: &Path, copy: fn(&Path, &Path) -> Result<()>) -> Result<()> {
-    fs::create_dir_all(to).map_err(at(to))?;
-    let entries = fs::read_dir(from).map_err(at(from))?;
-    let files: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    files::dir(to)?;
     for package in ["twinblk", "twinblk-arbitrator", "twinblk-tools"] {
-        let is_package = |path: &&PathBuf| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with(&format!("{package}_")) && name.ends_with(".deb")
-        };
-        let [file] = files.iter().filter(is_package).collect::<Vec<_>>()[..] else {
-            let what = format!("{} needs exactly one {package}_*.deb", from.display());
-            return Err(Error::Unexpected(what));
+        let [file] = &files::list(from, &format!("{package}_"), ".deb")[..] else {
+            bail!("{} needs exactly one {package}_*.deb", from.display());
         };
         copy(file, &to.join(format!("{package}.deb")))?;
     }
     Ok(())
-}
-
-fn build_current() -> Result<PathBuf> {
-    match deb::programs(deb::Profile::Release)? {
-        true => Ok(run::target_dir().join("deb")),
-        false => Err(xtask::Error::Program("cargo xtask deb".to_owned()).into()),
-    }
 }

@@ -1,6 +1,7 @@
 //! The story `protect`: a UEFI guest with a TPM and two disks runs on a bare host, and seven commands make it fail over.
 
-use super::error::Result;
+use anyhow::Result;
+
 use super::guest::{BLOCK_LEN, BLOCKS, BOOT_ENTRY};
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
@@ -76,7 +77,7 @@ pub(super) fn relax(lab: &Lab) -> Result<()> {
 /// The seventh command.
 pub(super) fn protect(lab: &Lab) -> Result<()> {
     let command = INSTALLING.block("guest protect")?;
-    without_guest_boot(lab, || lab.run(KvmA, &command).map(drop))?;
+    without_guest_boot(lab, || lab.run(KvmA, &command))?;
     lab.run(KvmB, "grep migrate-to /etc/twinblk/resources.d/vm-web.toml")?;
     restart_if_fragile(lab)?;
     settle(lab)
@@ -150,7 +151,7 @@ pub(super) fn reboot_live(lab: &Lab) -> Result<()> {
         lab.shut_down(host)?;
         lab.wait_for_writes(&[host.peer()])?;
         lab.power_on(&[host])?;
-        lab.wait_for_writes(&[host]).map(drop)
+        lab.wait_for_writes(&[host])
     })?;
     settle(lab)
 }

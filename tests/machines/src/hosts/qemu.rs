@@ -1,15 +1,13 @@
 //! A QEMU process that outlives this program, so that steps can be run one by one.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
+use std::process::Command;
 
+use anyhow::Result;
 use xtask::run;
 
-use super::error::{Result, at, succeed};
 use super::wait;
-
-pub(super) const PROGRAM: &str = "qemu-system-x86_64";
 
 pub(super) struct Qemu {
     pid_file: PathBuf,
@@ -22,7 +20,7 @@ impl Qemu {
 
     /// Starts it with these options, and returns once it has opened its sockets.
     pub(super) fn start(&self, options: &[(&str, String)]) -> Result<()> {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(crate::machine::QEMU);
         // A reboot ends the process, which is how it is noticed.
         command.args("-nodefaults -display none -no-reboot -daemonize -pidfile".split(' '));
         command.arg(&self.pid_file);
@@ -30,13 +28,7 @@ impl Qemu {
             command.arg(option).arg(value);
         }
         // Its warnings are of interest only if it fails.
-        let output = command.stdin(Stdio::null()).output();
-        let output = output.map_err(at(Path::new(PROGRAM)))?;
-        if output.status.success() {
-            return Ok(());
-        }
-        eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        Err(xtask::Error::Program(run::shown(&command)).into())
+        run::output(&mut command).map(drop)
     }
 
     /// The id in the file, unless the process has ended: the id may belong to another one by now.
@@ -59,9 +51,8 @@ impl Qemu {
         if pids.is_empty() {
             return Ok(());
         }
-        let mut kill = Command::new("sh");
-        kill.args(["-c", "kill -KILL \"$@\"", "sh"]);
-        succeed(kill.args(pids.iter().map(u32::to_string)))?;
+        let mut kill = run::command("sh -c", &[&"kill -KILL \"$@\"", &"sh"]);
+        run::succeed(kill.args(pids.iter().map(u32::to_string)))?;
         // A zombie has one thread and no files, but may never be reaped in a container.
         let threads = |pid| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         let files = |pid| fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);

@@ -1,20 +1,20 @@
 //! The first part of the story `site`: `twinadm qualify` passes beside a protected guest, which it does not hold up, and
 //! then names each of four faults. No run leaves anything behind.
 
-use std::fs;
 use std::time::Duration;
 
+use anyhow::Result;
+use xtask::files;
 use xtask::report::now;
 
-use super::defaults::{expect_records, wait_healthy};
-use super::error::{Result, at};
+use super::defaults::wait_healthy;
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::HOSTS;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::pauses::longest_pause;
 use super::steps::{expect, without_guest_boot};
-use super::{verdict, wait};
+use super::wait;
 
 /// An emulated host takes up to 100 s to start a guest.
 const TIMEOUT_SCALE: u64 = 4;
@@ -139,7 +139,7 @@ fn end(lab: &Lab, name: &str) -> Result<Findings> {
     })?;
     lab.run(KvmA, "cat progress result.json")?;
     let page = lab.transcript().with_file_name(format!("{name}.html"));
-    fs::write(&page, lab.run(KvmA, "cat report.html")?).map_err(at(&page))?;
+    files::write(&page, lab.run(KvmA, "cat report.html")?)?;
     let checks = lab.run(KvmA, &format!("python3 -c '{LIST_CHECKS}'"))?;
     print!("{checks}");
     let has_passed = exit.trim() == "0";
@@ -163,13 +163,8 @@ fn expect_nothing_left(lab: &Lab, host: Node) -> Result<()> {
 
 /// Checks that nothing is left, and that the protected guest has all its records.
 fn settle(lab: &Lab) -> Result<()> {
-    wait_healthy(lab)?;
-    let records = Vec::from_iter(verdict::acknowledged(&lab.journals()?)?);
-    each(&HOSTS, |host| {
-        expect_nothing_left(lab, host)?;
-        let file = "$(twinadm sh-ll-dev vm-web/0)";
-        expect_records(lab, host, file, records.clone())
-    })
+    super::daily::settle(lab)?;
+    each(&HOSTS, |host| expect_nothing_left(lab, host))
 }
 
 fn scale_timeouts(lab: &Lab) -> Result<()> {

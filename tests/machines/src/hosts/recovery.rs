@@ -2,7 +2,8 @@
 //!
 //! After each repair both logical volumes must have the pattern that was written last.
 
-use super::error::{Error, Result};
+use anyhow::{Result, anyhow};
+
 use super::lab::{Lab, each};
 use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
@@ -21,8 +22,6 @@ const RECOVERY: Page = Page {
     text: include_str!("../../../../docs/recovery.md"),
     differences: &[("--pool vg1", "--pool vg0")],
 };
-
-const EXPORT: &str = "'nbd+unix:///vm-web?socket=/run/twinblk/nbd/vm-web.sock'";
 
 /// The logical volume of a host's replica.
 const DISK: &str = "$(twinadm sh-ll-dev vm-web/0)";
@@ -50,16 +49,13 @@ pub(super) fn create(lab: &Lab) -> Result<()> {
 }
 
 fn write(lab: &Lab, primary: Node, pattern: u8) -> Result<()> {
-    let script = format!("qemu-io -f raw {EXPORT} -c 'write -P {pattern} 0 1M' -c flush");
-    lab.retry(primary, &script)
+    super::backups::write(lab, primary, "vm-web", pattern, "0 1M")
 }
 
 fn check(lab: &Lab, pattern: u8) -> Result<()> {
-    each(&HOSTS, |host| {
-        lab.retry(host, "twinadm wait-sync all; twinadm status --check")?;
-        let script = format!("qemu-io -r -U -t none -f raw {DISK} -c 'read -P {pattern} 0 1M'");
-        lab.run(host, &script).map(drop)
-    })
+    lab.wait_in_sync()?;
+    let script = format!("qemu-io -r -U -t none -f raw {DISK} -c 'read -P {pattern} 0 1M'");
+    lab.run_on(&HOSTS, &script)
 }
 
 /// Runs a command that says what would be lost, and then again with the confirmation that it has printed.
@@ -71,7 +67,7 @@ pub(super) fn confirm(lab: &Lab, node: Node, command: &str) -> Result<()> {
 fn confirmation(lab: &Lab, node: Node, command: &str) -> Result<String> {
     let said = lab.attempt(node, command)?.output;
     let option = said.split_whitespace().find(|it| it.starts_with("--yes"));
-    let unasked = || Error::Unexpected(format!("`{command}` asks for no confirmation:\n{said}"));
+    let unasked = || anyhow!("`{command}` asks for no confirmation:\n{said}");
     option.map(str::to_owned).ok_or_else(unasked)
 }
 

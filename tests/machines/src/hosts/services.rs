@@ -1,8 +1,9 @@
 //! The story `services`: one host serves Samba and the other PostgreSQL, as docs/services.md sets them up, and the
 //! arbitrator's machine is their client.
 
-use super::error::{Error, Result};
-use super::lab::{Lab, each};
+use anyhow::{Result, anyhow};
+
+use super::lab::Lab;
 use super::machine::DATA_DISK;
 use super::network::Node::{self, Arbitrator, KvmA, KvmB};
 use super::network::{HOSTS, NODES};
@@ -78,7 +79,7 @@ pub(super) fn set_up(lab: &Lab) -> Result<()> {
     lab.run(KvmA, &format!("{hold_down}; twinadm apply"))?;
     SERVICES
         .iter()
-        .try_for_each(|it| it.wait_on(lab, it.home))?;
+        .try_for_each(|it| wait_for_service(lab, it.resource, it.home))?;
     lab.run(
         KvmB,
         "runuser -u postgres -- psql -p 5433 -c \"create user office password 'secret'\" \
@@ -113,13 +114,12 @@ pub(super) fn filter_cluster(verb: &str) -> String {
     )
 }
 
-impl Service {
-    fn wait_on(&self, lab: &Lab, host: Node) -> Result<()> {
-        let name = self.resource;
-        let runs = format!("grep -E 'service:{name}@{host}( |$)'");
-        lab.retry(host, &format!("(twinadm status {name} || true) | {runs}"))
-    }
+pub(super) fn wait_for_service(lab: &Lab, name: &str, host: Node) -> Result<()> {
+    let runs = format!("grep -E 'service:{name}@{host}( |$)'");
+    lab.retry(host, &format!("(twinadm status {name} || true) | {runs}"))
+}
 
+impl Service {
     /// Waits until the client gets a new record acknowledged.
     fn wait_for_client(&self, lab: &Lab) -> Result<()> {
         let script = format!("bash client continues {}", self.records);
@@ -151,7 +151,7 @@ impl Service {
         } = self;
         let number = |node, script: &str| -> Result<f64> {
             let said = lab.run(node, script)?;
-            let no_number = |_| Error::Unexpected(format!("`{script}` printed no time: {said}"));
+            let no_number = |_| anyhow!("`{script}` printed no time: {said}");
             said.trim().parse().map_err(no_number)
         };
         // In this order, the time between the two makes the result longer.
@@ -177,10 +177,8 @@ impl Service {
 fn settle(lab: &Lab) -> Result<()> {
     SERVICES
         .iter()
-        .try_for_each(|it| it.wait_on(lab, it.home))?;
-    each(&HOSTS, |host| {
-        lab.retry(host, "twinadm wait-sync all; twinadm status --check")
-    })?;
+        .try_for_each(|it| wait_for_service(lab, it.resource, it.home))?;
+    lab.wait_in_sync()?;
     SERVICES.iter().try_for_each(|it| it.judge(lab))
 }
 
@@ -231,7 +229,7 @@ pub(super) fn fence(lab: &Lab) -> Result<()> {
             &format!("{start}; bash client continues echoes"),
         )?;
         lab.run(host, &fault)?;
-        service.wait_on(lab, host.peer())?;
+        wait_for_service(lab, service.resource, host.peer())?;
         service.judge(lab)?;
         let end = "systemctl stop echoes; bash client check-echoes";
         print!("{}", lab.run(Arbitrator, end)?);
@@ -304,7 +302,7 @@ pub(super) fn refusals(lab: &Lab) -> Result<()> {
         repair_last = repair;
     }
     lab.run(host, repair_last)?;
-    service.wait_on(lab, host)?;
+    wait_for_service(lab, service.resource, host)?;
     lab.run(host.peer(), "twinadm up files")?;
     settle(lab)
 }
@@ -324,7 +322,7 @@ pub(super) fn back_up(lab: &Lab) -> Result<()> {
         {restore} --yes-lose=files"
     );
     lab.run(host, &script)?;
-    service.wait_on(lab, host)?;
+    wait_for_service(lab, service.resource, host)?;
     lab.run(host, &format!("grep old {marker}")).map(drop)
 }
 

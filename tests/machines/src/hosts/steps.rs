@@ -3,7 +3,8 @@
 //! A new step is a function, a line in [`STEPS`], and a place in [`STORIES`]. A step that disturbs the cluster starts
 //! from whichever host runs the guest, and ends with [`settle`], so that such steps work in any order.
 
-use super::error::{Error, Result};
+use anyhow::{Result, bail, ensure};
+
 use super::guest::{BLOCK_LEN, BLOCKS, DOMAIN_HEAD, DOMAIN_TAIL};
 use super::lab::{Lab, Start, each};
 use super::machine::DATA_DISK;
@@ -220,28 +221,32 @@ pub(super) fn daemon_of(node: Node) -> (&'static str, &'static str) {
 }
 
 pub(super) fn expect(holds: bool, otherwise: &str) -> Result<()> {
-    match holds {
-        true => Ok(()),
-        false => Err(Error::Unexpected(otherwise.to_owned())),
-    }
+    ensure!(holds, "{otherwise}");
+    Ok(())
 }
 
 /// Waits until the guest writes and both hosts call the cluster healthy, then judges the disks.
 pub(super) fn settle(lab: &Lab) -> Result<()> {
     lab.wait_for_writes(&HOSTS)?;
-    each(&HOSTS, |host| {
-        lab.retry(host, "twinadm wait-sync all; twinadm status --check")
-    })?;
+    lab.wait_in_sync()?;
     lab.wait_for_writes(&HOSTS)?;
     lab.judge()
 }
 
 /// Does something that the running guest has to survive.
-pub(super) fn without_guest_boot(lab: &Lab, action: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn without_guest_boot<T>(lab: &Lab, action: impl FnOnce() -> Result<T>) -> Result<()> {
     let boots = lab.guest_boots()?;
     action()?;
     lab.wait_for_writes(&HOSTS)?;
     expect(lab.guest_boots()? == boots, "the guest was restarted")
+}
+
+/// Has `host` command the migration of the running guest.
+pub(super) fn move_live(lab: &Lab, host: Node, target: Node) -> Result<()> {
+    without_guest_boot(lab, || {
+        lab.run(host, &format!("twinadm move vm-web {target}"))?;
+        lab.wait_for_writes(&[target])
+    })
 }
 
 fn boot(lab: &Lab, start: Start) -> Result<()> {
@@ -284,7 +289,7 @@ fn cluster(lab: &Lab) -> Result<()> {
     lab.run(KvmA, "twinadm init lab > tokens; systemctl start twinblkd")?;
     let tokens = lab.run(KvmA, "cat tokens")?;
     let [for_host, for_arbitrator] = tokens.lines().collect::<Vec<_>>()[..] else {
-        return expect(false, "`twinadm init` did not print two tokens");
+        bail!("`twinadm init` did not print two tokens");
     };
     each(&[KvmB, Arbitrator], |node| {
         let token = if node == KvmB {
@@ -350,10 +355,7 @@ fn upgrade(lab: &Lab) -> Result<()> {
 fn migrate(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     for target in [primary.peer(), primary] {
-        without_guest_boot(lab, || {
-            lab.run(primary, &format!("twinadm move vm-web {target}"))?;
-            lab.wait_for_writes(&[target]).map(drop)
-        })?;
+        move_live(lab, primary, target)?;
         settle(lab)?;
     }
     Ok(())
@@ -362,7 +364,7 @@ fn migrate(lab: &Lab) -> Result<()> {
 fn migrate_paused(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     let target = primary.peer();
-    let writes = || Ok::<_, Error>(lab.journals()?.map(|it| it.acknowledged.len()));
+    let writes = || anyhow::Ok(lab.journals()?.map(|it| it.acknowledged.len()));
     without_guest_boot(lab, || {
         // The last report may still be on its way through the serial port.
         lab.run(primary, "virsh suspend web; sleep 1")?;
@@ -379,7 +381,7 @@ fn migrate_paused(lab: &Lab) -> Result<()> {
         lab.run(target, "sleep 10; virsh domstate web | grep -x paused")?;
         expect(writes()? == before, "the paused guest has run")?;
         lab.run(target, "virsh resume web")?;
-        lab.wait_for_writes(&[target]).map(drop)
+        lab.wait_for_writes(&[target])
     })?;
     settle(lab)
 }
@@ -409,7 +411,7 @@ fn cut_primary(lab: &Lab) -> Result<()> {
     )?;
     without_guest_boot(lab, || {
         lab.power_on(&[primary])?;
-        lab.wait_for_writes(&[primary]).map(drop)
+        lab.wait_for_writes(&[primary])
     })?;
     // A failback would race with the next step.
     edit("/^prefer/d; /^hold-down/d")?;
@@ -425,7 +427,6 @@ fn cut_all(lab: &Lab) -> Result<()> {
     let primary = lab.wait_for_writes(&HOSTS)?;
     without_guest_boot(lab, || {
         lab.run(primary, "twinadm primary all --accept-loss")
-            .map(drop)
     })?;
     settle(lab)
 }
@@ -468,10 +469,7 @@ fn doctor(lab: &Lab) -> Result<()> {
             return Ok(());
         }
         let findings = lab.attempt(host, "twinadm doctor")?.output;
-        expect(
-            false,
-            &format!("doctor is not clean on {host}:\n{findings}"),
-        )
+        bail!("doctor is not clean on {host}:\n{findings}")
     })
 }
 

@@ -3,9 +3,10 @@
 //! The guest is paused whenever the cluster has to stop. Only `cluster stop` shuts such a guest down cleanly, so its
 //! report shows which way the hosts have taken.
 
+use anyhow::Result;
+
 use super::daily::judge;
 use super::defaults::wait_healthy;
-use super::error::Result;
 use super::guest::SHUT_DOWN;
 use super::lab::{Lab, each};
 use super::network::HOSTS;

@@ -2,72 +2,45 @@
 //! bytes of both data disks, never by what twinblk reports.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::error::{Error, Result, at};
+use anyhow::{Result, bail, ensure};
+use xtask::at;
+
 use super::guest::{self, Journal};
 use super::network::Node;
 
 /// LVM aligns logical volumes to this many bytes.
 pub(super) const VOLUME_ALIGNMENT: usize = 1 << 20;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
     /// The guest continues after the last record on its disk, so it repeats a number only if that record was lost, or
     /// if it runs on both hosts.
-    AcknowledgedTwice {
-        record: u16,
-    },
-    IoError {
-        record: u16,
-    },
-    NoVolume {
-        host: Node,
-    },
+    #[error("record {record} was acknowledged twice: it was lost, or the guest ran on both hosts")]
+    AcknowledgedTwice { record: u16 },
+    #[error("the guest got an I/O error for record {record}")]
+    IoError { record: u16 },
+    #[error("the guest's volume is not on {host}'s disk")]
+    NoVolume { host: Node },
     /// e2fsck rejects the guest's filesystem, of which `copy` is a copy.
-    Damaged {
-        host: Node,
-        copy: PathBuf,
-    },
-    Missing {
-        host: Node,
-        records: Vec<u16>,
-    },
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::AcknowledgedTwice { record } => write!(
-                f,
-                "record {record} was acknowledged twice: it was lost, or the guest ran on both hosts"
-            ),
-            Self::IoError { record } => write!(f, "the guest got an I/O error for record {record}"),
-            Self::NoVolume { host } => write!(f, "the guest's volume is not on {host}'s disk"),
-            Self::Damaged { host, copy } => write!(
-                f,
-                "the guest's filesystem on {host}'s disk is damaged: see `e2fsck -fn {}`",
-                copy.display()
-            ),
-            Self::Missing { host, records } => {
-                write!(f, "{host}'s disk lacks acknowledged records: {records:?}")
-            }
-        }
-    }
+    #[error("the guest's filesystem on {host}'s disk is damaged: see `e2fsck -fn {copy}`")]
+    Damaged { host: Node, copy: PathBuf },
+    #[error("{host}'s disk lacks acknowledged records: {records:?}")]
+    Missing { host: Node, records: Vec<u16> },
 }
 
 /// The records that were acknowledged, on either host.
 pub(super) fn acknowledged(journals: &[Journal]) -> Result<BTreeSet<u16>> {
     if let Some(&record) = journals.iter().flat_map(|it| &it.failed).next() {
-        return Err(Error::Violation(Violation::IoError { record }));
+        bail!(Violation::IoError { record });
     }
     let mut records = BTreeSet::new();
     for &record in journals.iter().flat_map(|it| &it.acknowledged) {
         if !records.insert(record) {
-            return Err(Error::Violation(Violation::AcknowledgedTwice { record }));
+            bail!(Violation::AcknowledgedTwice { record });
         }
     }
     Ok(records)
@@ -89,13 +62,24 @@ pub(super) fn check_replica(
     };
     let starts = (0..len).step_by(VOLUME_ALIGNMENT);
     let start = starts.filter(|&offset| holds(offset, boot_sector)).max();
-    let start = start.ok_or(Error::Violation(Violation::NoVolume { host }))?;
-    let is_missing = |&it: &u16| !holds(start + guest::record_offset(it), &guest::record_bytes(it));
-    let records: Vec<u16> = records.iter().copied().filter(is_missing).collect();
-    match records.is_empty() {
-        true => Ok(()),
-        false => Err(Error::Violation(Violation::Missing { host, records })),
-    }
+    let start = start.ok_or(Violation::NoVolume { host })?;
+    check_records(host, records, |record| {
+        holds(
+            start + guest::record_offset(record),
+            &guest::record_bytes(record),
+        )
+    })
+}
+
+/// Fails unless `host` has each of the records.
+pub(super) fn check_records(
+    host: Node,
+    all: &BTreeSet<u16>,
+    has: impl Fn(u16) -> bool,
+) -> Result<()> {
+    let records = Vec::from_iter(all.iter().copied().filter(|record| !has(*record)));
+    ensure!(records.is_empty(), Violation::Missing { host, records });
+    Ok(())
 }
 
 #[cfg(test)]
@@ -103,11 +87,8 @@ mod tests {
     use super::*;
     use test_common::TestDir;
 
-    fn violation<T: fmt::Debug>(result: Result<T>) -> Violation {
-        match result {
-            Err(Error::Violation(violation)) => violation,
-            other => panic!("{other:?}"),
-        }
+    fn violation<T: std::fmt::Debug>(result: Result<T>) -> Violation {
+        result.unwrap_err().downcast().unwrap()
     }
 
     #[test]

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use xtask::report::now;
-
-use super::error::{Error, Result};
 
 /// The limit for anything that a machine does. It only ends a run that hangs, so it allows for a loaded host.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(420);
@@ -31,7 +30,7 @@ pub(super) fn within<T>(
             return Ok(value);
         }
         if now() >= deadline {
-            return Err(Error::Timeout(what.to_owned()));
+            bail!("timed out waiting until {what}");
         }
         // A poll that runs a program in a machine takes at most half of that machine's only processor.
         std::thread::park_timeout(begun.elapsed().clamp(INTERVAL, 10 * INTERVAL));

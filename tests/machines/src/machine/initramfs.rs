@@ -2,11 +2,12 @@
 //! unpacks.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use xtask::{Result, at, kernel, run};
+use anyhow::{Context, bail};
+use xtask::files::read;
+use xtask::{Result, files, run};
 
 use super::Machine;
 
@@ -61,14 +62,8 @@ const LVM: [&str; 10] = [
 ];
 
 /// Modules that the kernel needs for its disks, in the order of loading. Those that are built in have no file.
-const MODULES: [&str; 6] = [
-    "virtio_ring",
-    "virtio",
-    "virtio_pci_legacy_dev",
-    "virtio_pci_modern_dev",
-    "virtio_pci",
-    "virtio_blk",
-];
+const MODULES: &str =
+    "virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk";
 
 /// The first process. It loads the modules and runs the story. The story can make it loop for ever by a signal, and
 /// no signal ends it.
@@ -95,18 +90,7 @@ pub(super) fn make(
     scratch: &Path,
 ) -> Result<Vec<u8>> {
     let mut root = Root::default();
-    for dir in [
-        "bin",
-        "sbin",
-        "lib64",
-        "lib",
-        "dev",
-        "proc",
-        "sys",
-        "modules",
-        "etc",
-        "udev-rules",
-    ] {
+    for dir in ["dev", "proc", "sys", "etc"] {
         root.add(dir, DIR, Vec::new());
     }
     for &name in PROGRAMS.iter().chain(machine.programs) {
@@ -116,11 +100,8 @@ pub(super) fn make(
         root.program(tree, &program, &format!("{dir}/{name}"))?;
     }
     for name in machine.udev_rules {
-        root.add(
-            &format!("udev-rules/{name}"),
-            FILE,
-            read(&find(tree, name)?)?,
-        );
+        let rules = read(find(tree, name)?)?;
+        root.add(&format!("udev-rules/{name}"), FILE, rules);
     }
     for name in LVM {
         root.add(&format!("sbin/{name}"), LINK, b"lvm".to_vec());
@@ -128,15 +109,15 @@ pub(super) fn make(
     for (name, program) in programs {
         // Nine tenths of them are debug information.
         let small = scratch.join(name);
-        let mut strip = Command::new("strip");
-        run::succeed(strip.arg("-o").arg(&small).arg(program))?;
+        run::tool("strip -o", &[&small, program])?;
         root.program(tree, &small, &format!("sbin/{name}"))?;
-        fs::remove_file(&small).map_err(at(&small))?;
+        files::remove(&small)?;
     }
-    let wanted: Vec<&str> = MODULES.iter().chain(machine.modules).copied().collect();
-    for (index, module) in machine.kernel.modules(&wanted).iter().enumerate() {
-        let bytes = kernel::module_bytes(module)?;
-        root.add(&format!("modules/{index:02}.ko"), FILE, bytes);
+    let modules = [&[MODULES], machine.modules].concat().join(" ");
+    for (index, name) in modules.split(' ').enumerate() {
+        if let Some(bytes) = machine.kernel.module(name)? {
+            root.add(&format!("modules/{index:02}.ko"), FILE, bytes);
+        }
     }
     root.add("init", PROGRAM, INIT.into());
     root.add("common.sh", FILE, COMMON.into());
@@ -155,6 +136,9 @@ struct Root(BTreeMap<String, (u32, Vec<u8>)>);
 
 impl Root {
     fn add(&mut self, name: &str, mode: u32, bytes: Vec<u8>) {
+        if let Some((dir, _)) = name.rsplit_once('/') {
+            self.add(dir, DIR, Vec::new());
+        }
         self.0.insert(name.to_owned(), (mode, bytes));
     }
 
@@ -168,10 +152,10 @@ impl Root {
         // A static program has none.
         let said = run::output(ask.arg(program)).unwrap_or_default();
         if said.contains("not found") {
-            return Err(format!("{name} lacks a library:\n{said}").into());
+            bail!("{name} lacks a library:\n{said}");
         }
         for library in linked(&said) {
-            let file = library.file_name().unwrap_or_default().to_string_lossy();
+            let file = files::name(&library);
             self.add(&format!("lib/{file}"), PROGRAM, read(&library)?);
         }
         self.add("lib64/ld-linux-x86-64.so.2", PROGRAM, read(&loader)?);
@@ -211,15 +195,5 @@ fn linked(said: &str) -> Vec<PathBuf> {
 fn find(tree: &Path, name: &str) -> Result<PathBuf> {
     let mut places = PLACES.iter().map(|place| tree.join(place).join(name));
     let found = places.find(|path| path.is_file());
-    found.ok_or_else(|| {
-        format!(
-            "{name} is in none of the packages: remove {}",
-            tree.display()
-        )
-        .into()
-    })
-}
-
-fn read(path: &Path) -> Result<Vec<u8>> {
-    fs::read(path).map_err(at(path))
+    found.with_context(|| format!("{name} is in none of the packages: remove {tree:?}"))
 }

@@ -7,16 +7,19 @@
 mod initramfs;
 mod tree;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use anyhow::{Context, bail};
 use xtask::kernel::Kernel;
 use xtask::report::now;
-use xtask::{Outcome, Result, at, plan, run};
+use xtask::{Outcome, Result, files, plan, run};
+
+pub(crate) const QEMU: &str = "qemu-system-x86_64";
 
 /// The lines by which a story reports its result.
 const PASSED: &str = "STORY PASSED";
@@ -55,19 +58,16 @@ pub(crate) struct Machine {
 
 /// Boots the machine and runs its story; returns whether it succeeded.
 pub(crate) fn play(machine: &Machine, is_release: bool) -> Outcome {
-    let profile = if is_release { "release" } else { "sim" };
-    let build = || match is_release {
-        true => plan::build_release(),
-        false => run::passes(&mut run::cargo(plan::BUILD_CHECKED)),
-    };
     let programs = match std::env::var_os("TWINBLK_TEST_PROGRAMS") {
         Some(built) => PathBuf::from(built),
-        None if build()? => run::target_dir().join(profile),
-        None => return Ok(false),
+        None if is_release => plan::build_release()?,
+        None => {
+            run::succeed(&mut run::cargo(plan::BUILD_CHECKED))?;
+            run::target_dir().join("sim")
+        }
     };
     let image = Image::make(machine, &programs, &[])?;
-    let mut command = image.qemu("host", "")?;
-    listen(&mut command, machine.limit, |_| {})
+    listen(&mut image.qemu("host", "")?, machine.limit).map(|_| true)
 }
 
 /// What machines boot from, and their disks. The files are removed when this is dropped.
@@ -85,31 +85,18 @@ impl<'a> Image<'a> {
         programs: &Path,
         more: &[(&str, PathBuf)],
     ) -> Result<Self> {
-        for (program, package) in [
-            ("qemu-system-x86_64", "qemu-system-x86"),
-            ("strip", "binutils"),
-        ] {
-            if !run::has_program(program) {
-                return Err(format!("{program} is missing: apt-get install {package}").into());
-            }
-        }
-        if !machine.kernel.fetch()? {
-            return Err("there is no kernel for the guest: it comes from Debian's archive".into());
-        }
-        let tree = tree::fetch(&run::target_dir().join("tools/lvm-guest"), machine.packages)?;
-        let kernel = machine.kernel.image();
+        run::require(&[(QEMU, "qemu-system-x86"), ("strip", "binutils")])?;
         let image = Self {
             machine,
-            kernel: kernel.ok_or("the guest's kernel has no image")?,
-            dir: run::target_dir().join("tools").join(machine.name),
+            kernel: machine.kernel.fetch()?,
+            dir: files::dir(run::target_dir().join("tools").join(machine.name))?,
         };
-        println!("kernel: {}", tree::sum(&image.kernel)?);
-        fs::create_dir_all(&image.dir).map_err(at(&image.dir))?;
+        let tree = tree::fetch(machine.packages)?;
+        print!("{}", run::tool("sha256sum", &[&image.kernel])?);
         let mut all = Vec::from(OWN.map(|name| (name, programs.join(name))));
         all.extend_from_slice(more);
         let root = initramfs::make(&tree, &all, machine, &image.dir)?;
-        let initrd = image.dir.join(INITRD);
-        fs::write(&initrd, root).map_err(at(&initrd))?;
+        files::write(image.dir.join(INITRD), root)?;
         Ok(image)
     }
 
@@ -120,7 +107,7 @@ impl<'a> Image<'a> {
     /// Makes new disks, and the command that boots a machine with them. Its story finds `host` in `$host`, and the
     /// `NAME=VALUE` words of `variables` likewise.
     pub(crate) fn qemu(&self, host: &str, variables: &str) -> Result<Command> {
-        let mut command = Command::new("qemu-system-x86_64");
+        let mut command = Command::new(QEMU);
         let usual = "-accel tcg,thread=multi -machine q35 -m 1280 -nodefaults -display none";
         command.args(usual.split(' ')).args(["-serial", "stdio"]);
         command.args(self.machine.hardware.split(' '));
@@ -131,8 +118,7 @@ impl<'a> Image<'a> {
         command.args(["-append", &format!("{usual} host={host} {variables} {own}")]);
         for (index, name) in self.machine.disks.iter().enumerate() {
             let disk = self.disk(host, name);
-            let new = File::create(&disk).and_then(|file| file.set_len(DISK_LEN));
-            new.map_err(at(&disk))?;
+            files::create(&disk)?.set_len(DISK_LEN)?;
             // The disks are deleted afterwards, so it does not matter what a power loss of the host would
             // destroy.
             let drive = format!(
@@ -153,40 +139,25 @@ impl Drop for Image<'_> {
     }
 }
 
-/// Prints the console of the machine and shows each line to `watch`; returns the result that the story reports.
-pub(crate) fn listen(
-    command: &mut Command,
-    limit: Duration,
-    mut watch: impl FnMut(&str),
-) -> Outcome {
+/// Runs a machine, and prints its console as it comes. Returns all of it if the story reports its success.
+pub(crate) fn listen(command: &mut Command, limit: Duration) -> Result<String> {
     let begun = now();
-    let guest = command.spawn().map_err(|error| error.to_string())?;
-    let mut guest = Ended(guest);
-    let console = guest.0.stdout.take().ok_or("QEMU has no output")?;
+    let mut guest = Ended(command.spawn()?);
+    let console = guest.0.stdout.take().context("QEMU has no output")?;
     let (sender, lines) = channel();
-    std::thread::spawn(move || {
-        for line in BufReader::new(console).split(b'\n').map_while(Result::ok) {
-            let line = String::from_utf8_lossy(&line).trim_end().to_owned();
-            if sender.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    let mut passed = None;
-    loop {
-        let left = limit.saturating_sub(begun.elapsed());
-        let Ok(line) = lines.recv_timeout(left) else {
-            break;
-        };
+    let mut console = BufReader::new(console).split(b'\n').map_while(Result::ok);
+    std::thread::spawn(move || console.try_for_each(|line| sender.send(line)));
+    let mut all = Vec::new();
+    while let Ok(line) = lines.recv_timeout(limit.saturating_sub(begun.elapsed())) {
+        let line = String::from_utf8_lossy(&line).trim_end().to_owned();
         println!("{:5.1}  {line}", begun.elapsed().as_secs_f32());
-        watch(&line);
-        match line.as_str() {
-            PASSED => passed = passed.or(Some(true)),
-            _ if line.starts_with(FAILED) => passed = Some(false),
-            _ => {}
-        }
+        all.push(line);
     }
-    passed.ok_or_else(|| "the guest came to no end".into())
+    match all.iter().find(|line| line.starts_with(FAILED)) {
+        Some(failure) => bail!("{failure}"),
+        None if all.iter().any(|line| line == PASSED) => Ok(all.join("\n")),
+        None => bail!("the guest came to no end"),
+    }
 }
 
 /// A machine that is ended when this is dropped.

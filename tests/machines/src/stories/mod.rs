@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use xtask::synopsis::take_flag;
+use xtask::synopsis::{choose, take_flag};
 use xtask::{Outcome, kernel};
 
 use crate::machine::{self, Machine};
@@ -136,9 +136,7 @@ const WATCHDOG: Machine = Machine {
 pub(crate) fn play(words: &[String]) -> Outcome {
     let mut words = words.to_vec();
     let is_release = take_flag(&mut words, "--release");
-    let name = words.join("-");
-    let story = STORIES.iter().find(|story| story.name == name);
-    let story = story.ok_or_else(|| format!("no story `{name}`; see `cargo xtask run`"))?;
+    let story = choose(&words.join("-"), &STORIES, |story| story.name)?;
     machine::play(story, is_release)
 }
 

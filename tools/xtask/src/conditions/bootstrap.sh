@@ -1,10 +1,7 @@
 #!/bin/sh
-# bootstrap.sh SUITE TREE - installs that Debian release's libvirt and QEMU into the directory TREE.
+# bootstrap.sh SUITE TREE MIRROR - installs that Debian release's libvirt and QEMU into the directory TREE.
 set -eu
-suite=$1 tree=$2
-# shellcheck disable=SC2016 # apt expands them.
-mirror=$(apt-get indextargets --format '$(LABEL)|$(REPO_URI)' | sed -n 's/^Debian|//p' | head -n 1)
-: "${mirror:?apt knows no Debian mirror: add one to its sources, then run apt-get update}"
+suite=$1 tree=$2 mirror=$3
 
 mkdir -p "$tree/etc/dpkg/dpkg.cfg.d" "$tree/etc/apt/apt.conf.d"
 cat > "$tree/etc/dpkg/dpkg.cfg.d/bootstrap" <<'END'

@@ -9,10 +9,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context;
+
 use super::shares::share;
 use super::{Targets, made};
 use crate::packed_corpus as packed;
-use crate::{Outcome, Result, at, run};
+use crate::{Outcome, Result, at, files, run};
 
 /// Most bytes that the tree keeps for a target.
 const BYTES_MAX: usize = 64 << 10;
@@ -22,9 +24,9 @@ const HEAD_LEN: usize = 2;
 
 /// The directories with inputs of a target: that for new ones, and that with those of the tree, a file each.
 pub(super) fn inputs_of(name: &str) -> Result<[PathBuf; 2]> {
-    let kept = made(&Path::new("kept").join(name))?;
+    let kept = made(&format!("kept/{name}"))?;
     unpack(name, &kept).map_err(at(&kept))?;
-    Ok([made(&Path::new("corpora").join(name))?, kept])
+    Ok([made(&format!("corpora/{name}"))?, kept])
 }
 
 /// Writes the inputs that the tree has for a target into `dir`, a file each.
@@ -49,8 +51,7 @@ pub(super) fn keep() -> Outcome {
         let ran = run_all(&targets, name)?;
         let count = ran.len();
         let chosen = choose(ran, share(name).kept_max);
-        let inputs: Result<Vec<Vec<u8>>, _> = chosen.iter().map(fs::read).collect();
-        let mut inputs = inputs.map_err(|error| format!("inputs of {name}: {error}"))?;
+        let mut inputs = chosen.iter().map(files::read).collect::<Result<Vec<_>>>()?;
         inputs.sort();
         inputs.sort_by_key(Vec::len);
         let packed = pack(&inputs);
@@ -59,8 +60,7 @@ pub(super) fn keep() -> Outcome {
             inputs.len(),
             packed.len()
         );
-        let file = file_of(name);
-        fs::write(&file, packed).map_err(at(&file))?;
+        files::write(file_of(name), packed)?;
     }
     Ok(true)
 }
@@ -76,25 +76,21 @@ struct Ran {
 
 /// Runs all inputs of a target once. Those that break it are left out.
 fn run_all(targets: &Targets, name: &str) -> Result<Vec<Ran>> {
-    let merged = made(&Path::new("merged").join(name))?;
+    let merged = made(&format!("merged/{name}"))?;
     let (table, chosen) = (merged.join("table"), merged.join("chosen"));
-    let told = at(&merged);
-    fs::remove_dir_all(&merged).map_err(told)?;
-    fs::create_dir_all(&chosen).map_err(told)?;
+    files::remove(&merged)?;
     // libFuzzer chooses, too, but without a limit. Here only its table is of use.
     let output = targets
         .command(name, &merged)?
         .args(["-merge=1", "-set_cover_merge=1"])
         .arg(format!("-merge_control_file={}", table.display()))
-        .arg(&chosen)
+        .arg(files::dir(chosen)?)
         .args(inputs_of(name)?)
         .output()
-        .map_err(|error| format!("cannot start {name}: {error}"))?;
+        .map_err(at(name))?;
     let table = fs::read_to_string(&table).unwrap_or_default();
-    parse(&table).ok_or_else(|| {
-        let said = String::from_utf8_lossy(&output.stderr);
-        format!("{name} did not say what its inputs reach:\n{said}").into()
-    })
+    let said = String::from_utf8_lossy(&output.stderr);
+    parse(&table).with_context(|| format!("{name} did not say what its inputs reach:\n{said}"))
 }
 
 /// Parses libFuzzer's table: the number of files, how many of them are in the first directory, their paths, and then

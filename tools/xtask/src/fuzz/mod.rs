@@ -12,13 +12,15 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
+use anyhow::bail;
+
 use self::corpora::inputs_of;
 use self::shares::share;
 use crate::jobs::Figures;
 use crate::report::now;
 use crate::run::lock;
-use crate::synopsis::{take, take_flag, take_number};
-use crate::{Outcome, Result, at, jobs, run};
+use crate::synopsis::{choose, take, take_flag, take_number};
+use crate::{Outcome, Result, at, files, jobs, run};
 
 /// The flags that cargo-fuzz sets, without the address sanitizer: there is hardly any unsafe code to check.
 const FLAGS: &str = "-Cpasses=sancov-module \
@@ -48,12 +50,12 @@ pub(crate) fn fuzz(arguments: &[String]) -> Outcome {
     let minutes = take_number(&mut wanted, "--minutes")?;
     let figures = take(&mut wanted, "--report");
     let earlier = match take(&mut wanted, "--after") {
-        Some(path) => Figures::parse(&std::fs::read_to_string(&path).map_err(at(&path))?)?,
+        Some(path) => Figures::parse(&files::text(&path)?)?,
         None => Figures::default(),
     };
     let mut targets = Targets::build()?;
-    if let Some(unknown) = wanted.iter().find(|name| !targets.names.contains(name)) {
-        return Err(format!("{unknown} is none of: {}", targets.names.join(" ")).into());
+    for name in &wanted {
+        choose(name, &targets.names, |known| known)?;
     }
     if !wanted.is_empty() {
         targets.names = wanted;
@@ -73,17 +75,13 @@ struct Targets {
 impl Targets {
     fn build() -> Result<Self> {
         let home = run::root().join(HOME);
-        let entries = std::fs::read_dir(&home).map_err(at(&home))?;
-        let files = entries.flatten().map(|entry| entry.path());
-        let files = files.filter(|path| path.extension().is_some_and(|it| it == "rs"));
-        let names = files.filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()));
-        let mut names: Vec<String> = names.collect();
-        names.sort();
-        let triple = host().ok_or("rustc does not say what it builds for")?;
+        let name = |path: &PathBuf| files::name(path).replace(".rs", "");
+        let names = Vec::from_iter(files::list(&home, "", ".rs").iter().map(name));
+        let triple = run::tool("rustc --print host-tuple", &[])?;
         let target_dir = run::target_dir().join("fuzz");
         let mut command = run::cargo("build --release --locked --bins --target");
         command
-            .arg(&triple)
+            .arg(triple.trim())
             .env("RUSTC_WRAPPER", home.join("rustc.sh"))
             .env("TWINBLK_FUZZ_FLAGS", FLAGS)
             .env("RUSTFLAGS", "--cfg fuzzing")
@@ -92,7 +90,7 @@ impl Targets {
         run::succeed(&mut command)?;
         Ok(Self {
             names,
-            programs: target_dir.join(triple).join("release"),
+            programs: target_dir.join(triple.trim()).join("release"),
         })
     }
 
@@ -132,7 +130,7 @@ impl Targets {
     /// Runs a target for one turn, with the inputs that earlier turns kept and those in the tree. Returns the number of
     /// executions, and whether all went well.
     fn run(&self, name: &str, time: Duration) -> Result<(u64, bool)> {
-        let found = made(&Path::new("found").join(name))?;
+        let found = made(&format!("found/{name}"))?;
         let mut command = self.command(name, &found)?;
         // New inputs go into the first directory.
         let output = command
@@ -141,7 +139,7 @@ impl Targets {
             .arg(format!("-timeout={}", TIMEOUT.as_secs()))
             .arg("-print_final_stats=1")
             .output()
-            .map_err(|error| format!("cannot start {name}: {error}"))?;
+            .map_err(at(name))?;
         let told = String::from_utf8_lossy(&output.stderr);
         let is_good = output.status.success();
         if !is_good {
@@ -151,7 +149,7 @@ impl Targets {
             Some(count) => Ok((count, is_good)),
             // It was killed, perhaps for want of memory.
             None if !is_good => Ok((0, false)),
-            None => Err(format!("{name} does not say how many inputs it ran").into()),
+            None => bail!("{name} does not say how many inputs it ran"),
         }
     }
 
@@ -162,7 +160,7 @@ impl Targets {
             // libFuzzer takes it for a directory only if it ends like one.
             .arg(format!("-artifact_prefix={}/", found.display()))
             .arg(format!("-max_len={}", share(name).len_max))
-            .current_dir(made(Path::new(""))?)
+            .current_dir(made("")?)
             .stdin(Stdio::null())
             .stdout(Stdio::null());
         Ok(command)
@@ -170,10 +168,8 @@ impl Targets {
 }
 
 /// The directory `path` for fuzzing in the target directory. It is made if it does not exist.
-fn made(path: &Path) -> Result<PathBuf> {
-    let path = run::target_dir().join("fuzz").join(path);
-    std::fs::create_dir_all(&path).map_err(at(&path))?;
-    Ok(path)
+fn made(path: &str) -> Result<PathBuf> {
+    files::dir(run::target_dir().join("fuzz").join(path))
 }
 
 /// How many inputs a target ran, as it says at its end.
@@ -217,12 +213,6 @@ fn next(
     };
     let free = names.iter().filter(|name| !taken.contains(*name));
     free.min_by_key(had).cloned()
-}
-
-fn host() -> Option<String> {
-    let told = run::output(Command::new("rustc").arg("-vV"))?;
-    let line = told.lines().find_map(|line| line.strip_prefix("host: "))?;
-    Some(line.to_owned())
 }
 
 #[cfg(test)]

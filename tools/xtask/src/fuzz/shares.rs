@@ -1,138 +1,54 @@
 //! What a campaign of fuzzing gives to each target.
 
-/// What it gives to one.
+/// The shares of single targets. Small decoders get the time that the goal of executions needs, and soon find nothing
+/// new. The rest goes to targets with a state, where the order of the inputs matters.
+///
+/// A row has the name; the seconds in a campaign of `--minutes 17`, in which two targets run at once; and the longest input
+/// in bytes, since longer ones cost time and show nothing new.
+const SHARES: &[(&str, u64, u32)] = &[
+    // The three quickest make the executions.
+    ("voter_record", 240, 512),
+    ("drbd_superblock", 180, 1200),
+    ("sealed_datagram", 180, 128),
+    ("peer_frame", 60, 1024),
+    // These have a state: a live engine, a voter, an NBD session.
+    ("peer_messages", 180, 1024),
+    // A write of one block, and some frames beside it.
+    ("peer_session", 180, 5000),
+    ("voter_datagrams", 180, 2500),
+    ("nbd_transmission", 120, 1024),
+    ("nbd_differential", 120, 1024),
+    ("nbd_handshake", 120, 1024),
+    ("sim_plan", 120, 256),
+    // Each execution sets up a socket and shared memory. These gain more from a campaign of their own.
+    ("vhost_chains", 10, 512),
+    ("vhost_messages", 10, 512),
+    ("nbd_client", 20, 512),
+    ("control_line", 20, 512),
+    ("join_token", 20, 512),
+    // A status of one resource fits.
+    ("control_answer", 20, 3000),
+    // The example in the documentation fits.
+    ("config", 20, 3000),
+];
+
 pub(super) struct Share {
-    name: &'static str,
-    /// Its time in a campaign of `--minutes 17`, in which two targets run at once.
     pub(super) seconds: u64,
-    /// Longest input in bytes: longer ones cost time and show nothing new.
     pub(super) len_max: u32,
-    /// Most inputs that the tree keeps for it: each run of the tests repeats them.
+    /// Most inputs that the tree keeps for the target: each run of the tests repeats them.
     pub(super) kept_max: usize,
 }
 
-/// The share of targets that are not in [`SHARES`].
-const USUAL: Share = Share {
-    name: "",
-    seconds: 20,
-    len_max: 1024,
-    kept_max: 100,
-};
-
-/// The shares of single targets. Small decoders get the time that the goal of executions needs, and soon find nothing
-/// new. The rest goes to targets with a state, where the order of the inputs matters.
-const SHARES: &[Share] = &[
-    // The three quickest make the executions.
-    Share {
-        name: "voter_record",
-        seconds: 240,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "drbd_superblock",
-        seconds: 180,
-        len_max: 1200,
-        ..USUAL
-    },
-    Share {
-        name: "sealed_datagram",
-        seconds: 180,
-        len_max: 128,
-        ..USUAL
-    },
-    Share {
-        name: "peer_frame",
-        seconds: 60,
-        ..USUAL
-    },
-    // These have a state: a live engine, a voter, an NBD session.
-    Share {
-        name: "peer_messages",
-        seconds: 180,
-        ..USUAL
-    },
-    // A write of one block, and some frames beside it.
-    Share {
-        name: "peer_session",
-        seconds: 180,
-        len_max: 5000,
-        ..USUAL
-    },
-    Share {
-        name: "voter_datagrams",
-        seconds: 180,
-        len_max: 2500,
-        ..USUAL
-    },
-    Share {
-        name: "nbd_transmission",
-        seconds: 120,
-        ..USUAL
-    },
-    Share {
-        name: "nbd_differential",
-        seconds: 120,
-        ..USUAL
-    },
-    Share {
-        name: "nbd_handshake",
-        seconds: 120,
-        ..USUAL
-    },
-    // Each execution is a whole run of the simulator.
-    Share {
-        name: "sim_plan",
-        seconds: 120,
-        len_max: 256,
-        kept_max: 5,
-    },
-    // Each execution sets up a socket and shared memory. These gain more from a campaign of their own.
-    Share {
-        name: "vhost_chains",
-        seconds: 10,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "vhost_messages",
-        seconds: 10,
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "nbd_client",
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "control_line",
-        len_max: 512,
-        ..USUAL
-    },
-    Share {
-        name: "join_token",
-        len_max: 512,
-        ..USUAL
-    },
-    // A status of one resource fits.
-    Share {
-        name: "control_answer",
-        len_max: 3000,
-        ..USUAL
-    },
-    // The example in the documentation fits.
-    Share {
-        name: "config",
-        len_max: 3000,
-        ..USUAL
-    },
-];
-
 /// The share of the target with this name.
-pub(super) fn share(name: &str) -> &'static Share {
-    let own = SHARES.iter().find(|share| share.name == name);
-    own.unwrap_or(&USUAL)
+pub(super) fn share(name: &str) -> Share {
+    let own = SHARES.iter().find(|share| share.0 == name);
+    let &(_, seconds, len_max) = own.unwrap_or(&("", 20, 1024));
+    Share {
+        seconds,
+        len_max,
+        // Each of its inputs is a whole run of the simulator.
+        kept_max: if name == "sim_plan" { 5 } else { 100 },
+    }
 }
 
 #[cfg(test)]
@@ -143,7 +59,7 @@ mod tests {
     #[test]
     fn every_share_is_that_of_a_target() {
         for share in SHARES {
-            let file = format!("tests/fuzz/fuzz_targets/{}.rs", share.name);
+            let file = format!("tests/fuzz/fuzz_targets/{}.rs", share.0);
             assert!(run::root().join(&file).exists(), "{file}");
         }
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use anyhow::Context;
+
 use crate::{Result, run};
 
 /// The counts by subject and key.
@@ -25,7 +27,7 @@ impl Figures {
         for line in text.lines() {
             let mut words = line.split_whitespace();
             let parsed = words.next().zip(words.map(count).collect());
-            let parsed = parsed.ok_or_else(|| format!("not a line of figures: {line}"))?;
+            let parsed = parsed.with_context(|| format!("not a line of figures: {line}"))?;
             figures.add(&Self([(parsed.0.to_owned(), parsed.1)].into()));
         }
         Ok(figures)

@@ -1,7 +1,6 @@
 //! The results of all jobs, one line of JSON for each start and each end. Lines are only appended, so several runs may
 //! share the file.
 
-use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use serde_json::{Value, json};
 use super::figures::Figures;
 use super::job::Job;
 use crate::report::Verdict;
-use crate::{Result, at, run};
+use crate::{Result, files, run};
 
 /// The result of one run of a job, or the total of a campaign's runs.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +57,7 @@ impl Log {
     pub(super) fn open(path: PathBuf, commit: Option<String>, history: &[String]) -> Result<Self> {
         let mut entries = Vec::new();
         if !history.is_empty() && path.exists() {
-            let text = fs::read_to_string(&path).map_err(at(&path))?;
+            let text = files::text(&path)?;
             // A crash may leave half a line. Its job then counts as unfinished.
             entries.extend(text.lines().filter_map(Entry::parse));
         }

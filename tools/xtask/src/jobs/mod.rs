@@ -22,6 +22,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub(crate) use self::figures::{Figures, report};
+use anyhow::bail;
+
 use self::log::Log;
 use self::request::{Mode, Request};
 use self::runner::Runner;
@@ -48,8 +50,8 @@ pub(crate) fn jobs(arguments: &[String]) -> Outcome {
     let request = Request::new(JOBS, &names, Mode::Resume)?;
     let commit = version::committed();
     if commit.is_none() && !is_listing && request.names_a_selection() {
-        return Err(
-            "results belong to a commit, and this tree differs from any: commit it first, or name single jobs".into(),
+        bail!(
+            "results belong to a commit, and this tree differs from any: commit it first, or name single jobs"
         );
     }
     let history = match commit.is_some() || is_listing {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use anyhow::bail;
+
 use super::job::Job;
 use super::log::Log;
 use super::minutes;
@@ -27,9 +29,7 @@ impl<'a> Request<'a> {
     pub(super) fn new(table: &'a [Job], names: &'a [String], mode: Mode) -> Result<Self> {
         let is_known = |name: &str| table.iter().any(|job| job.name == name || job.is_in(name));
         match names.iter().find(|name| !is_known(name)) {
-            Some(name) => {
-                Err(format!("no job or selection `{name}`; `cargo xtask jobs` lists them").into())
-            }
+            Some(name) => bail!("no job or selection `{name}`; `cargo xtask jobs` lists them"),
             None => Ok(Self { table, names, mode }),
         }
     }

@@ -1,11 +1,12 @@
 //! Runs the due jobs in their lanes, records each result, and prints the summary.
 
-use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use anyhow::bail;
 
 use super::figures::Figures;
 use super::job::{Inputs, Job, Lane, Work};
@@ -14,7 +15,7 @@ use super::request::{Mode, Request};
 use crate::report::{Kind, Report, Verdict, now};
 use crate::run::{join, lock};
 use crate::testing::Session;
-use crate::{Result, at, run, version};
+use crate::{Result, at, files, run, version};
 
 /// How much of a failed command's output the summary repeats.
 const FAILURE_LINES_MAX: usize = 20;
@@ -102,16 +103,14 @@ impl<'a> Runner<'a> {
         };
         run.took = begun.elapsed();
         run.verdict = verdict.unwrap_or_else(|error| {
-            eprintln!("xtask: {}: {error}", job.name);
+            eprintln!("xtask: {}: {error:#}", job.name);
             Verdict::Failed
         });
         let mut log = lock(&self.log);
         if log.commit.is_some() && log.commit != (self.committed)() {
             match self.request.mode {
                 Mode::Repeat => log.commit = None,
-                Mode::Resume => {
-                    return Err(format!("the tree has changed during {}", job.name).into());
-                }
+                Mode::Resume => bail!("the tree has changed during {}", job.name),
             }
         }
         if self.request.mode == Mode::Resume {
@@ -138,22 +137,20 @@ impl<'a> Runner<'a> {
             totals: &totals,
         };
         let words = inputs.expand(line);
-        fs::create_dir_all(&self.dir).map_err(at(&self.dir))?;
-        fs::write(&report, "").map_err(at(&report))?;
-        fs::write(&totals, so_far.figures.to_string()).map_err(at(&totals))?;
+        files::write(&report, "")?;
+        files::write(&totals, so_far.figures.to_string())?;
         if self.request.mode == Mode::Resume {
             println!("{}: {} > {}", job.name, words.join(" "), output.display());
         }
-        let file = File::create(&output).map_err(at(&output))?;
+        let file = files::create(&output)?;
         let mut command = self.command(job.lane, &words);
         command.stdout(file.try_clone().map_err(at(&output))?);
         let has_passed = run::passes(command.stderr(file))?;
-        let printed = fs::read(&output).map_err(at(&output))?;
-        let printed = String::from_utf8_lossy(&printed);
+        let printed = files::text(&output)?;
         if self.request.mode == Mode::Repeat {
             println!("\n== {}\n{}", job.name, printed.trim_end());
         }
-        *figures = Figures::parse(&fs::read_to_string(&report).map_err(at(&report))?)?;
+        *figures = Figures::parse(&files::text(&report)?)?;
         let skips = |line: &str| line.trim_start().starts_with("skipped: ");
         Ok(match Verdict::of(has_passed && !figures.show_failure()) {
             Verdict::Passed if printed.lines().any(skips) => Verdict::Skipped,
@@ -199,7 +196,7 @@ impl<'a> Runner<'a> {
             self.report.add(job.name, kind, verdict, took, note);
             // A long log is often read only from its end.
             let output = self.dir.join(format!("{}.log", job.name));
-            let output = fs::read_to_string(output)
+            let output = files::text(output)
                 .ok()
                 .filter(|_| verdict == Verdict::Failed);
             let lines = Vec::from_iter(output.iter().flat_map(|text| text.lines()));

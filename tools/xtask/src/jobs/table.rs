@@ -80,7 +80,7 @@ pub(super) const JOBS: &[Job] = &[
     job("build-simulator", "", "",  3, Main, Build(plan::build_simulator)),
     job("build-verbs",     "", "", 15, Main, Build(|| verbs::build().map(|_| true))),
     job("build-next",      "", "",  5, Main, Build(|| next::build().map(|_| true))),
-    job("build-packages",  "", "", 20, Main, Build(|| deb::programs(deb::Profile::Release))),
+    job("build-packages",  "", "", 20, Main, Build(|| deb::release().map(|_| true))),
     job("build-trials",    "", "",  3, Main, Build(plan::build_failover_driver)),
     job("build-static",    "", "", 10, Main, Build(|| oci::build_native().map(|_| true))),
     job("build-released",  "", "", 20, Main, Build(|| released::programs().map(|_| true))),

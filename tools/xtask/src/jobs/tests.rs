@@ -83,7 +83,14 @@ fn a_changed_tree_or_a_lack_of_time_is_no_pass() {
 fn a_failed_build_stops_only_its_jobs_and_the_next_run_has_only_these() {
     let dir = TestDir::new("jobs");
     let table = [
-        job("build-bad", "", "", 1, Main, Build(|| Err("no cc".into()))),
+        job(
+            "build-bad",
+            "",
+            "",
+            1,
+            Main,
+            Build(|| anyhow::bail!("no cc")),
+        ),
         job("build-good", "", "", 1, Main, Build(|| Ok(true))),
         job("one", "all", "good bad", 1, Main, Command("true")),
         job("two", "all some", "good", 1, Main, Command("true")),
@@ -215,7 +222,7 @@ fn every_planted_bug_of_the_verbs_and_every_debian_release_has_a_job() {
     let bugs = crate::verbs::BUGS
         .iter()
         .map(|bug| format!("--plant {}", bug.name));
-    let suites = crate::conditions::SUITES.map(|suite| format!("conditions --suite {suite}"));
+    let suites = crate::debian::SUITES.map(|suite| format!("conditions --suite {suite}"));
     for words in bugs.chain(suites) {
         assert!(commands().any(|line| line.contains(&words)), "{words}");
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::targets::FEATURE_SET;
-use crate::{Error, Outcome, Result, run};
+use crate::{Outcome, Result, run};
 
 pub(crate) fn check() -> Outcome {
     let provided = tree(&format!("-p {FEATURE_SET} --edges normal,build"))?;
@@ -19,8 +19,7 @@ pub(crate) fn check() -> Outcome {
 /// One line for each crate of a selection: its name, its version, a bar, and its features.
 fn tree(selection: &str) -> Result<String> {
     let mut command = run::cargo(&format!("tree --locked --prefix none {selection}"));
-    command.args(["--format", "{p}|{f}"]);
-    run::output(&mut command).ok_or_else(|| Error::Program(run::shown(&command)))
+    run::output(command.args(["--format", "{p}|{f}"]))
 }
 
 fn missing<'a>(provided: &'a str, needed: &'a str) -> Vec<&'a str> {

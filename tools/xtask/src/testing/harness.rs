@@ -1,11 +1,11 @@
 //! Runs the tests of one executable.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::programs::Program;
-use crate::{Outcome, Result, at, kernel, run};
+use crate::{Outcome, Result, kernel, run};
 
 /// The program that starts daemons and guests, and mostly waits for them.
 pub(super) const PROCESS: &str = "tests/process/main.rs";
@@ -79,27 +79,17 @@ fn launcher(program: &Program, executable: &Path) -> Command {
     if program.source != PROCESS || !run::has_program("tini") {
         return Command::new(executable);
     }
-    let mut tini = Command::new("tini");
+    let mut tini = run::command("tini -s -g --", &[&executable]);
     // With a terminal, tini would take it from this program for good.
-    tini.args(["-s", "-g", "--"]).stdin(Stdio::null());
-    tini.arg(executable);
+    tini.stdin(Stdio::null());
     tini
 }
 
 /// The names of all tests in an executable.
 pub(super) fn list(executable: &Path) -> Result<Vec<String>> {
-    let mut command = Command::new(executable);
-    let listed = run::output(command.args(["--list", "--format=terse"]));
-    let listed = listed.ok_or_else(|| format!("`{}` fails", run::shown(&command)))?;
+    let listed = run::output(Command::new(executable).args(["--list", "--format=terse"]))?;
     let names = listed
         .lines()
         .filter_map(|line| line.strip_suffix(": test"));
     Ok(names.map(str::to_owned).collect())
-}
-
-/// Makes an empty file, to which tests that skip themselves add a line each.
-pub(super) fn new_skip_list() -> Result<PathBuf> {
-    let path = run::target_dir().join("skipped-tests.txt");
-    std::fs::write(&path, "").map_err(at(&path))?;
-    Ok(path)
 }

@@ -20,6 +20,8 @@ mod tiers;
 
 pub(crate) use self::feature_set::check as check_feature_set;
 pub(crate) use self::session::{Group, Session};
+use anyhow::bail;
+
 use self::suite::{Selection, Suite};
 pub(crate) use self::tiers::Tier;
 use crate::synopsis::words;
@@ -31,10 +33,9 @@ pub(crate) fn test(arguments: &[String]) -> Outcome {
     let tier = flags.iter().find(|it| *it == "--slow" || *it == "--long");
     match (filters.is_empty(), tier.map(String::as_str)) {
         (false, None) => matching(filters, flags),
-        (false, Some(tier)) => Err(format!("a filter selects tests of all tiers: leave out {tier}").into()),
-        (true, _) if flags.len() > usize::from(tier.is_some()) => Err(
+        (false, Some(tier)) => bail!("a filter selects tests of all tiers: leave out {tier}"),
+        (true, _) if flags.len() > usize::from(tier.is_some()) => bail!(
             "give only --slow or only --long, or name the tests that these options are for: cargo xtask test FILTER"
-                .into(),
         ),
         (true, None) => run_tier(Tier::Fast),
         (true, Some("--slow")) => run_tier(Tier::Slow),
@@ -44,11 +45,10 @@ pub(crate) fn test(arguments: &[String]) -> Outcome {
 
 fn matching(filters: Vec<String>, flags: Vec<String>) -> Outcome {
     if Suite::get()?.count(Selection::Matching(&filters)) == 0 {
-        return Err(format!(
+        bail!(
             "no test has `{}` in its name; names look like daemon::operations::gate::tests::NAME",
             filters.join("` or `")
-        )
-        .into());
+        );
     }
     let mut session = Session::default();
     (session.filters, session.flags) = (filters, flags);
@@ -91,7 +91,7 @@ pub(crate) fn check_tiers() -> Outcome {
 
 /// Begins the slow tier's build while packages are installed. The job `build-slow` repeats it, and reports its errors.
 pub(crate) fn build_early() -> Outcome {
-    run::output(&mut session::build_packages(&Suite::get()?.all_programs()));
+    run::output(&mut session::build_packages(&Suite::get()?.all_programs())).ok();
     Ok(true)
 }
 

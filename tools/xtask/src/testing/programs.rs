@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use anyhow::Context;
 use serde_json::Value;
 
-use crate::{Error, Result, run};
+use crate::{Result, run};
 
 /// One executable with tests: the unit tests of a library or binary, or an integration test.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,8 +24,7 @@ pub(super) struct Program {
 /// All test programs of the workspace.
 pub(super) fn list() -> Result<Vec<Program>> {
     let mut command = run::cargo("metadata --locked --no-deps --format-version 1");
-    let programs = in_metadata(&run::output(&mut command).unwrap_or_default(), &run::root());
-    programs.ok_or_else(|| Error::Program(run::shown(&command)))
+    in_metadata(&run::output(&mut command)?, &run::root()).context("cargo's metadata lack a field")
 }
 
 fn in_metadata(json: &str, root: &Path) -> Option<Vec<Program>> {

@@ -1,7 +1,6 @@
 //! The test programs of one run: builds the selected ones, runs them, and collects their output.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
@@ -12,7 +11,7 @@ use super::suite::{Selection, Suite};
 use super::tiers::Tier;
 use crate::report::TestOutput;
 use crate::run::lock;
-use crate::{Outcome, at, plan, run, targets};
+use crate::{Outcome, files, plan, run, targets};
 
 /// The package that checks the rules of the tree.
 const ARCHITECTURE: &str = "architecture";
@@ -97,9 +96,12 @@ impl Session {
         if built.is_empty() {
             return Ok(true);
         }
-        let skips = harness::new_skip_list()?;
+        let skips = run::target_dir().join("skipped-tests.txt");
+        files::write(&skips, "")?;
         let harness = Harness::new(&skips, &self.flags);
-        let is_synced = group == Group::Other || plan::write_back()?;
+        if group == Group::Process {
+            plan::write_back()?;
+        }
         let (waiting, output) = (Mutex::new(built.iter()), Mutex::new(&mut self.output));
         let print = |lines: &str| {
             let mut output = lock(&output);
@@ -119,11 +121,11 @@ impl Session {
             print(&lines);
             outcome
         })?;
-        let skipped = fs::read_to_string(&skips).map_err(at(&skips))?;
+        let skipped = files::text(&skips)?;
         self.output
             .skipped
             .extend(skipped.lines().map(str::to_owned));
-        Ok(have_passed && is_synced)
+        Ok(have_passed)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use super::programs::{self, Program};
 use super::scan::{self, Test};
 use super::tiers::{self, Tier, Tiers};
-use crate::{Result, copy, run};
+use crate::{Result, files, run};
 
 /// Which tests to run.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +55,7 @@ impl Suite {
             let tests = scan::tests_of(&root, &program.source);
             (program, tests)
         };
-        let tiers = Tiers::parse(&copy::text_of(&root, tiers::FILE)?)?;
+        let tiers = Tiers::parse(&files::text(root.join(tiers::FILE))?)?;
         let programs = programs::list()?.into_iter().map(scanned).collect();
         Ok(Self::new(tiers, programs, run::tree_number()))
     }

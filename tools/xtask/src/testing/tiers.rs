@@ -1,5 +1,7 @@
 //! Assigns each test to a tier, by the table in `tests/tiers.txt`. Pure.
 
+use anyhow::bail;
+
 use crate::Result;
 
 /// The table, relative to the top of the tree.
@@ -45,7 +47,7 @@ impl Tiers {
                 [] => continue,
                 [tier, source] => (tier, source, ""),
                 [tier, source, name] => (tier, source, name),
-                _ => return Err(format!("{FILE}:{line}: expected `TIER PROGRAM [TESTS]`").into()),
+                _ => bail!("{FILE}:{line}: expected `TIER PROGRAM [TESTS]`"),
             };
             rules.push(Rule {
                 line,
@@ -53,11 +55,7 @@ impl Tiers {
                     "fast" => Tier::Fast,
                     "slow" => Tier::Slow,
                     "long" => Tier::Long,
-                    _ => {
-                        return Err(
-                            format!("{FILE}:{line}: `{tier}` is not fast, slow or long").into()
-                        );
-                    }
+                    _ => bail!("{FILE}:{line}: `{tier}` is not fast, slow or long"),
                 },
                 source: source.to_owned(),
                 name: name.to_owned(),

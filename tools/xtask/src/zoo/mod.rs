@@ -7,9 +7,11 @@ mod plant;
 
 use std::path::Path;
 
+use anyhow::bail;
+
 use crate::synopsis::{take, take_number};
 use crate::zoo_catalogue as catalogue;
-use crate::{Outcome, at, jobs, plan, run};
+use crate::{Outcome, files, jobs, plan, run};
 
 /// Number of seeds within which a planted bug must be found.
 const SEEDS: u64 = 5_000;
@@ -26,18 +28,17 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     let seeds = take_number(&mut names, "--seeds")?.unwrap_or(SEEDS);
     let (minutes, figures) = (take(&mut names, "--minutes"), take(&mut names, "--report"));
     if let Some(option) = names.iter().find(|name| name.starts_with('-')) {
-        return Err(format!("{option} belongs after `NAME --seed S`").into());
+        bail!("{option} belongs after `NAME --seed S`");
     }
     let root = run::root();
     let bugs = catalogue::read(&root)?;
     let tree = run::target_dir().join("zoo").join("tree");
     let reports = tree.with_file_name("reports");
-    let told = at(&reports);
-    if plant::plant(&root, &tree, &bugs)? && reports.exists() {
+    if plant::plant(&root, &tree, &bugs)? {
         // They are about other code.
-        std::fs::remove_dir_all(&reports).map_err(told)?;
+        files::remove(&reports)?;
     }
-    std::fs::create_dir_all(&reports).map_err(told)?;
+    files::dir(&reports)?;
     let mut command = planted(&tree, "zoo");
     match (&names[..], passed_on) {
         (_, []) => {}
@@ -45,7 +46,7 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
             return run::passes(planted(&tree, program).args(words));
         }
         ([name], _) => return run::passes(command.arg(name).args(passed_on)),
-        _ => return Err("--seed replays one bug: put its name first".into()),
+        _ => bail!("--seed replays one bug: put its name first"),
     }
     if let Some(count) = sample_len {
         names = sample(&bugs, count, run::tree_number());
@@ -57,9 +58,9 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
     }
     // Each number of seeds has its own results: what was found within a larger one must not count.
     let report = reports.join(format!("{seeds}.txt"));
-    let hunted = page::hunted(&report);
-    let names = bugs.iter().map(|bug| &bug.name);
-    let left: Vec<_> = names.filter(|name| !hunted.contains(name)).collect();
+    let catches = page::read(&report);
+    let mut left = Vec::from_iter(bugs.iter().map(|bug| &bug.name));
+    left.retain(|name| !catches.contains_key(*name));
     if let Some(minutes) = &minutes {
         command.args(["--minutes", minutes]);
     }
@@ -69,12 +70,13 @@ pub(crate) fn zoo(arguments: &[String]) -> Outcome {
         .arg(&report)
         .args(&left);
     let passed = left.is_empty() || run::passes(&mut command)?;
-    page::write(&bugs, &report, seeds)?;
-    let (found, hunted) = page::count(&report)?;
-    let items = page::items_median(&report)?.unwrap_or_default();
+    let catches = page::read(&report);
+    page::write(&bugs, &catches, seeds)?;
+    let found = catches.values().flatten().count();
+    let items = page::items_median(&catches);
     let line = format!("hunt found={found} count={} items={items}", bugs.len());
     jobs::report(figures.as_deref(), &line)?;
-    Ok(passed && found == hunted)
+    Ok(passed && found == catches.len())
 }
 
 /// The command that runs a program of the simulator, built from the copy.

@@ -1,156 +1,104 @@
 //! Writes `target/reports/bug-zoo.md`, which says how soon each planted bug was found.
 
-use std::fs;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::known;
-use crate::zoo_catalogue::{Bug, Edit};
-use crate::{Result, at, run, version};
+use crate::zoo_catalogue::Bug;
+use crate::{Result, files, run, version};
 
 /// The promise that the simulator names after a panic. No checker has noticed anything then.
 const NO_PANIC: &str = "no panic";
 
-/// The result of the hunt for one bug.
-struct Catch {
-    name: String,
-    /// How many seeds it took; `None` if it was not found.
-    seeds: Option<u64>,
-    seed: String,
+/// The bugs that were hunted, by name; `None` for one that was not found.
+type Catches = BTreeMap<String, Option<Catch>>;
+
+pub(super) struct Catch {
+    /// How many seeds it took.
+    seeds: u64,
+    seed: u64,
     promise: String,
-    /// Number of faults and requests that remain when the plan is reduced as far as possible. Orders count as faults.
-    faults: String,
-    requests: String,
+    /// The faults and requests that remain when the plan is reduced as far as possible. A story has no plan.
+    items: Option<(u64, u64)>,
 }
 
-impl Catch {
-    /// What has noticed the bug.
-    fn objector(&self) -> &str {
-        match self.promise.as_str() {
-            NO_PANIC => "*no checker: an assertion panicked*",
-            promise => promise,
-        }
-    }
-
-    /// Items of the reduced plan.
-    fn items(&self) -> Option<u64> {
-        Some(self.faults.parse::<u64>().ok()? + self.requests.parse::<u64>().ok()?)
-    }
-}
-
-pub(super) fn write(bugs: &[Bug], report: &Path, budget: u64) -> Result<()> {
-    let catches = read(report)?;
-    let left = bugs
-        .iter()
-        .filter(|bug| catches.iter().all(|it| it.name != bug.name));
-    let left = left.count();
-    if left > 0 {
-        println!(
-            "zoo: {left} of {} are left; the same command goes on with them",
-            bugs.len()
-        );
+pub(super) fn write(bugs: &[Bug], catches: &Catches, budget: u64) -> Result<()> {
+    let left = bugs.iter().filter(|bug| !catches.contains_key(&bug.name));
+    if let left @ 1.. = left.count() {
+        println!("zoo: {left} bugs are left; the same command goes on with them");
         return Ok(());
     }
-    let text = format!(
-        "# Bug zoo\n\n{}{}{}",
-        places(bugs),
-        rendered(
-            bugs,
-            &catches,
-            budget,
-            &version::committed().unwrap_or("uncommitted".into())
-        ),
-        known::section(bugs)
-    );
-    let found = catches.iter().filter(|it| it.seeds.is_some());
-    let seeds = found
-        .map(|it| format!("{} {}\n", it.name, it.seed))
-        .collect();
+    let commit = version::committed().unwrap_or("uncommitted".into());
+    let (places, table) = (places(bugs), rendered(bugs, catches, budget, &commit));
+    let text = format!("# Bug zoo\n\n{places}{table}{}", known::section(bugs));
+    let line = |Bug { name, .. }: &Bug| Some(format!("{name} {}\n", catches[name].as_ref()?.seed));
+    let seeds = bugs.iter().filter_map(line).collect();
     for (name, text) in [("bug-zoo.md", text), ("zoo-seeds.txt", seeds)] {
         let path = run::reports_dir()?.join(name);
-        fs::write(&path, text).map_err(at(&path))?;
+        files::write(&path, text)?;
         println!("written: {}", path.display());
     }
     Ok(())
 }
 
-/// The names of bugs that were hunted already.
-pub(super) fn hunted(report: &Path) -> Vec<String> {
-    let catches = read(report).unwrap_or_default();
-    catches.into_iter().map(|it| it.name).collect()
+/// The results so far; there is no file before the first one.
+pub(super) fn read(report: &Path) -> Catches {
+    let text = files::text(report).unwrap_or_default();
+    text.lines().filter_map(parse).collect()
 }
 
-fn read(report: &Path) -> Result<Vec<Catch>> {
-    let text = fs::read_to_string(report);
-    let text = text.map_err(at(&report))?;
-    Ok(text.lines().filter_map(parse).collect())
+/// The median number of items in the reduced plans.
+pub(super) fn items_median(catches: &Catches) -> u64 {
+    let items = catches.values().flatten().filter_map(|catch| catch.items);
+    median(items.map(|(faults, requests)| faults + requests).collect())
 }
 
-/// How many bugs were found, and how many were hunted.
-pub(super) fn count(report: &Path) -> Result<(usize, usize)> {
-    let catches = read(report)?;
-    let found = catches.iter().filter(|it| it.seeds.is_some()).count();
-    Ok((found, catches.len()))
+fn median(mut values: Vec<u64>) -> u64 {
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// The median number of items in the reduced plans; `None` if no bug was found.
-pub(super) fn items_median(report: &Path) -> Result<Option<u64>> {
-    Ok(median_of_items(&read(report)?))
-}
-
-fn median_of_items(catches: &[Catch]) -> Option<u64> {
-    let mut items: Vec<u64> = catches.iter().filter_map(Catch::items).collect();
-    items.sort_unstable();
-    items.get(items.len() / 2).copied()
-}
-
-fn parse(line: &str) -> Option<Catch> {
-    let mut fields = line.split('\t').map(str::to_owned);
-    let mut next = || fields.next();
-    let (name, seeds, seed) = (next()?, next()?, next()?);
-    Some(Catch {
-        name,
-        seeds: seeds.parse().ok().filter(|_| seed != "-"),
+fn parse(line: &str) -> Option<(String, Option<Catch>)> {
+    let [name, seeds, seed, promise, faults, requests] =
+        *Vec::from_iter(line.split('\t')).first_chunk::<6>()?;
+    let catch = |(seeds, seed)| Catch {
+        seeds,
         seed,
-        promise: next()?,
-        faults: next()?,
-        requests: next()?,
-    })
+        promise: promise.to_owned(),
+        items: faults.parse().ok().zip(requests.parse().ok()),
+    };
+    let found = seeds.parse().ok().zip(seed.parse().ok());
+    Some((name.to_owned(), found.map(catch)))
 }
 
 /// Says which bugs are not in production code alone.
 fn places(bugs: &[Bug]) -> String {
-    let names = |wanted: fn(&Bug) -> bool| -> Vec<String> {
-        let found = bugs.iter().filter(|bug| wanted(bug));
-        found.map(|bug| format!("`{}`", bug.name)).collect()
-    };
-    let only = names(|bug| bug.edits.iter().all(is_in_simulator));
-    let any = names(|bug| bug.edits.iter().any(is_in_simulator));
-    let both: Vec<String> = any
-        .iter()
-        .filter(|it| !only.contains(it))
-        .cloned()
-        .collect();
+    let (mut only, mut both) = (Vec::new(), Vec::new());
+    for Bug { name, edits, .. } in bugs {
+        let in_simulator = edits.iter().filter(|edit| edit.file.starts_with("tests/"));
+        match in_simulator.count() {
+            0 => {}
+            count if count == edits.len() => only.push(format!("`{name}`")),
+            _ => both.push(format!("`{name}`")),
+        }
+    }
     format!(
         "{} of them change only code that runs in production. The others change what the simulator has in place of the \
          daemon's\nI/O, so they test its checkers, and not that part of the daemon. Only that: {}.\n\
          That and the engine: {}.\n\n",
-        bugs.len() - any.len(),
+        bugs.len() - only.len() - both.len(),
         only.join(", "),
         both.join(", ")
     )
 }
 
-fn is_in_simulator(edit: &Edit) -> bool {
-    edit.file.starts_with("tests/")
-}
-
-fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> String {
-    let mut found: Vec<u64> = catches.iter().filter_map(|it| it.seeds).collect();
-    found.sort_unstable();
-    let median = found.get(found.len() / 2).copied().unwrap_or_default();
-    let most = found.last().copied().unwrap_or_default();
-    let items = median_of_items(catches).unwrap_or_default();
-    let panics = catches.iter().filter(|it| it.promise == NO_PANIC).count();
+fn rendered(bugs: &[Bug], catches: &Catches, budget: u64, commit: &str) -> String {
+    let found = Vec::from_iter(catches.values().flatten());
+    let seeds = Vec::from_iter(found.iter().map(|catch| catch.seeds));
+    let most = seeds.iter().copied().max().unwrap_or_default();
+    let (median, items) = (median(seeds), items_median(catches));
+    let is_panic = |catch: &Catch| catch.promise == NO_PANIC;
+    let panics = found.iter().filter(|catch| is_panic(catch)).count();
     let checked = found.len() - panics;
     let mut text = format!(
         "**{} of {} found.** Half of them within {median} seeds, the last one after {most}; the budget is {budget}. \
@@ -162,24 +110,12 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
         catches.len(),
     );
     for bug in bugs {
-        let Some(catch) = catches.iter().find(|it| it.name == bug.name) else {
-            continue;
-        };
         let seen = match bug.seen.as_str() {
             "" => String::new(),
             seen => format!(" ({seen})"),
         };
-        let told = match catch.seeds {
-            None => "**not found** | | |".to_owned(),
-            Some(seeds) => format!(
-                "{seeds} | {} | {} | seed {}: {} faults, {} requests",
-                catch.objector(),
-                catch.items().unwrap_or_default(),
-                catch.seed,
-                catch.faults,
-                catch.requests
-            ),
-        };
+        let catch = catches[&bug.name].as_ref();
+        let told = catch.map_or("**not found** | | |".to_owned(), cells);
         text.push_str(&format!(
             "| `{}` | {} | {}{seen} | {told} |\n",
             bug.name, bug.does, bug.class
@@ -188,9 +124,23 @@ fn rendered(bugs: &[Bug], catches: &[Catch], budget: u64, commit: &str) -> Strin
     text
 }
 
+fn cells(catch: &Catch) -> String {
+    let Catch { seeds, seed, .. } = catch;
+    let promise = match catch.promise.as_str() {
+        NO_PANIC => "*no checker: an assertion panicked*",
+        promise => promise,
+    };
+    let Some((faults, requests)) = catch.items else {
+        return format!("{seeds} | {promise} | | seed {seed} of a story");
+    };
+    let items = faults + requests;
+    format!("{seeds} | {promise} | {items} | seed {seed}: {faults} faults, {requests} requests")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::zoo_catalogue::Edit;
 
     #[test]
     fn bugs_that_change_the_simulator_are_named() {
@@ -222,7 +172,7 @@ mod tests {
             ..Bug::default()
         };
         let catch = parse("one\t7\t13\tno panic\t2\t3\twhy").unwrap();
-        let text = rendered(&[bug], &[catch], 5000, "c0de");
+        let text = rendered(&[bug], &[catch].into(), 5000, "c0de");
         assert!(text.contains("Checkers found 0, assertions 1."), "{text}");
         assert!(text.contains("| 7 | *no checker: an assertion panicked* |"));
     }
@@ -239,7 +189,7 @@ mod tests {
             "one\t7\t13\tone writer\t2\t3\tA answered",
             "two\t5000\t-\t-\t-\t-\t-",
         ];
-        let catches: Vec<_> = lines.into_iter().filter_map(parse).collect();
+        let catches: Catches = lines.into_iter().filter_map(parse).collect();
         let text = rendered(&[bug("one"), bug("two")], &catches, 5000, "c0de");
         assert!(text.starts_with("**1 of 2 found.**"), "{text}");
         assert!(

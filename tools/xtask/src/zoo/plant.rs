@@ -3,12 +3,14 @@
 //! All of them are built at once, or each would cost a build. A small module in the copy's `replicator`, and
 //! another in its `nbd-frontend`, says which bug is active, and the copy's simulator knows their names.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::copy::{self, text_of};
+use anyhow::{anyhow, bail};
+
+use crate::copy;
 use crate::zoo_catalogue::{self as catalogue, Bug, Edit};
-use crate::{Outcome, Result};
+use crate::{Outcome, Result, files};
 
 /// The crates that get a switch: they know no other one.
 const SWITCHED: [&str; 2] = ["replicator/", "nbd-frontend/"];
@@ -54,11 +56,11 @@ struct Place<'a> {
 pub(crate) fn plant(root: &Path, copy: &Path, bugs: &[Bug]) -> Outcome {
     let mut changed = planted_sources(root, bugs)?;
     for library in SWITCHED.map(|dir| format!("{dir}src/lib.rs")) {
-        let text = text_of(root, &library)?;
+        let text = files::text(root.join(&library))?;
         changed.entry(library).or_insert(text).push_str(SWITCH);
     }
     changed.insert("tests/sim/src/planted.rs".into(), names(bugs));
-    let manifest = text_of(root, "Cargo.toml")?;
+    let manifest = files::text(root.join("Cargo.toml"))?;
     let quiet = "[workspace.lints.rust]\nwarnings = \"allow\"";
     changed.insert(
         "Cargo.toml".into(),
@@ -71,26 +73,30 @@ pub(crate) fn plant(root: &Path, copy: &Path, bugs: &[Bug]) -> Outcome {
 
 /// The source files that get bugs, with all their edits.
 fn planted_sources(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, String>> {
-    let mut by_file: BTreeMap<&str, Vec<(usize, &Bug, &Edit)>> = BTreeMap::new();
+    let paths = bugs
+        .iter()
+        .flat_map(|bug| &bug.edits)
+        .map(|edit| &edit.file);
+    let plant = |path: &String| {
+        Ok((
+            path.clone(),
+            plant_in(path, &files::text(root.join(path))?, bugs)?,
+        ))
+    };
+    BTreeSet::from_iter(paths).into_iter().map(plant).collect()
+}
+
+fn plant_in(path: &str, text: &str, bugs: &[Bug]) -> Result<String> {
+    let mut places = Vec::new();
     for (nr, bug) in (1..).zip(bugs) {
-        for edit in &bug.edits {
-            let edits = by_file.entry(&edit.file).or_default();
-            edits.push((nr, bug, edit));
-        }
-    }
-    let mut planted = BTreeMap::new();
-    for (file, edits) in by_file {
-        let text = text_of(root, file)?;
-        let mut places = Vec::new();
-        for (nr, bug, edit) in edits {
+        for edit in bug.edits.iter().filter(|edit| edit.file == path) {
             let (from, to) =
-                catalogue::find(&text, edit).map_err(|why| format!("{}: {why}", bug.name))?;
+                catalogue::find(text, edit).map_err(|why| anyhow!("{}: {why}", bug.name))?;
             places.push(Place { from, to, nr, edit });
         }
-        places.sort_by_key(|place| (place.from, usize::MAX - place.to, place.nr));
-        planted.insert(file.to_owned(), render(&text, 0, text.len(), &places)?);
     }
-    Ok(planted)
+    places.sort_by_key(|place| (place.from, usize::MAX - place.to, place.nr));
+    render(text, 0, text.len(), &places)
 }
 
 /// `text[from..to]` with a switch at each place. A place may lie within another one.
@@ -102,11 +108,12 @@ fn render(text: &str, from: usize, to: usize, places: &[Place<'_>]) -> Result<St
         let inside = rest.iter().take_while(|it| it.from < first.to).count();
         let (mine, others) = rest.split_at(inside);
         if let Some(crossing) = mine.iter().find(|it| it.to > first.to) {
-            return Err(format!(
+            bail!(
                 "`{}` and `{}` overlap in {}",
-                first.edit.right, crossing.edit.right, first.edit.file
-            )
-            .into());
+                first.edit.right,
+                crossing.edit.right,
+                first.edit.file
+            );
         }
         let same = mine
             .iter()
@@ -175,14 +182,7 @@ mod tests {
     }
 
     fn planted(bugs: &[Bug]) -> Result<String> {
-        let mut places = Vec::new();
-        for (nr, bug) in (1..).zip(bugs) {
-            let edit = &bug.edits[0];
-            let (from, to) = catalogue::find(TEXT, edit)?;
-            places.push(Place { from, to, nr, edit });
-        }
-        places.sort_by_key(|place| (place.from, usize::MAX - place.to, place.nr));
-        render(TEXT, 0, TEXT.len(), &places)
+        plant_in("src/x.rs", TEXT, bugs)
     }
 
     #[test]
