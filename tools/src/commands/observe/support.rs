@@ -220,3 +220,20 @@ fn unwritable(path: &Path, error: &io::Error) -> ErrorReport {
     system_error::unwritable(format!("cannot write {}", path.display()), error)
         .next("name a file that does not exist yet, where there is enough free space")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peer_of_a_cluster_without_resources_is_asked() {
+        let mut status = crate::render::samples::healthy();
+        status.resources.clear();
+        status.cluster.other_nodes = vec![replicator::admin::NodeStatus {
+            node: "kvm-b".to_owned(),
+            ..Default::default()
+        }];
+        let files = questions(Some(&status)).into_iter().map(|(file, _)| file);
+        assert_eq!(files.filter(|file| file == "kvm-b/status.txt").count(), 1);
+    }
+}
