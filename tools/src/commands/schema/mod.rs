@@ -18,8 +18,8 @@ use crate::operations::qualify::outcome::Qualification;
 pub(crate) fn schema(context: &Context, arguments: &SchemaArgs) -> Result<u8, Failure> {
     match arguments.of {
         SchemaSubject::Config => context.put_json(&keys::schema(), false)?,
-        SchemaSubject::Status => context.put_json(&schema_for!(StatusReport), false)?,
-        SchemaSubject::Qualify => context.put_json(&schema_for!(Qualification), false)?,
+        SchemaSubject::Status => context.put_json(schema_for!(StatusReport).as_value(), false)?,
+        SchemaSubject::Qualify => context.put_json(schema_for!(Qualification).as_value(), false)?,
     }
     Ok(exit::OK)
 }
