@@ -209,12 +209,7 @@ pub fn ask_within(
     conversation.finish(|message| context.tell(message))
 }
 
-/// Like [`ask`] for a status, which keeps the fields that [`Response::Status`] lacks.
-pub(crate) fn ask_status(context: &Context, verb: Verb) -> Result<StatusReport, ErrorReport> {
-    ask_status_within(context, CONNECT_PATIENCE, verb)
-}
-
-/// Like [`ask_status`], but waits for a missing socket as long as `patience` says.
+/// Asks for the full status. Waits for a missing socket as long as `patience` says.
 pub(crate) fn ask_status_within(
     context: &Context,
     patience: Duration,
