@@ -18,8 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use replicator::admin::{
-    Call, Command, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, StatusReport,
-    Verb,
+    Call, Command, ErrorId, ErrorReport, RESPONSE_LEN_MAX, Reply, Request, Response, Verb,
 };
 
 pub(crate) use self::typed::{Pending, begin, hold, query, query_within, send};
@@ -207,23 +206,6 @@ pub fn ask_within(
     let conversation = Conversation::open(&context.run_dir, patience, &call, None)?;
     conversation.shorten_timeout(context)?;
     conversation.finish(|message| context.tell(message))
-}
-
-/// Asks for the full status. Waits for a missing socket as long as `patience` says.
-pub(crate) fn ask_status_within(
-    context: &Context,
-    patience: Duration,
-    verb: Verb,
-) -> Result<StatusReport, ErrorReport> {
-    let resource = match &verb {
-        Verb::Status { resource } => resource.as_deref(),
-        _ => None,
-    };
-    Ok(query_within(
-        context,
-        patience,
-        twinblk_host::rpc::status_report(resource),
-    )?)
 }
 
 /// Sends any request, and returns its final answer. Each line of that may take `wait` and 5 s more.
