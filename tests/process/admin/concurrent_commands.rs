@@ -239,7 +239,7 @@ fn rounds(resource: &'static str, orders: &[&str]) {
         guest.wait_for_writes(WORKLOAD_BLOCKS).unwrap();
     }
     guest.finish().unwrap();
-    let verdict = testkit::verdict::judge(run_id, &journal, &[]).unwrap();
+    let verdict = testkit::verdict::judge(run_id, &journal, &[""; 0]).unwrap();
     assert!(verdict.passed() && verdict.reads > 0, "{verdict:?}");
     cluster.kill_and_compare_disks();
 }

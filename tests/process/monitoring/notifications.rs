@@ -199,13 +199,7 @@ fn a_power_cut_causes_one_message_and_its_end_another() {
         wait_mails(&cluster, "problem", 2),
         "neither kvm-a nor kvm-b answers"
     );
-    assert!(
-        cluster
-            .full_logs()
-            .unwrap()
-            .iter()
-            .all(|(_, log)| !log.contains(SECRET))
-    );
+    assert!((0..3).all(|node| !cluster.log_text(node).contains(SECRET)));
 }
 
 /// The line that `notify test` advises to add to a webhook's file.

@@ -9,10 +9,14 @@
 // SPDX-License-Identifier: MIT OR Apache-2.0
 
 pub mod chaos;
+mod checker;
+mod outcome;
+mod post_mortem;
 pub mod scenarios;
 #[cfg(test)]
 mod testing;
 pub mod trials;
+mod witness;
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -20,9 +24,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use replicator::admin::exit;
 use replicator::types::{NodeId, ResourceId};
-use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE, own_dir};
-use testkit::error::TestError;
-use testkit::{parallel, wait};
+use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE, Topology, own_dir};
+use testkit::error::{Result, TestError};
+use testkit::{network, parallel, wait};
 use twinblk_host::voter_store::VoterStore;
 
 /// Which data nodes have every acknowledged write, according to the newest view that any voter has recorded. A
@@ -39,12 +43,21 @@ fn in_sync(cluster: &Cluster) -> [bool; 2] {
 }
 
 /// The directory of the programs, for a command that may be in `examples` below it.
-fn programs_dir() -> Result<PathBuf, TestError> {
+fn programs_dir() -> Result<PathBuf> {
     let own = own_dir()?;
     Ok(match own.parent() {
         Some(above) if own.ends_with("examples") => above.to_owned(),
         _ => own,
     })
+}
+
+/// A host for each node, or else loopback. Prints why in that case.
+fn best_topology() -> Topology {
+    let Some(why) = network::obstacle() else {
+        return Topology::Hosts;
+    };
+    say(&format!("on loopback, since a host for each node {why}"));
+    Topology::Loopback
 }
 
 /// Prints a line of progress; a closed pipe stops nothing.
@@ -53,7 +66,7 @@ fn say(words: &str) {
 }
 
 /// Runs a campaign that returns whether it has passed, and returns the exit code. Ctrl-C ends its waits.
-fn exit_code(name: &str, campaign: impl FnOnce() -> Result<bool, TestError>) -> u8 {
+fn exit_code(name: &str, campaign: impl FnOnce() -> Result<bool>) -> u8 {
     match wait::catch_signals().and_then(|()| campaign()) {
         Ok(true) => exit::OK,
         Ok(false) => exit::FAILED,
@@ -69,8 +82,8 @@ fn exit_code(name: &str, campaign: impl FnOnce() -> Result<bool, TestError>) -> 
 fn in_parallel<T, R: Send>(
     jobs: u8,
     items: impl Iterator<Item = T> + Send,
-    work: impl Fn(T) -> Result<R, TestError> + Sync,
-) -> Result<Vec<R>, TestError> {
+    work: impl Fn(T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
     let (has_failed, mut results) = (AtomicBool::new(false), Vec::new());
     let items = items.take_while(|_| !has_failed.load(Ordering::Relaxed));
     let work = |item| work(item).inspect_err(|_| has_failed.store(true, Ordering::Relaxed));

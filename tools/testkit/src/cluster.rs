@@ -3,6 +3,7 @@
 
 mod config;
 mod control;
+mod faults;
 mod filter;
 mod hosts;
 mod libvirts;
@@ -17,8 +18,7 @@ mod wiring;
 mod writers;
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -27,13 +27,12 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use nix::fcntl::OFlag;
-use nix::sys::signal::Signal;
+use nix::sys::signal::Signal::{self, SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
 use crate::clock::now;
-use crate::error::TestError;
+use crate::error::{Result, TestError, failed};
 use crate::fault_disk::FaultDisk;
 use crate::libvirt::Libvirt;
 use crate::network::{self, Network};
@@ -43,7 +42,8 @@ use crate::relay::Relay;
 use crate::scratch::Scratch;
 use crate::wait;
 pub use config::{Setup, Topology, resource_table};
-pub use control::{ask_socket, both_up_to_date};
+pub use control::{ask_socket, both_up_to_date, peer_volume};
+pub use faults::{Fault, all_links};
 pub use marks::{AtMark, Mark};
 pub use remains::Image;
 pub use waits::peer_replica;
@@ -103,13 +103,9 @@ pub struct Cluster {
     transcript: Mutex<String>,
     /// The filesystem of [`Self::in_memory`].
     scratch: Option<Scratch>,
-    timeout: Duration,
-    disk_len: u64,
-    name: &'static str,
+    setup: Setup,
     resource: &'static str,
     _claim: Ports,
-    keep: bool,
-    shields_daemons: bool,
     twinadm: [PathBuf; NODES],
     programs: [PathBuf; NODES],
     children: [Option<Child>; NODES],
@@ -117,7 +113,10 @@ pub struct Cluster {
     network: Option<Network>,
     /// One for each network, or none.
     relays: Vec<Relay>,
-    clocks: [u64; NODES],
+    /// The faults of [`Self::inject`] that are not healed yet.
+    faults: Vec<Fault>,
+    /// The hosts that [`Self::power_off`] has switched off.
+    pub is_off: [bool; NODES],
     /// What each node was started to do.
     at_mark: [Option<AtMark>; NODES],
     /// How many killed themselves.
@@ -138,7 +137,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Makes the directory, the disks and the configuration; starts nothing yet.
-    pub fn prepare(setup: &Setup) -> Result<Self, TestError> {
+    pub fn prepare(setup: &Setup) -> Result<Self> {
         let daemon = program(&setup.programs, "twinblkd")?;
         let arbitrator = program(&setup.programs, "twinblk-arbitrator")?;
         let network = match setup.topology {
@@ -148,8 +147,8 @@ impl Cluster {
             }
             Topology::Hosts => Network::enter().map(Some),
         };
-        let network = network.map_err(|error| TestError::io("making namespaces", error))?;
-        let claim = Ports::take().map_err(|error| TestError::io("finding free ports", error))?;
+        let network = network.map_err(failed("making namespaces"))?;
+        let claim = Ports::take().map_err(failed("finding free ports"))?;
         let [a, b, third, nbd_a, nbd_b] = claim.all;
         let twinadm = program(&setup.programs, "twinadm")?;
         let mut cluster = Self {
@@ -166,19 +165,16 @@ impl Cluster {
             begun: now(),
             transcript: Mutex::default(),
             scratch: None,
-            timeout: setup.timeout,
-            disk_len: setup.disk_len,
-            name: setup.cluster_name,
+            setup: setup.clone(),
             resource: setup.resource_name,
             _claim: claim,
-            keep: setup.keep,
-            shields_daemons: setup.shields_daemons,
             twinadm: [(); NODES].map(|()| twinadm.clone()),
             programs: [daemon.clone(), daemon, arbitrator],
             children: Default::default(),
             network,
             relays: Vec::new(),
-            clocks: setup.clocks,
+            faults: Vec::new(),
+            is_off: [false; NODES],
             at_mark: [None; NODES],
             deaths_at_marks: 0,
             stops_at_marks: 0,
@@ -197,7 +193,7 @@ impl Cluster {
     }
 
     pub fn name(&self) -> &'static str {
-        self.name
+        self.setup.cluster_name
     }
 
     pub fn dir(&self) -> &Path {
@@ -206,7 +202,7 @@ impl Cluster {
 
     /// Keeps the directory when this is dropped.
     pub fn keep(&mut self) {
-        self.keep = true;
+        self.setup.keep = true;
     }
 
     /// The backing file of a data node.
@@ -245,36 +241,33 @@ impl Cluster {
     /// The command that starts a node's process.
     pub fn daemon(&self, node: usize) -> Command {
         let mut command = self.program_after_boot(node);
-        command.args(self.node_flags(node));
+        self.name_node(&mut command, node);
         command.arg("--state-dir").arg(self.state_dir(node));
         command.envs(self.environment.iter().cloned());
-        if self.clocks != TRUE_CLOCKS {
-            command.env("TWINBLK_TEST_CLOCK_RATE", self.clocks[node].to_string());
+        if self.setup.clocks != TRUE_CLOCKS {
+            command.env(
+                "TWINBLK_TEST_CLOCK_RATE",
+                self.setup.clocks[node].to_string(),
+            );
         }
         command.stdin(Stdio::null()).stdout(Stdio::null());
         command
     }
 
-    /// The flags that tell any of the programs which node it is.
-    fn node_flags(&self, node: usize) -> [OsString; 6] {
-        let (config, run) = (self.config_dir(node).into(), self.run_dir(node).into());
-        [
-            "--config".into(),
-            config,
-            "--node".into(),
-            NAMES[node].into(),
-            "--run-dir".into(),
-            run,
-        ]
+    /// Adds the flags that tell any of the programs which node it is.
+    fn name_node(&self, command: &mut Command, node: usize) {
+        command.arg("--config").arg(self.config_dir(node));
+        command.args(["--node", NAMES[node]]);
+        command.arg("--run-dir").arg(self.run_dir(node));
     }
 
     /// Starts a node's process; its log is `NAME.log`.
-    pub fn start(&mut self, node: usize) -> Result<(), TestError> {
+    pub fn start(&mut self, node: usize) -> Result<()> {
         self.start_until(node, None)
     }
 
     /// Like [`Self::start`], but the node kills or stops itself at a mark.
-    pub fn start_until(&mut self, node: usize, mark: Option<AtMark>) -> Result<(), TestError> {
+    pub fn start_until(&mut self, node: usize, mark: Option<AtMark>) -> Result<()> {
         let mut command = self.daemon(node);
         command.envs(mark.map(AtMark::variable));
         self.spawn(node, &mut command)?;
@@ -283,18 +276,18 @@ impl Cluster {
     }
 
     /// Like [`Self::start`], with a command made from [`Self::daemon`].
-    pub fn spawn(&mut self, node: usize, command: &mut Command) -> Result<(), TestError> {
+    pub fn spawn(&mut self, node: usize, command: &mut Command) -> Result<()> {
         self.make_keys()?;
         let log = File::options()
             .create(true)
             .append(true)
             .open(self.log(node));
-        let log = log.map_err(|error| TestError::io("opening a log", error))?;
+        let log = log.map_err(failed("opening a log"))?;
         command
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log);
-        if self.shields_daemons {
+        if self.setup.shields_daemons {
             command.process_group(0);
         }
         let child = command.spawn();
@@ -319,8 +312,8 @@ impl Cluster {
     }
 
     /// Sends SIGTERM, and waits at most `limit` for the node's end.
-    pub fn stop(&mut self, node: usize, limit: Duration) -> Result<ExitStatus, TestError> {
-        self.signal(node, Signal::SIGTERM);
+    pub fn stop(&mut self, node: usize, limit: Duration) -> Result<ExitStatus> {
+        self.signal(node, SIGTERM);
         let status = wait::wait_for("the daemon ends on SIGTERM", limit, || {
             let child = self.children[node].as_mut();
             Ok(child.and_then(|it| it.try_wait().ok()?))
@@ -332,7 +325,7 @@ impl Cluster {
     /// Kills the node by SIGKILL and waits for its end.
     pub fn kill(&mut self, node: usize) {
         if let Some(mut child) = self.children[node].take() {
-            signal(child.id(), Signal::SIGKILL);
+            signal(child.id(), SIGKILL);
             // A killed process ends only once its disk has answered.
             self.set_disk(node, None);
             end(&mut child);
@@ -342,7 +335,7 @@ impl Cluster {
     /// Kills several nodes at once: none outlives another by more than two system calls.
     pub fn kill_all(&mut self, nodes: &[usize]) {
         for node in nodes {
-            self.signal(*node, Signal::SIGKILL);
+            self.signal(*node, SIGKILL);
         }
         for node in nodes {
             self.kill(*node);
@@ -352,22 +345,14 @@ impl Cluster {
     /// Sends SIGSTOP or SIGCONT to the node.
     pub fn pause(&mut self, node: usize, stop: bool) {
         self.paused[node] = stop;
-        self.signal(
-            node,
-            if stop {
-                Signal::SIGSTOP
-            } else {
-                Signal::SIGCONT
-            },
-        );
+        self.signal(node, if stop { SIGSTOP } else { SIGCONT });
     }
 
     /// How many takeovers a data node reported that may lack acknowledged writes. Later views repeat the warning.
     pub fn reported_losses(&self) -> u64 {
         let mut views = BTreeSet::new();
         for node in [A, B] {
-            let log = fs::read(self.log(node)).unwrap_or_default();
-            let log = String::from_utf8_lossy(&log);
+            let log = self.log_text(node);
             let lossy = log.lines().filter(|line| line.contains(LOSS_WORDS));
             let told = lossy.filter_map(|line| {
                 let (before, _) = BEGUN.iter().find_map(|cause| line.split_once(cause))?;
@@ -393,12 +378,12 @@ impl Cluster {
             now()
         });
         if now() - since >= STOPPED_AT_MARK {
-            signal(child.id(), Signal::SIGCONT);
+            signal(child.id(), SIGCONT);
         }
     }
 
     /// Fails if a child ended that was not killed, except at a mark: see [`AtMark`].
-    pub fn check(&mut self) -> Result<(), TestError> {
+    pub fn check(&mut self) -> Result<()> {
         for node in [A, B, ARBITRATOR] {
             self.wake(node);
             let Some(child) = &mut self.children[node] else {
@@ -407,7 +392,7 @@ impl Cluster {
             if let Ok(Some(status)) = child.try_wait() {
                 self.children[node] = None;
                 let dies = matches!(self.at_mark[node], Some(AtMark::Die(_)));
-                if dies && status.signal() == Some(Signal::SIGKILL as i32) {
+                if dies && status.signal() == Some(SIGKILL as i32) {
                     self.deaths_at_marks += 1;
                     self.start(node)?;
                     continue;
@@ -449,11 +434,9 @@ impl Cluster {
         }
     }
 
-    fn make_disks(&self, len: u64) -> Result<(), TestError> {
+    fn make_disks(&self, len: u64) -> Result<()> {
         for node in [A, B].into_iter().filter(|_| len > 0) {
-            File::create_new(self.disk(node))
-                .and_then(|file| file.set_len(len))
-                .map_err(|error| TestError::io("making a sparse disk", error))?;
+            sparse_file(&self.disk(node), len).map_err(failed("making a sparse disk"))?;
         }
         Ok(())
     }
@@ -467,14 +450,14 @@ impl Drop for Cluster {
             HOSTS.into_iter().for_each(|host| self.crash(host));
         }
         for node in 0..NODES {
-            self.signal(node, Signal::SIGKILL);
+            self.signal(node, SIGKILL);
         }
         // A killed daemon ends only when its disks have answered. After a failure their servers may never do so, but
         // without nbdfuse the kernel answers.
         self.disks.iter_mut().flatten().for_each(FaultDisk::unplug);
         self.kill_all(&[A, B, ARBITRATOR]);
         HOSTS.into_iter().for_each(|host| self.kill_libvirt(host));
-        if self.keep {
+        if self.setup.keep {
             drop(self.release_disks());
         } else {
             // A file that is mounted cannot be removed.
@@ -486,16 +469,11 @@ impl Drop for Cluster {
 
 /// Makes a private directory on a filesystem that takes direct I/O, with a path short enough for sockets in
 /// it.
-fn make_dir(seed: u64) -> Result<PathBuf, TestError> {
+fn make_dir(seed: u64) -> Result<PathBuf> {
     let name = format!("twinblk-demo-{}-{seed:x}", std::process::id());
     let longest = format!("{}/run/nbd/{RESOURCE}.sock", NAMES[A]);
-    let bases = [
-        std::env::temp_dir(),
-        PathBuf::from("/tmp"),
-        PathBuf::from("/var/tmp"),
-    ];
     let mut last = io::Error::from(io::ErrorKind::NotFound);
-    for base in bases {
+    for base in [std::env::temp_dir(), "/tmp".into(), "/var/tmp".into()] {
         let dir = base.join(&name);
         if dir.join(&longest).as_os_str().len() > SOCKET_PATH_LEN_MAX {
             continue;
@@ -516,26 +494,27 @@ fn make_dir(seed: u64) -> Result<PathBuf, TestError> {
     ))
 }
 
+/// Makes a file of `len` zeroes that takes no space, in place of any other.
+pub fn sparse_file(path: &Path, len: u64) -> io::Result<()> {
+    File::create(path)?.set_len(len)
+}
+
 fn takes_direct_io(dir: &Path) -> io::Result<()> {
     let probe = dir.join("probe");
-    OpenOptions::new()
-        .create_new(true)
-        .write(true)
-        .custom_flags(OFlag::O_DIRECT.bits())
-        .open(&probe)?;
+    File::create_new(&probe)?;
+    Image::open(&probe)?;
     fs::remove_file(probe)
 }
 
 /// The directory of the running program.
-pub fn own_dir() -> Result<PathBuf, TestError> {
-    let program = std::env::current_exe()
-        .map_err(|error| TestError::io("finding this program's own file", error))?;
+pub fn own_dir() -> Result<PathBuf> {
+    let program = std::env::current_exe().map_err(failed("finding this program's own file"))?;
     Ok(program.parent().unwrap_or(Path::new("/")).to_owned())
 }
 
 /// Finds a program in `dir`, where cargo puts all of them, or where the packages install it if `dir` is their `bin`.
 /// `PATH` is not searched: it may lead to another version, and that of a user lacks `sbin`.
-fn program(dir: &Path, program: &'static str) -> Result<PathBuf, TestError> {
+fn program(dir: &Path, program: &'static str) -> Result<PathBuf> {
     let packaged = ["sbin", "libexec/twinblk"].map(|name| dir.with_file_name(name));
     let dirs = std::iter::once(dir.to_owned()).chain(packaged);
     let found = dirs.map(|it| it.join(program)).find(|it| it.is_file());

@@ -55,24 +55,12 @@ pub enum TestError {
         /// The time limit.
         limit: Duration,
     },
-    /// A verify did not find what the disks show.
-    #[error("{differing} blocks differed, but the bytes that verify found are {found_bytes:?}")]
-    Verify {
-        /// Blocks in which the disks differed before it.
-        differing: u64,
-        /// What its status says.
-        found_bytes: Option<u64>,
-    },
-    /// The replicas differ where no disk has spoilt anything.
-    #[error("the replicas differ in block {block}, which no disk has spoilt")]
-    Differs {
-        /// The first such block.
-        block: usize,
-    },
-    /// Something is wrong with the logs, metadata or disks that dead nodes have left.
-    #[error("post-mortem: {0}")]
-    PostMortem(String),
-    /// Something is not as a story of `cargo xtask scenarios` expects it.
+    /// The programs have done what they must never do, however slow the machine is.
+    #[error("{0}")]
+    Violation(String),
+    #[error(transparent)]
+    Nbd(#[from] crate::nbd::NbdError),
+    /// Something is not as the test expects it.
     #[error("{0}")]
     Unexpected(String),
     /// The thread of the writer ended early.
@@ -89,7 +77,24 @@ impl TestError {
     }
 }
 
-/// For `map_err`.
+/// For `map_err`, where a user of the demo may read the error.
 pub fn failed(what: &str) -> impl Fn(io::Error) -> TestError {
     move |error| TestError::io(what, error)
+}
+
+/// Names the line of the `?`, which tells a developer what was tried.
+impl From<io::Error> for TestError {
+    #[track_caller]
+    fn from(source: io::Error) -> Self {
+        Self::io(std::panic::Location::caller().to_string(), source)
+    }
+}
+
+pub fn unexpected(what: impl Into<String>) -> TestError {
+    TestError::Unexpected(what.into())
+}
+
+/// Fails with [`TestError::Unexpected`] unless the condition holds.
+pub fn ensure(holds: bool, otherwise: impl Into<String>) -> Result<()> {
+    holds.then_some(()).ok_or_else(|| unexpected(otherwise))
 }

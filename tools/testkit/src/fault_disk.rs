@@ -1,6 +1,5 @@
 //! Disks with a volatile cache, which can also fail in parts, be slow, freeze or lose writes. Each is an NBD server in
 //! this process, and `nbdfuse` mounts it as the file that a daemon works on.
-//! So it names nothing else of its crate, and reads no clock.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -20,6 +19,7 @@ use nbd_frontend::proto::reply::{ReplyStyle, ReplyTo};
 use nbd_frontend::proto::request::{HeaderFormat, RequestHeader};
 
 use crate::process;
+use crate::scratch::system;
 
 /// Bytes that most disks write as a whole: a power cut leaves them as they were or as they were written, and so it may
 /// tear a block.
@@ -83,13 +83,8 @@ impl FaultDisk {
             changed: Condvar::new(),
         });
         let served = Arc::clone(&shared);
-        thread::spawn(move || {
-            // Its only client is gone when the disk is dropped.
-            let served = listener
-                .accept()
-                .and_then(|(stream, _)| serve(stream, &served));
-            served.ok();
-        });
+        // Its only client is gone when the disk is dropped.
+        thread::spawn(move || serve(listener.accept()?.0, &served));
         let file = NbdFile::start_by(nbdfuse, path, &format!("nbd+unix:///?socket={socket}"))?;
         Ok(Self { shared, file })
     }
@@ -178,6 +173,7 @@ impl Shared {
     }
 }
 
+#[derive(Default)]
 struct Content {
     /// What reads return.
     now: Vec<u8>,
@@ -196,7 +192,7 @@ struct Content {
 }
 
 /// A number of bytes in memory.
-fn size(bytes: u64) -> usize {
+pub fn size(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
@@ -211,12 +207,8 @@ impl Content {
         Self {
             now: vec![0; len],
             durable: vec![0; len],
-            cached: VecDeque::new(),
-            cached_len: 0,
             cache_limit: CACHE_LEN,
-            ignores_flushes: false,
-            bad: None,
-            spoilt: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -350,9 +342,9 @@ impl NbdFile {
     fn start_by(mut nbdfuse: Command, path: PathBuf, uri: &str) -> io::Result<Self> {
         File::create(&path)?;
         // It reports each request that fails.
-        let nbdfuse = silent(nbdfuse.arg(&path).arg(uri))
-            .process_group(0)
-            .spawn()?;
+        nbdfuse.arg(&path).arg(uri).stderr(Stdio::null());
+        nbdfuse.stdin(Stdio::null()).stdout(Stdio::null());
+        let nbdfuse = nbdfuse.process_group(0).spawn()?;
         Ok(Self { path, nbdfuse })
     }
 
@@ -367,17 +359,8 @@ impl Drop for NbdFile {
         // Killed first: when its server dies, nbdfuse may leave a request unanswered for ever.
         self.nbdfuse.kill().ok();
         self.nbdfuse.wait().ok();
-        let mut umount = Command::new("umount");
-        silent(umount.arg("--lazy").arg(&self.path)).status().ok();
+        system("umount --lazy", &[&self.path]).ok();
     }
-}
-
-/// The command, without input and output.
-fn silent(command: &mut Command) -> &mut Command {
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
 }
 
 #[cfg(test)]

@@ -30,9 +30,11 @@
 //! ```
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
+
+use crate::error::{Result, failed};
 
 /// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,17 +123,7 @@ impl Entry {
             Self::Acknowledged { node, .. }
             | Self::Read { node, .. }
             | Self::Flushed { node, .. } => Some(*node),
-            Self::Sent { .. }
-            | Self::Failed { .. }
-            | Self::Asked { .. }
-            | Self::CachesLost { .. }
-            | Self::On { .. }
-            | Self::Probed { .. }
-            | Self::ProbeAnswered { .. }
-            | Self::SurveyBegun
-            | Self::Surveyed
-            | Self::MayLose { .. }
-            | Self::Held { .. } => None,
+            _ => None,
         }
     }
 
@@ -195,42 +187,29 @@ impl Entry {
 
 /// A journal that is being written. Its entries are only certain to be in the file after [`Journal::close`]:
 /// the writer outlives every fault, so nothing needs to be durable earlier.
-pub struct Journal {
-    file: BufWriter<File>,
-}
+pub struct Journal(BufWriter<File>);
 
 impl Journal {
     /// Opens a new journal, or continues an existing one.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::options().create(true).append(true).open(path)?;
-        Ok(Self {
-            file: BufWriter::new(file),
-        })
+        Ok(Self(BufWriter::new(file)))
     }
 
-    pub fn note(&mut self, entry: &Entry) -> io::Result<()> {
-        writeln!(self.file, "{entry}")
+    pub fn note(&mut self, entry: &Entry) -> Result<()> {
+        writeln!(self.0, "{entry}").map_err(failed("writing the journal"))
     }
 
-    pub fn close(mut self) -> io::Result<()> {
-        self.file.flush()
+    pub fn close(mut self) -> Result<()> {
+        self.0.flush().map_err(failed("writing the journal"))
     }
 }
 
 /// Reads all entries of a journal. An invalid line is an error, since it could hide a loss.
 pub fn read(path: &Path) -> io::Result<Vec<Entry>> {
-    BufReader::new(File::open(path)?)
-        .lines()
-        .map(|line| {
-            let line = line?;
-            Entry::parse(&line).ok_or_else(|| {
-                io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    format!("not a journal line: {line}"),
-                )
-            })
-        })
-        .collect()
+    let invalid = |line: &str| io::Error::other(format!("not a journal line: {line}"));
+    let parse = |line: &str| Entry::parse(line).ok_or_else(|| invalid(line));
+    fs::read_to_string(path)?.lines().map(parse).collect()
 }
 
 #[cfg(test)]

@@ -5,18 +5,18 @@ mod twice;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
 use crate::cluster::{Cluster, NAMES, command_behind};
-use crate::error::TestError;
-use crate::process::{self, Ran, run};
+use crate::error::Result;
+use crate::parallel::lock;
+use crate::process::{self, KillOnDrop, Ran, run};
 use crate::wait;
 pub use twice::{Watcher, runs_twice};
 
@@ -61,20 +61,20 @@ pub fn obstacle() -> Option<String> {
 /// One host's libvirt. Its guests outlive it: see [`Self::kill_guests`].
 pub struct Libvirt {
     dir: PathBuf,
-    daemon: Child,
+    daemon: KillOnDrop,
 }
 
 impl Libvirt {
     /// Gives a data node whose daemon does not run yet a libvirt in `libvirt-NODE`, with the hook that the package
     /// installs, and names it in every node's configuration.
-    pub fn install(cluster: &mut Cluster, node: usize) -> Result<Self, TestError> {
+    pub fn install(cluster: &mut Cluster, node: usize) -> Result<Self> {
         let libvirt = Self::of_node(cluster, node)?;
         libvirt.register(cluster, node)?;
         Ok(libvirt)
     }
 
     /// Tells the daemons that this is the libvirt of `node`. It must be in [`Cluster::libvirt_dir`].
-    pub fn register(&self, cluster: &mut Cluster, node: usize) -> Result<(), TestError> {
+    pub fn register(&self, cluster: &mut Cluster, node: usize) -> Result<()> {
         let root = (
             "TWINBLK_TEST_LIBVIRT_ROOT",
             cluster.dir.join("libvirt-").display().to_string(),
@@ -85,70 +85,56 @@ impl Libvirt {
         let table = format!("[node.{}]\n", NAMES[node]);
         let with = format!("{table}libvirt = \"{}\"\n", self.uri());
         for file in (0..NAMES.len()).map(|it| cluster.config_dir(it).join("twinblk.toml")) {
-            let text = fs::read_to_string(&file);
-            text.and_then(|text| {
-                fs::write(&file, text.replace(&with, &table).replace(&table, &with))
-            })
-            .map_err(|error| TestError::io("naming libvirt in the configuration", error))?;
+            let text = fs::read_to_string(&file)?;
+            fs::write(&file, text.replace(&with, &table).replace(&table, &with))?;
         }
         Ok(())
     }
 
     /// Starts the libvirt of a data node, with the hook that the package installs.
-    pub fn of_node(cluster: &Cluster, node: usize) -> Result<Self, TestError> {
+    pub fn of_node(cluster: &Cluster, node: usize) -> Result<Self> {
         let dir = cluster.libvirt_dir(node);
         let hook = dir.join("etc/libvirt/hooks/qemu.d/twinblk");
-        let install = || {
-            let mut daemon = Command::new(cluster.program(node));
-            daemon.arg("--print-libvirt-hook");
-            daemon.args([cluster.config_dir(node), cluster.run_dir(node)]);
-            // Another process writes it, since a file that a thread here holds open at a fork cannot be executed.
-            let mut daemon = daemon.stdout(Stdio::piped()).spawn()?;
-            let text = daemon.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-            let mut install = Command::new("install");
-            install.args(["-D", "/dev/stdin"]).arg(&hook).stdin(text);
-            match install.status()?.success() & daemon.wait()?.success() {
-                true => Ok(()),
-                false => Err(io::Error::other("a program has failed")),
-            }
-        };
-        install().map_err(|error| TestError::io("installing libvirt's hook", error))?;
+        let mut daemon = Command::new(cluster.program(node));
+        daemon.arg("--print-libvirt-hook");
+        daemon.args([cluster.config_dir(node), cluster.run_dir(node)]);
+        // Another process writes it, since a file that a thread here holds open at a fork cannot be executed.
+        let mut install = Command::new("install");
+        install.args(["-D", "/dev/stdin"]).arg(&hook);
+        process::output(&mut install, &process::output(&mut daemon, "")?)?;
         Self::start(&cluster.host_prefix(node), &dir, node)
     }
 
     /// `host` is a command that runs its arguments on a host, or empty. `number` tells hosts apart.
-    pub fn start(host: &[String], dir: &Path, number: usize) -> Result<Self, TestError> {
+    pub fn start(host: &[String], dir: &Path, number: usize) -> Result<Self> {
         /// The files in which the first libvirt has noted what QEMU can do. Finding out takes seconds of a processor.
         static CAPABILITIES: Mutex<Vec<(OsString, Vec<u8>)>> = Mutex::new(Vec::new());
-        let failed = |error| TestError::io("sharing QEMU's capabilities", error);
-        let mut known = CAPABILITIES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&CAPABILITIES);
         let cache = dir.join("var/cache/libvirt/qemu/capabilities");
-        fs::create_dir_all(&cache).map_err(failed)?;
+        fs::create_dir_all(&cache)?;
         for (name, content) in known.iter() {
-            fs::write(cache.join(name), content).map_err(failed)?;
+            fs::write(cache.join(name), content)?;
         }
         if !known.is_empty() {
             drop(known);
             return Self::start_as(host, dir, number, "root");
         }
         let first = Self::start_as(host, dir, number, "root")?;
-        for file in fs::read_dir(cache).map_err(failed)?.flatten() {
-            known.push((file.file_name(), fs::read(file.path()).map_err(failed)?));
+        for file in fs::read_dir(cache)?.flatten() {
+            known.push((file.file_name(), fs::read(file.path())?));
         }
         Ok(first)
     }
 
     /// Like [`Self::start`], but QEMU runs as its own user, as on a real host. It has no KVM: if only root may use that,
     /// libvirt probes QEMU again for each command.
-    pub fn start_unprivileged(dir: &Path, number: usize) -> Result<Self, TestError> {
-        fs::create_dir_all(dir)
-            .and_then(|()| File::create(dir.join("no-kvm")))
-            .and_then(|file| file.set_permissions(fs::Permissions::from_mode(0o600)))
-            .map_err(|error| TestError::io("hiding KVM", error))?;
+    pub fn start_unprivileged(dir: &Path, number: usize) -> Result<Self> {
+        fs::create_dir_all(dir)?;
+        File::create(dir.join("no-kvm"))?.set_permissions(fs::Permissions::from_mode(0o600))?;
         Self::start_as(&[], dir, number, "libvirt-qemu")
     }
 
-    fn start_as(host: &[String], dir: &Path, number: usize, user: &str) -> Result<Self, TestError> {
+    fn start_as(host: &[String], dir: &Path, number: usize, user: &str) -> Result<Self> {
         let sockets = dir.display();
         let conf = format!(
             "unix_sock_dir = \"{sockets}\"\nauth_unix_rw = \"none\"\n\
@@ -160,29 +146,23 @@ impl Libvirt {
                     security_driver = \"none\"\ncgroup_controllers = []\nnamespaces = []\n\
                     stdio_handler = \"file\"\nremember_owner = 0\n";
         let qemu = format!("{qemu}user = \"{user}\"\ngroup = \"{user}\"\n");
-        let spawn = || {
-            fs::create_dir_all(dir.join("etc/libvirt"))?;
-            fs::write(dir.join("libvirtd.conf"), conf)?;
-            fs::write(dir.join("etc/libvirt/qemu.conf"), qemu)?;
-            let log = File::create(dir.join("out"))?;
-            command_behind(host, "unshare")
-                .args(["--mount", "sh", "-c", START])
-                .arg(dir)
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-        };
+        fs::create_dir_all(dir.join("etc/libvirt"))?;
+        fs::write(dir.join("libvirtd.conf"), conf)?;
+        fs::write(dir.join("etc/libvirt/qemu.conf"), qemu)?;
+        let log = File::create(dir.join("out"))?;
+        let daemon = command_behind(host, "unshare")
+            .args(["--mount", "sh", "-c", START])
+            .arg(dir)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
         let libvirt = Self {
             dir: dir.to_owned(),
-            daemon: spawn().map_err(|error| TestError::io("starting libvirtd", error))?,
+            daemon: KillOnDrop(daemon),
         };
-        wait::wait_for("libvirt answers", START_TIMEOUT, || {
-            Ok(libvirt
-                .socket()
-                .exists()
-                .then(|| libvirt.run(&["version"]).ok())
-                .flatten())
+        wait::wait_until("libvirt answers", START_TIMEOUT, || {
+            libvirt.socket().exists() && libvirt.run(&["version"]).is_ok()
         })?;
         Ok(libvirt)
     }
@@ -203,19 +183,14 @@ impl Libvirt {
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command
-            .args(["--mount", "--target", &self.daemon.id().to_string()])
+            .args(["--mount", "--target", &self.daemon.0.id().to_string()])
             .arg(program);
         command
     }
 
-    /// The command that runs `virsh` for this libvirt, in English.
-    pub fn virsh_command(&self, words: &[&str]) -> Command {
-        virsh_in(&self.dir, words)
-    }
-
     /// Runs `virsh`, for a test that looks at its exit code.
     pub fn virsh(&self, words: &[&str]) -> Ran {
-        run(&mut self.virsh_command(words))
+        run(&mut virsh_in(&self.dir, words))
     }
 
     /// Defines a guest with one disk; `disk` is an XML element of the domain. A guest that exists already is changed
@@ -240,18 +215,9 @@ impl Libvirt {
     }
 
     /// Runs `virsh`, and returns what it printed.
-    pub fn run(&self, words: &[&str]) -> Result<String, TestError> {
-        let output = self.virsh_command(words).output();
-        let output = output.map_err(|error| TestError::io("starting virsh", error))?;
-        let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-        match output.status.success() {
-            true => Ok(text(&output.stdout)),
-            false => Err(TestError::Unexpected(format!(
-                "`virsh {}` failed: {}",
-                words.join(" "),
-                text(&output.stderr)
-            ))),
-        }
+    pub fn run(&self, words: &[&str]) -> Result<String> {
+        let printed = process::output(&mut virsh_in(&self.dir, words), "")?;
+        Ok(printed.trim().to_owned())
     }
 
     /// The process of a domain, unless it has ended or is only a zombie. This works while libvirt hangs.
@@ -271,14 +237,7 @@ impl Libvirt {
     }
 
     pub fn signal(&self, signal: Signal) {
-        process::signal(self.daemon.id(), signal);
-    }
-}
-
-impl Drop for Libvirt {
-    fn drop(&mut self) {
-        self.daemon.kill().ok();
-        self.daemon.wait().ok();
+        process::signal(self.daemon.0.id(), signal);
     }
 }
 

@@ -12,16 +12,17 @@ mod cable;
 mod chosen;
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 
 use nix::sched::{CloneFlags, unshare};
 
 use crate::cluster::NODES;
+use crate::process;
 pub use cable::Cable;
 
 /// Before the id of this process and a command: runs the command, which is killed when the thread ends that started it.
@@ -315,23 +316,7 @@ fn nft(script: &str) -> io::Result<String> {
     run(tethered("nft").args(["--file", "-"]), script)
 }
 
-/// Runs a program with this input, which fits into a pipe, and returns what it printed.
+/// Runs a program with this input. Ctrl-C does not reach it, since that is for the trials, which end in order.
 fn run(command: &mut Command, input: &str) -> io::Result<String> {
-    let mut child = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        // Ctrl-C is for the trials, which end in order.
-        .process_group(0)
-        .spawn()?;
-    if let Some(mut stdin) = child.stdin.take() {
-        // A program that has ended already says why.
-        stdin.write_all(input.as_bytes()).ok();
-    }
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        let words = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(words.trim().to_owned()));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    process::output(command.process_group(0), input)
 }

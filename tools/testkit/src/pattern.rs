@@ -69,27 +69,16 @@ pub fn decode(bytes: &[u8]) -> Content {
     if bytes == [0; BLOCK_LEN] {
         return Content::Blank;
     }
-    let word = |index: usize| {
-        bytes
-            .get(index * 8..index * 8 + 8)
-            .and_then(|word| word.try_into().ok())
-            .map(u64::from_le_bytes)
-    };
-    let (Some(MAGIC), Some(run), Some(block), Some(sequence)) =
-        (word(0), word(1), word(2), word(3))
-    else {
+    let (body, digest) = bytes.split_at(DIGEST_AT.min(bytes.len()));
+    if !body.starts_with(&MAGIC.to_le_bytes()) || blake3::hash(body).as_bytes() != digest {
         return Content::Damaged;
-    };
-    match bytes.split_at_checked(DIGEST_AT) {
-        Some((body, digest)) if blake3::hash(body).as_bytes() == digest => {
-            Content::Written(Stamp {
-                run,
-                block,
-                sequence,
-            })
-        }
-        _ => Content::Damaged,
     }
+    let word = |index: usize| u64::from_le_bytes(body.as_chunks().0[index]);
+    Content::Written(Stamp {
+        run: word(1),
+        block: word(2),
+        sequence: word(3),
+    })
 }
 
 #[cfg(test)]

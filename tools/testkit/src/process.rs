@@ -1,7 +1,7 @@
 //! Other programs: whether they are installed, how they have ended, and signals to them.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -34,6 +34,31 @@ pub fn run(command: &mut Command) -> Ran {
         .output()
         .unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
     Ran::of(&output)
+}
+
+/// Runs a command that must succeed, and returns what it printed. `input` must fit into a pipe.
+pub fn output(command: &mut Command, input: &str) -> io::Result<String> {
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.stdin(Stdio::piped()).spawn()?;
+    if let Some(mut stdin) = child.stdin.take() {
+        // A program that has ended already says why.
+        stdin.write_all(input.as_bytes()).ok();
+    }
+    let ran = Ran::of(&child.wait_with_output()?);
+    match ran.code {
+        Some(0) => Ok(ran.stdout),
+        _ => Err(io::Error::other(format!("{command:?}: {}", ran.stderr))),
+    }
+}
+
+/// A child that is killed when this is dropped. Its descendants stay.
+pub struct KillOnDrop(pub Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
 }
 
 /// Exit code and output of a program that has ended.

@@ -70,6 +70,7 @@ pub enum LinkFault {
 /// The present faults of each direction, `faults[from][to]`, with the number of bytes that each of them has seen.
 type LinkFaults = [[Vec<(LinkFault, u64)>; NODES]; NODES];
 
+#[derive(Default)]
 struct Switches {
     faults: Mutex<LinkFaults>,
     stop: AtomicBool,
@@ -82,7 +83,7 @@ impl Switches {
 
     fn has(&self, link: Link, fault: LinkFault) -> bool {
         let faults = self.faults();
-        faults[link.from][link.to].iter().any(|it| it.0 == fault)
+        faults[link.0][link.1].iter().any(|it| it.0 == fault)
     }
 
     fn cut(&self, link: Link) -> bool {
@@ -92,7 +93,7 @@ impl Switches {
     /// The longest delay by [`LinkFault::Jitter`] at present.
     fn jitter(&self, link: Link) -> Duration {
         let faults = self.faults();
-        let millis = faults[link.from][link.to].iter().map(|it| match it.0 {
+        let millis = faults[link.0][link.1].iter().map(|it| match it.0 {
             LinkFault::Jitter(millis) => millis,
             _ => 0,
         });
@@ -107,7 +108,7 @@ impl Switches {
         }
         let len = bytes.len() as u64;
         let (mut arrives, mut delay) = (bytes.len(), Duration::ZERO);
-        for (fault, seen) in &mut self.faults()[link.from][link.to] {
+        for (fault, seen) in &mut self.faults()[link.0][link.1] {
             let place = |at: u64| {
                 let at = at.checked_sub(*seen).filter(|at| *at < len)?;
                 usize::try_from(at).ok()
@@ -130,8 +131,8 @@ impl Switches {
     }
 
     /// Whether no new connection can be made: that takes both directions.
-    fn no_way(&self, link: Link) -> bool {
-        self.cut(link) || self.cut(link.back())
+    fn no_way(&self, (from, to): Link) -> bool {
+        self.cut((from, to)) || self.cut((to, from))
     }
 
     fn stopped(&self) -> bool {
@@ -139,23 +140,11 @@ impl Switches {
     }
 }
 
-/// One direction between two nodes.
-#[derive(Clone, Copy)]
-struct Link {
-    from: usize,
-    to: usize,
-}
-
-impl Link {
-    fn back(self) -> Self {
-        Self {
-            from: self.to,
-            to: self.from,
-        }
-    }
-}
+/// One direction between two nodes: the sender, then the receiver.
+type Link = (usize, usize);
 
 /// The running relay; its threads end when it is dropped.
+#[derive(Default)]
 pub struct Relay {
     doors: [[Option<SocketAddr>; NODES]; NODES],
     switches: Arc<Switches>,
@@ -166,23 +155,14 @@ impl Relay {
     /// Opens all doors between nodes with these real addresses. For the others, everything of a node is at the
     /// address that `stand_in` gives: its doors, and the connections that are made for it.
     pub fn start(real: &[SocketAddr], stand_in: impl Fn(usize) -> IpAddr) -> io::Result<Self> {
-        let switches = Arc::new(Switches {
-            faults: Mutex::default(),
-            stop: AtomicBool::new(false),
-        });
-        let mut relay = Self {
-            doors: Default::default(),
-            switches,
-            threads: Vec::new(),
-        };
+        let mut relay = Self::default();
         for x in 0..real.len() {
             for y in 0..x {
                 let (there, there_tcp, there_udp) = ports::bind_pair(stand_in(y))?;
                 let (back, back_tcp, back_udp) = ports::bind_pair(stand_in(x))?;
                 relay.doors[x][y] = Some(there);
                 relay.doors[y][x] = Some(back);
-                let forth = Link { from: x, to: y };
-                let reverse = Link { from: y, to: x };
+                let (forth, reverse) = ((x, y), (y, x));
                 relay.pass_datagrams(
                     there_udp.try_clone()?,
                     back_udp.try_clone()?,
@@ -219,6 +199,11 @@ impl Relay {
         } else if let Some(at) = faults.iter().position(|it| it.0 == fault) {
             faults.swap_remove(at);
         }
+    }
+
+    /// Ends all faults.
+    pub fn mend(&self) {
+        *self.switches.faults() = LinkFaults::default();
     }
 
     fn pass_datagrams(
@@ -278,26 +263,22 @@ impl Relay {
         door.set_nonblocking(true)?;
         let switches = Arc::clone(&self.switches);
         self.threads.push(thread::spawn(move || {
-            let mut pumps = Vec::new();
-            while !switches.stopped() {
-                if !readable(&door) || switches.no_way(link) {
-                    // Nothing is accepted while the link is cut: a client that connects waits, as for a host
-                    // that does not answer.
+            // The scope waits for the threads of all connections.
+            let switches = &*switches;
+            thread::scope(|scope| {
+                while !switches.stopped() {
+                    let is_called = readable_within(&door, LOOK_EVERY);
                     if switches.no_way(link) {
+                        // Nothing is accepted while the link is cut: a client waits, as for a host that does not answer.
                         thread::park_timeout(LOOK_EVERY);
+                    } else if is_called
+                        && let Ok((near, caller)) = door.accept()
+                        && let Ok(far) = dial(SocketAddr::new(source, port_for(caller)), to)
+                    {
+                        scope.spawn(move || join(&near, &far, link, switches));
                     }
-                    continue;
                 }
-                if let Ok((near, caller)) = door.accept() {
-                    let source = SocketAddr::new(source, port_for(caller));
-                    let joined = dial(source, to).and_then(|far| join(near, far, link, &switches));
-                    pumps.extend(joined.unwrap_or_default());
-                }
-                pumps.retain(|pump: &JoinHandle<()>| !pump.is_finished());
-            }
-            for pump in pumps {
-                drop(pump.join());
-            }
+            });
         }));
         Ok(())
     }
@@ -338,27 +319,21 @@ fn dial(source: SocketAddr, to: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Starts two threads that pass bytes between both connections.
-fn join(
-    near: TcpStream,
-    far: TcpStream,
-    link: Link,
-    switches: &Arc<Switches>,
-) -> io::Result<Vec<JoinHandle<()>>> {
-    for stream in [&near, &far] {
+/// Passes bytes between both connections until they end.
+fn join(near: &TcpStream, far: &TcpStream, link: Link, switches: &Switches) -> io::Result<()> {
+    for stream in [near, far] {
         stream.set_nonblocking(false)?;
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(GONE_AFTER))?;
     }
-    let (near_too, far_too) = (near.try_clone()?, far.try_clone()?);
-    let (forth, back) = (Arc::clone(switches), Arc::clone(switches));
-    Ok(vec![
-        thread::spawn(move || pump(near, far, link, &forth)),
-        thread::spawn(move || pump(far_too, near_too, link.back(), &back)),
-    ])
+    thread::scope(|scope| {
+        scope.spawn(|| pump(far, near, (link.1, link.0), switches));
+        pump(near, far, link, switches);
+    });
+    Ok(())
 }
 
-fn pump(mut from: TcpStream, mut to: TcpStream, link: Link, switches: &Switches) {
+fn pump(mut from: &TcpStream, mut to: &TcpStream, link: Link, switches: &Switches) {
     let mut buffer = vec![0; CHUNK_LEN];
     let mut severed = false;
     let mut jitter = Jitter::new(from.peer_addr().map_or(0, |it| it.port()));
@@ -371,7 +346,7 @@ fn pump(mut from: TcpStream, mut to: TcpStream, link: Link, switches: &Switches)
             thread::park_timeout(LOOK_EVERY);
             continue;
         }
-        if !readable(&from) {
+        if !readable_within(&from, LOOK_EVERY) {
             continue;
         }
         match from.read(&mut buffer) {
@@ -391,13 +366,7 @@ fn pump(mut from: TcpStream, mut to: TcpStream, link: Link, switches: &Switches)
     drop(to.shutdown(Shutdown::Both));
 }
 
-/// Waits up to [`LOOK_EVERY`] until the socket can be read or accepted, or has ended; returns whether it has
-/// come to that.
-fn readable(socket: &impl AsFd) -> bool {
-    readable_within(socket, LOOK_EVERY)
-}
-
-/// Like [`readable`], but waits up to `limit`, and a millisecond at least.
+/// Whether the socket can be read or accepted, or has ended, within `limit` or a millisecond.
 fn readable_within(socket: &impl AsFd, limit: Duration) -> bool {
     let limit = limit.max(Duration::from_millis(1));
     let mut fds = [PollFd::new(socket.as_fd(), PollFlags::POLLIN)];

@@ -1,11 +1,14 @@
 //! A directory in memory, with an XFS for disks in it (root only).
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
+
+use crate::process::output;
 
 const XFS_LEN: u64 = 512 << 20;
 
@@ -48,12 +51,11 @@ impl Drop for Scratch {
 pub fn system(line: &str, paths: &[&Path]) -> io::Result<()> {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());
-    let output = command.args(words).args(paths).output()?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(io::Error::other(format!(
-            "{line}: {}",
-            String::from_utf8_lossy(&output.stderr)
-        ))),
-    }
+    output(command.args(words).args(paths), "").map(drop)
+}
+
+/// The paths in a directory, by their file names.
+pub fn entries(dir: &Path) -> io::Result<BTreeMap<String, PathBuf>> {
+    let named = |entry: fs::DirEntry| (entry.file_name().display().to_string(), entry.path());
+    fs::read_dir(dir)?.map(|entry| entry.map(named)).collect()
 }

@@ -17,6 +17,9 @@ use crate::journal::{self, Entry};
 use crate::nbd::Nbd;
 use crate::pattern::{self, BLOCK_LEN, Stamp};
 
+/// Bytes of a disk that are read at once.
+const PIECE_LEN: u64 = 256 * BLOCK_LEN as u64;
+
 /// What the journal and the disks show.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
@@ -61,7 +64,7 @@ impl Verdict {
 }
 
 /// Judges a finished run.
-pub fn judge(run: u64, journal: &Path, disks: &[&Path]) -> io::Result<Verdict> {
+pub fn judge(run: u64, journal: &Path, disks: &[impl AsRef<Path>]) -> io::Result<Verdict> {
     judge_lossy(run, journal, disks, None)
 }
 
@@ -70,13 +73,13 @@ pub fn judge(run: u64, journal: &Path, disks: &[&Path]) -> io::Result<Verdict> {
 pub fn judge_lossy(
     run: u64,
     journal: &Path,
-    disks: &[&Path],
+    disks: &[impl AsRef<Path>],
     loss_max: Option<u64>,
 ) -> io::Result<Verdict> {
     let history = History::of(&journal::read(journal)?, loss_max);
     let mut findings = Findings::default();
     for disk in disks {
-        let digest = for_each_block(disk, |block, bytes| {
+        let digest = for_each_block(disk.as_ref(), |block, bytes| {
             findings.add(&history, block, pattern::decode(bytes).sequence(run, block));
         })?;
         findings.digests.push(digest);
@@ -132,16 +135,20 @@ impl Findings {
     }
 
     fn verdict(mut self, history: &History, loss_max: u64) -> Verdict {
-        if count(self.given_up.len()) > loss_max {
+        if self.given_up.len() as u64 > loss_max {
             self.lost.append(&mut self.given_up);
         }
+        let answers = history.answers.values();
+        let answered = answers.filter(|answer| **answer != Answer::Missing);
         Verdict {
-            lost: count(self.lost.len()),
-            given_up: count(self.given_up.len() + self.cached.len()),
-            only_cached: count(self.cached.len()),
-            damaged: count(self.damaged.len()),
+            lost: self.lost.len() as u64,
+            given_up: (self.given_up.len() + self.cached.len()) as u64,
+            only_cached: self.cached.len() as u64,
+            damaged: self.damaged.len() as u64,
             digests: self.digests,
-            ..history.verdict()
+            sent: history.answers.len() as u64,
+            acknowledged: answered.count() as u64,
+            ..history.counts.clone()
         }
     }
 }
@@ -149,12 +156,8 @@ impl Findings {
 /// The acknowledged blocks of a journal, for `--corrupt` to choose from.
 pub fn acknowledged_blocks(journal: &Path) -> io::Result<Vec<u64>> {
     let history = History::of(&journal::read(journal)?, None);
-    Ok(history
-        .blocks
-        .iter()
-        .filter(|(_, writes)| writes.values().any(|it| *it == Answer::Acknowledged))
-        .map(|(block, _)| *block)
-        .collect())
+    let is_written = |block: &u64| history.after(*block, 0, Answer::Acknowledged).count() > 0;
+    Ok(history.blocks.keys().copied().filter(is_written).collect())
 }
 
 /// What a write was answered.
@@ -173,106 +176,87 @@ enum Answer {
 /// What the journal says of each block.
 #[derive(Default)]
 struct History {
-    /// For each block, the numbers of its writes and what each was answered.
-    blocks: BTreeMap<u64, BTreeMap<u64, Answer>>,
-    errors: u64,
-    reads: u64,
-    stale_reads: u64,
+    /// The numbers of each block's writes.
+    blocks: BTreeMap<u64, BTreeSet<u64>>,
+    /// What each write was answered.
+    answers: BTreeMap<u64, Answer>,
+    /// Writes that no flush has covered yet: which acknowledgement it was, and the number of the write.
+    unflushed: Vec<(u64, u64)>,
+    /// Errors and reads.
+    counts: Verdict,
 }
 
 impl History {
     fn of(entries: &[Entry], loss_max: Option<u64>) -> Self {
         let may_lose = loss_max.is_some_and(|max| max > 0);
         let mut history = Self::default();
-        let mut block_of = BTreeMap::new();
         let mut last_node = None;
-        let mut acknowledged: u64 = 0;
-        // Writes that no flush has covered yet: which acknowledgement it was, and the number of the write.
-        let mut unflushed: Vec<(u64, u64)> = Vec::new();
+        let mut place = 0;
         for entry in entries {
             if let Some(node) = entry.answered_by()
                 && last_node.replace(node).is_some_and(|last| last != node)
                 && may_lose
             {
-                history.give_up(&block_of, &mut unflushed, Answer::GivenUp);
+                history.give_up(Answer::GivenUp);
             }
             match entry {
                 Entry::Sent {
                     sequence, block, ..
                 } => {
-                    block_of.insert(*sequence, *block);
-                    history
-                        .blocks
-                        .entry(*block)
-                        .or_default()
-                        .insert(*sequence, Answer::Missing);
+                    history.blocks.entry(*block).or_default().insert(*sequence);
+                    history.answers.insert(*sequence, Answer::Missing);
                 }
                 Entry::Acknowledged { sequence, .. } => {
-                    acknowledged += 1;
-                    unflushed.push((acknowledged, *sequence));
-                    match history.answer(&block_of, *sequence) {
+                    place += 1;
+                    history.unflushed.push((place, *sequence));
+                    match history.answers.get_mut(sequence) {
                         Some(answer) => *answer = Answer::Acknowledged,
                         // An answer to a write that was never sent: the server is wrong.
-                        None => history.errors += 1,
+                        None => history.counts.errors += 1,
                     }
                 }
-                Entry::Flushed {
-                    acknowledged: covered,
-                    ..
-                } => unflushed.retain(|(place, _)| place > covered),
-                Entry::CachesLost { .. } if loss_max.is_some() => {
-                    history.give_up(&block_of, &mut unflushed, Answer::OnlyCached);
+                Entry::Flushed { acknowledged, .. } => {
+                    history.unflushed.retain(|(place, _)| place > acknowledged)
                 }
-                Entry::Failed { .. } => history.errors += 1,
-                Entry::Asked { .. }
-                | Entry::CachesLost { .. }
-                | Entry::On { .. }
-                | Entry::Probed { .. }
-                | Entry::ProbeAnswered { .. }
-                | Entry::SurveyBegun
-                | Entry::Surveyed
-                | Entry::MayLose { .. }
-                | Entry::Held { .. } => {}
+                Entry::CachesLost { .. } if loss_max.is_some() => {
+                    history.give_up(Answer::OnlyCached);
+                }
+                Entry::Failed { .. } => history.counts.errors += 1,
                 Entry::Read {
                     block, floor, seen, ..
                 } => {
-                    history.reads += 1;
+                    history.counts.reads += 1;
                     let known = |seen: u64| seen == 0 || history.sent(*block, seen);
                     let newer =
                         |seen: u64| history.after(*block, seen, Answer::Acknowledged).next();
                     let fresh =
                         |seen: u64| seen >= *floor || loss_max.is_some() && newer(seen).is_none();
                     if !seen.is_some_and(|seen| fresh(seen) && known(seen)) {
-                        history.stale_reads += 1;
+                        history.counts.stale_reads += 1;
                     }
                 }
+                // These are for the checker of histories.
+                _ => {}
             }
         }
         // The writer's last flush covers everything. If it was not answered, a node may have failed at the very end.
-        if may_lose && !unflushed.is_empty() {
-            history.give_up(&block_of, &mut unflushed, Answer::GivenUp);
+        if may_lose {
+            history.give_up(Answer::GivenUp);
         }
         history
     }
 
     /// Notes that whoever serves from now on may lack these acknowledged writes, and `why`.
-    fn give_up(
-        &mut self,
-        block_of: &BTreeMap<u64, u64>,
-        unflushed: &mut Vec<(u64, u64)>,
-        why: Answer,
-    ) {
-        for (_, sequence) in unflushed.drain(..) {
-            if let Some(answer) = self.answer(block_of, sequence) {
-                *answer = why;
-            }
+    fn give_up(&mut self, why: Answer) {
+        for (_, sequence) in self.unflushed.drain(..) {
+            self.answers.entry(sequence).and_modify(|old| *old = why);
         }
     }
 
     fn sent(&self, block: u64, sequence: u64) -> bool {
         self.blocks
             .get(&block)
-            .is_some_and(|writes| writes.contains_key(&sequence))
+            .is_some_and(|writes| writes.contains(&sequence))
     }
 
     /// The write from which the sector with this index in a torn block is; 0 if it is blank.
@@ -285,76 +269,31 @@ impl History {
             });
             bytes[index * SECTOR_LEN..].starts_with(sector)
         };
-        let found = self.blocks.get(&block)?.keys().copied().rfind(has_it);
+        let found = self.blocks.get(&block)?.iter().copied().rfind(has_it);
         found.or((sector == [0; SECTOR_LEN]).then_some(0))
-    }
-
-    /// The entry of a write, if it was sent.
-    fn answer(&mut self, block_of: &BTreeMap<u64, u64>, sequence: u64) -> Option<&mut Answer> {
-        let block = block_of.get(&sequence)?;
-        self.blocks.get_mut(block)?.get_mut(&sequence)
     }
 
     /// Writes of `block` with this answer that are newer than write `held`, whose data it holds.
     fn after(&self, block: u64, held: u64, wanted: Answer) -> impl Iterator<Item = u64> + '_ {
-        let later = self
-            .blocks
-            .get(&block)
-            .into_iter()
-            .flat_map(move |writes| writes.range(held + 1..));
-        later
-            .filter(move |(_, answer)| **answer == wanted)
-            .map(|(sequence, _)| *sequence)
-    }
-
-    fn verdict(&self) -> Verdict {
-        let writes = || self.blocks.values().flat_map(BTreeMap::values);
-        Verdict {
-            sent: count(writes().count()),
-            acknowledged: count(writes().filter(|it| **it != Answer::Missing).count()),
-            errors: self.errors,
-            stale_reads: self.stale_reads,
-            reads: self.reads,
-            ..Verdict::default()
-        }
+        let writes = self.blocks.get(&block).into_iter();
+        let later = writes.flat_map(move |writes| writes.range(held + 1..).copied());
+        later.filter(move |sequence| self.answers[sequence] == wanted)
     }
 }
 
 /// Reads a file block by block, and returns its digest in hex. A partial block at the end is passed on as it
 /// is.
 fn for_each_block(path: &Path, mut look: impl FnMut(u64, &[u8])) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    let mut hasher = blake3::Hasher::new();
-    let mut buffer = vec![0; 256 * BLOCK_LEN];
-    let mut block = 0;
-    loop {
-        let len = read_full(&mut file, &mut buffer)?;
-        if len == 0 {
-            return Ok(hasher.finalize().to_hex().to_string());
-        }
-        hasher.update(&buffer[..len]);
-        for bytes in buffer[..len].chunks(BLOCK_LEN) {
+    let (file, mut hasher) = (File::open(path)?, blake3::Hasher::new());
+    let (mut piece, mut blocks) = (Vec::new(), 0..);
+    while (&file).take(PIECE_LEN).read_to_end(&mut piece)? > 0 {
+        hasher.update(&piece);
+        for (bytes, block) in piece.chunks(BLOCK_LEN).zip(&mut blocks) {
             look(block, bytes);
-            block += 1;
         }
+        piece.clear();
     }
-}
-
-fn read_full(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read(&mut buffer[filled..]) {
-            Ok(0) => break,
-            Ok(len) => filled += len,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(filled)
-}
-
-fn count(len: usize) -> u64 {
-    u64::try_from(len).unwrap_or(u64::MAX)
+    Ok(hasher.finalize().to_hex().to_string())
 }
 
 #[cfg(test)]

@@ -92,6 +92,12 @@ pub fn holds_within(limit: Duration, mut holds: impl FnMut() -> bool) -> bool {
     poll(limit, || holds().then_some(())).is_some()
 }
 
+/// Repeats `check` until it succeeds; after `limit`, returns its last error.
+pub fn eventually<T>(limit: Duration, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut last = TestError::Interrupted;
+    poll(limit, || check().map_err(|error| last = error).ok()).ok_or(last)
+}
+
 /// Calls `check` every `interval` during `time`, and fails as soon as that does.
 pub fn hold(
     time: Duration,

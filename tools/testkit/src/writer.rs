@@ -11,15 +11,15 @@ pub mod transport;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::Random;
 use crate::clock::now;
-use crate::error::{TestError, failed};
+use crate::error::{Result, TestError, ensure, failed};
 use crate::journal::{self, Entry, Journal};
+use crate::parallel::lock;
 use crate::pattern::{self, Stamp};
 use crate::wait::wait_for;
 use connection::{Answer, Connection, Ended, Order};
@@ -74,7 +74,7 @@ pub struct Progress {
     /// Longest time between two acknowledgements since [`Writer::reset_stall`].
     pub stall: Duration,
     /// Whether [`Writer::note_caches_lost`] has yet to be carried out.
-    pub are_caches_lost: bool,
+    are_caches_lost: bool,
     /// When the oldest request was sent that is not answered, on any connection that is still open.
     pub owed_since: Option<Instant>,
     /// Longest time that a request has waited since [`Writer::note_healed`], for its answer or the end of its connection.
@@ -105,7 +105,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub fn start(plan: Plan) -> Result<Self, TestError> {
+    pub fn start(plan: Plan) -> Result<Self> {
         let journal = Journal::open(&plan.journal).map_err(failed("making the journal"))?;
         let (mut progress, mut sent) = (Progress::default(), 0);
         for entry in journal::read(&plan.journal).map_err(failed("reading the journal"))? {
@@ -123,7 +123,7 @@ impl Writer {
     }
 
     /// Waits until more than `count` further writes are acknowledged.
-    pub fn wait_for_writes(&self, count: u64) -> Result<(), TestError> {
+    pub fn wait_for_writes(&self, count: u64) -> Result<()> {
         let wanted = self.progress().acknowledged + count;
         wait_for("writes are acknowledged", self.progress_timeout, || {
             self.check()?;
@@ -132,7 +132,7 @@ impl Writer {
     }
 
     /// Returns [`Progress::longest_wait`], including the request under way, and resets it.
-    pub fn take_longest_wait(&self) -> Result<Duration, TestError> {
+    pub fn take_longest_wait(&self) -> Result<Duration> {
         self.wait_for_writes(0)?;
         Ok(std::mem::take(&mut lock(&self.progress).longest_wait))
     }
@@ -151,10 +151,19 @@ impl Writer {
         lock(&self.progress).healed = Some(now());
     }
 
-    /// Has the journal say that no replica kept its cache. The nodes that have lost it are dead, and none of them is
-    /// started before [`Progress::are_caches_lost`] is over: then what they had answered is in the journal before it.
-    pub fn note_caches_lost(&self) {
+    /// Has the journal say that no replica kept its cache, and waits for that. The nodes that have lost it must be dead:
+    /// then what they had answered is in the journal before it.
+    pub fn note_caches_lost(&self) -> Result<()> {
         lock(&self.progress).are_caches_lost = true;
+        wait_for("the power cut is noted", self.progress_timeout, || {
+            self.check()?;
+            Ok((!self.progress().are_caches_lost).then_some(()))
+        })
+    }
+
+    /// The node that has acknowledged last, or else the first one.
+    pub fn serving(&self) -> usize {
+        self.progress().last.map_or(0, |(_, node)| node)
     }
 
     /// This node may come to have a write without an earlier one. No prefix is demanded of it from now on.
@@ -168,7 +177,7 @@ impl Writer {
     }
 
     /// Fails if the writer ended by itself.
-    pub fn check(&self) -> Result<(), TestError> {
+    pub fn check(&self) -> Result<()> {
         if !self.thread.as_ref().is_some_and(JoinHandle::is_finished) {
             return Ok(());
         }
@@ -179,11 +188,11 @@ impl Writer {
     }
 
     /// Stops sending, waits for the answers, flushes, and closes the journal.
-    pub fn finish(mut self) -> Result<Progress, TestError> {
+    pub fn finish(mut self) -> Result<Progress> {
         self.end(End::Flush)
     }
 
-    fn end(&mut self, end: End) -> Result<Progress, TestError> {
+    fn end(&mut self, end: End) -> Result<Progress> {
         lock(&self.progress).end = Some(end);
         if let Some(Err(_)) = self.thread.take().map(JoinHandle::join) {
             return Err(TestError::Writer("it panicked".to_owned()));
@@ -261,11 +270,11 @@ impl Work {
 
     fn run(mut self) {
         let written = self.write();
-        let closed = self.journal.close().map_err(failed("writing the journal"));
+        let closed = self.journal.close();
         lock(&self.progress).failure = written.and(closed).err().map(|error| error.to_string());
     }
 
-    fn write(&mut self) -> Result<(), TestError> {
+    fn write(&mut self) -> Result<()> {
         loop {
             let end = lock(&self.progress).end;
             match end {
@@ -282,7 +291,7 @@ impl Work {
 
     /// Waits for the outstanding answers, then flushes. A writer that fails over gives up silently: what is not
     /// answered is simply not acknowledged.
-    fn finish(&mut self) -> Result<(), TestError> {
+    fn finish(&mut self) -> Result<()> {
         let deadline = now() + FINISH_LIMIT + self.plan.timeout;
         self.flushed = None;
         while now() < deadline && (self.fails_over() || self.current.is_some()) {
@@ -300,14 +309,12 @@ impl Work {
                 drop(connection.send(Order::Flush { acknowledged }, now()));
             }
         }
-        match self.fails_over() || self.current.is_none() {
-            true => Ok(()),
-            false => Err(TestError::Unexpected("the last flush hangs".to_owned())),
-        }
+        let may_give_up = self.fails_over() || self.current.is_none();
+        ensure(may_give_up, "the last flush hangs")
     }
 
     /// Connects if needed, sends what is due, handles what arrived.
-    fn turn(&mut self, may_send: bool) -> Result<(), TestError> {
+    fn turn(&mut self, may_send: bool) -> Result<()> {
         let at = now();
         let is_away = lock(&self.progress).is_away;
         let may_send = may_send && !is_away;
@@ -331,8 +338,7 @@ impl Work {
             None => TURN_MAX,
         };
         let everyone = self.current.iter_mut().chain(&mut self.silent);
-        connection::wait(everyone, wait)
-            .map_err(|error| TestError::io("polling the connections", error))?;
+        connection::wait(everyone, wait).map_err(failed("polling the connections"))?;
         self.note_waits(now());
         let are_caches_lost = lock(&self.progress).are_caches_lost;
         // Everything that a dead node has sent is there to be received.
@@ -342,7 +348,7 @@ impl Work {
         }
         if are_caches_lost {
             let acknowledged = lock(&self.progress).acknowledged;
-            note(&mut self.journal, &Entry::CachesLost { acknowledged })?;
+            self.journal.note(&Entry::CachesLost { acknowledged })?;
             lock(&self.progress).are_caches_lost = false;
         }
         self.leave_if_silent(now())
@@ -359,7 +365,7 @@ impl Work {
         }
     }
 
-    fn connect(&mut self, at: Instant) -> Result<(), TestError> {
+    fn connect(&mut self, at: Instant) -> Result<()> {
         let node = self.next_node;
         self.next_try = at + self.plan.retry_after;
         match (self.plan.dial)(&self.plan.endpoints[node], &self.plan.export) {
@@ -398,7 +404,7 @@ impl Work {
         self.next_node = (node + 1) % self.plan.endpoints.len();
     }
 
-    fn send_due(&mut self, at: Instant) -> Result<(), TestError> {
+    fn send_due(&mut self, at: Instant) -> Result<()> {
         // A request for a busy block is left out, so the depth alone would not end the loop.
         for _ in 0..self.plan.depth {
             let Some(connection) = self.current.as_ref().filter(|_| at >= self.next_request) else {
@@ -420,7 +426,7 @@ impl Work {
         Ok(())
     }
 
-    fn send_one(&mut self, at: Instant) -> Result<(), TestError> {
+    fn send_one(&mut self, at: Instant) -> Result<()> {
         let draw = self.random.next_u64();
         let block = self.choose_block(draw);
         let Some(connection) = &mut self.current else {
@@ -440,10 +446,7 @@ impl Work {
         }
         let is_read = self.plan.access == Access::Regions && draw.is_multiple_of(READ_EVERY);
         if is_read && !self.readable.is_empty() {
-            let index = self
-                .random
-                .below(u64::try_from(self.readable.len()).unwrap_or(u64::MAX));
-            let block = self.readable[usize::try_from(index).unwrap_or(0)];
+            let block = self.readable[self.random.index(self.readable.len())];
             return self.send_read(block, at);
         }
         if !self.busy.insert(block) {
@@ -457,26 +460,23 @@ impl Work {
             sequence: self.sequence,
         };
         // Noted before it is sent, so that every write on a disk is in the journal.
-        note(
-            &mut self.journal,
-            &Entry::Sent {
-                sequence: self.sequence,
-                block,
-                node,
-            },
-        )?;
+        self.journal.note(&Entry::Sent {
+            sequence: self.sequence,
+            block,
+            node,
+        })?;
         // A send that fails shows when the connection is read; the write stays unanswered.
         drop(connection.send(Order::Write { stamp }, at));
         Ok(())
     }
 
     /// Reads a block, unless a request for it is unanswered.
-    fn send_read(&mut self, block: u64, at: Instant) -> Result<(), TestError> {
+    fn send_read(&mut self, block: u64, at: Instant) -> Result<()> {
         if let Some(connection) = &mut self.current
             && self.busy.insert(block)
         {
             let floor = self.acknowledged.get(&block).copied().unwrap_or(0);
-            note(&mut self.journal, &Entry::Asked { block })?;
+            self.journal.note(&Entry::Asked { block })?;
             drop(connection.send(Order::Read { block, floor }, at));
         }
         Ok(())
@@ -500,7 +500,7 @@ impl Work {
         (start + within).min(self.plan.blocks - 1)
     }
 
-    fn receive(&mut self) -> Result<(), TestError> {
+    fn receive(&mut self) -> Result<()> {
         if let Some(mut connection) = self.current.take() {
             let was_attached = connection.is_attached();
             if self.receive_from(&mut connection)? {
@@ -518,7 +518,7 @@ impl Work {
     }
 
     /// Handles all answers that have arrived; returns true if the connection has ended.
-    fn receive_from(&mut self, connection: &mut Connection) -> Result<bool, TestError> {
+    fn receive_from(&mut self, connection: &mut Connection) -> Result<bool> {
         let mut answers = Vec::new();
         let mut ended = matches!(connection.receive(now(), &mut answers), Err(Ended));
         for answer in answers {
@@ -534,7 +534,7 @@ impl Work {
         Ok(ended)
     }
 
-    fn on_answer(&mut self, node: usize, answer: Answer) -> Result<(), TestError> {
+    fn on_answer(&mut self, node: usize, answer: Answer) -> Result<()> {
         let entry = match (answer.order, answer.result) {
             (Order::Write { stamp }, Ok(_)) => {
                 self.busy.remove(&stamp.block);
@@ -553,13 +553,6 @@ impl Work {
                     node,
                 }
             }
-            (Order::Write { stamp }, Err(words)) => {
-                lock(&self.progress).errors += 1;
-                Entry::Failed {
-                    sequence: stamp.sequence,
-                    words,
-                }
-            }
             (Order::Read { block, floor }, Ok(bytes)) => {
                 self.busy.remove(&block);
                 self.unread.remove(&block);
@@ -571,20 +564,24 @@ impl Work {
                     node,
                 }
             }
-            (Order::Read { .. } | Order::Flush { .. }, Err(words)) => {
-                lock(&self.progress).errors += 1;
-                Entry::Failed { sequence: 0, words }
-            }
             (Order::Probe { .. }, Ok(_)) => Entry::ProbeAnswered { node },
             // Who refuses does not serve.
             (Order::Probe { .. }, Err(_)) => return Ok(()),
+            (order, Err(words)) => {
+                lock(&self.progress).errors += 1;
+                let sequence = match order {
+                    Order::Write { stamp } => stamp.sequence,
+                    _ => 0,
+                };
+                Entry::Failed { sequence, words }
+            }
             (Order::Flush { acknowledged }, Ok(_)) => {
                 self.flushed = Some(acknowledged);
                 lock(&self.progress).flushed = acknowledged;
                 Entry::Flushed { acknowledged, node }
             }
         };
-        note(&mut self.journal, &entry)
+        self.journal.note(&entry)
     }
 
     fn note_acknowledged(&self, node: usize) {
@@ -604,7 +601,7 @@ impl Work {
         progress.last = Some((at, node));
     }
 
-    fn leave_if_silent(&mut self, at: Instant) -> Result<(), TestError> {
+    fn leave_if_silent(&mut self, at: Instant) -> Result<()> {
         let Some(connection) = self
             .current
             .take_if(|connection| connection.silent_for(at) > self.plan.timeout)
@@ -634,16 +631,6 @@ impl Work {
 pub fn region_start(seed: u64, blocks: u64, region: u64) -> u64 {
     let places = (blocks / REGION_BLOCKS).max(1);
     Random::new(seed ^ region).below(places) * REGION_BLOCKS
-}
-
-fn note(journal: &mut Journal, entry: &Entry) -> Result<(), TestError> {
-    journal
-        .note(entry)
-        .map_err(|error: io::Error| TestError::io("writing the journal", error))
-}
-
-fn lock(progress: &Mutex<Progress>) -> MutexGuard<'_, Progress> {
-    progress.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

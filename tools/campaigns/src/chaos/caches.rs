@@ -6,7 +6,14 @@
 
 use std::time::Instant;
 
-use testkit::cluster::{A, B};
+use replicator::admin::Status;
+use replicator::types::{ReplicationProtocol, ReplicationState};
+use testkit::clock::now;
+use testkit::cluster::{A, B, Cluster, Fault, both_up_to_date, peer_volume};
+use testkit::error::Result;
+use testkit::writer::Writer;
+
+use super::plan::Plan;
 
 /// Since when each replica may lack something; `None` if it has everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +51,68 @@ impl Lacking {
             .into_iter()
             .any(|node| in_sync[node] && self.0[node].is_none())
     }
+
+    /// Finds out whether replicas that lost something have it again.
+    pub(super) fn refresh(&mut self, cluster: &Cluster, writer: &Writer) {
+        let last = writer.progress().last;
+        // The last answers of a dead node may have been read after its death.
+        if let Some((at, node)) = last.filter(|(_, node)| !cluster.is_killed(*node)) {
+            self.note_answer(node, at);
+        }
+        if self.is_any()
+            && let [Some(a), Some(b)] = [A, B].map(|node| cluster.query_status(node))
+            && (both_up_to_date(&a) || both_up_to_date(&b))
+            && is_mirrored(&a)
+            && is_mirrored(&b)
+        {
+            *self = Self::default();
+        }
+    }
+
+    /// Under protocols A and B the process of a Secondary may have held acknowledged writes that its disk never got. What
+    /// a Primary acknowledged is at least in the cache of its own disk.
+    pub(super) fn note_deaths(&mut self, nodes: &[usize], plan: &Plan, writer: &Writer) {
+        let secondary = A + B - writer.serving();
+        if plan.protocol != ReplicationProtocol::C && nodes.contains(&secondary) {
+            self.note_loss(secondary, now());
+        }
+    }
+
+    /// This fault has just begun. If no replica that counts has kept everything, the journal says so.
+    pub(super) fn note_fault(
+        &mut self,
+        fault: &Fault,
+        plan: &Plan,
+        cluster: &Cluster,
+        writer: &Writer,
+    ) -> Result<()> {
+        let was_kept = self.is_all_kept([true; 2]);
+        self.note_deaths(fault.victims(), plan, writer);
+        // The Primary has lost its power before, and now the Secondary what it had received.
+        let mut is_lost = was_kept && !self.is_all_kept([true; 2]);
+        // Under protocol B a killed node is made equal block by block while the view counts on it.
+        if matches!(fault, Fault::PowerCut(_)) || plan.protocol == ReplicationProtocol::B {
+            for node in fault.victims() {
+                writer.note_disorder(*node);
+            }
+        }
+        if let Fault::PowerCut(nodes) = fault {
+            nodes.iter().for_each(|node| self.note_loss(*node, now()));
+            is_lost |= !self.is_all_kept(crate::in_sync(cluster));
+        }
+        if is_lost {
+            // Either replica may become a copy of one with holes.
+            writer.note_disorder(A);
+            writer.note_disorder(B);
+            writer.note_caches_lost()?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether writes are mirrored, and nothing else has to be copied.
+fn is_mirrored(status: &Status) -> bool {
+    peer_volume(status).is_some_and(|peer| peer.replication == ReplicationState::Established)
 }
 
 #[cfg(test)]
@@ -51,7 +120,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use testkit::clock::now;
 
     const BOTH: [bool; 2] = [true, true];
 

@@ -14,11 +14,10 @@
 //! In every fourth trial hosts lose power. Where the machine cannot do that, or cannot drop packets for a seed that
 //! needs it, the seed is skipped, and counted as that: else it would say that something was tried which was not.
 
+mod bad_disk;
 mod caches;
-pub(super) mod checker;
 mod figures;
 mod plan;
-pub(super) mod post_mortem;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -26,21 +25,21 @@ mod vhost_user;
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::Parser;
+use testkit::cluster::{Setup, Topology};
+use testkit::parallel::lock;
 
 use figures::Figures;
-use plan::Plan;
 use testkit::clock::fresh_seed;
 use testkit::clock::now;
-use testkit::error::TestError;
+use testkit::error::Result;
 use testkit::fault_disk;
-use testkit::network;
-use trial::{Bench, Outcome};
+use trial::Bench;
 
-use crate::{exit_code, in_parallel, programs_dir, say};
+use crate::{best_topology, exit_code, in_parallel, programs_dir, say};
 
 /// How long to wait for a resync that a fault should hit: there may be nothing to resync.
 const RESYNC_WITHIN: Duration = Duration::from_millis(1500);
@@ -81,28 +80,18 @@ pub fn run(args: &ChaosArgs) -> u8 {
     exit_code("chaos", || try_run(args))
 }
 
-fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
-    let programs = programs_dir()?;
+fn try_run(args: &ChaosArgs) -> Result<bool> {
     let first = args.seed.unwrap_or_else(fresh_seed);
-    let no_hosts = network::obstacle();
-    if let Some(why) = &no_hosts {
-        say(&format!(
-            "chaos: all nodes are on loopback, since a host for each {why}"
-        ));
-    }
-    let campaign = Campaign {
-        args,
-        bench: Bench {
-            programs: &programs,
-            checker: args.checker.as_deref(),
-            keep: args.keep,
-            own_hosts: no_hosts.is_none(),
-            timing: "fast",
-            resync_within: RESYNC_WITHIN,
-        },
-        no_power_cuts: fault_disk::obstacle(),
-        no_hosts,
-        figures: Mutex::default(),
+    let setup = Setup {
+        programs: programs_dir()?,
+        keep: args.keep,
+        topology: best_topology(),
+        ..Setup::default()
+    };
+    let bench = Bench {
+        setup: &setup,
+        checker: args.checker.as_deref(),
+        resync_within: RESYNC_WITHIN,
     };
     let end = args
         .minutes
@@ -110,11 +99,15 @@ fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
     let seeds = first..=first.saturating_add(args.trials - 1);
     let seeds = seeds.take_while(|_| end.is_none_or(|end| now() < end));
     let jobs = u8::try_from(args.jobs).unwrap_or(u8::MAX);
-    let ended = in_parallel(jobs, seeds, |seed| campaign.one(seed));
-    let figures = campaign
-        .figures
-        .into_inner()
-        .unwrap_or_else(PoisonError::into_inner);
+    let total = Mutex::new(Figures::default());
+    let ended = in_parallel(jobs, seeds, |seed| {
+        let figures = run_seed(seed, bench)?;
+        let mut total = lock(&total);
+        total.merge(figures);
+        let mut report = args.report.iter();
+        Ok(report.try_for_each(|path| fs::write(path, total.line()))?)
+    });
+    let figures = lock(&total);
     say(&format!("chaos: {}", figures.line().trim_end()));
     ended?;
     let failed = figures.of("violations");
@@ -133,105 +126,25 @@ fn try_run(args: &ChaosArgs) -> Result<bool, TestError> {
     Ok(is_good)
 }
 
-/// What the threads that run trials in parallel share.
-struct Campaign<'a> {
-    args: &'a ChaosArgs,
-    bench: Bench<'a>,
-    /// Why hosts cannot lose power here, if they cannot.
-    no_power_cuts: Option<String>,
-    /// Why they cannot have namespaces.
-    no_hosts: Option<String>,
-    figures: Mutex<Figures>,
-}
-
-impl Campaign<'_> {
-    fn one(&self, seed: u64) -> Result<(), TestError> {
-        let plan = plan::draw(seed);
-        if let Some(why) = self.obstacle(&plan) {
-            let mut figures = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
-            say(&format!("seed {seed}: {plan}"));
-            say(&format!("  skipped: {why}"));
-            figures.add("skipped", 1);
-            figures.add("count", 0);
-            return self.report(&figures);
-        }
-        let result = trial::run(seed, &plan, self.bench);
-        if let Err(failure) = &result
-            && matches!(failure.error, TestError::Interrupted)
-        {
-            return Err(TestError::Interrupted);
-        }
-        let mut figures = self.figures.lock().unwrap_or_else(PoisonError::into_inner);
-        say(&format!("seed {seed}: {plan}"));
-        let found = match result {
-            Ok((outcome, dir)) => {
-                figures.add_outcome(&plan, &outcome, self.bench.own_hosts);
-                tell(&outcome);
-                outcome.found().map(|what| (what, dir))
-            }
-            Err(failure) => Some((failure.error.to_string(), failure.dir)),
-        };
-        figures.add("violations", u64::from(found.is_some()));
-        if let Some((what, dir)) = found {
-            say(&format!("  FAILED: {what}"));
-            say(&format!("  logs, disks and journal: {dir}"));
-            say(&format!(
-                "  again: cargo xtask chaos --trials 1 --seed {seed}"
-            ));
-        }
-        figures.add("count", 1);
-        figures.add_plan(&plan, self.bench.own_hosts);
-        self.report(&figures)
+/// Runs the trial of a seed if this machine can, and prints its result.
+fn run_seed(seed: u64, bench: Bench<'_>) -> Result<Figures> {
+    let (plan, mut figures) = (plan::draw(seed), Figures::default());
+    let own_hosts = bench.setup.topology == Topology::Hosts;
+    let obstacle = match plan.needs_own_hosts() && !own_hosts {
+        true => Some("needs a host for each node".to_owned()),
+        false => fault_disk::obstacle().filter(|_| plan.volatile),
+    };
+    let title = format!("seed {seed}: {plan}");
+    figures.add("count", obstacle.is_none().into());
+    if let Some(why) = obstacle {
+        say(&format!("{title}\n  skipped: it {why}"));
+        figures.add("skipped", 1);
+        return Ok(figures);
     }
-
-    /// Why this machine cannot carry out the plan; `None` if it can.
-    fn obstacle(&self, plan: &Plan) -> Option<String> {
-        match (&self.no_power_cuts, &self.no_hosts) {
-            (Some(why), _) if plan.volatile => Some(format!("to cut the power of hosts {why}")),
-            (_, Some(why)) if plan.needs_own_hosts() => Some(format!("to drop packets {why}")),
-            _ => None,
-        }
-    }
-
-    fn report(&self, figures: &Figures) -> Result<(), TestError> {
-        match &self.args.report {
-            Some(path) => fs::write(path, figures.line())
-                .map_err(|error| TestError::io("writing the report", error)),
-            None => Ok(()),
-        }
-    }
-}
-
-fn tell(outcome: &Outcome) {
-    let verdict = &outcome.verdict;
-    say(&format!(
-        "  {} writes acknowledged, {} lost, {} given up, {} failovers, {} resyncs hit, {} packets dropped, \
-             longest wait afterwards {} ms, replicas {}",
-        verdict.acknowledged,
-        verdict.lost,
-        verdict.given_up,
-        outcome.failovers,
-        outcome.in_resyncs.len(),
-        outcome.dropped_packets,
-        outcome.longest_wait.as_millis(),
-        if verdict.identical() {
-            "equal"
-        } else {
-            "DIFFER"
-        }
-    ));
-    for mark in &outcome.marks_hit {
-        say(&format!("  fail-point: {mark}"));
-    }
-    for blocks in &outcome.marked_blocks {
-        say(&format!(
-            "  with both nodes dead {blocks} blocks differed, all of them marked"
-        ));
-    }
-    if outcome.repaired_blocks > 0 {
-        let blocks = outcome.repaired_blocks;
-        say(&format!(
-            "  verify found and mended all {blocks} blocks that differed"
-        ));
-    }
+    let outcome = trial::run(seed, &plan, bench, &mut figures)?;
+    let report = outcome.report(&title, &format!("chaos --trials 1 --seed {seed}"));
+    say(&format!("{report}\n  {}", figures.line().trim_end()));
+    figures.add("violations", (!outcome.found().is_empty()).into());
+    figures.add_plan(&plan, own_hosts);
+    Ok(figures)
 }

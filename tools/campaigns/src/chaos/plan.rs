@@ -11,7 +11,7 @@ use std::time::Duration;
 use replicator::types::ReplicationProtocol;
 
 use testkit::Random;
-use testkit::cluster::{AtMark, Mark, NODES, TRUE_CLOCKS};
+use testkit::cluster::{A, ARBITRATOR, AtMark, B, Fault, Mark, NODES, TRUE_CLOCKS};
 use testkit::fault_disk::Fault as DiskFault;
 use testkit::network::{Loss, Net};
 use testkit::pattern::BLOCK_LEN;
@@ -72,15 +72,25 @@ pub(super) enum Who {
     Arbitrator,
 }
 
+impl Who {
+    pub(super) fn node(self, serving: usize) -> usize {
+        match self {
+            Self::Serving => serving,
+            Self::Peer => A + B - serving,
+            Self::Arbitrator => ARBITRATOR,
+        }
+    }
+}
+
 const ALL: [Who; 3] = [Who::Serving, Who::Peer, Who::Arbitrator];
 
 /// All faults of a trial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     /// In the order in which they begin.
-    pub(super) faults: Vec<Fault>,
+    pub(super) faults: Vec<Scheduled>,
     /// Faults in the middle of a resync, one after the other, once all `faults` are over.
-    pub(super) in_resync: Vec<Fault>,
+    pub(super) in_resync: Vec<Scheduled>,
     /// `[resync] max-rate`, in MiB/s.
     pub(super) resync_rate: Option<u64>,
     /// When writes are acknowledged, and so which of them may be lost.
@@ -110,32 +120,47 @@ pub(super) struct BadDisk {
 
 impl Plan {
     /// What its faults do, except for the bad disk.
-    pub(super) fn whats(&self) -> impl Iterator<Item = &What<Who>> {
+    pub(super) fn whats(&self) -> impl Iterator<Item = &Fault<Who>> {
         self.faults.iter().chain(&self.in_resync).map(|it| &it.what)
+    }
+
+    /// In their order: when a fault begins or ends, its index in [`Self::whats`], and whether it begins. The end of a fault
+    /// in a resync counts from its beginning.
+    pub(super) fn events(&self) -> Vec<(When, usize, bool)> {
+        let mut events = Vec::new();
+        for (index, fault) in self.faults.iter().chain(&self.in_resync).enumerate() {
+            let end = match fault.when {
+                When::After(begin) => begin + fault.length,
+                When::Resynced(_) => fault.length,
+            };
+            events.extend([(fault.when, index, true), (When::After(end), index, false)]);
+        }
+        events[..2 * self.faults.len()].sort();
+        events
     }
 
     /// Whether something is done to bytes on their way. Else hosts of their own need no relay, and one TCP connection
     /// goes from daemon to daemon.
     pub(super) fn needs_relay(&self) -> bool {
         self.whats()
-            .any(|it| matches!(it, What::Links(fault, _) if *fault != LinkFault::Cut))
+            .any(|it| matches!(it, Fault::Links(fault, _) if *fault != LinkFault::Cut))
     }
 
     /// Whether it has faults that no relay can make on loopback.
     pub(super) fn needs_own_hosts(&self) -> bool {
-        self.whats().any(|it| matches!(it, What::Packets(..)))
+        self.whats().any(|it| matches!(it, Fault::Packets(..)))
     }
 }
 
 /// One fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct Scheduled {
     /// When it begins.
     pub(super) when: When,
     /// How long it lasts.
     pub(super) length: Duration,
     /// What it is.
-    pub(super) what: What<Who>,
+    pub(super) what: Fault<Who>,
 }
 
 /// When a fault begins.
@@ -147,81 +172,12 @@ pub(super) enum When {
     Resynced(u32),
 }
 
-/// What a fault does; at its end it is undone.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum What<Node> {
-    /// SIGKILL, to all of them at once. At the end they are started again, in this order.
-    Kill(Vec<Node>),
-    /// The same, and their disks lose what was not flushed. At the end their hosts boot again.
-    PowerCut(Vec<Node>),
-    /// SIGSTOP, then SIGCONT.
-    Stop(Node),
-    /// The disk of a data node has this fault.
-    Disk(DiskFault, Node),
-    /// The links from one node to the other have this fault.
-    Links(LinkFault, Vec<(Node, Node)>),
-    /// They lose some of their packets, or all on one network.
-    Packets(Loss, Vec<(Node, Node)>),
-}
-
-impl<Node: Copy> What<Node> {
-    /// The same fault with other names for the nodes.
-    pub(super) fn map<Name>(&self, name: impl Fn(Node) -> Name) -> What<Name> {
-        let link = |(from, to): &(Node, Node)| (name(*from), name(*to));
-        match self {
-            Self::Kill(nodes) => What::Kill(nodes.iter().map(|node| name(*node)).collect()),
-            Self::PowerCut(nodes) => What::PowerCut(nodes.iter().map(|node| name(*node)).collect()),
-            Self::Stop(node) => What::Stop(name(*node)),
-            Self::Disk(fault, node) => What::Disk(*fault, name(*node)),
-            Self::Links(fault, links) => What::Links(*fault, links.iter().map(link).collect()),
-            Self::Packets(loss, links) => What::Packets(*loss, links.iter().map(link).collect()),
-        }
-    }
-}
-
-impl fmt::Display for Who {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Serving => "who-serves",
-            Self::Peer => "its-peer",
-            Self::Arbitrator => "arb",
-        })
-    }
-}
-
-impl<Node: fmt::Display> fmt::Display for What<Node> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = |nodes: &[Node]| {
-            let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
-            nodes.join(" and ")
-        };
-        let arrows = |links: &[(Node, Node)]| {
-            let links: Vec<_> = links
-                .iter()
-                .map(|(from, to)| format!("{from}→{to}"))
-                .collect();
-            links.join(" ")
-        };
-        match self {
-            Self::Kill(nodes) => write!(f, "SIGKILL {}", all(nodes)),
-            Self::PowerCut(nodes) => write!(f, "power cut of {}", all(nodes)),
-            Self::Stop(node) => write!(f, "SIGSTOP {node}"),
-            Self::Disk(fault, node) => write!(f, "{fault:?} the disk of {node}"),
-            Self::Links(fault, links) => write!(f, "{fault:?} {}", arrows(links)),
-            Self::Packets(loss, links) => {
-                let net = loss.only_on.map_or("both networks", Net::name);
-                write!(f, "Drop {} % on {net} {}", loss.percent, arrows(links))
-            }
-        }
-    }
-}
-
-impl fmt::Display for Fault {
+impl fmt::Display for Scheduled {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (length, what) = (self.length.as_millis(), &self.what);
         match self.when {
-            When::After(at) => write!(f, "{} ms: {what} for {length} ms", at.as_millis()),
-            When::Resynced(percent) => write!(f, "resync at {percent} %: {what} for {length} ms"),
+            When::After(at) => write!(f, "{} ms: {what:?} for {length} ms", at.as_millis()),
+            When::Resynced(percent) => write!(f, "resync at {percent} %: {what:?} for {length} ms"),
         }
     }
 }
@@ -236,7 +192,7 @@ impl fmt::Display for Plan {
             f.write_str("; through vhost-user")?;
         }
         if let Some(BadDisk { fault, of, blocks }) = self.bad_disk {
-            write!(f, "; at last: {fault:?} {blocks} blocks of {of}")?;
+            write!(f, "; at last: {fault:?} {blocks} blocks of {of:?}")?;
         }
         if let Some(rate) = self.resync_rate {
             write!(f, "; resyncs at {rate} MiB/s")?;
@@ -245,8 +201,7 @@ impl fmt::Display for Plan {
             write!(f, "; clocks at {:?} millionths of their rate", self.clocks)?;
         }
         match self.mark {
-            Some(AtMark::Die(mark)) => write!(f, "; nodes that return die {mark}"),
-            Some(AtMark::Stop(mark)) => write!(f, "; nodes that return stop {mark}"),
+            Some(mark) => write!(f, "; nodes that return: {mark:?}"),
             None => Ok(()),
         }
     }
@@ -282,7 +237,7 @@ pub(super) fn draw(seed: u64) -> Plan {
         mark: draw_mark(&mut random).filter(|_| bad_disk.is_none()),
         clocks: match random.below(2) {
             0 => TRUE_CLOCKS,
-            _ => std::array::from_fn(|_| CLOCK_RATES[index(&mut random, CLOCK_RATES.len())]),
+            _ => std::array::from_fn(|_| CLOCK_RATES[random.index(CLOCK_RATES.len())]),
         },
         volatile,
         bad_disk,
@@ -293,7 +248,7 @@ pub(super) fn draw(seed: u64) -> Plan {
 fn draw_mark(random: &mut Random) -> Option<AtMark> {
     let mark = match random.below(2) {
         0 => Mark::Nr(1 + random.below(MARKS_MAX)),
-        _ => Mark::Named(NAMED_MARKS[index(random, NAMED_MARKS.len())]),
+        _ => Mark::Named(NAMED_MARKS[random.index(NAMED_MARKS.len())]),
     };
     match random.below(4) {
         0 => Some(AtMark::Die(mark)),
@@ -316,31 +271,31 @@ fn draw_bad_disk(random: &mut Random) -> BadDisk {
 }
 
 /// A fault that removes the serving node for longer than the others wait for it.
-fn draw_opening(random: &mut Random, volatile: bool) -> Fault {
+fn draw_opening(random: &mut Random, volatile: bool) -> Scheduled {
     let what = match random.below(100) {
         _ if volatile => draw_power_cut(random, [Who::Serving, Who::Peer]),
-        0..50 => What::Kill(vec![Who::Serving]),
-        50..70 => What::Stop(Who::Serving),
+        0..50 => Fault::Kill(vec![Who::Serving]),
+        50..70 => Fault::Stop(Who::Serving),
         70..90 => isolate(Who::Serving),
         _ => cut(from_all(Who::Serving)
             .map(|(it, other)| (other, it))
             .collect()),
     };
-    Fault {
+    Scheduled {
         when: When::After(Duration::from_millis(random.below(OPENING_WITHIN))),
         length: draw_long(random),
         what,
     }
 }
 
-fn draw_fault(random: &mut Random, when: When, volatile: bool) -> Fault {
+fn draw_fault(random: &mut Random, when: When, volatile: bool) -> Scheduled {
     let length = draw_length(random);
     let what = draw_what(random, volatile);
     let longest = match what {
-        What::Disk(..) => DISK_FAULT_MAX,
+        Fault::Disk(..) => DISK_FAULT_MAX,
         _ => LENGTHS[1],
     };
-    Fault {
+    Scheduled {
         when,
         length: length.min(Duration::from_millis(longest)),
         what,
@@ -360,27 +315,27 @@ fn draw_long(random: &mut Random) -> Duration {
     Duration::from_millis(TAKEOVER + random.below(LENGTHS[1] - TAKEOVER))
 }
 
-fn draw_what(random: &mut Random, volatile: bool) -> What<Who> {
+fn draw_what(random: &mut Random, volatile: bool) -> Fault<Who> {
     // The serving node is hit more often, because its peer then has to act.
     let data_nodes = match random.below(3) {
         0 => [Who::Peer, Who::Serving],
         _ => [Who::Serving, Who::Peer],
     };
-    let any = [Who::Serving, Who::Serving, Who::Peer, Who::Arbitrator][index(random, 4)];
-    let other = from_all(any).nth(index(random, 2)).map_or(any, |it| it.1);
+    let any = [Who::Serving, Who::Serving, Who::Peer, Who::Arbitrator][random.index(4)];
+    let other = from_all(any).nth(random.index(2)).map_or(any, |it| it.1);
     if volatile && random.below(2) == 0 {
         let slow = DiskFault::Slow(Duration::from_millis(1 + random.below(SLOWEST)));
         return match random.below(6) {
-            0 => What::Disk(slow, data_nodes[0]),
-            1 => What::Disk(DiskFault::Freeze, data_nodes[0]),
+            0 => Fault::Disk(slow, data_nodes[0]),
+            1 => Fault::Disk(DiskFault::Freeze, data_nodes[0]),
             _ => draw_power_cut(random, data_nodes),
         };
     }
     match random.below(112) {
-        0..24 => What::Kill(vec![data_nodes[0]]),
-        24..32 => What::Kill(data_nodes.to_vec()),
-        32..37 => What::Kill(vec![Who::Arbitrator]),
-        37..49 => What::Stop(any),
+        0..24 => Fault::Kill(vec![data_nodes[0]]),
+        24..32 => Fault::Kill(data_nodes.to_vec()),
+        32..37 => Fault::Kill(vec![Who::Arbitrator]),
+        37..49 => Fault::Stop(any),
         49..57 => isolate(any),
         57..64 => cut(vec![(any, other), (other, any)]),
         64..68 => cut(from_all(any).collect()),
@@ -391,8 +346,8 @@ fn draw_what(random: &mut Random, volatile: bool) -> What<Who> {
 }
 
 /// The hosts of the first data node, of both, or of all nodes lose power.
-fn draw_power_cut(random: &mut Random, data_nodes: [Who; 2]) -> What<Who> {
-    What::PowerCut(match random.below(4) {
+fn draw_power_cut(random: &mut Random, data_nodes: [Who; 2]) -> Fault<Who> {
+    Fault::PowerCut(match random.below(4) {
         0 => data_nodes.to_vec(),
         1 => [&data_nodes[..], &[Who::Arbitrator]].concat(),
         _ => vec![data_nodes[0]],
@@ -400,7 +355,7 @@ fn draw_power_cut(random: &mut Random, data_nodes: [Who; 2]) -> What<Who> {
 }
 
 /// A link that is disturbed but not cut: `any`, or the one between the data nodes if the fault needs much data.
-fn draw_bad_link(random: &mut Random, any: (Who, Who)) -> What<Who> {
+fn draw_bad_link(random: &mut Random, any: (Who, Who)) -> Fault<Who> {
     let data = (Who::Serving, Who::Peer);
     // Each doubling of the distance is equally likely.
     let bits = 1 + random.below(BYTE_BITS);
@@ -413,17 +368,17 @@ fn draw_bad_link(random: &mut Random, any: (Who, Who)) -> What<Who> {
         4 => (LinkFault::Replay, any),
         _ => (LinkFault::End(byte), data),
     };
-    What::Links(fault, draw_directions(random, link))
+    Fault::Links(fault, draw_directions(random, link))
 }
 
 /// A link that loses some packets, `any`, or one that loses all of them on one network.
-fn draw_loss(random: &mut Random, any: (Who, Who)) -> What<Who> {
+fn draw_loss(random: &mut Random, any: (Who, Who)) -> Fault<Who> {
     let (only_on, percent, link) = match random.below(4) {
         0 => (Some(Net::Backplane), 100, (Who::Serving, Who::Peer)),
         1 => (Some(Net::Lan), 100, any),
         _ => (None, 1 + random.below(LOSS_MAX), any),
     };
-    What::Packets(Loss { only_on, percent }, draw_directions(random, link))
+    Fault::Packets(Loss { only_on, percent }, draw_directions(random, link))
 }
 
 /// One direction between two nodes, or both.
@@ -441,19 +396,14 @@ fn from_all(node: Who) -> impl Iterator<Item = (Who, Who)> {
     others.map(move |other| (node, other))
 }
 
-fn cut(links: Vec<(Who, Who)>) -> What<Who> {
-    What::Links(LinkFault::Cut, links)
+fn cut(links: Vec<(Who, Who)>) -> Fault<Who> {
+    Fault::Links(LinkFault::Cut, links)
 }
 
-fn isolate(node: Who) -> What<Who> {
+fn isolate(node: Who) -> Fault<Who> {
     cut(from_all(node)
         .flat_map(|(it, other)| [(it, other), (other, it)])
         .collect())
-}
-
-fn index(random: &mut Random, len: usize) -> usize {
-    let drawn = random.below(u64::try_from(len).unwrap_or(1));
-    usize::try_from(drawn).unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -1,27 +1,33 @@
 //! What must hold after every story, judged when all nodes are dead: by the journal, the disks, the witness and the logs.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::ops::Range;
+use std::path::Path;
 use std::time::Instant;
 
-use testkit::cluster::{A, B, Cluster, NAMES, RESOURCE};
-use testkit::error::TestError;
+use testkit::cluster::{Cluster, NAMES, NODES, RESOURCE};
+use testkit::error::Result;
 use testkit::journal::{self, Entry, Journal};
-use testkit::verdict;
 
-use super::super::chaos::{checker, post_mortem};
-use super::super::trials::witness::Served;
-use super::play::Outcome;
+use crate::outcome::Outcome;
+use crate::witness::{Served, changes};
 
 /// What was seen from outside while the story ran.
+#[derive(Default)]
 pub(super) struct Seen {
     /// By the witness.
     pub(super) served: Vec<Served>,
     /// The times in which no node may have answered it.
     pub(super) silences: Vec<(Instant, Instant)>,
-    /// See [`super::stage::Stage::given_up`].
+    /// The acknowledgements that an operator has given up: how many came before the first, and before the next one.
     pub(super) given_up: Option<(u64, u64)>,
+    /// How many writes had been acknowledged when each node's power last failed.
+    pub(super) off_after: [u64; NODES],
+    /// The view of the last `Step::Serves`.
+    pub(super) view: u64,
+    /// The bytes of `Step::NoteDisk`.
+    pub(super) disk: Vec<u8>,
 }
 
 /// The cause and the Primary of a view, as a log names them.
@@ -35,55 +41,23 @@ pub(super) fn all(
     checker: Option<&Path>,
     seen: &Seen,
     outcome: &mut Outcome,
-) -> Result<(), TestError> {
-    let unread = |error| TestError::io("reading journal, disks and logs", error);
-    post_mortem::of_end(cluster)?;
-    cluster.release_disks()?;
-    of_writes(cluster, run, loss_max, checker, seen.given_up, outcome).map_err(unread)?;
-    let logs = cluster.full_logs().map_err(unread)?;
-    let lines = logs.iter().flat_map(|(_, log)| log.lines());
+) -> Result<()> {
+    if let Some((first, end)) = seen.given_up {
+        remove_answers(&cluster.journal(), first..end)?;
+        outcome
+            .figures
+            .push(format!("{} given up by force", end - first));
+        // Reads may return what was there before, and the checker knows of no force.
+        outcome.judge(cluster, run, Some(0), None)?;
+    } else {
+        let loss_max = (cluster.reported_losses() > 0).then_some(loss_max);
+        outcome.judge(cluster, run, loss_max, checker)?;
+    }
+    let logs = Vec::from_iter((0..NODES).map(|node| cluster.log_text(node)));
+    let lines = logs.iter().flat_map(|log| log.lines());
     match views(lines.filter(|line| line.contains(RESOURCE))) {
         Ok(views) => of_service(&views, seen, outcome),
         Err(words) => outcome.violations.push(words),
-    }
-    Ok(())
-}
-
-/// Both replicas are equal, and have what was acknowledged. No read was old, and no request failed.
-fn of_writes(
-    cluster: &Cluster,
-    run: u64,
-    loss_max: u64,
-    checker: Option<&Path>,
-    given_up: Option<(u64, u64)>,
-    outcome: &mut Outcome,
-) -> io::Result<()> {
-    let disks = [A, B].map(|node| cluster.disk(node));
-    let disks: [&Path; 2] = [&disks[A], &disks[B]];
-    let mut journal = cluster.journal();
-    let mut loss_max = (cluster.reported_losses() > 0).then_some(loss_max);
-    if let Some((first, end)) = given_up {
-        journal = without_answers(&journal, first, end)?;
-        // So that reads may return what was there before.
-        loss_max = Some(0);
-        let forced = format!("{} given up by force", end - first);
-        outcome.figures.insert(0, forced);
-    }
-    let verdict = verdict::judge_lossy(run, &journal, &disks, loss_max)?;
-    if verdict.given_up > 0 {
-        let lost = format!("{} unflushed lost, as a view said", verdict.given_up);
-        outcome.figures.insert(0, lost);
-    }
-    let writes = format!("{} writes", verdict.acknowledged);
-    outcome.figures.insert(0, writes);
-    if !verdict.passed() {
-        outcome.violations.push(format!("{verdict:?}"));
-    }
-    // The checker knows of no force.
-    if let Some(program) = checker.filter(|_| given_up.is_none()) {
-        let history = checker::history(run, &journal, &disks, loss_max)?;
-        let found = checker::judge(program, &history)?;
-        outcome.violations.extend(found);
     }
     Ok(())
 }
@@ -114,20 +88,6 @@ fn of_service(views: &[View<'_>], seen: &Seen, outcome: &mut Outcome) {
     outcome.figures.push(figures);
 }
 
-/// How often the other node has certainly answered later than one. `served` is in the order of the answers.
-fn changes(served: &[Served]) -> usize {
-    let Some(mut first) = served.first() else {
-        return 0;
-    };
-    let mut changes = 0;
-    for next in served {
-        if next.node != first.node && next.asked > first.answered {
-            (first, changes) = (next, changes + 1);
-        }
-    }
-    changes
-}
-
 /// The views that these lines of logs name, in their order. Fails if two of them have one number.
 fn views<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Vec<View<'a>>, String> {
     let named = |line: &'a str| {
@@ -145,19 +105,19 @@ fn views<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Vec<View<'a>>, Stri
     Ok(views.into_values().collect())
 }
 
-/// Writes a copy of the journal that lacks the acknowledgements `first..end`, counted from 0, and returns its path.
-fn without_answers(path: &Path, first: u64, end: u64) -> io::Result<PathBuf> {
-    let copy = path.with_extension("forced");
-    let (mut journal, mut count) = (Journal::open(&copy)?, 0);
-    for entry in journal::read(path)? {
+/// Removes these acknowledgements, counted from 0, from the journal. The original stays beside it.
+fn remove_answers(path: &Path, given_up: Range<u64>) -> Result<()> {
+    let original = path.with_extension("original");
+    fs::rename(path, &original)?;
+    let (mut journal, mut count) = (Journal::open(path)?, 0);
+    for entry in journal::read(&original)? {
         let is_answer = matches!(entry, Entry::Acknowledged { .. });
-        if !(is_answer && (first..end).contains(&count)) {
+        if !(is_answer && given_up.contains(&count)) {
             journal.note(&entry)?;
         }
         count += u64::from(is_answer);
     }
-    journal.close()?;
-    Ok(copy)
+    journal.close()
 }
 
 #[cfg(test)]
@@ -166,6 +126,7 @@ mod tests {
 
     use super::*;
     use testkit::clock::now;
+    use testkit::cluster::{A, B};
 
     const FOUNDED: &str = "INFO view 1 (Founded), Primary kvm-a: first Primary";
     const TAKEN: &str = "WARN view 2 (TookOver), Primary kvm-b: kvm-b serves (alone)";
@@ -182,7 +143,7 @@ mod tests {
         let seen = Seen {
             served: served.collect(),
             silences: vec![(at(100), at(200))],
-            given_up: None,
+            ..Seen::default()
         };
         let views = views([TAKEN, FOUNDED, "INFO up", TAKEN].into_iter()).unwrap();
         let mut outcome = Outcome::default();

@@ -2,7 +2,7 @@
 //! (docs/dev/design.md#test-design).
 //!
 //! ```text
-//! rows (the stories) ─▶ play ─▶ setup ─▶ stage (the faults), expecting (what must be seen) ─▶ heal ─▶ judge
+//! rows (the stories) ─▶ play ─▶ steps (the faults), expecting (what must be seen) ─▶ heal ─▶ judge
 //! story (their words)
 //! ```
 //!
@@ -13,8 +13,7 @@ mod judge;
 mod packets;
 mod play;
 mod rows;
-mod setup;
-mod stage;
+mod steps;
 mod story;
 #[cfg(test)]
 mod tests;
@@ -22,12 +21,12 @@ mod tests;
 use std::path::PathBuf;
 
 use clap::Parser;
-use testkit::error::TestError;
+use testkit::error::{Result, TestError, ensure};
 use testkit::{fault_disk, network};
 
+use crate::outcome::Outcome;
 use crate::{exit_code, in_parallel, programs_dir, say};
-use play::{Outcome, play};
-use stage::Bench;
+use play::{Bench, play};
 use story::Row;
 
 /// The seed of the first row, which is in the name of its directory. No test of chaos has one so high.
@@ -66,8 +65,8 @@ pub fn run(args: &ScenarioArgs) -> u8 {
     exit_code("scenarios", || try_run(args))
 }
 
-fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
-    let rows = chosen(&args.rows).map_err(TestError::Unexpected)?;
+fn try_run(args: &ScenarioArgs) -> Result<bool> {
+    let rows = chosen(&args.rows)?;
     if args.next.is_none() && rows.iter().any(Row::upgrades) {
         let words = "row 55 needs the programs of the next version: name them by --next";
         return Err(TestError::Unexpected(words.to_owned()));
@@ -110,13 +109,11 @@ fn try_run(args: &ScenarioArgs) -> Result<bool, TestError> {
 }
 
 /// The stories of the rows with these numbers; all of them if there is no number.
-fn chosen(nrs: &[u32]) -> Result<Vec<Row>, String> {
+fn chosen(nrs: &[u32]) -> Result<Vec<Row>> {
     let mut all = rows::all();
-    let has_story = |nr: &&u32| all.iter().any(|row| row.nrs.contains(nr));
-    if let Some(nr) = nrs.iter().find(|nr| !has_story(nr)) {
-        return Err(format!(
-            "row {nr} has no story; docs/dev/testing.md says which rows have one"
-        ));
+    for nr in nrs {
+        let otherwise = format!("row {nr} has no story; docs/dev/testing.md lists those with one");
+        ensure(all.iter().any(|row| row.nrs.contains(nr)), otherwise)?;
     }
     all.retain(|row| nrs.is_empty() || row.nrs.iter().any(|nr| nrs.contains(nr)));
     Ok(all)
@@ -126,8 +123,8 @@ fn chosen(nrs: &[u32]) -> Result<Vec<Row>, String> {
 fn each<T: Send>(
     rows: &[Row],
     jobs: u8,
-    work: impl Fn(&Row, u64) -> Result<T, TestError> + Sync,
-) -> Result<Vec<T>, TestError> {
+    work: impl Fn(&Row, u64) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
     in_parallel(jobs, rows.iter().zip(FIRST_SEED..), |(row, seed)| {
         work(row, seed)
     })
@@ -136,18 +133,9 @@ fn each<T: Send>(
 /// A line for a row that has passed, and some more for one that has not.
 fn lines(row: &Row, outcome: &Outcome) -> String {
     let nrs: Vec<_> = row.nrs.iter().map(u32::to_string).collect();
-    let (nrs, found) = (nrs.join(" "), outcome.found());
-    let word = if found.is_empty() { "ok" } else { "FAILED" };
-    let (took, figures) = (outcome.took.as_secs(), outcome.figures.join(", "));
-    let mut text = format!("{word:<6} {nrs:>5}  {} ({took} s: {figures})", row.what);
-    for words in &found {
-        text += &format!("\n  {words}");
-    }
-    if let Some(dir) = &outcome.dir {
-        text += &format!("\n  logs, disks and journal: {}", dir.display());
-    }
-    if !found.is_empty() {
-        text += &format!("\n  again: cargo xtask scenarios {nrs}");
-    }
-    text
+    let nrs = nrs.join(" ");
+    outcome.report(
+        &format!("{nrs:>5}  {}", row.what),
+        &format!("scenarios {nrs}"),
+    )
 }

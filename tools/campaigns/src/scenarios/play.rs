@@ -1,133 +1,143 @@
 //! One row from beginning to end: the pair, the story, the heal, and the judgement.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
+use testkit::Random;
 use testkit::clock::now;
-use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES};
-use testkit::error::TestError;
-use testkit::network;
+use testkit::cluster::{A, ARBITRATOR, B, Cluster, NAMES, RESOURCE, Setup, Topology};
+use testkit::error::{Result, TestError};
+use testkit::network::Net;
+use testkit::wait::wait_until;
+use testkit::writer::{Plan, Writer};
 
 use super::expecting::why;
 use super::judge::{self, Seen};
-use super::setup;
-use super::stage::{Bench, Stage};
+use super::steps::Story;
 use super::story::{Row, Step};
+use crate::outcome::Outcome;
 
-/// The result of a row.
-#[derive(Default)]
-pub(super) struct Outcome {
-    /// What must never happen, however slow the machine is: a lost write, two Primaries, a daemon that ends.
-    pub(super) violations: Vec<String>,
-    /// The step at which the story went another way. A machine that stands still for a second can cause that.
-    pub(super) missed: Option<String>,
-    /// The time bounds that were not kept.
-    pub(super) late: Vec<String>,
-    /// What was counted and measured.
-    pub(super) figures: Vec<String>,
-    pub(super) took: Duration,
-    /// The row's directory, if it was kept: that is so unless the row has passed.
-    pub(super) dir: Option<PathBuf>,
+/// What all rows are run with.
+#[derive(Clone, Copy)]
+pub(super) struct Bench<'a> {
+    /// Directory of the programs.
+    pub(super) programs: &'a Path,
+    /// Directory of those of the next version.
+    pub(super) next: Option<&'a Path>,
+    /// A program that judges the journal, too.
+    pub(super) checker: Option<&'a Path>,
+    /// The directory of a row is kept even if nothing was found.
+    pub(super) keep: bool,
+    /// Faults last as long as their rows say: see [`Step::Lasts`].
+    pub(super) in_full: bool,
 }
 
-impl Outcome {
-    /// All that is wrong.
-    pub(super) fn found(&self) -> Vec<&str> {
-        let all = self.violations.iter().chain(&self.missed).chain(&self.late);
-        all.map(String::as_str).collect()
-    }
-
-    /// Removes the row's directory, if it was kept.
-    pub(super) fn discard(self) -> Result<(), TestError> {
-        let removed = self.dir.map_or(Ok(()), fs::remove_dir_all);
-        removed.map_err(|error| TestError::io("removing the directory of a row", error))
-    }
-
-    /// Sorts the error that has ended a part of the row. Only Ctrl-C is passed on.
-    fn note(&mut self, part: &str, error: TestError) -> Result<(), TestError> {
-        let words = format!("{part}: {error}");
-        match error {
-            TestError::Interrupted => return Err(error),
-            TestError::Waited { .. } | TestError::Unexpected(_) | TestError::Verb { .. } => {
-                self.missed.get_or_insert(words);
-            }
-            _ => self.violations.push(words),
+/// Plays a row on new hosts. `seed` is also the id of the writer's run.
+pub(super) fn play(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Outcome> {
+    let ping = format!("ping = [\"{}\"]\n", Net::Lan.stand_in(ARBITRATOR));
+    let setup = Setup {
+        seed,
+        relayed: row.needs_relay(),
+        keep: bench.keep,
+        timeout: row.patience,
+        // With a faster one a busy machine would add faults of its own.
+        timing: "default",
+        resource: row.resource,
+        volatile: row.volatile,
+        topology: Topology::Hosts,
+        programs: bench.programs.to_owned(),
+        disk_len: row.size << 20,
+        quorum: if row.pings { ping } else { String::new() },
+        prefers_a: row.prefers_a,
+        ..Setup::default()
+    };
+    Outcome::of(&setup, |cluster, outcome| {
+        bring_up(row, cluster, bench)?;
+        let writer = Writer::start(Plan {
+            // A light load, for many clusters on one machine.
+            pace: Some(Duration::from_millis(20)),
+            depth: 4,
+            flush_every: Some(20),
+            probes: true,
+            surveys: row.loss_max > 0,
+            ..cluster.paced_writer(seed)
+        })?;
+        let mut story = Story {
+            row,
+            bench,
+            cluster,
+            outcome,
+            writer,
+            witness: None,
+            random: Random::new(seed),
+            struck: now(),
+            seen: Seen::default(),
+        };
+        // A story that went another way is healed and judged all the same.
+        if let Err((part, error)) = tell(&mut story) {
+            keep_explanations(story.cluster);
+            story.outcome.note(&part, error)?;
         }
-        Ok(())
-    }
-}
-
-/// Plays a row on new hosts. Rows that run at the same time need different seeds.
-pub(super) fn play(row: &Row, seed: u64, bench: Bench<'_>) -> Result<Outcome, TestError> {
-    // The namespaces of the client end with this thread.
-    network::in_thread(|| {
-        let (begun, mut outcome) = (now(), Outcome::default());
-        let mut cluster = setup::prepare(row, seed, bench)?;
-        match Stage::begin(row, &mut cluster, seed, bench) {
-            Ok(stage) => tell_and_judge(stage, seed, &mut outcome)?,
-            Err(error) => outcome.note("the start", error)?,
-        }
-        if bench.keep || !outcome.found().is_empty() {
-            cluster.keep();
-            outcome.dir = Some(cluster.dir().to_owned());
-        }
-        outcome.took = now() - begun;
-        Ok(outcome)
+        end(story, seed).map_err(|error| match error {
+            TestError::Interrupted => error,
+            // If the story went as it should, no slow machine explains a pair that does not become whole.
+            _ if outcome.missed.is_none() => TestError::Violation(format!("the end: {error}")),
+            _ => error,
+        })
     })
 }
 
-/// A story that went another way is healed and judged all the same.
-fn tell_and_judge(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), TestError> {
-    if let Err((part, error)) = tell(&mut stage) {
-        keep_explanations(stage.cluster);
-        outcome.note(&part, error)?;
+/// Does what an operator does with a new cluster, up to `primary` on A.
+fn bring_up(row: &Row, cluster: &mut Cluster, bench: Bench<'_>) -> Result<()> {
+    let mut names: Vec<_> = (0..row.others).map(|nr| format!("other-{nr}")).collect();
+    cluster.add_resources(&names, row.size << 20)?;
+    names.push(RESOURCE.to_owned());
+    let names = Vec::from_iter(names.iter().map(String::as_str));
+    for node in [ARBITRATOR, A, B] {
+        cluster.install(node, bench.programs)?;
     }
-    outcome.late = std::mem::take(&mut stage.late);
-    outcome.figures = std::mem::take(&mut stage.figures);
-    if let Err(error) = end(stage, run, outcome) {
-        // If the story went as it should, no slow machine explains a pair that does not become whole.
-        match outcome.missed.is_none() && !matches!(error, TestError::Interrupted) {
-            true => outcome.violations.push(format!("the end: {error}")),
-            false => outcome.note("the end", error)?,
-        }
-    }
-    Ok(())
+    cluster.start_resources(&names)?;
+    // It is refused while B is slow to say that its disk is new.
+    let mut last = Ok(());
+    let waited = wait_until("A is Primary", row.patience, || {
+        last = cluster.run_for_all(&[A], "primary", &names);
+        !matches!(last, Err(TestError::Verb { .. }))
+    });
+    last.and(waited)
 }
 
 /// Takes the steps of the row. An error comes with the name of its step.
-fn tell(stage: &mut Stage<'_>) -> Result<(), (String, TestError)> {
+fn tell(story: &mut Story<'_>) -> Result<(), (String, TestError)> {
     let start = |error| ("the start".to_owned(), error);
-    stage.take(Step::ServesAll(A, &[A, B])).map_err(start)?;
+    story.take(Step::ClientsReturn).map_err(start)?;
+    story.take(Step::ServesAll(A, &[A, B])).map_err(start)?;
     // Else a power cut would be allowed to take everything.
-    let is_flushed = |stage: &Stage<'_>| stage.writer.progress().flushed > 0;
-    stage
-        .wait("a write is flushed", is_flushed)
-        .map_err(start)?;
-    for step in stage.row.from {
-        stage.take(*step).map_err(start)?;
+    let flushed = story
+        .cluster
+        .wait_writing(&story.writer, "it has flushed", |_| {
+            (story.writer.progress().flushed > 0).then_some(())
+        });
+    flushed.map_err(start)?;
+    for step in story.row.from {
+        story.take(*step).map_err(start)?;
     }
-    stage.writer.reset_stall();
-    for (nr, step) in (1..).zip(stage.row.story) {
-        let taken = stage.take(*step);
+    story.writer.reset_stall();
+    for (nr, step) in (1..).zip(story.row.story) {
+        let taken = story.take(*step);
         taken.map_err(|error| (format!("step {nr}"), error))?;
     }
     Ok(())
 }
 
-fn end(mut stage: Stage<'_>, run: u64, outcome: &mut Outcome) -> Result<(), TestError> {
-    stage.take(Step::Heal)?;
-    stage.take(Step::Whole)?;
-    stage.end_witness()?;
-    let (row, bench, cluster) = (stage.row, stage.bench, stage.cluster);
-    let progress = stage.writer.finish()?;
-    let seen = Seen {
-        served: stage.served,
-        silences: stage.silences,
-        given_up: stage.given_up,
-    };
+fn end(mut story: Story<'_>, run: u64) -> Result<()> {
+    story.take(Step::Heal)?;
+    story.take(Step::Whole)?;
+    story.end_witness();
+    let (row, bench, cluster) = (story.row, story.bench, story.cluster);
+    let progress = story.writer.finish()?;
+    let (seen, outcome) = (story.seen, story.outcome);
     cluster.wait_up_to_date()?;
-    cluster.kill_all(&[A, B, ARBITRATOR]);
     if row.needs_relay() {
         let (stall, dropped) = (progress.stall.as_millis(), cluster.dropped_packets()?);
         let figures = format!("longest stall {stall} ms, {dropped} packets dropped");

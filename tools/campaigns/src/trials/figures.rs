@@ -18,13 +18,11 @@ pub(super) enum Record {
 
 impl Record {
     /// Its place in the file, which no other record has.
-    fn place(&self) -> (bool, Option<usize>) {
-        let (is_soak, about) = match self {
-            Self::Trials(run) => (false, &run.about),
-            Self::Soak(soak) => (true, &soak.about),
-        };
-        let has_it = |profile: &Profile| profile.name() == about.profile;
-        (is_soak, Profile::ALL.iter().position(has_it))
+    fn place(&self) -> (bool, u8) {
+        match self {
+            Self::Trials(run) => (false, run.about.profile as u8),
+            Self::Soak(soak) => (true, soak.about.profile as u8),
+        }
     }
 }
 
@@ -32,7 +30,7 @@ impl Record {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct About {
     /// `[quorum] timing`.
-    pub(super) profile: String,
+    pub(super) profile: Profile,
     /// The commit, and the kind of build unless it is a release.
     pub(super) code: String,
     /// The machine, and how busy it was with other things.
@@ -115,8 +113,6 @@ impl Profile {
             stall: Duration::from_millis(stall),
         }
     }
-
-    pub(super) const ALL: [Self; 3] = [Self::Fast, Self::Default, Self::Relaxed];
 }
 
 /// The value that `per_cent` % of the values do not exceed (nearest rank); 0 if there are none.
@@ -179,8 +175,8 @@ mod tests {
 
     #[test]
     fn a_new_run_takes_the_place_of_the_last_one() {
-        let about = |profile: &str, seed| About {
-            profile: profile.to_owned(),
+        let about = |profile, seed| About {
+            profile,
             seed,
             ..About::default()
         };
@@ -191,14 +187,21 @@ mod tests {
             })
         };
         let soak = Record::Soak(Soak {
-            about: about("fast", 4),
+            about: about(Profile::Fast, 4),
             ..Soak::default()
         });
         let mut records = vec![soak.clone()];
-        for (profile, seed) in [("default", 1), ("fast", 2), ("default", 3)] {
+        for (profile, seed) in [
+            (Profile::Default, 1),
+            (Profile::Fast, 2),
+            (Profile::Default, 3),
+        ] {
             records = replaced(records, run(profile, seed));
         }
-        assert_eq!(records, [run("fast", 2), run("default", 3), soak]);
+        assert_eq!(
+            records,
+            [run(Profile::Fast, 2), run(Profile::Default, 3), soak]
+        );
         assert_eq!(read(&text(&records).unwrap()).unwrap(), records);
     }
 }

@@ -4,12 +4,10 @@ use std::fs::{self, File};
 use std::hint::black_box;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
+use std::path::{Path, PathBuf};
+use std::thread;
 
-use testkit::error::TestError;
+use testkit::parallel::Workers;
 
 /// Threads that compute, for each core: so that any other thread has to wait for its turn.
 const THREADS_PER_CORE: usize = 2;
@@ -22,72 +20,30 @@ const BURST_LEN: usize = 16 << 20;
 /// Bursts after which it begins its file again.
 const BURSTS_PER_FILE: u64 = 32;
 
-#[derive(Default)]
-struct Shared {
-    stop: AtomicBool,
-    flushed_bytes: AtomicU64,
-}
-
-/// The running threads. Dropping this ends them.
-pub(super) struct Hogs {
-    shared: Arc<Shared>,
-    threads: Vec<JoinHandle<io::Result<()>>>,
-}
-
-impl Hogs {
-    /// Starts them; those that write have their files in `dir`.
-    pub(super) fn start(dir: &Path) -> Self {
-        let shared = Arc::new(Shared::default());
-        let cores = thread::available_parallelism().map_or(1, usize::from);
-        let mut threads = Vec::new();
-        for _ in 0..cores * THREADS_PER_CORE {
-            let shared = Arc::clone(&shared);
-            threads.push(thread::spawn(move || {
-                while !shared.stop.load(Ordering::Relaxed) {
-                    black_box(vec![1_u8; MEMORY_LEN]);
-                }
-                Ok(())
-            }));
+/// Starts the threads, with their files in `dir`. Each returns how many bytes it has written and flushed.
+pub(super) fn start(dir: PathBuf) -> Workers<io::Result<u64>> {
+    let cores = thread::available_parallelism().map_or(1, usize::from);
+    let count = DISK_THREADS + cores * THREADS_PER_CORE;
+    Workers::start(count, move |index, continues| {
+        if index < DISK_THREADS {
+            return write(&dir.join(format!("hog-{index}")), continues);
         }
-        for number in 0..DISK_THREADS {
-            let (shared, path) = (Arc::clone(&shared), dir.join(format!("hog-{number}")));
-            threads.push(thread::spawn(move || write(&path, &shared)));
+        while continues() {
+            black_box(vec![1_u8; MEMORY_LEN]);
         }
-        Self { shared, threads }
-    }
-
-    /// Ends them; returns how many bytes they wrote and flushed.
-    pub(super) fn finish(mut self) -> Result<u64, TestError> {
-        self.join()
-            .map_err(|error| TestError::io("keeping the disk busy", error))?;
-        Ok(self.shared.flushed_bytes.load(Ordering::Relaxed))
-    }
-
-    fn join(&mut self) -> io::Result<()> {
-        self.shared.stop.store(true, Ordering::Relaxed);
-        let panicked = |_| Err(io::Error::other("a thread panicked"));
-        let mut ends = self.threads.drain(..).map(JoinHandle::join);
-        ends.try_for_each(|end| end.unwrap_or_else(panicked))
-    }
+        Ok(0)
+    })
 }
 
-impl Drop for Hogs {
-    fn drop(&mut self) {
-        // Only after another error, which is the one to report.
-        drop(self.join());
-    }
-}
-
-fn write(path: &Path, shared: &Shared) -> io::Result<()> {
+fn write(path: &Path, continues: &dyn Fn() -> bool) -> io::Result<u64> {
     let file = File::create_new(path)?;
     fs::remove_file(path)?;
     let burst = vec![1_u8; BURST_LEN];
-    let places = (0..BURSTS_PER_FILE).cycle();
-    for place in places.take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
-        file.write_all_at(&burst, place * BURST_LEN as u64)?;
+    let mut flushed = 0;
+    while continues() {
+        file.write_all_at(&burst, flushed % (BURSTS_PER_FILE * BURST_LEN as u64))?;
         file.sync_all()?;
-        let flushed = &shared.flushed_bytes;
-        flushed.fetch_add(BURST_LEN as u64, Ordering::Relaxed);
+        flushed += BURST_LEN as u64;
     }
-    Ok(())
+    Ok(flushed)
 }

@@ -14,7 +14,6 @@ mod hogs;
 mod page;
 mod soak;
 mod trial;
-pub(super) mod witness;
 
 use std::fs;
 use std::io;
@@ -22,15 +21,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
+use serde::{Deserialize, Serialize};
 
-use figures::{About, Record, Run, Soak};
+use figures::{About, Record};
 use testkit::clock::fresh_seed;
-use testkit::cluster::{Cluster, Setup, Topology};
-use testkit::error::TestError;
-use testkit::network;
+use testkit::cluster::Setup;
+use testkit::error::{Result, ensure};
 use testkit::report::machine;
 
-use crate::{exit_code, programs_dir, say};
+use crate::outcome::Outcome;
+use crate::{best_topology, exit_code, programs_dir, say};
 
 /// How long the pair may take for any step, as a multiple of the goal for a takeover.
 const TIMEOUT_FACTOR: u32 = 10;
@@ -63,7 +63,8 @@ pub struct TrialArgs {
 }
 
 /// A timing profile.
-#[derive(ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Profile {
     /// Takeover in less than a second
     #[default]
@@ -80,30 +81,19 @@ pub fn run(args: &TrialArgs, reports: &Path) -> u8 {
     exit_code("failover trials", || try_run(args, reports))
 }
 
-fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
+fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool> {
     let seed = args.seed.unwrap_or_else(fresh_seed);
     if !args.no_docs {
         // An hour's figures must not be lost to a file that cannot be read.
-        recorded(reports).map_err(|error| TestError::io("reading failover.jsonl", error))?;
+        recorded(reports)?;
     }
-    let no_hosts = network::obstacle();
-    if let Some(why) = &no_hosts {
-        say(&format!(
-            "on loopback, since a namespace for each host {why}"
-        ));
-    }
-    let own_hosts = no_hosts.is_none();
+    let topology = best_topology();
     let about = About {
-        profile: args.profile.name().to_owned(),
+        profile: args.profile,
         code: machine::code(),
         machine: format!(
-            "{}; {}; {} % busy with other things at the start",
+            "{}; topology {topology:?}; {} % busy with other things at the start",
             machine::describe(),
-            if own_hosts {
-                "three namespaces"
-            } else {
-                "loopback"
-            },
             machine::busy_percent(Duration::from_secs(2))
         ),
         seed,
@@ -111,61 +101,45 @@ fn try_run(args: &TrialArgs, reports: &Path) -> Result<bool, TestError> {
     if args.soak.is_none() {
         machine::go_first();
     }
-    let measured = network::in_thread(|| {
-        let mut cluster = Cluster::prepare(&Setup {
-            seed,
-            keep: args.keep,
-            timeout: TIMEOUT_FACTOR * args.profile.goal().takeover,
-            timing: args.profile.name(),
-            tls: "required",
-            topology: Topology::hosts_if(own_hosts),
-            programs: programs_dir()?,
-            ..Setup::default()
-        })?;
-        let dir = cluster.dir().display().to_string();
-        say(&format!("{} · seed {seed} · {dir}", about.profile));
-        let ended = measure(&mut cluster, args, about);
-        if !matches!(ended, Ok(Some(_)) | Err(TestError::Interrupted)) {
-            cluster.keep();
-            say(&format!("logs, disks and journal are kept in {dir}"));
+    let setup = Setup {
+        seed,
+        keep: args.keep,
+        timeout: TIMEOUT_FACTOR * args.profile.goal().takeover,
+        timing: args.profile.name(),
+        tls: "required",
+        topology,
+        programs: programs_dir()?,
+        ..Setup::default()
+    };
+    let title = format!("{} · seed {seed}", setup.timing);
+    let mut measured = None;
+    let outcome = Outcome::of(&setup, |cluster, outcome| {
+        say(&format!("{title} · {}", cluster.dir.display()));
+        cluster.bring_up()?;
+        let record = match args.soak {
+            Some(minutes) => Record::Soak(soak::run(cluster, about, minutes)?),
+            None => Record::Trials(trial::run(cluster, about, args.trials)?),
+        };
+        match measured.insert(record) {
+            Record::Soak(soak) => ensure(soak.takeovers == 0, "a false takeover")?,
+            Record::Trials(run) => outcome.figures.push(format!("{} writes", run.acknowledged)),
         }
-        ended
+        Ok(())
     })?;
+    let again = format!("failover --profile {} --seed {seed}", setup.timing);
+    say(&outcome.report(&title, &again));
     let Some(record) = measured else {
         return Ok(false);
     };
     say(&page::summary(&record));
-    let passed = !matches!(&record, Record::Soak(soak) if soak.takeovers > 0);
     if !args.no_docs {
-        write_report(reports, record)
-            .map_err(|error| TestError::io("writing the report", error))?;
+        write_report(reports, record)?;
         say(&format!(
             "written: {}",
             reports.join("failover.md").display()
         ));
     }
-    Ok(passed)
-}
-
-fn measure(
-    cluster: &mut Cluster,
-    args: &TrialArgs,
-    about: About,
-) -> Result<Option<Record>, TestError> {
-    cluster.bring_up()?;
-    let Some(minutes) = args.soak else {
-        let run = Run {
-            about,
-            ..Run::default()
-        };
-        return Ok(trial::run(cluster, args, run)?.map(Record::Trials));
-    };
-    let soak = Soak {
-        about,
-        minutes,
-        ..Soak::default()
-    };
-    Ok(soak::run(cluster, soak)?.map(Record::Soak))
+    Ok(outcome.found().is_empty())
 }
 
 fn recorded(reports: &Path) -> io::Result<Vec<Record>> {
@@ -184,6 +158,7 @@ fn write_report(reports: &Path, record: Record) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use super::figures::Run;
     use super::*;
     use test_common::TestDir;
 
@@ -191,9 +166,13 @@ mod tests {
     fn a_run_replaces_only_the_figures_of_its_profile() {
         let dir = TestDir::new("failover-report");
         let reports = dir.join("reports");
-        for (profile, takeover_ms) in [("fast", 701), ("default", 3003), ("fast", 655)] {
+        for (profile, takeover_ms) in [
+            (Profile::Fast, 701),
+            (Profile::Default, 3003),
+            (Profile::Fast, 655),
+        ] {
             let about = About {
-                profile: profile.to_owned(),
+                profile,
                 ..About::default()
             };
             let run = Run {

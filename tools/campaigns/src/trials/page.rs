@@ -7,7 +7,7 @@ use testkit::report::plot::{self, Bar, Colour, Panel};
 use testkit::report::{section, verdict};
 
 use super::Profile;
-use super::figures::{self, About, MOVE_GOAL, Record, Run, Soak, percentile};
+use super::figures::{self, About, MOVE_GOAL, Record, Run, Soak, millis, percentile};
 
 const HEAD: &str = "\
 # Failover, measured
@@ -56,21 +56,18 @@ const MEASURES: [Measure; 3] = [
     ),
 ];
 
-fn goal_ms(run: &Run, goal: fn(Profile) -> Duration) -> u64 {
-    let is_of_run = |profile: &Profile| profile.name() == run.about.profile;
-    let profile = Profile::ALL.into_iter().find(is_of_run);
-    profile.map(goal).map_or(0, figures::millis)
-}
-
 /// The page of these records.
 pub(super) fn markdown(records: &[Record]) -> String {
     let runs = figures::runs(records);
     let mut text = HEAD.to_owned();
     for (title, values, goal) in MEASURES {
         let rows = runs.iter().map(|run| {
-            let (values, goal) = (values(run), goal_ms(run, goal));
+            let (values, goal) = (values(run), millis(goal(run.about.profile)));
             let [p50, p99, max] = [50, 99, 100].map(|at| percentile(values, at));
-            let mut row = vec![format!("`{}`", run.about.profile), values.len().to_string()];
+            let mut row = vec![
+                format!("`{}`", run.about.profile.name()),
+                values.len().to_string(),
+            ];
             row.extend([p50, p99, max, goal].map(|time| format!("{time} ms")));
             row.push(verdict(p99 <= goal).to_owned());
             row
@@ -112,7 +109,7 @@ pub(super) fn markdown(records: &[Record]) -> String {
 const ABOUT: [&str; 3] = ["profile", "code", "machine"];
 
 fn row(about: &About, figures: &[u64]) -> Vec<String> {
-    let labels = [&about.profile, &about.code, &about.machine].map(String::clone);
+    let labels = [about.profile.name(), &about.code, &about.machine].map(str::to_owned);
     Vec::from_iter(labels.into_iter().chain(figures.iter().map(u64::to_string)))
 }
 
@@ -142,9 +139,13 @@ pub(super) fn chart(runs: &[&Run]) -> String {
         for (title, values, goal) in MEASURES {
             let measured = |at| bar(format!("p{at}"), percentile(values(run), at), Colour::Blue);
             let mut bars = Vec::from([0, 50, 90, 99, 100].map(measured));
-            bars.push(bar("goal".to_owned(), goal_ms(run, goal), Colour::Grey));
+            bars.push(bar(
+                "goal".to_owned(),
+                millis(goal(run.about.profile)),
+                Colour::Grey,
+            ));
             panels.push(Panel {
-                title: format!("{title}, in ms ({})", run.about.profile),
+                title: format!("{title}, in ms ({})", run.about.profile.name()),
                 number: grouped,
                 marks_one: false,
                 bars,
@@ -156,37 +157,14 @@ pub(super) fn chart(runs: &[&Run]) -> String {
 
 /// The summary that is printed at the end.
 pub(super) fn summary(record: &Record) -> String {
-    let of = |values: &[u64]| {
-        let [p50, p99, max] = [50, 99, 100].map(|at| percentile(values, at));
-        format!("p50 {p50} ms · p99 {p99} ms · max {max} ms")
-    };
     match record {
-        Record::Trials(run) => format!(
-            "\n{} · {} kills of each · {} writes acknowledged\n  \
-             Primary killed, other node serves   {}\n  \
-             Secondary killed, writes wait       {}\n  \
-             volume moved, writes wait           {}\n  \
-             acknowledged writes lost            0\n  two Primaries                       0",
-            run.about.profile,
-            run.takeover_ms.len(),
-            run.acknowledged,
-            of(&run.takeover_ms),
-            of(&run.stall_ms),
-            of(&run.move_ms),
-        ),
-        Record::Soak(soak) => format!(
-            "\n{} · {} min with the cores {} % busy · {} writes acknowledged\n  \
-             false takeovers            {}\n  \
-             leases lost                {}, and at least {} ms were left of the others\n  \
-             acknowledged writes lost   0",
-            soak.about.profile,
-            soak.minutes,
-            soak.busy_percent,
-            soak.acknowledged,
-            soak.takeovers,
-            soak.lapses,
-            soak.least_lease_ms,
-        ),
+        Record::Trials(run) => String::from_iter(MEASURES.map(|(title, values, _)| {
+            let [p50, p99, max] = [50, 99, 100].map(|at| percentile(values(run), at));
+            format!("\n  {title:<54}p50 {p50} ms · p99 {p99} ms · max {max} ms")
+        })),
+        Record::Soak(soak) => soak_columns(soak)
+            .map(|(title, value)| format!("\n  {title:<32}{value}"))
+            .concat(),
     }
 }
 
@@ -198,10 +176,6 @@ mod tests {
     fn a_goal_that_was_missed_is_said() {
         let run = |takeover| {
             Record::Trials(Run {
-                about: figures::About {
-                    profile: "fast".to_owned(),
-                    ..Default::default()
-                },
                 takeover_ms: vec![700, takeover],
                 stall_ms: vec![210],
                 ..Run::default()

@@ -1,16 +1,16 @@
 //! A pair in which nothing fails, on a machine that has no time left: no node may take the other one for dead.
 
-use std::fs;
+use std::io;
 use std::time::Duration;
 
 use replicator::admin::Status;
 use testkit::cluster::{A, B, Cluster, NAMES};
-use testkit::error::TestError;
+use testkit::error::{Result, ensure};
 use testkit::report::machine::Ticks;
 use testkit::writer::Writer;
 
-use super::figures::{Soak, millis};
-use super::hogs::Hogs;
+use super::figures::{About, Soak, millis};
+use super::hogs;
 use super::say;
 
 /// Time between two lines of progress.
@@ -20,13 +20,18 @@ const LAPSE_WORDS: &str = "the lease is over";
 /// What both data nodes log of a view in which one of them took over.
 const TAKEOVER_WORDS: &str = "(TookOver)";
 
-/// Writes for `result.minutes` beside the hogs, and fills in `result`; `None` if data are wrong, which it has printed.
-pub(super) fn run(pair: &mut Cluster, mut result: Soak) -> Result<Option<Soak>, TestError> {
+/// Writes for so many minutes beside the hogs. Fails if data are wrong.
+pub(super) fn run(pair: &mut Cluster, about: About, minutes: u32) -> Result<Soak> {
+    let mut result = Soak {
+        about,
+        minutes,
+        ..Soak::default()
+    };
     let first_view = view(&status(pair)?);
     let writer = Writer::start(pair.paced_writer(result.about.seed))?;
     writer.wait_for_writes(0)?;
     let before = Ticks::now();
-    let hogs = Hogs::start(pair.dir());
+    let hogs = hogs::start(pair.dir.clone());
     for minute in 1..=result.minutes {
         pair.write_for(&writer, MINUTE)?;
         let progress = writer.progress();
@@ -40,7 +45,7 @@ pub(super) fn run(pair: &mut Cluster, mut result: Soak) -> Result<Option<Soak>, 
     }
     result.busy_percent = Ticks::now().busy_since(before);
     let seconds = MINUTE.as_secs() * u64::from(result.minutes);
-    result.disk_mib_per_second = (hogs.finish()? >> 20) / seconds;
+    result.disk_mib_per_second = (hogs.finish().sum::<io::Result<u64>>()? >> 20) / seconds;
     result.stall_ms = millis(writer.finish()?.stall);
 
     let last = status(pair)?;
@@ -51,37 +56,28 @@ pub(super) fn run(pair: &mut Cluster, mut result: Soak) -> Result<Option<Soak>, 
         .as_ref()
         .map_or(0.0, |it| it.least_seconds);
     result.least_lease_ms = millis(Duration::try_from_secs_f64(least).unwrap_or_default());
-    result.lapses = logged(pair, A, LAPSE_WORDS)?;
+    let logged = |node, words: &str| pair.log_text(node).matches(words).count() as u64;
+    result.lapses = logged(A, LAPSE_WORDS);
     // Not by the log alone, whose words may change.
     let has_moved = last
         .resources
         .iter()
         .any(|it| it.view_primary.as_deref() != Some(NAMES[A]));
-    result.takeovers = logged(pair, B, TAKEOVER_WORDS)?.max(has_moved.into());
+    result.takeovers = logged(B, TAKEOVER_WORDS).max(has_moved.into());
     pair.wait("both replicas are in sync", |pair| {
         let in_sync = |it: &Status| it.resources.iter().all(|it| it.in_sync.len() == 2);
         pair.query_status(A).filter(in_sync)
     })?;
     let verdict = pair.judge(result.about.seed, &[A, B])?;
-    if !verdict.passed() {
-        say(&format!("FAIL  {verdict:?}"));
-        return Ok(None);
-    }
+    ensure(verdict.passed(), format!("{verdict:?}"))?;
     result.acknowledged = verdict.acknowledged;
-    Ok(Some(result))
+    Ok(result)
 }
 
-fn status(pair: &mut Cluster) -> Result<Status, TestError> {
+fn status(pair: &mut Cluster) -> Result<Status> {
     pair.wait("a status is given", |pair| pair.query_status(A))
 }
 
 fn view(status: &Status) -> u64 {
     status.resources.first().and_then(|it| it.view).unwrap_or(0)
-}
-
-/// How many lines of a node's log have these words.
-fn logged(pair: &Cluster, node: usize, words: &str) -> Result<u64, TestError> {
-    let path = pair.log(node);
-    let log = fs::read_to_string(path).map_err(|error| TestError::io("reading a log", error))?;
-    Ok(log.lines().filter(|line| line.contains(words)).count() as u64)
 }

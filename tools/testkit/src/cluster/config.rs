@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::{DISK_LEN, NODES, RESOURCE, TRUE_CLOCKS};
 
 /// What a cluster is made with. The default is that of the demo.
+#[derive(Clone)]
 pub struct Setup {
     /// Directory of the programs.
     pub programs: PathBuf,
@@ -64,16 +65,6 @@ pub enum Topology {
     /// At these addresses, on hosts that the caller has made and names in [`super::Cluster::wrappers`]. No thread
     /// changes its namespace, and there is no relay.
     At([IpAddr; NODES]),
-}
-
-impl Topology {
-    pub fn hosts_if(own_hosts: bool) -> Self {
-        if own_hosts {
-            Self::Hosts
-        } else {
-            Self::Loopback
-        }
-    }
 }
 
 impl Default for Setup {

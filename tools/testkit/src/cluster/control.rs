@@ -7,12 +7,12 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use replicator::admin::{Request, Response, Status, Verb};
+use replicator::admin::{PeerVolumeStatus, Request, Response, Status, Verb};
 use replicator::types::{DiskState, Role};
 use serde_json::{Value, json};
 
-use super::{Cluster, NAMES, RESOURCE, end, is_stopped};
-use crate::error::TestError;
+use super::{Cluster, NAMES, end, is_stopped};
+use crate::error::{Result, TestError, failed};
 use crate::wait;
 
 /// How long a verb may take: twice what its own timeout allows it.
@@ -39,7 +39,8 @@ impl Cluster {
     /// The command that runs `twinadm` for `node`, on its host.
     pub fn twinadm(&self, node: usize, words: &[&str]) -> Command {
         let mut command = self.on_host(node, &self.twinadm[node]);
-        command.args(self.node_flags(node)).args(words);
+        self.name_node(&mut command, node);
+        command.args(words);
         command
     }
 
@@ -58,14 +59,14 @@ impl Cluster {
     }
 
     /// Runs `twinadm` for `node` to its end, and returns what it printed.
-    pub fn run(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
+    pub fn run(&self, node: usize, words: &[&str]) -> Result<String> {
         let output = self.twinadm(node, words).stdin(Stdio::null()).output();
-        let output = output.map_err(|error| TestError::io("starting twinadm", error))?;
+        let output = output.map_err(failed("starting twinadm"))?;
         printed(node, words, &output)
     }
 
     /// Like [`Self::run`], but ends at a timeout or an interrupt.
-    pub fn verb(&self, node: usize, words: &[&str]) -> Result<String, TestError> {
+    pub fn verb(&self, node: usize, words: &[&str]) -> Result<String> {
         self.run_within(
             Duration::ZERO,
             node,
@@ -79,7 +80,7 @@ impl Cluster {
         extra: Duration,
         node: usize,
         words: &[&str],
-    ) -> Result<String, TestError> {
+    ) -> Result<String> {
         let mut child = self
             .twinadm(node, words)
             .stdin(Stdio::null())
@@ -87,26 +88,31 @@ impl Cluster {
             .stderr(Stdio::piped())
             .process_group(0)
             .spawn()
-            .map_err(|error| TestError::io("starting twinadm", error))?;
+            .map_err(failed("starting twinadm"))?;
         // Its few lines fit into a pipe, so it never waits for us to read.
         let what = format!("`twinadm {}` ends", words.join(" "));
         let ended = wait::wait_for(&what, VERB_TIMEOUT + extra, || {
             let ended = child.try_wait();
-            ended.map_err(|error| TestError::io("waiting for twinadm", error))
+            ended.map_err(failed("waiting for twinadm"))
         });
         ended.inspect_err(|_| end(&mut child))?;
         let output = child.wait_with_output();
-        let output = output.map_err(|error| TestError::io("reading twinadm", error))?;
+        let output = output.map_err(failed("reading twinadm"))?;
         printed(node, words, &output)
     }
 
-    /// The status with the resource; `None` while `node` does not answer.
-    pub fn query_status(&self, node: usize) -> Option<Status> {
-        let resource = Some(self.resource.to_owned());
+    /// The status with one resource, or with all; `None` while `node` does not answer.
+    pub fn typed_status(&self, node: usize, resource: Option<&str>) -> Option<Status> {
+        let resource = resource.map(str::to_owned);
         match self.ask(node, Verb::Status { resource })? {
             Response::Status(status) => Some(*status),
             _ => None,
         }
+    }
+
+    /// [`Self::typed_status`] with the cluster's own resource.
+    pub fn query_status(&self, node: usize) -> Option<Status> {
+        self.typed_status(node, Some(self.resource))
     }
 
     /// The daemon's answer to `verb` about a resource, or about all. It is untyped, so the programs may be of any version.
@@ -136,20 +142,19 @@ impl Cluster {
     }
 }
 
-/// Whether the serving node reports both replicas as UpToDate, and both are in the agreed view.
+/// Whether the serving node reports both replicas of the first resource as UpToDate, and both are in the agreed view.
 pub fn both_up_to_date(status: &Status) -> bool {
-    let Some(resource) = status.resources.iter().find(|it| it.name == RESOURCE) else {
-        return false;
-    };
-    let peer = resource
-        .peers
-        .first()
-        .and_then(|peer| peer.volumes.first())
-        .map(|volume| volume.disk);
-    resource.role == Some(Role::Primary)
-        && resource.disk(0) == Some(DiskState::UpToDate)
-        && peer == Some(DiskState::UpToDate)
-        && resource.in_sync.len() == 2
+    status.resources.first().is_some_and(|resource| {
+        resource.role == Some(Role::Primary)
+            && resource.disk(0) == Some(DiskState::UpToDate)
+            && peer_volume(status).is_some_and(|peer| peer.disk == DiskState::UpToDate)
+            && resource.in_sync.len() == 2
+    })
+}
+
+/// The peer's replica of the first volume of the first resource.
+pub fn peer_volume(status: &Status) -> Option<&PeerVolumeStatus> {
+    status.resources.first()?.peers.first()?.volumes.first()
 }
 
 /// Sends one request to a control socket, and returns the first line of the answer.
@@ -163,7 +168,7 @@ pub fn ask_socket(path: &Path, request: &Value) -> Option<Value> {
 }
 
 /// The stdout of a verb that succeeded.
-fn printed(node: usize, words: &[&str], output: &Output) -> Result<String, TestError> {
+fn printed(node: usize, words: &[&str], output: &Output) -> Result<String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -1,9 +1,6 @@
 //! Fail-points: nodes that kill or stop themselves in a branch that is marked as rare (`rare!`,
 //! docs/dev/design.md#test-design).
 
-use std::fmt;
-use std::fs;
-
 use super::{A, B, Cluster};
 
 /// What the variables begin with that tell a daemon of its fail-point. It logs `VARIABLE=VALUE: SIGNAL where NAME`.
@@ -41,21 +38,10 @@ impl AtMark {
     }
 }
 
-impl fmt::Display for Mark {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Nr(nr) => write!(f, "at rare branch {nr}"),
-            Self::Named(name) => write!(f, "where {name}"),
-        }
-    }
-}
-
 impl Cluster {
     /// The fail-points that nodes have hit, by their logs: `SIGKILL where NAME`, or the same with `SIGSTOP`.
     pub fn marks_hit(&self) -> Vec<String> {
-        let logs = [A, B].map(|node| fs::read(self.log(node)).unwrap_or_default());
-        let logs = logs.concat();
-        let logs = String::from_utf8_lossy(&logs);
+        let logs = self.log_text(A) + &self.log_text(B);
         let hit = logs.lines().filter_map(|line| {
             let (_, told) = line.split_once(VARIABLES)?;
             Some(told[told.find("SIG")?..].to_owned())

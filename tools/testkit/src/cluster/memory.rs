@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{Cluster, NAMES, Setup};
-use crate::error::{Result, failed};
+use super::{Cluster, HOSTS, NAMES, Setup};
+use crate::error::Result;
 use crate::scratch::Scratch;
 
 impl Cluster {
@@ -15,14 +15,14 @@ impl Cluster {
         static STARTED: AtomicUsize = AtomicUsize::new(0);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
         let name = format!("twinblk-model-{}-{number}", std::process::id());
-        let scratch = Scratch::mount(&name, has_snapshots).map_err(failed("mounting XFS"))?;
+        let scratch = Scratch::mount(&name, has_snapshots)?;
         for name in NAMES {
             for dir in [format!("etc-{name}"), format!("xfs/{name}")] {
-                fs::create_dir(scratch.dir().join(dir)).map_err(failed("making a directory"))?;
+                fs::create_dir(scratch.dir().join(dir))?;
             }
         }
         let mut cluster = Self::prepare(&Setup {
-            programs: std::path::absolute(programs).map_err(failed("finding the programs"))?,
+            programs: std::path::absolute(programs)?,
             dir: Some(scratch.dir().to_owned()),
             shields_daemons: false,
             timing,
@@ -37,6 +37,12 @@ impl Cluster {
     /// The directory of a host's disks.
     pub fn pool(&self, host: usize) -> PathBuf {
         self.dir.join("xfs").join(NAMES[host])
+    }
+
+    /// The flags of `twinadm` that name both pools.
+    pub fn pool_flags(&self) -> String {
+        let flag = |host: usize| format!("--pool {}:{}", NAMES[host], self.pool(host).display());
+        HOSTS.map(flag).join(" ")
     }
 
     /// Where `create` puts the first disk of a resource.

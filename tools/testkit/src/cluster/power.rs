@@ -4,13 +4,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;
 
 use super::{A, B, Cluster};
 use crate::Random;
-use crate::error::TestError;
+use crate::error::Result;
 use crate::fault_disk::{BOOTED, Fault, FaultDisk, SECTOR_LEN};
 use crate::network::tethered;
 use crate::pattern::BLOCK_LEN;
@@ -20,7 +19,7 @@ const META_LEN: usize = 2 << 20;
 
 impl Cluster {
     /// Begins to mount the disks of data nodes whose hosts can lose power.
-    pub(super) fn make_volatile_disks(&mut self, len: u64) -> Result<(), TestError> {
+    pub(super) fn make_volatile_disks(&mut self, len: u64) -> Result<()> {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         for node in [A, B] {
             let (data, meta) = (self.disk(node), self.meta(node));
@@ -30,7 +29,6 @@ impl Cluster {
                     None => Command::new("nbdfuse"),
                 };
                 FaultDisk::start_by(nbdfuse, path, len)
-                    .map_err(|error| TestError::io("making a disk with a cache", error))
             };
             let both = [start(data, len)?, start(meta, META_LEN)?];
             self.disks.push(both);
@@ -97,18 +95,6 @@ impl Cluster {
         }
     }
 
-    /// Begins a fault of these bytes of a node's data; [`Self::set_disk`] ends it.
-    pub fn break_data(&self, node: usize, fault: Fault, bytes: Range<usize>) {
-        if let Some([data, _]) = self.disks.get(node) {
-            data.break_bytes(fault, bytes);
-        }
-    }
-
-    /// How many places the data disks have spoilt, each counted as often as it was written.
-    pub fn spoilt_count(&self) -> usize {
-        self.disks.iter().map(|[data, _]| data.spoilt().len()).sum()
-    }
-
     /// The blocks that a data disk has spoilt, by swallowing or misdirecting writes.
     pub fn spoilt_blocks(&self) -> BTreeSet<usize> {
         let spoilt = self.disks.iter().flat_map(|[data, _]| data.spoilt());
@@ -117,25 +103,10 @@ impl Cluster {
             .collect()
     }
 
-    /// The blocks in which the data on the two disks differ.
-    pub fn differing_blocks(&self) -> BTreeSet<usize> {
-        let [[a, _], [b, _]] = self.disks.as_slice() else {
-            return BTreeSet::new();
-        };
-        let (a, b) = (a.bytes(), b.bytes());
-        let blocks = a.chunks(BLOCK_LEN).zip(b.chunks(BLOCK_LEN));
-        let differing = blocks.enumerate().filter(|(_, (a, b))| a != b);
-        differing.map(|(nr, _)| nr).collect()
-    }
-
     /// Makes the disks ordinary files with the same content. No daemon may run.
-    pub fn release_disks(&mut self) -> Result<(), TestError> {
-        let disks = std::mem::take(&mut self.disks);
-        disks
-            .into_iter()
-            .flatten()
-            .try_for_each(FaultDisk::into_file)
-            .map_err(|error| TestError::io("writing a disk into its file", error))
+    pub fn release_disks(&mut self) -> Result<()> {
+        let mut disks = self.disks.drain(..).flatten();
+        Ok(disks.try_for_each(FaultDisk::into_file)?)
     }
 
     /// The command that starts a node's program as its host would: after a power cut, in another boot.

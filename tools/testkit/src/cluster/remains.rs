@@ -8,6 +8,7 @@ use std::path::Path;
 use nix::fcntl::OFlag;
 
 use super::{Cluster, NAMES, NODES};
+use crate::fault_disk::size;
 use crate::pattern::BLOCK_LEN;
 
 /// The bytes of a disk.
@@ -18,7 +19,7 @@ pub enum Image {
 }
 
 impl Image {
-    fn open(path: &Path) -> io::Result<Self> {
+    pub fn open(path: &Path) -> io::Result<Self> {
         let mut options = File::options();
         options.read(true).custom_flags(OFlag::O_DIRECT.bits());
         options.open(path).map(Self::Direct)
@@ -31,63 +32,46 @@ impl Image {
         }
     }
 
-    /// Reads whole blocks, into `buffer` if they are not in memory.
-    pub fn read<'a>(
-        &'a self,
-        offset: u64,
-        len: u64,
-        buffer: &'a mut Vec<u8>,
-    ) -> io::Result<&'a [u8]> {
-        let number = |it| usize::try_from(it).map_err(io::Error::other);
-        let len = number(len)?;
+    /// Reads whole blocks.
+    pub fn read(&self, offset: u64, len: u64) -> io::Result<Vec<u8>> {
+        let [start, len] = [offset, len].map(size);
         match self {
             Self::Memory(bytes) => {
-                let start = number(offset)?;
                 let part = bytes.get(start..start + len);
-                part.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+                Ok(part.ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
             }
             Self::Direct(file) => {
-                buffer.resize(len + BLOCK_LEN, 0);
-                let address = buffer.as_ptr().addr();
-                let start = address.next_multiple_of(BLOCK_LEN) - address;
-                let aligned = &mut buffer[start..start + len];
+                let mut buffer = vec![0; len + BLOCK_LEN];
+                let padding = buffer.as_ptr().align_offset(BLOCK_LEN);
+                let aligned = &mut buffer[padding..padding + len];
                 file.read_exact_at(aligned, offset)?;
-                Ok(aligned)
+                Ok(aligned.to_vec())
             }
         }
     }
 }
 
 impl Cluster {
-    /// The data of a data node.
-    pub fn data_image(&self, node: usize) -> io::Result<Image> {
-        match self.disks.get(node) {
-            Some([data, _]) => Ok(Image::Memory(data.bytes())),
-            None => Image::open(&self.disk(node)),
-        }
+    /// The data and the metadata of a data node.
+    pub fn images(&self, node: usize) -> io::Result<[Image; 2]> {
+        Ok(match self.disks.get(node) {
+            Some(disks) => disks.each_ref().map(|disk| Image::Memory(disk.bytes())),
+            None => [
+                Image::open(&self.disk(node))?,
+                Image::open(&self.meta(node))?,
+            ],
+        })
     }
 
-    /// Its metadata.
-    pub fn meta_image(&self, node: usize) -> io::Result<Image> {
-        match self.disks.get(node) {
-            Some([_, meta]) => Ok(Image::Memory(meta.bytes())),
-            None => Image::open(&self.meta(node)),
-        }
-    }
-
-    /// The name of each node, and what all its processes have logged.
-    pub fn full_logs(&self) -> io::Result<Vec<(&'static str, String)>> {
-        let log = |node: usize| {
-            let bytes = fs::read(self.log(node))?;
-            Ok((NAMES[node], String::from_utf8_lossy(&bytes).into_owned()))
-        };
-        (0..NODES).map(log).collect()
+    /// What all processes of a node have logged; empty before its first start.
+    pub fn log_text(&self, node: usize) -> String {
+        String::from_utf8_lossy(&fs::read(self.log(node)).unwrap_or_default()).into_owned()
     }
 
     /// The end of each node's log, for the message of a failure.
     pub fn logs(&self) -> String {
         let tail = |node: usize| {
-            let text = fs::read_to_string(self.log(node)).unwrap_or_default();
+            let text = self.log_text(node);
             let lines: Vec<&str> = text.lines().collect();
             let last = lines[lines.len().saturating_sub(25)..].join("\n");
             format!("-- {}\n{last}\n", NAMES[node])

@@ -13,7 +13,10 @@ impl Cluster {
             return Ok(());
         }
         let dirs = [A, B, ARBITRATOR].map(|it| self.state_dir(it).display().to_string());
-        let tokens = self.run(A, &["init", self.name, "--state-dir", &dirs[A]])?;
+        let tokens = self.run(
+            A,
+            &["init", self.setup.cluster_name, "--state-dir", &dirs[A]],
+        )?;
         self.start(A)?;
         for (node, token) in [B, ARBITRATOR].into_iter().zip(tokens.lines()) {
             self.run(node, &["join", token, "--state-dir", &dirs[node]])?;
@@ -43,7 +46,7 @@ impl Cluster {
     pub fn run_for_all(&self, nodes: &[usize], verb: &str, resources: &[&str]) -> Result<()> {
         for some in resources.chunks(RESOURCES_AT_ONCE) {
             for node in nodes {
-                self.run_within(self.timeout, *node, &[&[verb], some].concat())?;
+                self.run_within(self.setup.timeout, *node, &[&[verb], some].concat())?;
             }
         }
         Ok(())

@@ -2,11 +2,12 @@
 
 use std::fmt::Display;
 use std::path::Path;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::{fs, io};
 
 use super::{Cluster, NAMES};
 use crate::error::Result;
+use crate::parallel::lock;
 use crate::scratch::system;
 
 impl Cluster {
@@ -19,9 +20,7 @@ impl Cluster {
     }
 
     pub fn transcript(&self) -> MutexGuard<'_, String> {
-        self.transcript
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.transcript)
     }
 
     /// Like [`Self::run`], with the words of `line`, which is noted.

@@ -11,7 +11,7 @@ use crate::wait::{poll, sleep, wait_for};
 impl Cluster {
     /// Waits until `check` finds something. Fails if a node ends by itself meanwhile.
     pub fn wait<T>(&mut self, what: &str, mut check: impl FnMut(&Self) -> Option<T>) -> Result<T> {
-        wait_for(what, self.timeout, || {
+        wait_for(what, self.setup.timeout, || {
             self.check()?;
             Ok(check(self))
         })
@@ -50,7 +50,7 @@ impl Cluster {
             .count();
         let sees_all = |status: &Value| status["cluster"]["voters_seen"] == running;
         let mut last = None;
-        let found = poll(self.timeout, || {
+        let found = poll(self.setup.timeout, || {
             // Right after a node was killed, the other one still reports it as it was. So the peer is asked first: once
             // it has a connection, the Primary has forgotten the one before.
             let there = self.ask_about(1 - primary, "status", Some(self.resource))?;
@@ -68,7 +68,7 @@ impl Cluster {
             last = Some([there, here]);
             None
         });
-        found.ok_or_else(|| gave_up(format!("both are UpToDate: {last:#?}"), self.timeout))
+        found.ok_or_else(|| gave_up(format!("both are UpToDate: {last:#?}"), self.setup.timeout))
     }
 
     /// Whether this is the newest view, and the controller of `node` is not having another one decided.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use super::{Cluster, NODES, Setup, Topology};
-use crate::error::TestError;
+use crate::error::{Result, TestError, failed, unexpected};
 use crate::network::{Loss, Net, Network, words_of};
 use crate::relay::{LinkFault, Relay};
 
@@ -28,7 +28,7 @@ impl Cluster {
         fault: LinkFault,
         links: &[(usize, usize)],
         begins: bool,
-    ) -> Result<(), TestError> {
+    ) -> Result<()> {
         if fault == LinkFault::Cut && self.network.is_some() {
             return self.set_loss(Loss::CUT, links, begins);
         }
@@ -41,12 +41,7 @@ impl Cluster {
     }
 
     /// Begins or ends a loss of packets between hosts of their own.
-    pub fn set_loss(
-        &mut self,
-        loss: Loss,
-        links: &[(usize, usize)],
-        begins: bool,
-    ) -> Result<(), TestError> {
+    pub fn set_loss(&mut self, loss: Loss, links: &[(usize, usize)], begins: bool) -> Result<()> {
         self.change_network(|network| network.set(loss, links, begins))
     }
 
@@ -54,18 +49,14 @@ impl Cluster {
     pub fn change_network(
         &mut self,
         change: impl FnOnce(&mut Network) -> io::Result<()>,
-    ) -> Result<(), TestError> {
-        let network = self.network.as_mut().ok_or(io::ErrorKind::Unsupported);
-        network
-            .map_err(io::Error::from)
-            .and_then(change)
-            .map_err(|error| TestError::io("changing the network", error))
+    ) -> Result<()> {
+        let network = self.network.as_mut();
+        Ok(change(network.ok_or(unexpected("no namespaces"))?)?)
     }
 
     /// How many packets the kernel has dropped by these losses.
-    pub fn dropped_packets(&self) -> Result<u64, TestError> {
-        let dropped = self.network.as_ref().map_or(Ok(0), |it| it.dropped());
-        dropped.map_err(|error| TestError::io("reading the counter of nft", error))
+    pub fn dropped_packets(&self) -> Result<u64> {
+        Ok(self.network.as_ref().map_or(Ok(0), Network::dropped)?)
     }
 
     /// The command that runs a program on a node's host.
@@ -80,7 +71,7 @@ impl Cluster {
     }
 
     /// Gives the nodes their addresses, starts the relays, and writes each node's configuration.
-    pub(super) fn configure(&mut self, setup: &Setup) -> Result<(), TestError> {
+    pub(super) fn configure(&mut self, setup: &Setup) -> Result<()> {
         let real = match setup.topology {
             Topology::Hosts => self.wire_hosts(setup.relayed),
             Topology::At(hosts) => {
@@ -89,7 +80,7 @@ impl Cluster {
             }
             _ => self.wire_loopback(setup),
         };
-        let real = real.map_err(|error| TestError::io("finding free ports", error))?;
+        let real = real.map_err(failed("finding free ports"))?;
         let disks = [super::A, super::B].map(|node| self.disk(node));
         for node in 0..NODES {
             let addresses = std::array::from_fn(|other| {

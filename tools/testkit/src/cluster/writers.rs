@@ -1,6 +1,5 @@
 //! Writers on the volumes of a cluster: their plans, waits for their progress, and the verdict.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::{A, B, Cluster, NAMES};
@@ -9,7 +8,7 @@ use crate::nbd::Endpoint;
 use crate::pattern::BLOCK_LEN;
 use crate::verdict::{self, Verdict};
 use crate::wait::hold;
-use crate::writer::{Access, Plan, Progress, Recovery, Writer};
+use crate::writer::{Access, Plan, Recovery, Writer};
 
 /// Number of blocks that [`Cluster::workload_of`] writes.
 pub const WORKLOAD_BLOCKS: u64 = 256;
@@ -19,7 +18,7 @@ impl Cluster {
     /// A paced writer on the whole volume, for runs that [`Self::judge`] ends.
     pub fn paced_writer(&self, seed: u64) -> Plan {
         let endpoints = self.endpoints(self.resource, &[A, B]);
-        let blocks = self.disk_len / BLOCK_LEN as u64;
+        let blocks = self.setup.disk_len / BLOCK_LEN as u64;
         Plan::new(self.resource, endpoints, blocks, self.journal(), seed)
     }
 
@@ -67,8 +66,8 @@ impl Cluster {
 
     /// Waits until a write is acknowledged after `since`.
     pub fn wait_for_write(&mut self, writer: &Writer, since: Instant) -> Result<()> {
-        self.wait_for_progress(writer, "a write is acknowledged", |progress| {
-            (progress.last?.0 > since).then_some(())
+        self.wait_writing(writer, "a write is acknowledged", |_| {
+            (writer.progress().last?.0 > since).then_some(())
         })
     }
 
@@ -80,27 +79,27 @@ impl Cluster {
         since: Instant,
     ) -> Result<Duration> {
         let what = format!("{} takes over and acknowledges a write", NAMES[node]);
-        self.wait_for_progress(writer, &what, |progress| {
-            let mut stretches = progress.stretches.into_iter();
+        self.wait_writing(writer, &what, |_| {
+            let mut stretches = writer.progress().stretches.into_iter();
             Some(stretches.find(|&(at, by)| at > since && by == node)?.0 - since)
         })
     }
 
-    fn wait_for_progress<T>(
+    /// Like [`Self::wait`], but also fails if the writer ends by itself.
+    pub fn wait_writing<T>(
         &mut self,
         writer: &Writer,
         what: &str,
-        find: impl Fn(Progress) -> Option<T>,
+        check: impl Fn(&Self) -> Option<T>,
     ) -> Result<T> {
-        self.wait(what, |_| {
-            writer.check().map(|()| find(writer.progress())).transpose()
+        self.wait(what, |cluster| {
+            writer.check().map(|()| check(cluster)).transpose()
         })?
     }
 
     /// Compares the disks of `nodes` with everything that was acknowledged to paced writers. None runs meanwhile.
     pub fn judge(&self, run: u64, nodes: &[usize]) -> Result<Verdict> {
         let disks = Vec::from_iter(nodes.iter().map(|node| self.disk(*node)));
-        let disks = Vec::from_iter(disks.iter().map(PathBuf::as_path));
         verdict::judge(run, &self.journal(), &disks).map_err(failed("reading journal and disks"))
     }
 }

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::error::{Result, TestError};
+use crate::error::{Result, unexpected};
 use crate::libvirt::Libvirt;
 use crate::wait;
 pub use program::{Key, Manner, Record};
@@ -90,10 +90,9 @@ pub struct Guest {
 
 impl Guest {
     /// `dir` gets a small read-only disk, which both hosts must see.
-    pub fn new(name: &str, disk: &Path, dir: &Path) -> Result<Self, TestError> {
+    pub fn new(name: &str, disk: &Path, dir: &Path) -> Result<Self> {
         let faulty_disk = dir.join(format!("{name}-faulty.qcow2"));
-        faulty_disk::create(&faulty_disk)
-            .map_err(|error| TestError::io("making a faulty disk", error))?;
+        faulty_disk::create(&faulty_disk)?;
         Ok(Self {
             name: name.to_owned(),
             disk: disk.to_owned(),
@@ -120,61 +119,51 @@ impl Guest {
     }
 
     /// Gives `libvirt` the [`Self::definition`].
-    pub fn define(&self, libvirt: &Libvirt, devices: &str) -> Result<(), TestError> {
+    pub fn define(&self, libvirt: &Libvirt, devices: &str) -> Result<()> {
         let file = libvirt.dir().join(format!("{}.xml", self.name));
-        fs::write(&file, self.definition(devices))
-            .map_err(|error| TestError::io("writing a definition", error))?;
+        fs::write(&file, self.definition(devices))?;
         libvirt
             .run(&["define", &file.display().to_string()])
             .map(drop)
     }
 
-    pub fn record(&self) -> Result<Record, TestError> {
-        Record::read(&self.disk)
-            .map_err(|error| TestError::io(format!("reading {}", self.disk.display()), error))
+    pub fn record(&self) -> Result<Record> {
+        Ok(Record::read(&self.disk)?)
     }
 
     /// Waits for a record that is `wanted`, such as `|it| it.boots == 1`.
-    pub fn wait_record(
-        &self,
-        what: &str,
-        wanted: impl Fn(&Record) -> bool,
-    ) -> Result<Record, TestError> {
+    pub fn wait_record(&self, what: &str, wanted: impl Fn(&Record) -> bool) -> Result<Record> {
         self.wait(what, || Ok(Some(self.record()?).filter(&wanted)))
     }
 
     /// libvirt's state and reason, such as `paused (user)`.
-    pub fn state(&self, libvirt: &Libvirt) -> Result<String, TestError> {
+    pub fn state(&self, libvirt: &Libvirt) -> Result<String> {
         libvirt.run(&["domstate", "--reason", &self.name])
     }
 
     /// Waits until [`Self::state`] begins with `state`.
-    pub fn wait_state(&self, libvirt: &Libvirt, state: &str) -> Result<(), TestError> {
+    pub fn wait_state(&self, libvirt: &Libvirt, state: &str) -> Result<()> {
         self.wait(&format!("is {state}"), || {
             Ok(self.state(libvirt)?.starts_with(state).then_some(()))
         })
     }
 
     /// Presses a key of a guest that has booted and runs, and does not wait for the effect.
-    pub fn press(&self, libvirt: &Libvirt, key: Key) -> Result<(), TestError> {
+    pub fn press(&self, libvirt: &Libvirt, key: Key) -> Result<()> {
         libvirt
             .run(&["send-key", &self.name, "--holdtime", "1", &key.name()])
             .map(drop)
     }
 
     /// Presses [`Key::Write`] or [`Key::Manner`], and returns the record that the guest then writes.
-    pub fn tell(&self, libvirt: &Libvirt, key: Key) -> Result<Record, TestError> {
+    pub fn tell(&self, libvirt: &Libvirt, key: Key) -> Result<Record> {
         let before = self.record()?.keys;
         self.press(libvirt, key)?;
         self.wait_record("answers a key", |it| it.keys != before)
     }
 
     /// Puts a guest that has booted and runs into `condition`. Returns what holds its process, if anything.
-    pub fn enter(
-        &self,
-        libvirt: &Libvirt,
-        condition: Condition,
-    ) -> Result<Option<SlowExit>, TestError> {
+    pub fn enter(&self, libvirt: &Libvirt, condition: Condition) -> Result<Option<SlowExit>> {
         let behave = |manner| self.tell(libvirt, Key::Manner(manner)).map(drop);
         let virsh = |verb| libvirt.run(&[verb, &self.name]).map(drop);
         let press_until = |key, state| {
@@ -189,7 +178,7 @@ impl Guest {
             Condition::Suspended => press_until(Key::Suspend, "pmsuspended")?,
             Condition::Crashed => press_until(Key::Panic, "crashed")?,
             Condition::IoError => {
-                self.set_broken(true)?;
+                faulty_disk::set_broken(&self.faulty_disk, true)?;
                 press_until(Key::ReadFaulty, "paused")?;
             }
             Condition::ShuttingDown => {
@@ -217,26 +206,19 @@ impl Guest {
     }
 
     /// Ends the cause of [`Condition::IoError`]. Somebody still has to resume the guest.
-    pub fn repair_disk(&self) -> Result<(), TestError> {
-        self.set_broken(false)
+    pub fn repair_disk(&self) -> Result<()> {
+        Ok(faulty_disk::set_broken(&self.faulty_disk, false)?)
     }
 
     /// Lets a guest in [`Condition::ShuttingDown`] finish, and does not wait for that. It must run on `libvirt`.
-    pub fn finish_shutdown(&self, libvirt: &Libvirt) -> Result<(), TestError> {
+    pub fn finish_shutdown(&self, libvirt: &Libvirt) -> Result<()> {
         self.press(libvirt, Key::Manner(Manner::Idle))
     }
 
     /// Makes the guest's present process slow to exit, whenever and however that comes about.
-    fn slow_exit(&self, libvirt: &Libvirt) -> Result<SlowExit, TestError> {
+    fn slow_exit(&self, libvirt: &Libvirt) -> Result<SlowExit> {
         let process = libvirt.process(&self.name);
-        let process = process
-            .ok_or_else(|| TestError::Unexpected(format!("{} has no process", self.name)))?;
-        SlowExit::of(process).map_err(|error| TestError::io("delaying an exit", error))
-    }
-
-    fn set_broken(&self, is_broken: bool) -> Result<(), TestError> {
-        faulty_disk::set_broken(&self.faulty_disk, is_broken)
-            .map_err(|error| TestError::io("changing the faulty disk", error))
+        Ok(SlowExit::of(process.ok_or(unexpected("no process"))?)?)
     }
 
     fn wait<T>(&self, what: &str, check: impl FnMut() -> Result<Option<T>>) -> Result<T> {

@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::io::{self, BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
+
+use crate::process::KillOnDrop;
 
 /// Traces the thread in its argument, and never collects it. Perl makes the system call, which would need `unsafe` here.
 const TRACER: &str = r#"$| = 1; syscall($ARGV[0] + 0, 0x4206, $ARGV[1] + 0, 0, 0) == 0 or die "PTRACE_SEIZE: $!\n";
@@ -15,7 +17,7 @@ const PTRACE: &str = if cfg!(target_arch = "x86_64") {
 
 /// While this exists, a QEMU that exits or is killed stays a zombie that its parent cannot collect. libvirt waits 40 s
 /// for such a process, and answers nothing about its domain meanwhile.
-pub struct SlowExit(Child);
+pub struct SlowExit(KillOnDrop);
 
 impl SlowExit {
     /// Delays the exit of the QEMU with this process id.
@@ -29,18 +31,12 @@ impl SlowExit {
         let thread = further.next().ok_or(io::ErrorKind::NotFound)?;
         let mut perl = Command::new("perl");
         perl.args(["-e", TRACER, PTRACE]).arg(thread.file_name());
-        let mut tracer = Self(perl.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
-        let output = tracer.0.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+        perl.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut tracer = Self(KillOnDrop(perl.spawn()?));
+        let output = tracer.0.0.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         match BufReader::new(output).read_line(&mut String::new())? {
             0 => Err(io::Error::other("the process cannot be traced")),
             _ => Ok(tracer),
         }
-    }
-}
-
-impl Drop for SlowExit {
-    fn drop(&mut self) {
-        self.0.kill().ok();
-        self.0.wait().ok();
     }
 }

@@ -2,6 +2,7 @@
 //! cable is slow.
 
 use std::io;
+use std::iter::repeat;
 
 use super::{Net, Network, nft, run, tethered};
 
@@ -15,17 +16,14 @@ impl Network {
         links: &[(usize, usize)],
     ) -> io::Result<()> {
         let mut script = String::new();
-        for (net, (from, to)) in nets
-            .iter()
-            .flat_map(|net| links.iter().map(move |it| (net, it)))
-        {
-            let from = net.host(*from);
-            for to in [net.host(*to), net.stand_in(*to)] {
-                script.extend(matches.iter().map(|it| {
-                    format!(
-                        "add rule bridge chaos chosen ip saddr {from} ip daddr {to} {it} counter name dropped drop\n"
-                    )
-                }));
+        for net in nets {
+            for &(from, to) in links {
+                let (from, to, relay) = (net.host(from), net.host(to), net.stand_in(to));
+                for (to, packets) in [to, relay].iter().flat_map(|to| repeat(to).zip(matches)) {
+                    script += &format!(
+                        "add rule bridge chaos chosen ip saddr {from} ip daddr {to} {packets} counter name dropped drop\n"
+                    );
+                }
             }
         }
         nft(&script).map(drop)

@@ -1,10 +1,12 @@
 //! What was measured, and on what: the commit, the machine, and how busy it was.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use crate::clock::pause;
+use crate::process::output;
+use crate::scratch::system;
 
 /// Clock ticks of all cores since boot.
 #[derive(Clone, Copy, Debug)]
@@ -59,12 +61,9 @@ pub fn describe() -> String {
 /// The commit of the tree that `docs` is in, and what else sets these programs apart from a release of it.
 pub fn code() -> String {
     let git = |words: &[&str]| {
-        let ran = Command::new("git")
-            .args(["-C", env!("CARGO_MANIFEST_DIR")])
-            .args(words)
-            .output();
-        let said = ran.ok().filter(|it| it.status.success())?.stdout;
-        Some(String::from_utf8_lossy(&said).trim().to_owned())
+        let mut git = Command::new("git");
+        git.args(["-C", env!("CARGO_MANIFEST_DIR")]).args(words);
+        Some(output(&mut git, "").ok()?.trim().to_owned())
     };
     let mut text = git(&["rev-parse", "--short=10", "HEAD"]).unwrap_or("unknown".to_owned());
     let changes = git(&["status", "--porcelain"]);
@@ -80,11 +79,7 @@ pub fn code() -> String {
 /// Raises the priority of the calling thread and of its future threads and children, if that is allowed, so that other
 /// programs on the machine do not distort the figures.
 pub fn go_first() {
-    let own = std::process::id().to_string();
-    let mut renice = Command::new("renice");
-    renice.args(["-n", "-15", "-p", &own]);
-    renice.stdout(Stdio::null()).stderr(Stdio::null());
-    drop(renice.status());
+    system(&format!("renice -n -15 -p {}", std::process::id()), &[]).ok();
 }
 
 fn read(path: &str) -> String {

@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollTimeout, poll};
 
-use super::transport::{Nbd, Received, Request, Transport};
-use crate::nbd::Endpoint;
+use super::transport::{Received, Request, Transport};
 use crate::pattern::{self, BLOCK_LEN, Stamp};
 
 /// A request to the server.
@@ -56,15 +54,6 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Over NBD.
-    pub fn open(node: usize, socket: &Path, export: &str, at: Instant) -> io::Result<Self> {
-        Ok(Self::new(
-            node,
-            Nbd::dial(&Endpoint::Unix(socket.into()), export)?,
-            at,
-        ))
-    }
-
     pub(super) fn new(node: usize, transport: Box<dyn Transport>, at: Instant) -> Self {
         Self {
             nr: 0,

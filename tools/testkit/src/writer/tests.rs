@@ -302,8 +302,7 @@ fn lost_caches_are_journaled_behind_all_answers_that_came_before() {
     let bench = Bench::new("caches");
     let writer = bench.writer();
     wait_until(&writer, |progress| progress.acknowledged >= 50);
-    writer.note_caches_lost();
-    wait_until(&writer, |progress| !progress.are_caches_lost);
+    writer.note_caches_lost().unwrap();
     writer.finish().unwrap();
     let entries = journal::read(&bench.dir.join("journal")).unwrap();
     let is_loss = |entry: &Entry| matches!(entry, Entry::CachesLost { .. });

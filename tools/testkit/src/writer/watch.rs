@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::connection::{Answer, Connection, Order};
-use super::{DEPTH, Work, lock, note};
-use crate::error::TestError;
+use super::{DEPTH, Work, lock};
+use crate::error::Result;
 use crate::journal::Entry;
 
 #[derive(Default)]
@@ -45,11 +45,7 @@ impl Watch {
 
 impl Work {
     /// Comes before the answer is counted and journaled.
-    pub(super) fn watch_answer(
-        &mut self,
-        on: &Connection,
-        answer: &Answer,
-    ) -> Result<(), TestError> {
+    pub(super) fn watch_answer(&mut self, on: &Connection, answer: &Answer) -> Result<()> {
         let watch = &mut self.watch;
         if answer.result.is_err() {
             return Ok(());
@@ -67,13 +63,13 @@ impl Work {
         }
         if self.plan.probes && watch.named != on.nr {
             watch.named = on.nr;
-            note(&mut self.journal, &Entry::On { connection: on.nr })?;
+            self.journal.note(&Entry::On { connection: on.nr })?;
         }
         Ok(())
     }
 
     /// Sends one probe on each connection that is older than one on which the other node has answered.
-    pub(super) fn probe(&mut self, at: Instant) -> Result<(), TestError> {
+    pub(super) fn probe(&mut self, at: Instant) -> Result<()> {
         let Some((newer, node)) = self.watch.serving.filter(|_| self.plan.probes) else {
             return Ok(());
         };
@@ -81,7 +77,7 @@ impl Work {
         let block = self.plan.blocks - 1;
         for old in &mut self.silent {
             if old.nr < newer && old.node() != node && self.watch.probed.insert(old.nr) {
-                note(&mut self.journal, &Entry::Probed { connection: old.nr })?;
+                self.journal.note(&Entry::Probed { connection: old.nr })?;
                 drop(old.send(Order::Probe { block }, at));
                 lock(&self.progress).probes += 1;
             }
@@ -90,7 +86,7 @@ impl Work {
     }
 
     /// Begins a survey if one is due, or goes on with it. Returns whether other requests have to wait.
-    pub(super) fn survey(&mut self, at: Instant) -> Result<bool, TestError> {
+    pub(super) fn survey(&mut self, at: Instant) -> Result<bool> {
         let current = self.current.as_ref().filter(|it| it.is_attached());
         let other = current
             .map(Connection::node)
@@ -107,7 +103,7 @@ impl Work {
                     self.watch.surveyed = node;
                     return Ok(false);
                 }
-                note(&mut self.journal, &Entry::SurveyBegun)?;
+                self.journal.note(&Entry::SurveyBegun)?;
                 blocks
             }
         };
@@ -123,7 +119,7 @@ impl Work {
         }
         self.watch.surveyed = node;
         if !lock(&self.progress).disordered.contains(&node) {
-            note(&mut self.journal, &Entry::Surveyed)?;
+            self.journal.note(&Entry::Surveyed)?;
             lock(&self.progress).surveys += 1;
         }
         Ok(false)

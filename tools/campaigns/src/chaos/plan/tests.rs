@@ -12,23 +12,23 @@ fn a_seed_is_a_plan_and_every_kind_of_fault_is_drawn() {
         for fault in plan.faults.iter().chain(&plan.in_resync) {
             assert!(fault.length <= Duration::from_millis(LENGTHS[1]), "{fault}");
             let kind = match &fault.what {
-                What::Kill(nodes) if nodes.len() == 2 => 0,
-                What::Kill(nodes) if nodes == &[Who::Arbitrator] => 1,
-                What::Kill(_) if plan.in_resync.contains(fault) => 2,
-                What::Kill(_) => 3,
-                What::Stop(_) => 4,
-                What::Links(LinkFault::Cut, links) => 4 + links.len().min(3),
-                What::Links(LinkFault::Hold, _) => 8,
-                What::Links(LinkFault::Delay(_) | LinkFault::Jitter(_), _) => 9,
-                What::Links(LinkFault::Rate(_), _) => 10,
-                What::Links(LinkFault::Flip(_), _) => 11,
-                What::Links(LinkFault::End(_), _) => 12,
-                What::Links(LinkFault::Replay, _) => 13,
-                What::Disk(DiskFault::Freeze, _) => 14,
-                What::Disk(_, _) => 15,
-                What::PowerCut(nodes) if nodes == &[Who::Peer] => 16,
-                What::PowerCut(nodes) => 16 + nodes.len(),
-                What::Packets(loss, _) => match loss.only_on {
+                Fault::Kill(nodes) if nodes.len() == 2 => 0,
+                Fault::Kill(nodes) if nodes == &[Who::Arbitrator] => 1,
+                Fault::Kill(_) if plan.in_resync.contains(fault) => 2,
+                Fault::Kill(_) => 3,
+                Fault::Stop(_) => 4,
+                Fault::Links(LinkFault::Cut, links) => 4 + links.len().min(3),
+                Fault::Links(LinkFault::Hold, _) => 8,
+                Fault::Links(LinkFault::Delay(_) | LinkFault::Jitter(_), _) => 9,
+                Fault::Links(LinkFault::Rate(_), _) => 10,
+                Fault::Links(LinkFault::Flip(_), _) => 11,
+                Fault::Links(LinkFault::End(_), _) => 12,
+                Fault::Links(LinkFault::Replay, _) => 13,
+                Fault::Disk(DiskFault::Freeze, _) => 14,
+                Fault::Disk(_, _) => 15,
+                Fault::PowerCut(nodes) if nodes == &[Who::Peer] => 16,
+                Fault::PowerCut(nodes) => 16 + nodes.len(),
+                Fault::Packets(loss, _) => match loss.only_on {
                     None => 20,
                     Some(Net::Backplane) => 21,
                     Some(Net::Lan) => 22,
@@ -64,9 +64,9 @@ fn power_is_cut_exactly_where_disks_have_caches() {
     for seed in 0..300 {
         let plan = draw(seed);
         let all = || plan.faults.iter().chain(&plan.in_resync);
-        let is_cut = all().any(|fault| matches!(fault.what, What::PowerCut(_)));
+        let is_cut = all().any(|fault| matches!(fault.what, Fault::PowerCut(_)));
         assert_eq!(is_cut, plan.volatile, "{plan}");
-        for fault in all().filter(|fault| matches!(fault.what, What::Disk(..))) {
+        for fault in all().filter(|fault| matches!(fault.what, Fault::Disk(..))) {
             let longest = Duration::from_millis(DISK_FAULT_MAX);
             assert!(plan.volatile && fault.length <= longest, "{fault}");
         }
@@ -79,12 +79,12 @@ fn power_is_cut_exactly_where_disks_have_caches() {
 fn in_every_trial_whoever_serves_is_gone_for_longer_than_a_takeover() {
     for seed in 0..300 {
         let plan = draw(seed);
-        let is_long = |fault: &&Fault| fault.length >= Duration::from_millis(TAKEOVER);
-        let takes_it_away = |fault: &Fault| match &fault.what {
-            What::Kill(nodes) | What::PowerCut(nodes) => nodes.contains(&Who::Serving),
-            What::Stop(node) => *node == Who::Serving,
-            What::Disk(..) | What::Packets(..) => false,
-            What::Links(fault, links) => {
+        let is_long = |fault: &&Scheduled| fault.length >= Duration::from_millis(TAKEOVER);
+        let takes_it_away = |fault: &Scheduled| match &fault.what {
+            Fault::Kill(nodes) | Fault::PowerCut(nodes) => nodes.contains(&Who::Serving),
+            Fault::Stop(node) => *node == Who::Serving,
+            Fault::Disk(..) | Fault::Packets(..) => false,
+            Fault::Links(fault, links) => {
                 let to_it = links.iter().filter(|link| link.1 == Who::Serving);
                 *fault == LinkFault::Cut && to_it.count() == 2
             }

@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use testkit::error::Result;
 use testkit::journal::{self, Entry, Journal};
 use testkit::pattern::{self, BLOCK_LEN};
 
@@ -21,19 +22,17 @@ use testkit::pattern::{self, BLOCK_LEN};
 pub(crate) fn history(
     run: u64,
     journal: &Path,
-    disks: &[&Path],
+    disks: &[PathBuf],
     loss_max: Option<u64>,
-) -> io::Result<PathBuf> {
-    let entries = journal::read(journal)?;
-    let blocks = entries.iter().filter_map(|entry| match entry {
-        Entry::Sent { block, .. } => Some(*block),
-        _ => None,
-    });
-    let blocks: BTreeSet<u64> = blocks.collect();
+) -> Result<PathBuf> {
+    let mut blocks = BTreeSet::new();
     let path = journal.with_file_name("history");
     let mut history = Journal::open(&path)?;
     let mut are_caches_lost = false;
-    for entry in entries {
+    for entry in journal::read(journal)? {
+        if let Entry::Sent { block, .. } = entry {
+            blocks.insert(block);
+        }
         let is_loss = matches!(entry, Entry::CachesLost { .. });
         are_caches_lost |= is_loss;
         if !is_loss || loss_max.is_some() {
@@ -94,7 +93,7 @@ mod tests {
         let disks = [dir.join("a.img"), dir.join("b.img")];
         fs::write(&disks[0], good).unwrap();
         fs::write(&disks[1], damaged).unwrap();
-        let history = history(5, &path, &[&disks[0], &disks[1]], Some(7)).unwrap();
+        let history = history(5, &path, &disks, Some(7)).unwrap();
         assert_eq!(
             fs::read_to_string(history).unwrap(),
             "w 1 2 0\na 1 0\nw 2 0 0\nl 7\nd 0 0 0\nd 2 1 0\nd 0 0 1\nd 2 - 1\n"

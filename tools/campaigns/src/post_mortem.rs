@@ -9,8 +9,8 @@ use std::io;
 use replicator::meta::{Loader, Recovered, ReplicaState, Superblock};
 use replicator::types::{BlockIndex, ByteLen};
 
-use testkit::cluster::{A, B, Cluster, Image, NAMES};
-use testkit::error::TestError;
+use testkit::cluster::{A, B, Cluster, Image, NAMES, NODES};
+use testkit::error::{Result, TestError};
 use testkit::pattern::BLOCK_LEN;
 
 /// What Rust says of each panic, also of an assertion that failed.
@@ -21,58 +21,51 @@ const PIECE_LEN: u64 = 1 << 20;
 
 /// Judges a cluster whose data nodes are dead at any moment of their work. Returns how many blocks differ; `None` if
 /// marks say nothing about that.
-pub(super) fn of_crash(cluster: &Cluster) -> Result<Option<u64>, TestError> {
-    let data = |node| cluster.data_image(node).map_err(unread);
-    check_marks(&[data(A)?, data(B)?], &open_both(cluster)?)
+pub(crate) fn of_crash(cluster: &Cluster) -> Result<Option<u64>> {
+    let ([data_a, meta_a], [data_b, meta_b]) = (cluster.images(A)?, cluster.images(B)?);
+    let meta = [open(NAMES[A], &meta_a)?, open(NAMES[B], &meta_b)?];
+    check_marks(&[data_a, data_b], &meta)
 }
 
 /// Judges a cluster at the end of its trial. That the disks are equal then, as status has said, is up to the verdict.
-pub(crate) fn of_end(cluster: &Cluster) -> Result<(), TestError> {
-    for (node, log) in cluster.full_logs().map_err(unread)? {
-        check_log(node, &log)?;
-    }
-    open_both(cluster).map(drop)
+pub(crate) fn of_end(cluster: &Cluster) -> Result<()> {
+    (0..NODES).try_for_each(|node| check_log(NAMES[node], &cluster.log_text(node)))?;
+    open(NAMES[A], &cluster.images(A)?[1])?;
+    open(NAMES[B], &cluster.images(B)?[1]).map(drop)
 }
 
 /// A panic ends its process, which is noticed. But a kill may come first, and some threads catch theirs.
-fn check_log(node: &str, log: &str) -> Result<(), TestError> {
+fn check_log(node: &str, log: &str) -> Result<()> {
     let mut lines = log.lines().skip_while(|line| !line.contains(PANIC_WORDS));
     match lines.next() {
         None => Ok(()),
-        Some(place) => Err(TestError::PostMortem(format!(
+        Some(place) => Err(TestError::Violation(format!(
             "the log of {node} says: {place} {}",
             lines.next().unwrap_or_default()
         ))),
     }
 }
 
-fn open_both(cluster: &Cluster) -> Result<[Recovered; 2], TestError> {
-    let of = |node| open(NAMES[node], &cluster.meta_image(node).map_err(unread)?);
-    Ok([of(A)?, of(B)?])
-}
-
 /// The metadata as an attach would find them: the extents of the activity log are marked in the bitmap.
-fn open(node: &str, meta: &Image) -> Result<Recovered, TestError> {
-    let mut loader = Loader::new(ByteLen(meta.size().map_err(unread)?));
-    let mut buffer = Vec::new();
+fn open(node: &str, meta: &Image) -> Result<Recovered> {
+    let mut loader = Loader::new(ByteLen(meta.size()?));
     while let Some(range) = loader.next_read() {
-        let bytes = meta.read(range.offset().0, range.len().0, &mut buffer);
-        loader.feed(bytes.map_err(unread)?);
+        loader.feed(&meta.read(range.offset().0, range.len().0)?);
     }
-    let refused = |why| TestError::PostMortem(format!("the metadata of {node} do not open: {why}"));
+    let refused = |why| TestError::Violation(format!("the metadata of {node} do not open: {why}"));
     loader.finish().map_err(refused)
 }
 
-fn check_marks(data: &[Image; 2], meta: &[Recovered; 2]) -> Result<Option<u64>, TestError> {
+fn check_marks(data: &[Image; 2], meta: &[Recovered; 2]) -> Result<Option<u64>> {
     let [a, b] = meta.each_ref().map(|it| it.superblock.current());
     if !do_marks_count(a, b) {
         return Ok(None);
     }
-    let differing = differing(data, a.size.bytes().0).map_err(unread)?;
+    let differing = differing(data, a.size.bytes().0)?;
     let is_marked = |block: &&u64| meta.iter().any(|it| it.bitmap.is_set(BlockIndex(**block)));
     match differing.iter().find(|block| !is_marked(block)) {
         None => Ok(Some(differing.len() as u64)),
-        Some(block) => Err(TestError::PostMortem(format!(
+        Some(block) => Err(TestError::Violation(format!(
             "with both nodes dead, block {block} differs, and no bitmap or activity log has it"
         ))),
     }
@@ -95,22 +88,15 @@ fn do_marks_count(a: &Superblock, b: &Superblock) -> bool {
 }
 
 /// The blocks of the first `len` bytes in which two disks differ.
-fn differing([a, b]: &[Image; 2], len: u64) -> io::Result<Vec<u64>> {
-    let (mut for_a, mut for_b, mut blocks) = (Vec::new(), Vec::new(), Vec::new());
+pub(crate) fn differing([a, b]: &[Image; 2], len: u64) -> io::Result<Vec<u64>> {
+    let mut blocks = Vec::new();
     for offset in (0..len.div_ceil(PIECE_LEN)).map(|nr| nr * PIECE_LEN) {
         let len = PIECE_LEN.min(len - offset);
-        let (a, b) = (
-            a.read(offset, len, &mut for_a)?,
-            b.read(offset, len, &mut for_b)?,
-        );
+        let (a, b) = (a.read(offset, len)?, b.read(offset, len)?);
         let pairs = (offset / BLOCK_LEN as u64..).zip(a.chunks(BLOCK_LEN).zip(b.chunks(BLOCK_LEN)));
         blocks.extend(pairs.filter(|(_, (a, b))| a != b).map(|(nr, _)| nr));
     }
     Ok(blocks)
-}
-
-fn unread(error: io::Error) -> TestError {
-    TestError::io("reading what the nodes have left", error)
 }
 
 #[cfg(test)]
